@@ -1,7 +1,8 @@
 """Finds regions that are attached to the camera, such as a car's hood, a dashboard or the face in a selfie.
 
-Such a region stays in place in the frame, as the background of a fixed camera does. But the boundary of an object in front of a
-fixed camera moves, whereas a rigid scene streams past the fixed boundary of an attached region, which is the nearer of the two.
+Such a region stays in place in the frame, as the background of a fixed camera does. But the boundary of an object in
+front of a fixed camera moves, whereas a rigid scene streams past the fixed boundary of an attached region, which is the
+nearer of the two.
 """
 
 from dataclasses import dataclass
@@ -20,33 +21,46 @@ from .degenerate import BORDER
 from .views import FINE, LONG_SIDE_PX, Views
 
 FAST_QUANTILE, SLOW_QUANTILE = 0.85, 0.2
-"""Quantiles of flow: over grid points, for the moving part of the frame; and over time, for a grid point's slow steps."""
+"""Quantiles of flow: over grid points, for the moving part of the frame; and over time, for a grid point's slow
+steps."""
 MIN_TRAVEL_PX = 6.0
 """The least summed flow of the moving part, in pixels, at which an attached region is looked for."""
 STILL_TRAVEL_SHARES = (0.04, 0.08, 0.16, 0.32)
-"""Thresholds on a still region's summed flow, relative to the moving part's. All are tried: a hood is still, and a head sways."""
+"""Thresholds on a still region's summed flow, relative to the moving part's.
+
+All are tried: a hood is still, and a head sways.
+"""
 MIN_WEIGHT = 0.1
-"""The least mean weight of a usable grid point. Below it, the point has no consistent flow, or lies on a movable instance."""
+"""The least mean weight of a usable grid point.
+
+Below it, the point has no consistent flow, or lies on a movable instance.
+"""
 MIN_SHARE = 0.05
 """The least share of the total weight that an attached region must have. A smaller one does not mislead the solver."""
 RING_INNER, RING_OUTER = 1.5, 3.0
-"""The inner and outer radius of the ring around a region, in grid points. Inside the inner one, flow mixes the two parts."""
+"""The inner and outer radius of the ring around a region, in grid points.
+
+Inside the inner one, flow mixes the two parts.
+"""
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
 """A region's boundary is fixed if `MIN_STREAMING` of its ring moves `MIN_JUMP` times as far as the region may."""
 MIN_LASTING, MIN_MOVING = 0.1, 0.6
-"""The `Streaming.lasting` above which a grid point keeps moving, and the share of such points outside the region that shows a
-moving camera. Measured shares: 0.67 to 1, and at most 0.44 around people before a fixed camera."""
+"""The `Streaming.lasting` above which a grid point keeps moving, and the share of such points outside the region that
+shows a moving camera. Measured shares: 0.67 to 1, and at most 0.44 around people before a fixed camera."""
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
 MAYBE_RIGID, RIGID = 0.5, 0.6
-"""The shares of fundamental-matrix inliers at which the flow outside the region is possibly, and certainly, one rigid scene."""
+"""The shares of fundamental-matrix inliers at which the flow outside the region is possibly, and certainly, one rigid
+scene."""
 FLAT_SHARE, MIN_CROSSING = 0.85, 0.12
-"""A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. Flow crosses a boundary if `MIN_CROSSING` of it is
-normal to the boundary."""
+"""A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. Flow crosses a boundary if `MIN_CROSSING`
+of it is normal to the boundary."""
 IN_FRONT_SHARE, BEHIND_SHARE = 0.75, 0.5
-"""The shares of a region, nearer than the scene by network depth, above which it is in front, and below which it is behind."""
+"""The shares of a region, nearer than the scene by network depth, above which it is in front, and below which it is
+behind."""
 MIN_BORDER_BIAS = 0.25
-"""The difference between a region's shares of the bottom and top border at which it counts as low, or as high, in the frame."""
+"""The difference between a region's shares of the bottom and top border at which it counts as low, or as high, in the
+frame."""
 
 Grid = Float32[np.ndarray, "rows columns"]
 Region = Bool[np.ndarray, "rows columns"]
@@ -56,7 +70,7 @@ Steps = Float32[np.ndarray, "S rows columns 2"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Streaming:
-    """The image motion at each grid point over the clip, relative to that of the moving part of the frame."""
+    """How much the image moves at each grid point during a clip, relative to the fast-moving part of the frame."""
 
     travel: Grid
     """The extent of the summed flow. Swaying back and forth does not add up in it."""
@@ -65,69 +79,85 @@ class Streaming:
 
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
-    """The stage `attached`: finds the region of the frame that travels with the camera."""
+    """Finds the image region that travels with the camera. This is the stage `attached`."""
     return Labels(attached=_find(Views.of(clip, flow, LONG_SIDE_PX)) or Attached())
 
 
 def without_attached(views: Views, attached: Attached) -> Views:
-    """The views with no weight on the attached region."""
+    """Returns the solver's inputs with zero weight on the attached region and a margin around it."""
     return views if attached.region is None else views.without(_distance(attached.region) <= RING_INNER)
 
 
 def _find(views: Views) -> Attached | None:
-    """Returns the region of the frame that may be attached to the camera."""
+    """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none."""
     if len(views.keys) < 3:
         return None
     grid, points = keyframes.point_grid(views.pairs.size, FINE)
     steps = views.pairs.at_points(np.array(list(pairwise(views.keys))), points)[0].numpy().reshape(-1, *grid, 2)
     weight = views.fine.weight.mean(0).cpu().numpy().reshape(grid)
-    known = weight > MIN_WEIGHT
-    if (streaming := _measure_streaming(steps, known)) is None:
+    usable = weight > MIN_WEIGHT
+
+    # The region must stay in place while most of the remaining image keeps moving.
+    streaming = _measure_streaming(steps, usable)
+    if streaming is None:
         return None
     region = _still_region(streaming, weight)
-    rest = known & (_distance(region) > RING_INNER)
-    if not (region & known).any() or not rest.any():
+    rest = usable & (_distance(region) > RING_INNER)
+    if not (region & usable).any() or not rest.any():
         return None
     if np.average(streaming.lasting[rest] > MIN_LASTING, weights=weight[rest]) < MIN_MOVING:
         return None
-    in_front = _is_in_front(views.fine, region & known, rest)
+
+    # The remaining image must be one rigid scene that lies behind the region.
+    in_front = _is_in_front(views.fine, region & usable, rest)
     rigid, flat = _inlier_shares(views.fine, rest)
     if in_front is False or rigid < MAYBE_RIGID:
         return None
+
+    # A plane that slides along the region's boundary could also be a train in front of a fixed camera.
     may_be_a_train = flat > FLAT_SHARE * rigid and _crossing(steps, region, rest) < MIN_CROSSING
     is_certain = bool(in_front) and rigid >= RIGID and not may_be_a_train
     return Attached(region=region, is_certain=is_certain)
 
 
-def _measure_streaming(steps: Steps, known: Region) -> Streaming | None:
-    """Measures the flow that passes each grid point; None if hardly anything moves."""
-    if not known.any():
+def _measure_streaming(steps: Steps, usable: Region) -> Streaming | None:
+    """Measures how far and how persistently the image moves at each grid point, from the flow between keyframes.
+
+    Returns None if the `usable` points hardly move.
+    """
+    if not usable.any():
         return None
     path = np.cumsum([np.zeros_like(steps[0]), *steps], axis=0)
     travel = np.linalg.norm(np.ptp(path, axis=0), axis=-1)
-    if (fast_px := np.quantile(travel[known], FAST_QUANTILE)) < MIN_TRAVEL_PX:
+    fast_px = np.quantile(travel[usable], FAST_QUANTILE)
+    if fast_px < MIN_TRAVEL_PX:
         return None
+
     speed = np.linalg.norm(steps, axis=-1)
-    pace = np.quantile(speed[:, known], FAST_QUANTILE, axis=1)
+    pace = np.quantile(speed[:, usable], FAST_QUANTILE, axis=1)
     moves = pace > pace.mean() / 2  # a camera may halt for a while
     slow = np.quantile(speed[moves] / pace[moves, None, None], SLOW_QUANTILE, axis=0)
     return Streaming(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
 
 
 def _still_region(streaming: Streaming, weight: Grid) -> Region:
-    """The regions at the frame's border that stay in place, and around which the frame keeps moving."""
+    """Returns a mask of the regions at the image border that stay in place while their surroundings keep moving."""
     candidates = []
-    for radius in STILL_TRAVEL_SHARES:
-        count, labels = cv2.connectedComponents((streaming.travel < radius).astype(np.uint8), connectivity=4)
-        for part in (labels == label for label in range(1, count)):
-            is_at_border = part[1:-1, 1:-1].sum() < part.sum()
-            if is_at_border and weight[part].sum() > MIN_SHARE * weight.sum():
-                around = streaming.lasting[_ring(part) & (weight > MIN_WEIGHT)]
-                candidates.append((np.sum(around > MIN_JUMP * radius) / max(len(around), 1), part))
+    for max_travel in STILL_TRAVEL_SHARES:
+        count, labels = cv2.connectedComponents((streaming.travel < max_travel).astype(np.uint8), connectivity=4)
+        for component in (labels == label for label in range(1, count)):
+            is_at_border = component[1:-1, 1:-1].sum() < component.sum()
+            if is_at_border and weight[component].sum() > MIN_SHARE * weight.sum():
+                around = streaming.lasting[_ring(component) & (weight > MIN_WEIGHT)]
+                candidates.append((np.sum(around > MIN_JUMP * max_travel) / max(len(around), 1), component))
+
+    # Among overlapping candidates, prefer the one with the most motion around it.
     region = np.zeros(weight.shape, bool)
-    for share, part in sorted(candidates, key=lambda one: (one[0], one[1].sum()), reverse=True):
-        if share > MIN_STREAMING and not (part & region).any():
-            region |= part
+    for moving_share, component in sorted(
+        candidates, key=lambda candidate: (candidate[0], candidate[1].sum()), reverse=True
+    ):
+        if moving_share > MIN_STREAMING and not (component & region).any():
+            region |= component
     return region
 
 
@@ -141,26 +171,35 @@ def _ring(region: Region) -> Region:
 
 
 def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
-    """Whether the region is nearer than the rest of the frame; None if unclear. Regions low in the frame are mostly near."""
-    lower = region[-BORDER:].any(0).mean() - region[:BORDER].any(0).mean()
+    """Returns whether an image region is nearer to the camera than the rest of the image, or None if that is unclear.
+
+    A depth network's prediction decides. Without one, a region at the bottom of the image counts as near.
+    """
+    bottom_bias = region[-BORDER:].any(0).mean() - region[:BORDER].any(0).mean()
     if problem.prior is None:
-        return None if abs(lower) < MIN_BORDER_BIAS else bool(lower > 0)
+        return None if abs(bottom_bias) < MIN_BORDER_BIAS else bool(bottom_bias > 0)
+
     inverse_depth = problem.prior.median(0).values.cpu().numpy().reshape(region.shape)
-    nearer = np.mean(inverse_depth[region] > np.median(inverse_depth[rest]))
-    if nearer >= IN_FRONT_SHARE:
+    nearer_share = np.mean(inverse_depth[region] > np.median(inverse_depth[rest]))
+    if nearer_share >= IN_FRONT_SHARE:
         return True
     # a network may take a glossy hood for what it mirrors
-    return None if nearer > BEHIND_SHARE or lower > MIN_BORDER_BIAS else False
+    return None if nearer_share > BEHIND_SHARE or bottom_bias > MIN_BORDER_BIAS else False
 
 
 def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
-    """The inlier shares of a fundamental matrix and of a homography in `rest`: medians over the edges with the most matches."""
+    """Measures how well a rigid scene and a plane explain the flow inside the mask `rest`.
+
+    Returns the inlier shares of a fundamental matrix and of a homography, as medians over the keyframe pairs with the
+    most matches.
+    """
     problem = problem.to("cpu")
     moves = (problem.target - problem.points).norm(dim=-1) > MIN_FLOW_PX
-    seen = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & moves
-    edges = seen.sum(1).argsort(descending=True, stable=True)[: len(seen) // 2 + 1]
+    usable = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & moves
+    edges = usable.sum(1).argsort(descending=True, stable=True)[: len(usable) // 2 + 1]
+
     shares = [
-        epipolar.inlier_shares(problem.points[seen[edge]], problem.target[edge, seen[edge]])
+        epipolar.inlier_shares(problem.points[usable[edge]], problem.target[edge, usable[edge]])
         for edge in keyframes.pick_evenly(edges.tolist(), 9)
     ]
     rigid, flat = np.median(shares, axis=0)
@@ -168,7 +207,7 @@ def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
 
 
 def _crossing(steps: Steps, region: Region, rest: Region) -> float:
-    """The share of the flow around the region that is normal to its boundary."""
+    """Returns the share of the flow around a region that is normal to the region's boundary."""
     ring = _ring(region) & rest
     normal = np.stack(np.gradient(cv2.GaussianBlur(_distance(region), (0, 0), 2))[::-1], axis=-1)[ring]
     normal /= np.linalg.norm(normal, axis=-1, keepdims=True) + 1e-9

@@ -1,4 +1,7 @@
-"""The stage that finds regions attached to the camera. Cameras, their flags and the motion masks all read its result."""
+"""The stage that finds regions attached to the camera.
+
+Cameras, their flags and the motion masks all read its result.
+"""
 
 from ..stage import Stage, late
 

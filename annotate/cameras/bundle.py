@@ -1,12 +1,12 @@
-"""Dense bundle adjustment on optical flow: poses, focal lengths and one inverse depth a grid point, by Schur complement.
+"""Dense bundle adjustment of poses, focal lengths and inverse depths on optical flow, by the Schur complement.
 
 Every keyframe carries the same grid of N points. For an edge i -> j and a ray x of i, with d its inverse depth,
 
     Y = R_ij x + t_ij d,   p = (Y1, Y2) / Y3,   residual r = target - (f_j p + center).
 
-The unknowns of a keyframe are (v, w, s), applied as R <- e^w R, t <- e^w t + v, f <- e^s f; the zoom s is free only on request. One
-ln f that all keyframes share comes last. Poses are `cam_from_world` here, because the update acts on that. Points have
-single precision; the cameras and their reduced system have double.
+The unknowns of a keyframe are (v, w, s), applied as R <- e^w R, t <- e^w t + v, f <- e^s f; the zoom s is free only on
+request. One ln f that all keyframes share comes last. Poses are `cam_from_world` here, because the update acts on that.
+Points have single precision; the cameras and their reduced system have double.
 """
 
 import math
@@ -26,7 +26,10 @@ MAX_INVERSE_DEPTH = 100.0
 NEAR_Z = 0.05
 """The near plane of projection, in median depths. Closer points are projected as if they lay on it."""
 MIN_DEPTH_RATIO = 0.1
-"""The least ratio of a point's depth in the target camera to that in the source camera. Below it, the point counts as behind."""
+"""The least ratio of a point's depth in the target camera to that in the source camera.
+
+Below it, the point counts as behind.
+"""
 BEHIND_COST = 9.0
 """The robust cost that a point behind the camera counts with, in place of that of its residual."""
 PRIOR_OUTLIER = 0.5
@@ -47,7 +50,10 @@ ZOOM_SIGMA = 1e-3
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Problem:
-    """The measurements of bundle adjustment: for each edge, the flow targets of its source keyframe's grid points, with weights."""
+    """The measurements of dense bundle adjustment: where optical flow takes each keyframe's grid points, with weights.
+
+    An edge is a pair of a source keyframe and a target keyframe.
+    """
 
     points: Float[Tensor, "N 2"]
     grid: tuple[int, int]
@@ -59,14 +65,17 @@ class Problem:
     prior: Float[Tensor, "K N"] | None = None
     """A network's inverse depth, each keyframe in a unit of its own; 0 where it is not known."""
     certainty: Float[Tensor, "E N"] | None = None
-    """A further factor of the weights, from the flow model's uncertainty. Only the solver applies it, and no test of a solution."""
+    """A further factor of the weights, from the flow model's uncertainty.
+
+    Only the solver applies it, and no test of a solution.
+    """
 
     @property
     def solver_weight(self) -> Float[Tensor, "E N"]:
         return self.weight if self.certainty is None else self.weight * self.certainty
 
     def intrinsics(self, focal: Float[Tensor, " E"]) -> Float[Tensor, "E 1 4"]:
-        """The intrinsics for these focal lengths, with square pixels and the principal point in the middle."""
+        """Builds intrinsics for these focal lengths, with square pixels and a centered principal point."""
         return torch.stack((focal, focal, *(torch.full_like(focal, side / 2) for side in self.size[::-1])), -1)[:, None]
 
     def to(self, device: str) -> "Problem":
@@ -76,14 +85,14 @@ class Problem:
         )
 
     def only(self, keep: Bool[Tensor, " E"]) -> "Problem":
-        """The problem with only these edges."""
+        """Returns the problem with only the edges for which `keep` is true."""
         certainty = None if self.certainty is None else self.certainty[keep]
         return replace(
             self, edges=self.edges[keep], target=self.target[keep], weight=self.weight[keep], certainty=certainty
         )
 
     def subsample(self) -> "Problem":
-        """Keeps every second row and column of the grid."""
+        """Returns a smaller problem with every second row and column of the point grid, and without the depth prior."""
         kept = torch.arange(len(self.points), device=self.points.device).view(self.grid)[::2, ::2]
         grid = (kept.shape[0], kept.shape[1])
         kept = kept.flatten()
@@ -109,7 +118,7 @@ class State:
 
     @classmethod
     def start(cls, problem: Problem, num_keyframes: int, focal: float, inverse_depth: float = 1.0) -> "State":
-        """The initial state: identity poses, and the same inverse depth at every point."""
+        """Creates an initial state for bundle adjustment, with identity poses and the same inverse depth everywhere."""
         num_points = len(problem.points)
         rotation = torch.eye(3, dtype=torch.float64, device=problem.points.device).repeat(num_keyframes, 1, 1)
         return cls(
@@ -138,21 +147,25 @@ class State:
 
 @dataclass(frozen=True, kw_only=True)
 class Solve:
-    """The solver's settings. `free` names the keyframes whose poses are optimized; None: all but the first."""
+    """The settings of one bundle adjustment: which unknowns are optimized, with which priors, and for how long."""
 
     iterations: int
     free: Bool[Tensor, " K"] | None = None
+    """True for the keyframes whose poses are optimized. With None, these are all but the first."""
     translations: bool = True
     """Whether translations are optimized. False gives the rotation model, in which depth has no effect."""
     depths: bool = True
     focal_prior: tuple[float, float] | None = None
     """The mean and standard deviation of the prior on ln f; None: the focal length is fixed."""
     zoom_frames: list[int] | None = None
-    """The frame number of each keyframe, if each free one has a focal length of its own, which changes smoothly over time."""
+    """The keyframes' frame numbers. If set, each free keyframe gets its own focal length, smoothed over time."""
     prior_sigma: float | None = None
     """Relative standard deviation of the problem's prior on inverse depth; None: it is not used."""
     damping: float = 1e-6
-    """Levenberg damping. It is tiny because the diagonal of B is not that of its Schur complement: 1e-4 freezes ln f."""
+    """Levenberg damping.
+
+    It is tiny because the diagonal of B is not that of its Schur complement: 1e-4 freezes ln f.
+    """
     smoothing: float = 1e-4
     """The pull of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
     tolerance: float = 1e-4
@@ -168,10 +181,11 @@ class Fit:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Linear:
-    """The residuals and Jacobians of every edge, both multiplied by the square roots of their weights.
+    """The reprojection residuals and Jacobians of every keyframe pair, scaled by the square roots of their weights.
 
-    Columns are v_j, w_j, s_j, ln f; `depth` is that of the point's own d. Keyframe i needs no columns of its own, because
-    they are these times `adjoint`.
+    `columns` is the Jacobian with respect to the target keyframe's translation, rotation and zoom, and the shared log
+    focal length. Multiplying it by `adjoint` gives the Jacobian for the source keyframe. `depth` is the Jacobian with
+    respect to each point's inverse depth.
     """
 
     residual: Float[Tensor, "E 2 N"]
@@ -181,19 +195,19 @@ class Linear:
 
 
 def cross_matrix(v: Float[Tensor, "*batch 3"]) -> Float[Tensor, "*batch 3 3"]:
-    """[v]x, so that [v]x w = v x w."""
+    """Returns the skew-symmetric matrix [v]x, for which [v]x w = v x w."""
     x, y, z = v.unbind(-1)
     zero = torch.zeros_like(x)
     return torch.stack((zero, -z, y, z, zero, -x, -y, x, zero), -1).unflatten(-1, (3, 3))
 
 
 def rotate(w: Float[Tensor, "*batch 3"]) -> Float[Tensor, "*batch 3 3"]:
-    """The rotation matrices of rotation vectors (the exponential map of SO(3))."""
+    """Converts rotation vectors to rotation matrices (the exponential map of SO(3))."""
     return torch.linalg.matrix_exp(cross_matrix(w))
 
 
 def logarithm(rotation: Float[Tensor, "K 3 3"]) -> Float[Tensor, "K 3"]:
-    """The rotation vector (the logarithm in SO(3)) of rotations by less than 180°."""
+    """Converts matrices of rotations by less than 180° to rotation vectors (the logarithm in SO(3))."""
     skew = (rotation - rotation.mT) / 2
     vector = torch.stack((skew[:, 2, 1], skew[:, 0, 2], skew[:, 1, 0]), -1)
     sine = vector.norm(dim=-1, keepdim=True)
@@ -202,13 +216,13 @@ def logarithm(rotation: Float[Tensor, "K 3 3"]) -> Float[Tensor, "K 3"]:
 
 
 def rays(problem: Problem, state: State) -> Float[Tensor, "E 3 N"]:
-    """Directions of the points in the first keyframe of each edge, with z = 1."""
+    """Returns the viewing rays of the grid points in each edge's source keyframe, with z = 1."""
     intrinsics = problem.intrinsics(state.log_focal.exp().to(problem.points))
     return camera.rays(problem.points, intrinsics).mT.contiguous().index_select(0, problem.edges[:, 0])
 
 
 def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 3 3"], Float[Tensor, "E 3"]]:
-    """Rotation and translation of target_from_source of each edge."""
+    """Returns the rotation and the translation from each edge's source camera to its target camera."""
     i, j = edges.T
     rotation = state.rotation[j] @ state.rotation[i].transpose(-1, -2)
     translation = state.translation[j] - (rotation @ state.translation[i][..., None])[..., 0]
@@ -216,7 +230,7 @@ def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 
 
 
 class Predicted(NamedTuple):
-    """The projection of every edge's grid points into its target camera."""
+    """The grid points of each source keyframe as seen from a target keyframe, and their reprojection residuals."""
 
     residual: Float[Tensor, "E 2 N"]
     points: Float[Tensor, "E 3 N"]
@@ -241,10 +255,11 @@ def in_front(predicted: Predicted) -> Bool[Tensor, "E N"]:
 
 
 def linearize(problem: Problem, state: State, predicted: Predicted, weight: Float[Tensor, "E N"]) -> Linear:
-    """The residuals of every edge, and their Jacobians with respect to poses, focal lengths and inverse depths.
+    """Computes the weighted reprojection residuals and their Jacobians for poses, focal lengths and inverse depths.
 
     Each Jacobian is that of the projection times the derivative of the point Y in the target camera. That derivative is
-    d v + w x Y for the target's pose, t for the inverse depth d, and -R (x1, x2, 0) for ln f, which also scales the image.
+    d v + w x Y for the target's pose, t for the inverse depth d, and -R (x1, x2, 0) for ln f, which also scales the
+    image.
     """
     residual, y = predicted
     rotation, translation = relative(state, problem.edges)
@@ -252,6 +267,7 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     rotation = rotation.to(weight)
     translation = translation.to(weight)
     focal = state.log_focal.exp().to(weight)[problem.edges[:, 1]]
+
     root = weight.sqrt()
     x = rays(problem, state)
     root_focal = root * focal[:, None]
@@ -260,9 +276,10 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     scale = root_focal / z
     scaled_p = scale[:, None] * p
 
-    def seen(motion: Float[Tensor, "E 3 #N"]) -> Float[Tensor, "E 2 N"]:
+    def to_pixel_motion(motion: Float[Tensor, "E 3 #N"]) -> Float[Tensor, "E 2 N"]:
         return camera.projected_motion(y.mT, motion.mT, problem.intrinsics(focal), NEAR_Z).mT * root[:, None]
 
+    # Columns 0 to 2 are the translation, 3 to 5 the rotation, 6 the target's zoom, and 7 the shared ln f.
     scaled_d = scale * state.inverse_depth[problem.edges[:, 0]]
     scaled_y = scale[:, None] * y
     columns = x.new_zeros(len(y), PARAMS_PER_KEYFRAME + 1, 2, y.shape[2])
@@ -275,17 +292,20 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     columns[:, 5, 0] = -scaled_y[:, 1]
     columns[:, 5, 1] = scaled_y[:, 0]
     columns[:, 6] = root_focal[:, None] * p
-    columns[:, 7] = columns[:, 6] - seen(rotation[:, :, :2] @ x[:, :2])
+    columns[:, 7] = columns[:, 6] - to_pixel_motion(rotation[:, :, :2] @ x[:, :2])
     return Linear(
         residual=root[:, None] * residual,
         columns=columns,
-        depth=seen(translation[..., None]),
+        depth=to_pixel_motion(translation[..., None]),
         adjoint=adjoint,
     )
 
 
 def _adjoint(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]) -> Float[Tensor, "E 8 7"]:
-    """The step of pose j that equals (v_i, w_i, s_i): w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, ln f = s_i."""
+    """Returns the matrices that convert an update of source camera i into the equivalent update of target camera j.
+
+    For translation v, rotation w and zoom s: w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, and ln f = s_i.
+    """
     adjoint = rotation.new_zeros(len(rotation), PARAMS_PER_KEYFRAME + 1, PARAMS_PER_KEYFRAME)
     adjoint[:, :3, :3] = adjoint[:, 3:6, 3:6] = -rotation
     adjoint[:, :3, 3:6] = -cross_matrix(translation) @ rotation
@@ -295,7 +315,7 @@ def _adjoint(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]
 
 
 def dot(a: Float[Tensor, "*_ 2 N"], b: Float[Tensor, "*_ 2 N"]) -> Float[Tensor, "*_ N"]:
-    """The dot products of pixel vectors; a sum over a dimension of two takes three times as long."""
+    """Computes dot products of 2-D vectors. A sum over their dimension of two would take three times as long."""
     return torch.addcmul(a[..., 0, :] * b[..., 0, :], a[..., 1, :], b[..., 1, :])
 
 
@@ -304,42 +324,51 @@ def _noise(problem: Problem, predicted: Predicted) -> float:
 
 
 def noise_px(squared: Tensor, weight: Tensor, least: float) -> float:
-    """The scale of the robust kernel, from the median residual of confident flow; at least `least`."""
+    """Estimates the robust kernel's scale in pixels from the median residual of confident flow, at least `least`."""
     confident = squared[weight > CONFIDENT]
-    return float(
-        (SIGMA_PER_MEDIAN * (confident if len(confident) else squared).median().sqrt()).clamp(least, MAX_SIGMA_PX)
-    )
+    samples = confident if len(confident) else squared
+    return float((SIGMA_PER_MEDIAN * samples.median().sqrt()).clamp(least, MAX_SIGMA_PX))
 
 
 def cost(problem: Problem, predicted: Predicted, sigma_px: float) -> float:
-    """The weighted mean of the Cauchy cost ln(1 + |r|²/σ²)."""
-    each = torch.where(in_front(predicted), torch.log1p(predicted.squared_error() / sigma_px**2), BEHIND_COST)
+    """Returns the weighted mean of the Cauchy cost ln(1 + |r|²/σ²) of the reprojection residuals."""
+    point_costs = torch.where(in_front(predicted), torch.log1p(predicted.squared_error() / sigma_px**2), BEHIND_COST)
     weight = problem.solver_weight
-    return float((weight * each).sum() / weight.sum().clamp(min=1e-9))
+    return float((weight * point_costs).sum() / weight.sum().clamp(min=1e-9))
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class SchurSparsity:
-    """The columns that a keyframe's depths are coupled with: its own pose and ln f, then the poses it has edges to.
+    """The sparsity pattern of the Schur complement: the camera parameters that each keyframe's depths interact with.
 
-    With 29 keyframes these are a sixth of all columns, so eliminating the depths is that much cheaper.
+    These are the keyframe's own pose, the shared focal length, and the poses of the keyframes that it has flow to. With
+    29 keyframes they are a sixth of all parameters, so eliminating the depths is that much cheaper.
     """
 
     columns: Int[Tensor, "K W"]
-    """The column indices of each keyframe. Keyframes with fewer edges are padded with M, an index beyond the last column."""
+    """The column indices of each keyframe.
+
+    Keyframes with fewer edges are padded with M, an index beyond the last column.
+    """
     rank: Int[Tensor, " E"]
     """The index of each edge among those from the same keyframe."""
 
     @classmethod
     def of(cls, edges: Int[Tensor, "E 2"], num_keys: int) -> "SchurSparsity":
-        """Builds the sparsity pattern of these edges. Its width W is 8 + 7 times the most edges that a keyframe has."""
+        """Builds the sparsity pattern of the Schur complement from the edges of the keyframe graph.
+
+        Each keyframe gets 8 + 7 n columns, where n is the largest number of edges that leave any keyframe.
+        """
         i, j = edges.T
         rank = ((i[:, None] == i).tril(-1)).sum(1)
-        own = torch.arange(PARAMS_PER_KEYFRAME * num_keys, device=i.device).view(-1, PARAMS_PER_KEYFRAME)
+        pose_columns = torch.arange(PARAMS_PER_KEYFRAME * num_keys, device=i.device).view(-1, PARAMS_PER_KEYFRAME)
         size = PARAMS_PER_KEYFRAME * num_keys + 1
-        others = i.new_full((num_keys, int(rank.max()) + 1, PARAMS_PER_KEYFRAME), size)
-        others[i, rank] = own[j]
-        return cls(columns=torch.cat((own, own[:, :1] * 0 + size - 1, others.flatten(1)), 1), rank=rank)
+        target_columns = i.new_full((num_keys, int(rank.max()) + 1, PARAMS_PER_KEYFRAME), size)
+        target_columns[i, rank] = pose_columns[j]
+        return cls(
+            columns=torch.cat((pose_columns, pose_columns[:, :1] * 0 + size - 1, target_columns.flatten(1)), 1),
+            rank=rank,
+        )
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -355,7 +384,10 @@ class Depths:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Normal:
-    """Normal equations with the depths eliminable: B x + Eᵀ d = g, E x + C d = g_d."""
+    """The normal equations of bundle adjustment, split into camera and depth blocks for the Schur complement.
+
+    With the camera update x and the depth update d, they are B x + Eᵀ d = g and E x + C d = g_d.
+    """
 
     hessian: Float[Tensor, "M M"]
     gradient: Float[Tensor, " M"]
@@ -366,159 +398,189 @@ class Normal:
 def normal_equations(
     problem: Problem, state: State, sigma_px: float, sparsity: SchurSparsity | None, predicted: Predicted | None = None
 ) -> Normal:
-    """Builds the reweighted normal equations: M = 7 K + 1 columns, ln f last. Without `sparsity` the depths are held fixed."""
+    """Builds the robustly weighted normal equations for one Gauss-Newton step of bundle adjustment.
+
+    The camera block has 7 columns per keyframe, and a last one for the shared log focal length. Without `sparsity`, the
+    depths are held fixed.
+    """
     predicted = predicted or predict(problem, state)
     weight = (
         problem.solver_weight * in_front(predicted) * cauchy_weight(predicted.squared_error(), sigma_px) / sigma_px**2
     )
     linear = linearize(problem, state, predicted, weight)
+
+    # Each edge adds a block for its source camera, its target camera and the shared focal length.
     i, j = problem.edges.T
     size = PARAMS_PER_KEYFRAME * len(state.rotation) + 1
-    own = torch.arange(size - 1, device=i.device).view(-1, PARAMS_PER_KEYFRAME)
-    where = torch.cat((own[i], own[j], i[:, None] * 0 + size - 1), 1)
-    both = torch.cat((linear.adjoint, torch.eye(PARAMS_PER_KEYFRAME + 1).to(linear.adjoint).expand(len(i), -1, -1)), 2)
+    pose_columns = torch.arange(size - 1, device=i.device).view(-1, PARAMS_PER_KEYFRAME)
+    edge_columns = torch.cat((pose_columns[i], pose_columns[j], i[:, None] * 0 + size - 1), 1)
+    to_both_cameras = torch.cat(
+        (linear.adjoint, torch.eye(PARAMS_PER_KEYFRAME + 1).to(linear.adjoint).expand(len(i), -1, -1)), 2
+    )
     columns = linear.columns.flatten(2)
-    blocks = both.mT @ (columns @ columns.mT).to(both) @ both
-    right = (linear.residual.flatten(1)[:, None] @ columns.mT).to(both) @ both
-    new = both.new_zeros
-    at = where[:, :, None] * size + where[:, None, :]
+    blocks = to_both_cameras.mT @ (columns @ columns.mT).to(to_both_cameras) @ to_both_cameras
+    gradients = (linear.residual.flatten(1)[:, None] @ columns.mT).to(to_both_cameras) @ to_both_cameras
+
+    zeros = to_both_cameras.new_zeros
+    flat_index = edge_columns[:, :, None] * size + edge_columns[:, None, :]
     return Normal(
-        hessian=new(size * size).index_add_(0, at.flatten(), blocks.flatten()).view(size, size),
-        gradient=new(size).index_add_(0, where.flatten(), right.flatten()),
+        hessian=zeros(size * size).index_add_(0, flat_index.flatten(), blocks.flatten()).view(size, size),
+        gradient=zeros(size).index_add_(0, edge_columns.flatten(), gradients.flatten()),
         depths=None if sparsity is None else _depth_equations(linear, i, sparsity),
     )
 
 
 def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsity) -> Depths:
+    """Builds the blocks of the normal equations that involve inverse depths. `i` is each edge's source keyframe."""
     num_keys, width = sparsity.columns.shape
-    new = linear.depth.new_zeros
     num_points = linear.depth.shape[2]
+    zeros = linear.depth.new_zeros
     products = dot(linear.columns, linear.depth[:, None])
-    mixed = new(num_keys, width, num_points)
-    of_first = F.pad(linear.adjoint, (0, 1)).mT.to(products)  # the source's pose and ln f, from the target's
-    of_first[:, PARAMS_PER_KEYFRAME, PARAMS_PER_KEYFRAME] = 1
-    mixed[:, : PARAMS_PER_KEYFRAME + 1] = new(num_keys, PARAMS_PER_KEYFRAME + 1, num_points).index_add_(
-        0, i, of_first @ products
-    )
-    mixed[:, PARAMS_PER_KEYFRAME + 1 :].unflatten(1, (-1, PARAMS_PER_KEYFRAME))[i, sparsity.rank] = products[
-        :, :PARAMS_PER_KEYFRAME
-    ]
+    mixed = zeros(num_keys, width, num_points)
+
+    # The first rows couple a keyframe's depths with its own pose and with ln f.
+    source_rows = PARAMS_PER_KEYFRAME + 1
+    source_from_target = F.pad(linear.adjoint, (0, 1)).mT.to(products)
+    source_from_target[:, PARAMS_PER_KEYFRAME, PARAMS_PER_KEYFRAME] = 1
+    mixed[:, :source_rows] = zeros(num_keys, source_rows, num_points).index_add_(0, i, source_from_target @ products)
+
+    # The other rows couple them with the poses of its target keyframes.
+    target_blocks = mixed[:, source_rows:].unflatten(1, (-1, PARAMS_PER_KEYFRAME))
+    target_blocks[i, sparsity.rank] = products[:, :PARAMS_PER_KEYFRAME]
     return Depths(
         sparsity=sparsity,
         mixed=mixed,
-        diagonal=new(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.depth)),
-        gradient=new(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.residual)),
+        diagonal=zeros(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.depth)),
+        gradient=zeros(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.residual)),
     )
 
 
 def solve_step(
     normal: Normal, columns: Int[Tensor, " F"], damping: float
 ) -> tuple[Float[Tensor, " M"], Float[Tensor, "K N"] | None, Float[Tensor, "F F"]]:
-    """The step of the free columns and of the depths, and the system it came from (M = B - Σ EᵀE/C)."""
-    hessian, gradient = (
-        (normal.hessian, normal.gradient) if normal.depths is None else _eliminate_depths(normal, normal.depths)
-    )
-    diagonal = normal.hessian.diagonal()[columns]
-    system = hessian.index_select(0, columns).index_select(1, columns) + torch.diag(
-        damping * diagonal.clamp(min=1e-3) + 1e-6
-    )
+    """Solves the damped normal equations by the Schur complement. `columns` indexes the free camera parameters.
+
+    Returns the camera update, the inverse depth update (None if depths are fixed), and the reduced camera matrix.
+    """
+    depths = normal.depths
+    hessian, gradient = normal.hessian, normal.gradient
+    if depths is not None:
+        hessian, gradient = _eliminate_depths(normal, depths)
+
+    damping_terms = damping * normal.hessian.diagonal()[columns].clamp(min=1e-3) + 1e-6
+    system = hessian.index_select(0, columns).index_select(1, columns) + torch.diag(damping_terms)
     step = torch.zeros_like(normal.gradient)
     step[columns] = torch.linalg.solve_ex(system, gradient[columns])[0].nan_to_num()
-    if normal.depths is None:
+    if depths is None:
         return step, None, system
-    depths = normal.depths
-    of_rows = F.pad(step, (0, 1))[depths.sparsity.columns].to(depths.mixed)
-    back = (of_rows[:, None] @ depths.mixed)[:, 0]
-    return step, (depths.gradient - back) / depths.diagonal, system
+
+    # Substitute the camera update back to get that of the depths.
+    coupled_steps = F.pad(step, (0, 1))[depths.sparsity.columns].to(depths.mixed)
+    camera_effect = (coupled_steps[:, None] @ depths.mixed)[:, 0]
+    return step, (depths.gradient - camera_effect) / depths.diagonal, system
 
 
 def _eliminate_depths(normal: Normal, depths: Depths) -> tuple[Float[Tensor, "M M"], Float[Tensor, " M"]]:
-    """Returns the Schur complement of the depths and its gradient. An extra row takes the padding of `SchurSparsity`."""
-    at = depths.sparsity.columns
+    """Eliminates the depths by the Schur complement, and returns the reduced Hessian and gradient of the cameras."""
+    columns = depths.sparsity.columns
     scaled = depths.mixed * (-1 / depths.diagonal[:, None])
+
+    # An extra row and column absorb the padding of `SchurSparsity`.
     hessian = F.pad(normal.hessian, (0, 1, 0, 1))
     gradient = F.pad(normal.gradient, (0, 1))
-    both = (at[:, :, None] * len(hessian) + at[:, None]).flatten()
-    hessian.view(-1).index_add_(0, both, (scaled @ depths.mixed.mT).to(hessian).flatten())
-    gradient.index_add_(0, at.flatten(), (depths.gradient[:, None] @ scaled.mT).to(hessian).flatten())
+    flat_index = (columns[:, :, None] * len(hessian) + columns[:, None]).flatten()
+    hessian.view(-1).index_add_(0, flat_index, (scaled @ depths.mixed.mT).to(hessian).flatten())
+    gradient.index_add_(0, columns.flatten(), (depths.gradient[:, None] @ scaled.mT).to(hessian).flatten())
     return hessian[:-1, :-1], gradient[:-1]
 
 
 def neighbor_mean(d: Float[Tensor, "K N"], grid: tuple[int, int]) -> Float[Tensor, "K N"]:
-    """The 3x3 mean on the grid. At the border it averages the neighbors that exist."""
+    """Averages each grid point's 3x3 neighborhood. At the border, it averages the neighbors that exist."""
     image = d.view(-1, 1, *grid)
     return torch.nn.functional.avg_pool2d(image, 3, 1, 1, count_include_pad=False).view_as(d)
 
 
-def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
-    """Iteratively reweighted Gauss-Newton until the robust cost changes by less than the tolerance."""
-    columns = _free_columns(len(state.rotation), how).to(problem.edges.device)
-    sparsity = SchurSparsity.of(problem.edges, len(state.rotation)) if how.depths else None
+def solve(problem: Problem, state: State, settings: Solve) -> tuple[State, Fit]:
+    """Runs bundle adjustment by iteratively reweighted Gauss-Newton, until the robust cost stops changing.
+
+    Returns the optimized cameras and depths, and the quality of their fit.
+    """
+    columns = _free_columns(len(state.rotation), settings).to(problem.edges.device)
+    sparsity = SchurSparsity.of(problem.edges, len(state.rotation)) if settings.depths else None
     predicted = predict(problem, state)
     sigma = _noise(problem, predicted)
-    last = cost(problem, predicted, sigma)
+    previous_cost = cost(problem, predicted, sigma)
     system = None
-    for iteration in range(how.iterations):
+
+    for iteration in range(settings.iterations):
         if iteration and iteration % 3 == 0:
-            renewed = _noise(problem, predicted)
-            last = last if renewed == sigma else cost(problem, predicted, renewed)
-            sigma = renewed
-        normal = _regularize(normal_equations(problem, state, sigma, sparsity, predicted), problem, state, how)
-        step, depth_step, system = solve_step(normal, columns, how.damping)
+            new_sigma = _noise(problem, predicted)
+            previous_cost = previous_cost if new_sigma == sigma else cost(problem, predicted, new_sigma)
+            sigma = new_sigma
+
+        normal = _regularize(normal_equations(problem, state, sigma, sparsity, predicted), problem, state, settings)
+        step, depth_step, system = solve_step(normal, columns, settings.damping)
         state = _apply_step(state, step, depth_step)
         predicted = predict(problem, state)
-        now = cost(problem, predicted, sigma)
-        if abs(last - now) < how.tolerance * last:
+        current_cost = cost(problem, predicted, sigma)
+        if abs(previous_cost - current_cost) < settings.tolerance * previous_cost:
             break
-        last = now
-    std = _last_std(system) if how.focal_prior and system is not None else 0.0
-    return state, Fit(sigma_px=_noise(problem, predicted), focal_std=std)
+        previous_cost = current_cost
+
+    focal_std = _last_std(system) if settings.focal_prior and system is not None else 0.0
+    return state, Fit(sigma_px=_noise(problem, predicted), focal_std=focal_std)
 
 
 def _last_std(system: Float[Tensor, "F F"]) -> float:
-    """The standard deviation of the last unknown; infinite if the system does not constrain it."""
+    """Returns the standard deviation of the last unknown, which is infinite if the system does not constrain it."""
     last = torch.zeros_like(system[0])
     last[-1] = 1
     variance = float(torch.linalg.solve_ex(system, last)[0][-1])
     return math.sqrt(variance) if 0 <= variance < math.inf else math.inf
 
 
-def _free_columns(num_keys: int, how: Solve) -> Int[Tensor, " F"]:
-    free = how.free if how.free is not None else torch.arange(num_keys) > 0
+def _free_columns(num_keys: int, settings: Solve) -> Int[Tensor, " F"]:
+    """Returns the indices of the camera parameters that the settings allow to change."""
+    free = settings.free if settings.free is not None else torch.arange(num_keys) > 0
     pose = free[:, None].repeat(1, PARAMS_PER_KEYFRAME)
-    pose[:, :3] &= how.translations
-    pose[:, 6] &= how.zoom_frames is not None
-    return torch.cat((pose.flatten(), torch.tensor([how.focal_prior is not None]))).nonzero()[:, 0]
+    pose[:, :3] &= settings.translations
+    pose[:, 6] &= settings.zoom_frames is not None
+    return torch.cat((pose.flatten(), torch.tensor([settings.focal_prior is not None]))).nonzero()[:, 0]
 
 
-def _regularize(normal: Normal, problem: Problem, state: State, how: Solve) -> Normal:
-    """Adds the priors on the focal length and the zoom, and the smoothing of inverse depth."""
+def _regularize(normal: Normal, problem: Problem, state: State, settings: Solve) -> Normal:
+    """Adds the regularizers to the normal equations: priors on focal length and depth, and smooth zoom and depth."""
     hessian = normal.hessian.clone()
     gradient = normal.gradient.clone()
     depths = normal.depths
     zooms = slice(PARAMS_PER_KEYFRAME - 1, None, PARAMS_PER_KEYFRAME)
-    if how.focal_prior is not None:
-        mean, std = how.focal_prior
-        of_mean = torch.zeros_like(gradient)
-        of_mean[zooms] = 1 / len(state.log_focal)
-        of_mean[-1] = 1
-        hessian += of_mean[:, None] * of_mean / std**2
-        gradient += of_mean * (mean - state.log_focal.mean()) / std**2
-    if how.zoom_frames is not None:
-        bending = _bending(hessian.new_tensor(how.zoom_frames)) / ZOOM_SIGMA**2
+
+    if settings.focal_prior is not None:
+        mean, std = settings.focal_prior
+        mean_jacobian = torch.zeros_like(gradient)
+        mean_jacobian[zooms] = 1 / len(state.log_focal)
+        mean_jacobian[-1] = 1
+        hessian += mean_jacobian[:, None] * mean_jacobian / std**2
+        gradient += mean_jacobian * (mean - state.log_focal.mean()) / std**2
+
+    if settings.zoom_frames is not None:
+        bending = _bending(hessian.new_tensor(settings.zoom_frames)) / ZOOM_SIGMA**2
         hessian[zooms, zooms] += bending
         gradient[zooms] -= bending @ state.log_focal
+
     if depths is not None:
-        smooth = how.smoothing * depths.diagonal.median()
-        away = neighbor_mean(state.inverse_depth, problem.grid) - state.inverse_depth
-        if problem.prior is not None and how.prior_sigma is not None:
-            depths = _add_prior(depths, problem.prior, state.inverse_depth, how.prior_sigma)
-        depths = replace(depths, diagonal=depths.diagonal + smooth + 1e-6, gradient=depths.gradient + smooth * away)
+        smooth = settings.smoothing * depths.diagonal.median()
+        to_neighbors = neighbor_mean(state.inverse_depth, problem.grid) - state.inverse_depth
+        if problem.prior is not None and settings.prior_sigma is not None:
+            depths = _add_prior(depths, problem.prior, state.inverse_depth, settings.prior_sigma)
+        depths = replace(
+            depths, diagonal=depths.diagonal + smooth + 1e-6, gradient=depths.gradient + smooth * to_neighbors
+        )
     return Normal(hessian=hessian, gradient=gradient, depths=depths)
 
 
 def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
-    """The quadratic form that integrates the squared second derivative of values at these times, which may be in any order."""
+    """Returns the quadratic form that integrates the squared second derivative of values at these (unsorted) times."""
     times, order = times.sort()
     speed = torch.eye(len(times)).to(times)[order].diff(dim=0) / times.diff()[:, None]
     change = speed.diff(dim=0)
@@ -526,23 +588,29 @@ def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
 
 
 def _add_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K N"], sigma: float) -> Depths:
-    """Adds a robust pull towards the prior, at the scale that fits each keyframe best.
+    """Adds a robust term to the normal equations that pulls the inverse depths `d` towards a network's prediction.
 
-    Its weight is constant, and that of the flow grows with the square of the parallax: so the prior fades where it is not needed.
+    The term's weight is constant, while that of the flow grows with the square of the parallax. So the prior fades
+    where it is not needed.
     """
-    known = prior > 0
+    has_prior = prior > 0
     log_ratio = (d / prior.clamp(min=1e-6)).log()
-    measured = known * (1 - cauchy_weight(depths.diagonal * d**2, 1 / sigma)) + 1e-9
-    log_scale = torch.where(known, log_ratio, torch.nan).nanmedian(1, keepdim=True).values.nan_to_num()
+
+    # Fit the prior's scale in each keyframe, mainly to the points whose depth the flow constrains.
+    measured = has_prior * (1 - cauchy_weight(depths.diagonal * d**2, 1 / sigma)) + 1e-9
+    log_scale = torch.where(has_prior, log_ratio, torch.nan).nanmedian(1, keepdim=True).values.nan_to_num()
     weight = measured * cauchy_weight((log_ratio - log_scale) ** 2, PRIOR_OUTLIER)
-    log_scale = (weight * log_ratio * known).sum(1, keepdim=True) / weight.sum(1, keepdim=True)
+    log_scale = (weight * log_ratio * has_prior).sum(1, keepdim=True) / weight.sum(1, keepdim=True)
+
     expected = (prior * log_scale.exp()).clamp(min=1e-3)
-    weight = known * cauchy_weight((log_ratio - log_scale) ** 2, PRIOR_OUTLIER) / (sigma * expected.clamp(min=0.5)) ** 2
+    weight = (
+        has_prior * cauchy_weight((log_ratio - log_scale) ** 2, PRIOR_OUTLIER) / (sigma * expected.clamp(min=0.5)) ** 2
+    )
     return replace(depths, diagonal=depths.diagonal + weight, gradient=depths.gradient + weight * (expected - d))
 
 
 def _apply_step(state: State, step: Float[Tensor, " M"], depth_step: Float[Tensor, "K N"] | None) -> State:
-    """Applies a clamped update to the state, and fixes the free scale of the world."""
+    """Applies a clamped Gauss-Newton update to the poses, focal lengths and inverse depths."""
     pose = step[:-1].view(-1, PARAMS_PER_KEYFRAME)
     pose = pose * (MAX_POSE_STEP / pose.abs().max().clamp(min=MAX_POSE_STEP))
     update = rotate(pose[:, 3:6])
@@ -551,7 +619,10 @@ def _apply_step(state: State, step: Float[Tensor, " M"], depth_step: Float[Tenso
     log_focal = state.log_focal + pose[:, 6] + step[-1].clamp(-MAX_LOG_FOCAL_STEP, MAX_LOG_FOCAL_STEP)
     if depth_step is None:
         return replace(state, rotation=rotation, translation=translation, log_focal=log_focal)
-    longest = 0.5 * state.inverse_depth.clamp(min=1)
-    d = (state.inverse_depth + depth_step.clamp(-longest, longest)).clamp(1e-3, MAX_INVERSE_DEPTH)
+
+    max_step = 0.5 * state.inverse_depth.clamp(min=1)
+    d = (state.inverse_depth + depth_step.clamp(-max_step, max_step)).clamp(1e-3, MAX_INVERSE_DEPTH)
+
+    # The world's scale is free, so keep the median inverse depth at 1.
     scale = d.median()
     return State(rotation=rotation, translation=translation * scale, inverse_depth=d / scale, log_focal=log_focal)

@@ -16,9 +16,13 @@ LOW_PARALLAX_PX = 1.5
 BORDER = 2
 """The width of the frame's border, in points of the coarse grid."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
-"""The least `agreeing_border` and `inlier_separation` of a solution that fits the background, and not an object or a mixture."""
+"""The least `agreeing_border` and `inlier_separation` of a solution that fits the background, and not an object or a
+mixture."""
 STILL_BORDER = 0.3
-"""The still share of the border above which a camera is static. Measured: 0.35 and more if it is, below 0.1 if it moves."""
+"""The still share of the border above which a camera is static.
+
+Measured: 0.35 and more if it is, below 0.1 if it moves.
+"""
 MAX_ROTATION_RESIDUAL_PX = 0.8
 """The largest median residual of a rotation-only model, in pixels. A larger one means useful parallax."""
 MIN_ROTATION_AGREEMENT = 0.8
@@ -31,17 +35,20 @@ MIN_TRACKED_SHARE, MAX_TRACKED_ERROR_PX = 0.05, 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class Agreement:
-    """Inlier statistics of the flow under a solution with translation and depth."""
+    """Inlier statistics that show how much of the optical flow the estimated cameras and depths explain."""
 
     agreeing: float
     """Share of the flow's weight within max(1, 4σ) pixels."""
     agreeing_border: float
     """Share of the weight along the frame's border within max(1, 4σ) pixels."""
     inlier_separation: float
-    """Inliers within max(1, 4σ) pixels over those within twice that. Near 1, inliers and outliers are well separated."""
+    """Inliers within max(1, 4σ) pixels over those within twice that.
+
+    Near 1, inliers and outliers are well separated.
+    """
 
     def is_unreliable(self, least: float) -> bool:
-        """Whether the solution may fit an object rather than the background: it explains less than `least` of the flow.
+        """Returns whether the cameras explain less than the share `least` of the flow, and so may follow an object.
 
         A background behind large objects is exempt: it still covers most of the border, and its outliers are far off.
         """
@@ -50,74 +57,83 @@ class Agreement:
 
 
 def far(problem: Problem) -> Bool[Tensor, " E"]:
-    """True for the edges between keyframes at least 2 apart; for all edges if there are no such ones."""
+    """Marks the edges between keyframes at least 2 apart, or all edges if there are no such edges."""
     apart = (problem.edges[:, 0] - problem.edges[:, 1]).abs() >= 2
     return apart if apart.any() else torch.ones_like(apart)
 
 
 def median_residual(problem: Problem, state: State) -> float:
-    """Median over edges of each edge's median |r| of confident points."""
+    """Returns the median reprojection error of confident points in pixels, taken per edge and then over edges."""
     size = bundle.predict(problem, state).residual.norm(dim=1)
     return _median_of_medians(size, problem.weight)
 
 
 def median_flow(problem: Problem) -> float:
-    """Median over edges of each edge's median flow of confident points."""
+    """Returns the median flow length of confident points in pixels, taken per edge and then over edges."""
     return _median_of_medians((problem.target - problem.points).norm(dim=-1), problem.weight)
 
 
 def still_border(problem: Problem) -> float:
-    """The weighted share of the border without flow, or of its lower half if that is less; the 20th percentile over edges.
+    """Measures the share of the image border that has no optical flow, which is high for a static camera.
 
-    A near object can fill most of a frame, but rarely its border, even if it keeps pace with the camera. The lower half is tested
-    by itself because sky and mountains stand still for a moving camera too.
+    A near object can fill most of a frame, but rarely its border, even if it keeps pace with the camera. The result is
+    the 20th percentile over keyframe pairs.
     """
-    ring, lower = (where.to(problem.points.device) for where in border_points(problem.grid))
+    border, lower_border = (mask.to(problem.points.device) for mask in border_points(problem.grid))
     still = (problem.target - problem.points).norm(dim=-1) < STILL_PX
 
-    def share(where: Bool[Tensor, " N"]) -> Float[Tensor, " E"]:
-        weight = problem.weight[:, where]
-        return (weight * still[:, where]).sum(1) / weight.sum(1).clamp(min=1e-9)
+    def share(mask: Bool[Tensor, " N"]) -> Float[Tensor, " E"]:
+        weight = problem.weight[:, mask]
+        return (weight * still[:, mask]).sum(1) / weight.sum(1).clamp(min=1e-9)
 
-    both = torch.minimum(share(ring), share(lower))
-    return float(torch.quantile(both, BORDER_QUANTILE))
+    # The lower half is also tested alone, because sky and mountains stand still for a moving camera too.
+    shares = torch.minimum(share(border), share(lower_border))
+    return float(torch.quantile(shares, BORDER_QUANTILE))
 
 
 def border_points(grid: tuple[int, int]) -> tuple[Bool[Tensor, " N"], Bool[Tensor, " N"]]:
-    """The points along the frame's border, and those of them in its lower half."""
+    """Returns two masks of the grid points: the whole image border, and its lower half."""
     rows, columns = grid
     row, column = torch.arange(rows)[:, None], torch.arange(columns)[None]
     ring = (row < BORDER) | (row >= rows - BORDER) | (column < BORDER) | (column >= columns - BORDER)
     return ring.flatten(), (ring & (row >= rows / 2)).flatten()
 
 
-def _median_of_medians(size: Float[Tensor, "E N"], weight: Float[Tensor, "E N"]) -> float:
-    confident = torch.where(weight > bundle.CONFIDENT, size, torch.nan)
-    each = confident.nanmedian(dim=1).values
-    middle = each.nanmedian()
-    return float(middle) if middle.isfinite() else float(size.median())
+def _median_of_medians(lengths: Float[Tensor, "E N"], weight: Float[Tensor, "E N"]) -> float:
+    confident = torch.where(weight > bundle.CONFIDENT, lengths, torch.nan)
+    edge_medians = confident.nanmedian(dim=1).values
+    median = edge_medians.nanmedian()
+    return float(median) if median.isfinite() else float(lengths.median())
 
 
 def parallax_spread(problem: Problem, state: State) -> float:
-    """The spread of the flow that translation adds: 90th minus 10th percentile, median over edges."""
+    """Measures the parallax in pixels: how much the flow caused by camera translation varies across the image.
+
+    The result is the 90th minus the 10th percentile of that flow's length, as the median over keyframe pairs.
+    """
     rotation_only = replace(
         state, translation=torch.zeros_like(state.translation), inverse_depth=torch.zeros_like(state.inverse_depth)
     )
-    added = (bundle.predict(problem, state).residual - bundle.predict(problem, rotation_only).residual).norm(dim=1)
-    ends = torch.quantile(added, added.new_tensor([0.1, 0.9]), dim=1)
-    return float((ends[1] - ends[0]).median())
+    translation_flow = (bundle.predict(problem, state).residual - bundle.predict(problem, rotation_only).residual).norm(
+        dim=1
+    )
+    quantiles = torch.quantile(translation_flow, translation_flow.new_tensor([0.1, 0.9]), dim=1)
+    return float((quantiles[1] - quantiles[0]).median())
 
 
 def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
-    size = bundle.predict(problem, state).residual.norm(dim=1)
+    """Measures the share of the optical flow that the cameras and depths explain, overall and at the image border."""
+    error_px = bundle.predict(problem, state).residual.norm(dim=1)
     threshold = max(1.0, 4 * sigma_px)
-    ring = border_points(problem.grid)[0].to(size.device)
-    near = problem.weight * (size < threshold)
+    border = border_points(problem.grid)[0].to(error_px.device)
+    inlier_weight = problem.weight * (error_px < threshold)
     total = problem.weight.sum()
     return Agreement(
-        agreeing=float(near.sum() / total.clamp(min=1e-9)),
-        agreeing_border=float(near[:, ring].sum() / problem.weight[:, ring].sum().clamp(min=1e-9)),
-        inlier_separation=float(near.sum() / (problem.weight * (size < 2 * threshold)).sum().clamp(min=1e-9)),
+        agreeing=float(inlier_weight.sum() / total.clamp(min=1e-9)),
+        agreeing_border=float(inlier_weight[:, border].sum() / problem.weight[:, border].sum().clamp(min=1e-9)),
+        inlier_separation=float(
+            inlier_weight.sum() / (problem.weight * (error_px < 2 * threshold)).sum().clamp(min=1e-9)
+        ),
     )
 
 
@@ -137,24 +153,29 @@ def loses_tracking(problem: Problem, state: State) -> bool:
 
 
 def is_static(problem: Problem) -> bool:
-    """Whether the camera is static, so that only objects move."""
+    """Returns whether the camera is static, so that only objects move."""
     return median_flow(problem) < STILL_PX or still_border(problem) > STILL_BORDER
 
 
 def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float) -> bool:
-    """Whether the rotation model explains about as much as the full one: a pixel of parallax is useless for depth.
+    """Returns whether a rotation-only camera explains the flow about as well as the `full` solution with translation.
 
-    It must explain as much of the frame too, because a large object that keeps pace with the camera seems only to rotate.
+    A pixel of parallax is useless for depth. The inlier shares are compared as well as the residuals, because a large
+    object that keeps pace with the camera seems only to rotate.
     """
-    left_px = median_residual(problem, rotating)
-    if left_px >= min(2 * max(sigma_px, median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
+    residual_px = median_residual(problem, rotating)
+    if residual_px >= min(2 * max(sigma_px, median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
         return False
-    of_rotating, of_full = (agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
-    return of_rotating > MIN_ROTATION_AGREEMENT * of_full
+    rotating_share, full_share = (agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
+    return rotating_share > MIN_ROTATION_AGREEMENT * full_share
 
 
 def ground_cue(problem: Problem, state: State, static: Float[Tensor, "K N"]) -> float:
-    """The correlation of inverse depth with the image row among the static points: positive where the ground is in front."""
+    """Computes the correlation between inverse depth and image row over the static points.
+
+    It is positive if the bottom of the image is nearer, as with a ground plane. That tells a scene from its
+    depth-reversed twin.
+    """
     weight = torch.zeros_like(static).index_add_(0, problem.edges[:, 0], problem.weight) * static + 1e-9
     d, row = (
         values - (weight * values).sum(1, keepdim=True) / weight.sum(1, keepdim=True)

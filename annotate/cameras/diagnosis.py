@@ -27,41 +27,55 @@ MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.3
 
 
 def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
-    """The stage that gives `cameras.degenerate`. Flags that the cameras' own source has set are kept."""
+    """Checks a clip's cameras against its optical flow, and returns quality scores and warning flags.
+
+    The flags, such as "static_camera" or "poor_fit", become `cameras.degenerate`. Flags that the camera estimator has
+    already set are kept.
+    """
     cameras = clip.cameras
     assert cameras is not None
     assert clip.attached is not None
     flags = ["static_camera"]
     scores = {}
-    may_be_invented = clip.raw_depth is None or clip.raw_depth.from_network
+    depth_is_estimated = clip.raw_depth is None or clip.raw_depth.from_network
+
     if len(clip.rgb) > 1:
         # An uncertain attached region is left out too: cameras that do not explain the rest are then unreliable.
         views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
         views = replace(views, known_intrinsics=intrinsics)
         focal_px = float(np.median(intrinsics[:, 0]))
-        flags, scores = _diagnose(views, cameras, focal_px, carried=clip.attached.region is not None)
+        flags, scores = _diagnose(views, cameras, focal_px, has_attached=clip.attached.region is not None)
         if IMPORTED in clip.scores and _misses_camera_motion(views, cameras, focal_px):
             flags.append("poor_fit")
         given_px = focal_px if cameras.focal_source == "given" else None
-        if may_be_invented and "static_camera" not in flags and flat.is_planar(views.far, given_px):
+        if depth_is_estimated and "static_camera" not in flags and flat.is_planar(views.far, given_px):
             flags.append("planar")
-    if may_be_invented and flat.is_drawn(clip.rgb[len(clip.rgb) // 2]):
+
+    if depth_is_estimated and flat.is_drawn(clip.rgb[len(clip.rgb) // 2]):
         flags.append("drawn")
     if (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
         flags.append("focal_weak")
     if cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min():
         flags.append("zoom")
+
     scores = {f"cameras_{name}": value for name, value in scores.items()}
     return Labels(camera_flags=tuple(dict.fromkeys([*flags, *cameras.flags])), scores=scores)
 
 
-def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool) -> tuple[list[str], dict[str, float]]:
+def _diagnose(
+    views: Views, cameras: Cameras, focal_px: float, *, has_attached: bool
+) -> tuple[list[str], dict[str, float]]:
+    """Scores how well camera poses explain the flow between keyframes, and returns the warning flags and the scores.
+
+    `has_attached` says that part of the image seems fixed to the camera, like a car's hood, so the camera should move.
+    """
     far = views.far
     state, fit = _solve_depth(views, cameras, focal_px)
     scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
-    if (cameras.world_from_cam == np.eye(4)).all() or (not carried and degenerate.is_static(far)):
-        return ["static_camera", "dynamic_dominated"] if carried else ["static_camera"], scores
+    if (cameras.world_from_cam == np.eye(4)).all() or (not has_attached and degenerate.is_static(far)):
+        return ["static_camera", "dynamic_dominated"] if has_attached else ["static_camera"], scores
+
     agreement = degenerate.agreement(far, state, fit.sigma_px)
     _, confidence, cycle_px = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
     scores |= {
@@ -74,9 +88,11 @@ def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool)
         "cycle_px": float(cycle_px.median()),
         "ground": degenerate.ground_cue(far, state, epipolar.static_by_residual(far, state, fit.sigma_px)),
     }
+
     if not cameras.world_from_cam[:, :3, 3].any():
-        misses_scene = carried and degenerate.agreement(far, state, COMMON_NOISE_PX).is_unreliable(MIN_EXPLAINED)
+        misses_scene = has_attached and degenerate.agreement(far, state, COMMON_NOISE_PX).is_unreliable(MIN_EXPLAINED)
         return ["rotation_only", "dynamic_dominated"] if misses_scene else ["rotation_only"], scores
+
     rotating, _ = initialization.rotating(views.coarse, len(views.keys), state.focal)
     only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
     tests = {
@@ -98,7 +114,10 @@ def _misses_camera_motion(views: Views, cameras: Cameras, focal_px: float) -> bo
 
 
 def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:
-    """The keyframes' poses in the unit of the median depth, and the depth that fits them best."""
+    """Fits the keyframes' depths to the flow with the camera poses held fixed, so that the poses can be scored.
+
+    Returns the solver's state, scaled to a median depth of 1, and the quality of the fit.
+    """
     assert views.known_intrinsics is not None
     unit = triangulate.median_depth(views.pairs, cameras.world_from_cam, views.known_intrinsics)
     poses = torch.from_numpy(camera.invert(cameras.world_from_cam[views.keys]))
@@ -108,7 +127,8 @@ def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State
         inverse_depth=torch.ones(len(poses), len(views.coarse.points)),
         log_focal=poses.new_full((len(poses),), math.log(focal_px)),
     )
-    how = Solve(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
-    state, _ = bundle.solve(views.coarse, state, how)
+
+    settings = Solve(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
+    state, _ = bundle.solve(views.coarse, state, settings)
     inliers = epipolar.reweight(views.coarse, epipolar.static_by_residual(views.coarse, state, COMMON_NOISE_PX))
-    return bundle.solve(inliers, state, how)  # so that objects without a mask do not count as noise
+    return bundle.solve(inliers, state, settings)  # so that objects without a mask do not count as noise

@@ -26,7 +26,7 @@ MIN_PAN_PER_ZOOM = 3.0
 
 
 def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal) -> Solution | None:
-    """Returns a camera that only rotates and zooms, if that is more plausible than travel.
+    """Checks whether an estimated camera translation is really a pan or a zoom from a tripod.
 
     Args:
         views: The clip's flow, and a network's depth if there is one.
@@ -34,6 +34,9 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
         calibrated: That solution with its final focal length. It no longer fits the flow if the prior has pulled the
             focal length away from a long lens.
         focal: The prior on the focal length.
+
+    Returns:
+        The solution that only rotates and zooms if it is the more plausible one, and otherwise None.
     """
     if focal.is_given:
         return None
@@ -69,11 +72,12 @@ def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor,
 
 
 def _fit_tripod(views: Views, focal: Focal, start_px: float) -> Solution:
+    """Fits a camera that only rotates and zooms, starting from the focal length `start_px`."""
     problem = views.coarse
-    how = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
-    state, _ = initialization.solve_roughly(problem, State.start(problem, len(views.keys), start_px), how)
+    settings = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    state, _ = initialization.solve_roughly(problem, State.start(problem, len(views.keys), start_px), settings)
     return Solution.of(
-        problem, *initialization.solve_roughly(problem, state, focal.free_in(replace(how, iterations=30)))
+        problem, *initialization.solve_roughly(problem, state, focal.free_in(replace(settings, iterations=30)))
     )
 
 

@@ -8,33 +8,48 @@ from .bundle import CONFIDENT, Problem
 from .epipolar import FEWEST_POINTS
 
 FIELDS_OF_VIEW_DEG = np.geomspace(20, 110, 9)
-"""The fields of view of plausible lenses. Below 14°, where `curate` flags a lens too, a pan looks more like a sliding image."""
+"""The fields of view of plausible lenses.
+
+Below 14°, where `curate` flags a lens too, a pan looks more like a sliding image.
+"""
 MAX_RELIEF_PX, MIN_BEND_PX = 1.0, 0.07
 """The largest residual of a homography on a planar scene, and the precision of a fitted homography, in pixels."""
 MIN_FILLED = 0.4
-"""The share of flat colors in a drawing. Screens and drawings have 0.5 to 0.8; of 78 real videos only a dark one had as much."""
+"""The share of flat colors in a drawing.
+
+Screens and drawings have 0.5 to 0.8; of 78 real videos only a dark one had as much.
+"""
 
 Points = Float64[np.ndarray, "N 2"]
 
 
 def is_planar(problem: Problem, given_focal_px: float | None) -> bool:
-    """Whether one homography explains the flow, and no rotation of a plausible lens does, even if it zooms."""
+    """Returns whether the camera films a flat surface, such as a poster or a screen.
+
+    That is so if a homography explains the flow, but a pan or zoom with any plausible focal length does not.
+    """
     focals = [*(max(problem.size) / 2 / np.tan(np.radians(FIELDS_OF_VIEW_DEG) / 2)), *filter(None, [given_focal_px])]
     center = np.array(problem.size[::-1]) / 2
-    found = []
-    for edge in problem.edges.diff().abs()[:, 0].argsort(descending=True, stable=True)[:6]:
-        seen = problem.weight[edge] > CONFIDENT
-        start, end = (uv[seen].double().numpy() - center for uv in (problem.points, problem.target[edge]))
-        if len(start) >= FEWEST_POINTS and (homography := cv2.findHomography(start, end, cv2.LMEDS)[0]) is not None:
+    longest_edges = problem.edges.diff().abs()[:, 0].argsort(descending=True, stable=True)[:6]
+
+    errors = []
+    for edge in longest_edges:
+        confident = problem.weight[edge] > CONFIDENT
+        start, end = (uv[confident].double().numpy() - center for uv in (problem.points, problem.target[edge]))
+        if len(start) < FEWEST_POINTS:
+            continue
+        homography = cv2.findHomography(start, end, cv2.LMEDS)[0]
+        if homography is not None:
             fitted = cv2.perspectiveTransform(start[None], homography)[0]
             relief = np.quantile(np.linalg.norm(fitted - end, axis=1), 0.85)  # the rest may be objects without a mask
             rotated = (_rotate_towards(start, fitted, focal) for focal in focals)
-            found.append([relief, *(_distance_of_shapes(points, fitted) for points in (start, *rotated))])
-    if not found:
+            errors.append([relief, *(_distance_of_shapes(points, fitted) for points in (start, *rotated))])
+    if not errors:
         return False
-    relief, of_sliding, *of_rotations = np.median(found, axis=0).tolist()
+
+    relief, sliding_error, *rotation_errors = np.median(errors, axis=0).tolist()
     # the homography averages out the noise of the flow, so it tells a sliding image from a pan by less than that noise
-    return relief < MAX_RELIEF_PX and min(of_rotations) > max(2.5 * min(relief, of_sliding), MIN_BEND_PX)
+    return relief < MAX_RELIEF_PX and min(rotation_errors) > max(2.5 * min(relief, sliding_error), MIN_BEND_PX)
 
 
 def _rotate_towards(start: Points, end: Points, focal_px: float) -> Points:
@@ -47,17 +62,18 @@ def _rotate_towards(start: Points, end: Points, focal_px: float) -> Points:
 
 
 def _distance_of_shapes(points: Points, target: Points) -> float:
-    """The median residual after a 2-D similarity transform has aligned the points with the target."""
+    """Returns the median residual after a 2-D similarity transform has aligned the points with the target."""
     a, b = ((uv - uv.mean(0)) @ (1, 1j) for uv in (points, target))
     return float(np.median(np.abs(a * np.vdot(a, b) / np.vdot(a, a) - b)))
 
 
 def is_drawn(rgb: UInt8[np.ndarray, "H W 3"]) -> bool:
-    """Whether a frame consists of flat colors and sharp edges, where light and texture would leave gradual changes."""
+    """Returns whether an image looks like a drawing or a slide: flat colors and sharp edges, with little shading."""
     gray = cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY)
     shares = np.bincount(gray.ravel(), minlength=256) / gray.size
     usual = np.median(np.lib.stride_tricks.sliding_window_view(np.pad(shares, 10, "reflect"), 21), axis=1)
     filled = (shares - 2 * usual).clip(min=0).sum()  # a flat color is a spike of the histogram
+
     contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
     sharp = contrast > 40
     gradual = (contrast > 2) & (cv2.dilate(sharp.view(np.uint8), np.ones((5, 5), np.uint8)) == 0)

@@ -1,4 +1,7 @@
-"""Cameras by dense bundle adjustment on optical flow, with one focal length for the clip unless it zooms. Their scale is free."""
+"""Cameras by dense bundle adjustment on optical flow, with one focal length for the clip unless it zooms.
+
+Their scale is free.
+"""
 
 import math
 from dataclasses import dataclass, replace
@@ -38,6 +41,8 @@ class FlowBA(Annotator):
 
 @dataclass(frozen=True)
 class _FlowBA:
+    """Estimates a clip's cameras by dense bundle adjustment, with the options of `FlowBA`."""
+
     config: FlowBA
 
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
@@ -50,31 +55,38 @@ class _FlowBA:
         views = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus))
         raw = clip.raw_depth
         size = views.pairs.size
-        known = self._known_intrinsics(clip)
+        known_intrinsics = self._known_intrinsics(clip)
         assert clip.attached is not None
-        if has_attached := clip.attached.is_certain:
+        has_attached = clip.attached.is_certain
+        if has_attached:
             views = attached.without_attached(views, clip.attached)
-        if known is not None:
-            views = replace(views, known_intrinsics=camera.resized(known, clip.shape[1:], size))
+        if known_intrinsics is not None:
+            views = replace(views, known_intrinsics=camera.resized(known_intrinsics, clip.shape[1:], size))
+
+        # The solver works on downscaled frames.
         scale = size[1] / clip.shape[2]
-        given_px = None if known is None else scale * float(known[0])
+        given_px = None if known_intrinsics is None else scale * float(known_intrinsics[0])
         network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
-        found = estimate(views, Focal.known(given_px, network_px, views.long_side), has_attached=has_attached)
-        centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in found.focal.px * found.zoom])
+        estimated = estimate(views, Focal.known(given_px, network_px, views.long_side), has_attached=has_attached)
+
+        if known_intrinsics is None:
+            centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])
+            intrinsics = camera.resized(centered, size, clip.shape[1:])
+        else:
+            intrinsics = np.tile(known_intrinsics, (len(clip.rgb), 1))
         cameras = Cameras(
-            world_from_cam=found.world_from_cam,
-            intrinsics=camera.resized(centered, size, clip.shape[1:])
-            if known is None
-            else np.tile(known, (len(clip.rgb), 1)),
+            world_from_cam=estimated.world_from_cam,
+            intrinsics=intrinsics,
             metric=False,
             source=f"flow_ba({flow.source})",
-            degenerate=",".join(found.flags) or None,
-            focal_source=found.focal.source,
-            focal_rel_ci=found.focal.rel_sigma,
+            degenerate=",".join(estimated.flags) or None,
+            focal_source=estimated.focal.source,
+            focal_rel_ci=estimated.focal.rel_sigma,
         )
         return Labels(cameras=cameras)
 
     def _known_intrinsics(self, clip: AnnotatedClip) -> np.ndarray | None:
+        """Returns the intrinsics that came with the clip, else those of the configured field of view, else None."""
         fov = self.config.horizontal_fov_deg
         if clip.known_intrinsics is not None or fov is None:
             return clip.known_intrinsics

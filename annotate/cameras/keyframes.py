@@ -25,11 +25,15 @@ KEYFRAME_LIMITS = (36, 300)
 MAX_GAP = 4
 """The longest edge, counted in keyframes."""
 NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
-"""For a frame near a keyframe: the least share of confident flow, and the largest median and 80th percentile, in long sides."""
+"""For a frame near a keyframe: the least share of confident flow, and the largest median and 80th percentile, in long
+sides."""
 
 
 def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:
-    """A grid of blocks, as square as the size allows, and their centers (u, v) in row order."""
+    """Lays a regular grid of sample points over an image, with `long_side_points` of them along its long side.
+
+    Returns the grid's (rows, columns), and the pixel coordinates (u, v) of the cell centers in row-major order.
+    """
     height, width = size
     block = max(size) / long_side_points
     rows, columns = max(round(height / block), 2), max(round(width / block), 2)
@@ -42,38 +46,46 @@ def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int,
 
 
 def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side: int) -> PairFlows:
-    """The flow of a clip at a working size, with its keyframes and their edges.
+    """Returns the clip's flow cache for frames of at most `long_side` pixels, with its keyframe graph filled in.
 
-    They decide which pairs are computed directly. So they are chosen before any other use, and do not depend on who asks first.
+    Flow between keyframes is refined, and not only chained. The keyframes are therefore chosen before any
+    other use of the cache, so that its results do not depend on which stage asks first.
     """
     pairs = PairFlows.of(rgb, flow).at_most(long_side)
     if not pairs.keyframes:
         pairs.keyframes = keys = choose(pairs)
-        pairs.compare(both for a, b in pairwise(keys) for both in ((a, b), (b, a)))
+        pairs.compare(pair for a, b in pairwise(keys) for pair in ((a, b), (b, a)))
         pairs.keyframe_edges = _choose_edges(pairs, keys)
     return pairs
 
 
 def choose(pairs: PairFlows) -> list[int]:
-    """Chooses keyframes: the first and last frame, and others whose median flow to each other is about 0.025 of the long side."""
+    """Chooses the keyframes for bundle adjustment, and returns their frame numbers, including the first and the last.
+
+    A keyframe is added whenever the flow from the previous one would become too large or too unreliable.
+    """
     num_frames = len(pairs.rgb)
     long_side = max(pairs.size)
     _, points = point_grid(pairs.size, 40)
+
     keys = [0]
     t = 1
     while t < num_frames:
         flow, confidence, _ = pairs.at_points(np.array([[keys[-1], t]]), points)
-        moved = flow[0].norm(dim=-1)[confidence[0] > 0.5] / long_side
-        is_confident = len(moved) >= NEAR_CONFIDENT * len(points)
-        near = is_confident and moved.median() <= NEAR_MEDIAN and moved.quantile(0.8) <= NEAR_FAST
-        if near or t == keys[-1] + 1:
+        flow_lengths = flow[0].norm(dim=-1)[confidence[0] > 0.5] / long_side
+        is_confident = len(flow_lengths) >= NEAR_CONFIDENT * len(points)
+        is_near = is_confident and flow_lengths.median() <= NEAR_MEDIAN and flow_lengths.quantile(0.8) <= NEAR_FAST
+        if is_near or t == keys[-1] + 1:
             t += 1
-        if not near:
+        if not is_near:
             keys.append(t - 1)
+
+    # The last frame is a keyframe, and replaces one directly before it.
     if len(keys) > 1 and keys[-1] == num_frames - 2:
         keys.pop()
     if keys[-1] != num_frames - 1:
         keys.append(num_frames - 1)
+
     if len(keys) < MIN_KEYFRAMES:
         return pick_evenly(list(range(num_frames)), MIN_KEYFRAMES)
     max_keyframes = int(np.clip(MAX_KEYFRAME_SHARE * num_frames, *KEYFRAME_LIMITS))
@@ -81,7 +93,11 @@ def choose(pairs: PairFlows) -> list[int]:
 
 
 def around(keys: list[int], t: int) -> list[int]:
-    """Indices of the nearest keyframes, at most two to each side; for a keyframe, its neighbors and those `MAX_GAP` away."""
+    """Chooses up to four keyframes to match frame `t` against, and returns their indices into `keys`.
+
+    A frame between keyframes gets the two nearest on each side. A keyframe gets its neighbors, and the keyframes up to
+    `MAX_GAP` away.
+    """
     after = int(np.searchsorted(keys, t))
     if keys[after] != t:
         outer = [k for k in (after - 2, after + 1) if 0 <= k < len(keys)]
@@ -103,9 +119,15 @@ def make_problem(
     long_side_points: int,
     intrinsics: Float[np.ndarray, "*frames 4"] | None = None,
 ) -> Problem:
-    """Samples the flows of these edges at the grid points; the weight is their confidence.
+    """Builds a bundle adjustment problem by sampling the flow between keyframes on a grid, weighted by its confidence.
 
-    Given `intrinsics`, of the clip or of each frame, the flow is converted to a centered camera with their median focal length.
+    Args:
+        pairs: The clip's flow.
+        keys: The frame numbers of the keyframes.
+        edges: The pairs of keyframes to use, as indices into `keys`.
+        long_side_points: The number of grid points along the image's long side.
+        intrinsics: The known intrinsics of the clip or of each frame. The flow is then converted to a camera with
+            their median focal length and a centered principal point.
     """
     grid, points = point_grid(pairs.size, long_side_points)
     frames = np.array(keys)[edges]
@@ -129,32 +151,39 @@ def make_problem(
 def _seen_by_centered_camera(
     pairs: PairFlows, frames: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], intrinsics: np.ndarray
 ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
-    """The flow targets, their confidence and uncertainty at the grid points of a centered camera with the median focal length."""
+    """Converts flow from the real intrinsics to the solver's camera, which is centered and has one focal length.
+
+    Returns each grid point's position in the second frame of each pair, and the flow's confidence and uncertainty.
+    """
     real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
     focal_px = float(np.median(intrinsics[..., 0]))
     height, width = pairs.size
     centered = points.new_tensor((focal_px, focal_px, width / 2, height / 2))
+
     target = points.new_empty(len(frames), *points.shape)
     confidence = points.new_empty(len(frames), len(points))
     uncertainty = torch.empty_like(confidence)
-    for first in np.unique(frames[:, 0]):
-        own = frames[:, 0] == first
-        uv = camera.project(camera.rays(points, centered), real[first])
-        flow, sure, _ = pairs.at_points(frames[own], uv)
-        target[own] = camera.project(camera.rays(uv + flow, real[frames[own, 1], None]), centered)
-        confidence[own] = sure * warp.in_bounds(uv, height, width)
-        uncertainty[own] = pairs.uncertainty_at(frames[own], uv)
+    for source_frame in np.unique(frames[:, 0]):
+        rows = frames[:, 0] == source_frame
+        uv = camera.project(camera.rays(points, centered), real[source_frame])
+        flow, flow_confidence, _ = pairs.at_points(frames[rows], uv)
+        target[rows] = camera.project(camera.rays(uv + flow, real[frames[rows, 1], None]), centered)
+        confidence[rows] = flow_confidence * warp.in_bounds(uv, height, width)
+        uncertainty[rows] = pairs.uncertainty_at(frames[rows], uv)
     return target, confidence, uncertainty
 
 
 def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """The edges, both ways, between keyframes 1, 2 and `MAX_GAP` apart; long ones only if over 25 % of points are confident.
+    """Builds the keyframe graph, with edges in both directions between keyframes that are 1, 2 and `MAX_GAP` apart.
 
-    Edges of length 2 add little to most clips, but without them a moving object in a telephoto shot bends the trajectory's end.
+    Edges of length 2 add little to most clips, but without them a moving object in a telephoto shot bends the
+    trajectory's end.
     """
     count = len(keys)
     edges = np.array([(a, a + gap) for gap in (1, 2, MAX_GAP) for a in range(count - gap)], np.int64).reshape(-1, 2)
     edges = np.concatenate((edges, edges[:, ::-1]))
+
+    # An edge that skips keyframes is kept only if enough of its flow is confident.
     _, points = point_grid(pairs.size, 20)
     _, confidence, _ = pairs.at_points(np.array(keys)[edges], points)
     share = (confidence > 0.5).double().mean(1).numpy()

@@ -1,7 +1,7 @@
 """The cameras of a clip by flow alone: bundle adjustment from several starts, and a choice among their solutions.
 
-The solution that explains most of the flow wins. Flow alone cannot tell a scene from its mirror image in depth when the parallax is
-small, so the winner is then compared with its mirrored twin.
+The solution that explains most of the flow wins. Flow alone cannot tell a scene from its mirror image in depth when the
+parallax is small, so the winner is then compared with its mirrored twin.
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,21 +19,30 @@ from .views import Views
 START_FOCAL_FACTORS = (1.05, 1.5, 0.78)
 """Focal lengths to start from, as multiples of the guess."""
 COMMON_NOISE_PX = 0.4
-"""The noise scale, in pixels, at which all solutions are compared. At its own scale, a poor fit would have as many inliers."""
+"""The noise scale, in pixels, at which all solutions are compared.
+
+At its own scale, a poor fit would have as many inliers.
+"""
 SAME_SOLUTION = 0.01
 """The mean difference in static weights below which two solutions count as the same."""
 MIN_EXPLAINED = 0.75
-"""The share of explained flow below which further starts are tried, because the best solution may be that of a large object."""
+"""The share of explained flow below which further starts are tried, because the best solution may be that of a large
+object."""
 MIN_GROUND_CUE = 0.4
 """The correlation of inverse depth with the image row that tells a scene from its mirror image in depth."""
 MAX_REFITS = 30
-"""The most refits on inliers. With a long lens, the inliers may hardly grow for twenty refits before an object drops out."""
+"""The most refits on inliers.
+
+With a long lens, the inliers may hardly grow for twenty refits before an object drops out.
+"""
 TIE_RATIO = 0.9
 """The ratio of two solutions' explained flow above which the flow cannot rule out the worse one."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Solution:
+    """A result of bundle adjustment: cameras and depths, the quality of the fit, and each point's inlier weight."""
+
     state: State
     fit: Fit
     static: Float[Tensor, "K N"]
@@ -45,9 +54,11 @@ class Solution:
 
 
 def search(views: Views, focal: Focal) -> Solution:
-    """The best solution on the coarse grid."""
+    """Runs coarse bundle adjustment from several initializations, and returns the solution that explains most flow."""
     problem = views.coarse
     best = refit_on_inliers(problem, best_of(problem, _starts(views, focal)), focal)
+
+    # A solution with many outliers may have followed a large moving object.
     if _agreement(views, best).agreeing < MIN_EXPLAINED:
         best = _refit_at_fixed_noise(problem, best, focal)
     if _agreement(views, best).is_unreliable(MIN_EXPLAINED):
@@ -56,83 +67,97 @@ def search(views: Views, focal: Focal) -> Solution:
 
 
 def best_of(problem: Problem, solutions: Iterable[Solution]) -> Solution:
-    return max(solutions, key=lambda one: explained(problem, one.state))
+    return max(solutions, key=lambda solution: explained(problem, solution.state))
 
 
 def explained(problem: Problem, state: State) -> float:
-    """The share of the flow's weight that a solution explains at the common noise."""
+    """Returns the weighted share of the flow that a solution explains, at a noise scale common to all solutions."""
     return area(problem, epipolar.static_by_residual(problem, state, COMMON_NOISE_PX))
 
 
 def area(problem: Problem, static: Float[Tensor, "K N"]) -> float:
-    """The share of the flow's weight that is static."""
+    """Returns the share of the flow's weight that lies on static points."""
     return float((problem.weight * static[problem.edges[:, 0]]).sum() / problem.weight.sum().clamp(min=1e-9))
 
 
-def refit_on_inliers(problem: Problem, found: Solution, focal: Focal) -> Solution:
-    """Refits a solution on its inliers while they grow, which gradually excludes a moving object that biased it."""
-    how = focal.free_in(Solve(iterations=15, tolerance=1e-5))
+def refit_on_inliers(problem: Problem, solution: Solution, focal: Focal) -> Solution:
+    """Repeats bundle adjustment on the inliers while their share grows, which gradually excludes a moving object."""
+    settings = focal.free_in(Solve(iterations=15, tolerance=1e-5))
     for _ in range(MAX_REFITS):
-        last = found
-        found = Solution.of(problem, *bundle.solve(epipolar.reweight(problem, last.static), last.state, how))
-        if area(problem, found.static) <= area(problem, last.static):
+        previous = solution
+        inliers = epipolar.reweight(problem, previous.static)
+        solution = Solution.of(problem, *bundle.solve(inliers, previous.state, settings))
+        if area(problem, solution.static) <= area(problem, previous.static):
             break
-    return found
+    return solution
 
 
-def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Solution, bool]:
-    """The solution or its mirror image in depth, and whether the choice is a guess.
+def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[Solution, bool]:
+    """Resolves the depth-reversal ambiguity of low parallax, by comparing a solution with its near-far mirrored twin.
 
-    The flow decides if it can. Otherwise the solution with the ground in front wins.
+    Returns the better of the two, and whether that choice is only a guess.
     """
-    if (ground := degenerate.ground_cue(problem, found.state, found.static)) > MIN_GROUND_CUE:
-        return found, False
-    d = found.state.inverse_depth
+    ground = degenerate.ground_cue(problem, solution.state, solution.static)
+    if ground > MIN_GROUND_CUE:
+        return solution, False
+
+    d = solution.state.inverse_depth
     mirrored = (2 * d.median(1, keepdim=True).values - d).clamp(0.1, 3)
-    inliers = epipolar.reweight(problem, found.static)
+    inliers = epipolar.reweight(problem, solution.static)
     twin = refit_on_inliers(
-        problem, Solution.of(problem, *initialization.from_depth(inliers, mirrored, found.state.focal)), focal
+        problem, Solution.of(problem, *initialization.from_depth(inliers, mirrored, solution.state.focal)), focal
     )
-    ours = explained(problem, found.state)
-    theirs = explained(problem, twin.state)
-    has_flipped_back = (found.static * (d - 1).sign() * (twin.state.inverse_depth - 1).sign()).sum() > 0
-    if has_flipped_back or min(ours, theirs) < TIE_RATIO * max(ours, theirs):
-        better = found if ours >= theirs else twin
+
+    # The flow decides if it can.
+    share = explained(problem, solution.state)
+    twin_share = explained(problem, twin.state)
+    has_flipped_back = (solution.static * (d - 1).sign() * (twin.state.inverse_depth - 1).sign()).sum() > 0
+    if has_flipped_back or min(share, twin_share) < TIE_RATIO * max(share, twin_share):
+        better = solution if share >= twin_share else twin
         return better, False
+
+    # Otherwise, prefer the solution in which the bottom of the image is nearer.
     twin_ground = degenerate.ground_cue(problem, twin.state, twin.static)
-    better = found if ground >= twin_ground else twin
+    better = solution if ground >= twin_ground else twin
     is_guess = abs(ground - twin_ground) < MIN_GROUND_CUE
     return better, is_guess
 
 
-def solve_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Solution]:
-    """Yields solutions fitted to the outliers of `found`, and to the slowest points, which are mostly the background."""
-    outliers = epipolar.reweight(problem, 1 - found.static)
+def solve_parts(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
+    """Yields alternative camera solutions, in case `solution` has followed a moving object instead of the background.
+
+    They start from its outliers, and from the points with the least flow, which are mostly background.
+    """
+    outliers = epipolar.reweight(problem, 1 - solution.static)
     slowest = initialization.slowest(problem)
     focals = _focals(focal)
-    for part, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
-        first = _first_solution(part, initialization.before_a_plane(part, len(found.static), focal_px), focal)
+    for subset, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
+        first = _first_solution(subset, initialization.before_a_plane(subset, len(solution.static), focal_px), focal)
         yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, Solution.of(problem, *first), focal), focal)
 
 
 def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
-    """Yields solutions from a plane, then from essential matrices for each focal length, until two agree and explain enough."""
+    """Yields bundle adjustment solutions from different initializations, until two agree and explain enough flow.
+
+    The first initialization is a planar scene. The others use essential matrices, with different focal lengths.
+    """
     problem = views.coarse
     num_keys = len(views.keys)
     focals = _focals(focal)
-    begins = [
+    initializations = [
         (initialization.before_a_plane, focals[0]),
         *((initialization.by_two_views, f) for f in (*focals[1:], focals[0])),
     ]
-    seen: list[Tensor] = []
-    for begin, focal_px in begins:
-        found = Solution.of(problem, *_first_solution(problem, begin(problem, num_keys, focal_px), focal))
-        yield found
-        static = epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)
-        is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in seen)
-        if is_repeated and not _agreement(views, found).is_unreliable(MIN_EXPLAINED):
+
+    earlier_inliers: list[Tensor] = []
+    for initialize, focal_px in initializations:
+        solution = Solution.of(problem, *_first_solution(problem, initialize(problem, num_keys, focal_px), focal))
+        yield solution
+        static = epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)
+        is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in earlier_inliers)
+        if is_repeated and not _agreement(views, solution).is_unreliable(MIN_EXPLAINED):
             return
-        seen.append(static)
+        earlier_inliers.append(static)
 
 
 def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State, Fit]:
@@ -143,15 +168,15 @@ def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State
     return bundle.solve(problem, state, focal.free_in(Solve(iterations=8, tolerance=1e-3)))
 
 
-def _refit_at_fixed_noise(problem: Problem, found: Solution, focal: Focal) -> Solution:
-    """Refits a solution on its inliers at the common noise: by its own noise, a bent solution rejects too much."""
+def _refit_at_fixed_noise(problem: Problem, solution: Solution, focal: Focal) -> Solution:
+    """Refits a solution on its inliers at `COMMON_NOISE_PX`. At its own noise, a biased solution rejects too much."""
     return refit_on_inliers(
-        problem, replace(found, static=epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)), focal
+        problem, replace(solution, static=epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)), focal
     )
 
 
-def _agreement(views: Views, found: Solution) -> degenerate.Agreement:
-    return degenerate.agreement(views.far, found.state, found.fit.sigma_px)
+def _agreement(views: Views, solution: Solution) -> degenerate.Agreement:
+    return degenerate.agreement(views.far, solution.state, solution.fit.sigma_px)
 
 
 def _focals(focal: Focal) -> list[float]:

@@ -1,4 +1,7 @@
-"""Detects a tripod or a steady hand by comparing frames directly, because flow drags the background along with a large person."""
+"""Detects a tripod or a steady hand by comparing frames directly.
+
+Flow is not used for this, because it drags the background along with a large person.
+"""
 
 import itertools
 from typing import NamedTuple
@@ -20,22 +23,31 @@ MIN_CORRELATION = 0.9
 MIN_VARIANCE = 4.0
 """The variance of gray levels below which a window has too little texture to be compared."""
 MIN_BORDER_SHARE = 0.08
-"""The least unchanged share of a steady camera's border. Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves."""
+"""The least unchanged share of a steady camera's border.
+
+Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves.
+"""
 STEADY_PX = 0.6
-"""The rotation model's residual below which there is no parallax, and the image motion below which there is no rotation."""
+"""The rotation model's residual below which there is no parallax, and the image motion below which there is no
+rotation."""
 
 
 def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
-    """The rotation model of a background that hardly moves, if there is one and the model explains it."""
+    """Detects a nearly still camera, as on a tripod, and fits its small rotations to the unchanged background.
+
+    Returns None if too little of the image border stays unchanged, or if rotation does not explain the flow there.
+    """
     problem = views.coarse
     compared = keyframes.pick_evenly(views.keys, 9)
     if len(compared) < 3:
         return None
+
     weight = None if views.weight is None else views.at_points(views.weight, compared, problem)
-    often, border_share = background(views.pairs.rgb[compared], problem.points, problem.grid, weight)
+    unchanged_rate, border_share = background(views.pairs.rgb[compared], problem.points, problem.grid, weight)
     if border_share < MIN_BORDER_SHARE:
         return None
-    steady = epipolar.reweight(problem, often.to(problem.weight).expand(len(views.keys), -1))
+
+    steady = epipolar.reweight(problem, unchanged_rate.to(problem.weight).expand(len(views.keys), -1))
     state, fit = bundle.solve(
         steady, State.start(steady, len(views.keys), focal_px, inverse_depth=0.0), initialization.ROTATING
     )
@@ -43,6 +55,7 @@ def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
 
 
 def is_still(state: State) -> bool:
+    """Returns whether the camera's rotation shifts the image by less than `STEADY_PX`."""
     return float(bundle.logarithm(state.rotation @ state.rotation[0].mT).norm(dim=-1).max()) * state.focal < STEADY_PX
 
 
@@ -52,10 +65,10 @@ def background(
     grid: tuple[int, int],
     weight: Float[Tensor, "K N"] | None = None,
 ) -> tuple[Float[Tensor, " N"], float]:
-    """How often each point's window is unchanged between frames, 0 to 1, and the unchanged share of the frame's border.
+    """Finds the parts of the image that stay unchanged, by correlating patches between all non-adjacent frames.
 
-    All pairs of non-adjacent frames are compared. The share is weighted by texture, and is the 20th percentile over the pairs. The
-    border's lower half counts instead if its share is less, because the sky stands still for a moving camera too.
+    Returns how often each grid point's patch is unchanged (0 to 1), and the unchanged share of the image border. That
+    share is weighted by texture, and is the 20th percentile over the frame pairs.
     """
     column, row = points.long().T.cpu().numpy()
     windows = [_window_moments(frame) for frame in frames]
@@ -66,12 +79,13 @@ def background(
     )
     texture = torch.stack([textures[i] * (1 if weight is None else weight[i]) for i, _ in pairs])
 
-    def share(where: Tensor) -> Float[Tensor, " P"]:
-        return (texture * same)[:, where].sum(1) / texture[:, where].sum(1).clamp(min=1e-9)
+    def share(mask: Tensor) -> Float[Tensor, " P"]:
+        return (texture * same)[:, mask].sum(1) / texture[:, mask].sum(1).clamp(min=1e-9)
 
+    # The border's lower half is also tested alone, because the sky stands still for a moving camera too.
     whole, lower = map(share, degenerate.border_points(grid))
-    often = (texture * same).sum(0) / texture.sum(0).clamp(min=1e-9)
-    return often, float(torch.quantile(torch.minimum(whole, lower), degenerate.BORDER_QUANTILE))
+    unchanged_rate = (texture * same).sum(0) / texture.sum(0).clamp(min=1e-9)
+    return unchanged_rate, float(torch.quantile(torch.minimum(whole, lower), degenerate.BORDER_QUANTILE))
 
 
 class Moments(NamedTuple):
@@ -89,7 +103,7 @@ def _window_moments(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
 
 
 def _cornerness(moments: Moments) -> Float32[np.ndarray, "H W"]:
-    """The Shi-Tomasi corner response, mapped to 0..1. It is low on blank walls and straight lines, which hide some shifts."""
+    """Computes the Shi-Tomasi corner response from 0 to 1. It is low on blank walls and lines, which hide shifts."""
     least = cv2.cornerMinEigenVal(moments.gray, 9).clip(min=0)
     return least / (least + 0.1 * np.median(least[::4, ::4]) + 1e-12) * (moments.variance > MIN_VARIANCE)
 

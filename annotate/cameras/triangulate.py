@@ -1,4 +1,4 @@
-"""Inverse depth from known cameras and flow: every grid point by itself, against its neighbors in time."""
+"""Triangulates inverse depth from known cameras and optical flow, for each grid point independently."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -28,12 +28,16 @@ OUTLIER_PX = 0.5
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Triangulation:
-    """The triangulated points of a grid. Inverse depth is in the unit of the cameras' translations; noise can make it negative."""
+    """Inverse depth maps that were triangulated from optical flow and known cameras, with their reliability.
+
+    The inverse depth is in the unit of the cameras' translations. Noise can make it negative.
+    """
 
     frames: list[int]
     inverse_depth: Float32[np.ndarray, "K h w"]
     precision: Float32[np.ndarray, "K h w"]
-    """1 / variance of the inverse depth, if flow errors were independent; 0 where fewer than two other frames see a point."""
+    """1 / variance of the inverse depth, if flow errors were independent; 0 where fewer than two other frames see a
+    point."""
     is_outlier: Bool[np.ndarray, "K h w"]
     """True where no static point at any depth has the observed flow."""
     median_depth: float
@@ -43,7 +47,10 @@ class Triangulation:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Observations:
-    """A frame's grid points in J other cameras, where they lie at `rotated + translation * inverse_depth`."""
+    """The flow matches of one frame's N grid points in J other frames, from which their depth is triangulated.
+
+    In each other camera, a point lies at `rotated + translation * inverse_depth`, up to scale.
+    """
 
     rotated: Float[Tensor, "J 3 N"]
     translation: Float[Tensor, "J 3 1"]
@@ -55,14 +62,14 @@ class _Observations:
     flow_px: Float[Tensor, "J N"]
 
     def linear(self) -> Float[Tensor, " N"]:
-        """The inverse depth by linear least squares, which needs no start."""
+        """Solves for the inverse depths by linear least squares, which needs no initial value."""
         ray = camera.rays(self.target.mT, self.intrinsics).mT[:, :2]
         factor = self.translation[:, :2] - ray * self.translation[:, 2:]
         rest = ray * self.rotated[:, 2:] - self.rotated[:, :2]
         return (self.weight * dot(factor, rest)).sum(0) / (self.weight * dot(factor, factor)).sum(0).clamp(min=1e-12)
 
     def linearized(self, d: Float[Tensor, " N"]) -> tuple[Float[Tensor, "J 2 N"], Float[Tensor, "J 2 N"]]:
-        """The residuals at this inverse depth, and the Jacobian of the prediction."""
+        """Returns the reprojection residuals at the inverse depths `d`, and the Jacobian of the projection."""
         p_cam = torch.addcmul(self.rotated, self.translation, d).mT
         jacobian = camera.projected_motion(p_cam, self.translation.mT, self.intrinsics, NEAR_Z)
         return self.target - camera.project(p_cam, self.intrinsics, NEAR_Z).mT, jacobian.mT
@@ -80,20 +87,30 @@ class _FrameMaps(NamedTuple):
 def triangulate(
     pairs: PairFlows, cameras: Cameras, size: tuple[int, ...], spacing_px: int, frames: Sequence[int] | None = None
 ) -> Triangulation:
-    """Triangulates some or all frames of a clip of at least two, whose height and width are `size`.
+    """Triangulates inverse depth maps from a clip's optical flow and known cameras.
 
-    The grid has this spacing in pixels of `pairs`.
+    Args:
+        pairs: The flow of a clip of at least two frames, possibly downscaled.
+        cameras: The clip's cameras.
+        size: The height and width that the cameras' intrinsics refer to.
+        spacing_px: The distance between triangulated points, in pixels of `pairs`.
+        frames: The frames to triangulate. The default is all of them.
     """
     frames = list(frames or range(len(pairs.rgb)))
     intrinsics = camera.resized(cameras.intrinsics, size, pairs.size)
     unit = median_depth(pairs, cameras.world_from_cam, intrinsics)
     grid, points = keyframes.point_grid(pairs.size, max(pairs.size) // spacing_px)
-    found = []
+
+    # The solver's limits assume a median depth of 1.
+    frame_maps = []
     for t in frames:
-        seen = _observe(pairs, cameras.world_from_cam, intrinsics, t, points)
-        seen = replace(seen, translation=seen.translation / unit)
-        found.append(_evaluate(seen, _solve(seen), grid, min_views=min(2, len(seen.weight))))
-    d, precision, is_outlier, noise = (np.stack(part) for part in zip(*found))
+        observations = _observe(pairs, cameras.world_from_cam, intrinsics, t, points)
+        observations = replace(observations, translation=observations.translation / unit)
+        frame_maps.append(
+            _evaluate(observations, _solve(observations), grid, min_views=min(2, len(observations.weight)))
+        )
+
+    d, precision, is_outlier, noise = (np.stack(maps) for maps in zip(*frame_maps))
     return Triangulation(
         frames=frames,
         inverse_depth=d / np.float32(unit),
@@ -105,27 +122,31 @@ def triangulate(
 
 
 def outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T h w"]:
-    """True where the flow to the adjacent frames contradicts a valid depth `z`, at every second pixel of `pairs`."""
+    """Marks the pixels whose depth `z` contradicts the optical flow to the adjacent frames, if the scene is static.
+
+    The masks have half the resolution of the flow, and are false where the depth is invalid.
+    """
     intrinsics = camera.resized(cameras.intrinsics, z.shape[1:], pairs.size)
     grid, points = keyframes.point_grid(pairs.size, max(pairs.size) // 2)
-    found = []
+    masks = []
     for t, depth in enumerate(warping.resized(z, grid, cv2.INTER_NEAREST_EXACT)):
-        seen = _observe(pairs, cameras.world_from_cam, intrinsics, t, points, with_keyframes=False)
+        observations = _observe(pairs, cameras.world_from_cam, intrinsics, t, points, with_keyframes=False)
         d = torch.from_numpy((depth > 0) / depth.clip(min=1e-6)).flatten()
-        found.append(_evaluate(seen, d, grid, min_views=1).is_outlier & (depth > 0))
-    return np.stack(found)
+        masks.append(_evaluate(observations, d, grid, min_views=1).is_outlier & (depth > 0))
+    return np.stack(masks)
 
 
 def median_depth(
     pairs: PairFlows, world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]
 ) -> float:
-    """The median triangulated depth, in the unit of the cameras' translations; 1 if there is no parallax."""
+    """Estimates the scene's median depth by triangulation, in the cameras' unit. Returns 1 if there is no parallax."""
     _, points = keyframes.point_grid(pairs.size, 20)
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
-        seen = _observe(pairs, world_from_cam, intrinsics, t, points)
-        d = seen.linear()[seen.confidence.sum(0) > 0.5]
-        if (positive := d[d > 0]).numel():
+        observations = _observe(pairs, world_from_cam, intrinsics, t, points)
+        d = observations.linear()[observations.confidence.sum(0) > 0.5]
+        positive = d[d > 0]
+        if positive.numel():
             medians.append(float(positive.median()))
     return 1 / float(np.median(medians)) if medians else 1.0
 
@@ -139,11 +160,15 @@ def _observe(
     *,
     with_keyframes: bool = True,
 ) -> _Observations:
-    """Collects a frame's observations from the adjacent frames, and from the keyframes around, which have more parallax."""
+    """Collects the flow matches and relative poses that are needed to triangulate the `points` of frame `t`.
+
+    They come from the adjacent frames and, optionally, from nearby keyframes, which have more parallax.
+    """
     others = [j for j in (t - 1, t + 1) if 0 <= j < len(pairs.rgb)]
     if with_keyframes:
         keys = pairs.keyframes
         others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.around(keys, t))]))
+
     frames = np.array([(t, j) for j in others], np.int64)
     flow, confidence, _ = pairs.at_points(frames, points)
     factor = certainty(pairs.uncertainty_at(frames, points))
@@ -159,32 +184,41 @@ def _observe(
     )
 
 
-def _solve(seen: _Observations) -> Float[Tensor, " N"]:
-    """The inverse depth by robust Gauss-Newton, with a kernel that narrows."""
-    d = seen.linear().clamp(-2, MAX_INVERSE_DEPTH)
+def _solve(observations: _Observations) -> Float[Tensor, " N"]:
+    """Triangulates each point's inverse depth: a linear solution, then Gauss-Newton with a narrowing robust kernel."""
+    d = observations.linear().clamp(-2, MAX_INVERSE_DEPTH)
     for width in (4, 2):
-        residual, jacobian = seen.linearized(d)
+        residual, jacobian = observations.linearized(d)
         squared = dot(residual, residual)
-        weight = seen.weight * cauchy_weight(squared, width * _noise(seen, squared))
+        weight = observations.weight * cauchy_weight(squared, width * _noise(observations, squared))
         hessian = (weight * dot(jacobian, jacobian)).sum(0)
         step = (weight * dot(jacobian, residual)).sum(0) / (hessian + 1e-4 * hessian.mean() + 1e-9)
         d = (d + step.clamp(-0.5, 0.5)).clamp(-2, MAX_INVERSE_DEPTH)
     return d
 
 
-def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int], min_views: int) -> _FrameMaps:
-    """Judges this inverse depth of one frame by the frame's flow."""
-    residual, jacobian = seen.linearized(d)
+def _evaluate(observations: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int], min_views: int) -> _FrameMaps:
+    """Computes a precision map and an outlier mask for a frame's inverse depths `d`, from their reprojection errors.
+
+    A point with confident flow to fewer than `min_views` other frames gets zero precision, and is no outlier.
+    """
+    residual, jacobian = observations.linearized(d)
     squared = dot(residual, residual)
-    noise = _noise(seen, squared)
-    is_seen = (seen.confidence > CONFIDENT).sum(0) >= min_views
-    misfit = ((seen.weight * squared.clamp(max=100)).sum(0) / seen.weight.sum(0).clamp(min=1e-6)).view(grid).numpy()
-    # A point's own residuals show where flow fails, as on a wet road. They are too few to do without the frame's noise.
-    own = torch.from_numpy(cv2.blur(misfit, (3, 3))).flatten()
-    variance = (noise**2 + own + (ERROR_SHARE * seen.flow_px) ** 2) / 2
-    precision = (seen.weight * dot(jacobian, jacobian) / variance).sum(0)
+    noise = _noise(observations, squared)
+    is_seen = (observations.confidence > CONFIDENT).sum(0) >= min_views
+    misfit = (
+        ((observations.weight * squared.clamp(max=100)).sum(0) / observations.weight.sum(0).clamp(min=1e-6))
+        .view(grid)
+        .numpy()
+    )
+
+    # Local residuals show where flow fails, as on a wet road. They are too few to replace the frame's noise.
+    local_misfit = torch.from_numpy(cv2.blur(misfit, (3, 3))).flatten()
+    variance = (noise**2 + local_misfit + (ERROR_SHARE * observations.flow_px) ** 2) / 2
+    precision = (observations.weight * dot(jacobian, jacobian) / variance).sum(0)
+
     error = torch.from_numpy(cv2.medianBlur(misfit, 5)).flatten().sqrt()
-    is_outlier = error > 2 * noise + OUTLIER_PX + ERROR_SHARE * seen.flow_px.mean(0)
+    is_outlier = error > 2 * noise + OUTLIER_PX + ERROR_SHARE * observations.flow_px.mean(0)
     return _FrameMaps(
         inverse_depth=d.view(grid).numpy(),
         precision=(precision * is_seen).view(grid).numpy(),
@@ -193,5 +227,5 @@ def _evaluate(seen: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int]
     )
 
 
-def _noise(seen: _Observations, squared: Float[Tensor, "J N"]) -> float:
-    return noise_px(squared[:, ::5], seen.confidence[:, ::5], MIN_NOISE_PX)
+def _noise(observations: _Observations, squared: Float[Tensor, "J N"]) -> float:
+    return noise_px(squared[:, ::5], observations.confidence[:, ::5], MIN_NOISE_PX)

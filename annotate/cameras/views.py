@@ -1,4 +1,4 @@
-"""The inputs of camera estimation: keyframes, the flow between them at grid points, and the weight of each grid point."""
+"""The inputs of camera estimation: keyframes, the flow between them at grid points, and each point's weight."""
 
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -28,7 +28,10 @@ SMEAR_PX = 6
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Views:
-    """A clip's flow, weights and depth prior at the working size. All coordinates are in pixels of `pairs`."""
+    """The inputs of camera estimation: a clip's downscaled flow, pixel weights and optional network depth.
+
+    All coordinates are in pixels of `pairs`.
+    """
 
     pairs: PairFlows
     weight: Float32[np.ndarray, "T h w"] | None = None
@@ -36,22 +39,34 @@ class Views:
     prior: Float32[np.ndarray, "T h2 w2"] | None = None
     """A network's inverse depth; 0 where it is not known."""
     known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
-    """The intrinsics of the clip or of each frame. Measurements are moved to the one centered camera of bundle adjustment."""
+    """The intrinsics of the clip or of each frame.
+
+    Measurements are moved to the one centered camera of bundle adjustment.
+    """
     device: str = "cpu"
 
     @classmethod
     def of(cls, clip: AnnotatedClip, flow: FlowModel, long_side_px: int, device: str = "cpu") -> "Views":
-        """The views of a clip, without its overlays and with little weight on what can move."""
+        """Prepares a clip for camera estimation: chooses keyframes, weights the pixels, and interpolates network depth.
+
+        Overlays such as subtitles get no weight, and objects that may move get very little.
+        """
         pairs = keyframes.with_keyframes(clip.rgb, flow, long_side_px)
-        movable = clip.motion.dynamic if clip.motion else clip.instances.ids > 0 if clip.instances else None
+        movable = None
+        if clip.motion:
+            movable = clip.motion.dynamic
+        elif clip.instances:
+            movable = clip.instances.ids > 0
+
         weight = None
         kernel = np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)
-        for masks, inside in ((movable, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
+        for masks, mask_weight in ((movable, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
             if masks is not None and masks.any():
                 grown = np.stack(
-                    [cv2.dilate(one.view(np.uint8), kernel) for one in warping.resized_mask(masks, pairs.size)]
+                    [cv2.dilate(mask.view(np.uint8), kernel) for mask in warping.resized_mask(masks, pairs.size)]
                 )
-                weight = np.where(grown, np.float32(inside), np.float32(1) if weight is None else weight)
+                weight = np.where(grown, np.float32(mask_weight), np.float32(1) if weight is None else weight)
+
         raw = clip.raw_depth
         prior = None
         if raw is not None and raw.valid.any() and clip.flow is not None:
@@ -61,7 +76,7 @@ class Views:
         return cls(pairs=pairs, weight=weight, prior=prior, device=device)
 
     def without(self, region: Bool[np.ndarray, "rows columns"]) -> "Views":
-        """The views with no weight on a region of every frame, which is given at any size."""
+        """Returns a copy with no weight on a region of every frame. The region's mask may have any size."""
         kept = cv2.resize((~region).astype(np.float32), self.pairs.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
         weight = np.broadcast_to(kept, self.pairs.rgb.shape[:3]) if self.weight is None else self.weight * kept
         return replace(self, weight=weight)
@@ -93,7 +108,10 @@ class Views:
         return self.coarse.only(degenerate.far(self.coarse))
 
     def problem(self, frames: list[int], edges: Int64[np.ndarray, "E 2"], long_side_points: int) -> Problem:
-        """The measurements of these edges, which index `frames`."""
+        """Builds the bundle adjustment problem for the frame pairs `edges`, with the pixel weights and the depth prior.
+
+        `edges` holds indices into `frames`. The grid has `long_side_points` points along the image's long side.
+        """
         problem = keyframes.make_problem(self.pairs, frames, edges, long_side_points, self.known_intrinsics)
         if self.weight is not None:
             weight = self.at_points(self.weight, frames, problem)
@@ -105,7 +123,7 @@ class Views:
     def at_points(
         self, maps: Float32[np.ndarray, "T h w"], frames: list[int], problem: Problem
     ) -> Float[Tensor, "K N"]:
-        """The values of maps of any size at the grid points."""
+        """Samples per-frame maps of any resolution at the problem's grid points."""
         scale = np.array(maps.shape[:0:-1]) / self.pairs.size[::-1]
         column, row = (problem.points.cpu().numpy() * scale).astype(int).T
         return torch.from_numpy(maps[np.array(frames)[:, None], row, column])

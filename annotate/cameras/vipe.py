@@ -1,6 +1,7 @@
-"""The options of ViPE, which gives cameras, near-metric depth and movable instances of a clip (docs/external-models.md).
+"""The options of ViPE, which gives cameras, near-metric depth and movable instances (docs/external-models.md).
 
-ViPE runs in an environment of its own: it compiles CUDA code, pins other versions, and has AGPL and non-commercial parts.
+ViPE runs in an environment of its own: it compiles CUDA code, pins other versions, and has AGPL and non-commercial
+parts.
 """
 
 from pathlib import Path
@@ -63,6 +64,7 @@ class Vipe(Annotator):
     @field_validator("preset", mode="before")
     @classmethod
     def _has_a_pinhole_camera(cls, preset: Any) -> Any:
+        """Rejects ViPE's panorama preset, because worldreel stores only pinhole cameras."""
         if preset == "panorama":
             raise InputError(
                 "ViPE's panorama pipeline gives 360° cameras, expected pinhole cameras; render perspective views of the video first"
@@ -76,7 +78,7 @@ class Vipe(Annotator):
         return *super().stages(key), *([masks] if self.semantic_masks else [])
 
     def networks(self) -> tuple[Network, ...]:
-        """The weights that ViPE loads with this preset and these overrides."""
+        """Lists the weights that ViPE loads with this preset and these overrides."""
         if self.command:
             return ()
         return vipe_weights.networks(vipe_weights.settings(self.preset, self._overrides()), self.weights_dir)
@@ -97,6 +99,7 @@ class Vipe(Annotator):
         self.check()
         if not self.command:
             vipe_installation.check(self.python, vipe_weights.settings(self.preset, self._overrides()))
+
         for network in self.networks():
             if self.weights_dir and weights.find(network) is None:
                 raise InputError(
@@ -107,7 +110,7 @@ class Vipe(Annotator):
         return Session(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
 
     def _attempts(self) -> dict[tuple[str, ...], str]:
-        """The commands to try, with their presets: first the configured one, then lighter ones that need no other weights."""
+        """Maps the commands to try to their presets: the configured one, then lighter ones with no further weights."""
         without_video_model = self.changed(preset="no_vda") if self.preset == "default" and self.dense_depth else self
         attempts = (self, without_video_model, self.changed(dense_depth=False))
         script = self.command or (self.python, drivers.SCRIPTS["vipe.py"])
@@ -117,6 +120,7 @@ class Vipe(Annotator):
         return self.overrides if self.dense_depth else (*self.overrides, f"{vipe_weights.DENSE_DEPTH}=null")
 
     def _environment(self) -> dict[str, str]:
+        """Returns the environment variables that make ViPE load its weights offline, if `weights_dir` is set."""
         if not self.weights_dir:
             return {}
         folder = Path(self.weights_dir)
@@ -130,9 +134,12 @@ class Vipe(Annotator):
 
 def _mark_instances(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     """Labels every instance as dynamic. Raises InputError if ViPE gave no instances."""
-    if (found := clip.instances) is None:
+    instances = clip.instances
+    if instances is None:
         raise InputError(
             f"{clip.id}: ViPE gave no instances (object masks), but cameras.semantic_masks needs them. Set "
             "cameras.preset=default."
         )
-    return Labels(dynamic=Dynamic(mask=found.ids > 0, instances=found, sky=found.sky, source=found.source))
+    return Labels(
+        dynamic=Dynamic(mask=instances.ids > 0, instances=instances, sky=instances.sky, source=instances.source)
+    )

@@ -1,4 +1,7 @@
-"""Detects a zoom. It looks much like a step forward, so it is accepted only if it is large and fits the flow clearly better."""
+"""Detects a zoom.
+
+It looks much like a step forward, so it is accepted only if it is large and fits the flow clearly better.
+"""
 
 from dataclasses import replace
 
@@ -9,24 +12,30 @@ from .search import Solution
 from .views import Views
 
 MIN_ZOOM = 1.08
-"""The least ratio of longest to shortest focal length that counts as a zoom. Flow errors and focus breathing stay below it."""
+"""The least ratio of longest to shortest focal length that counts as a zoom.
+
+Flow errors and focus breathing stay below it.
+"""
 MAX_COST = 0.93
 """The largest cost of a zoom, relative to a constant focal length. In compressed video a step forward reaches 0.95."""
 
 
 def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
-    """Fits rotation and zoom; None unless that explains the flow as well as `moving`, which takes a zoom for an approaching plane.
+    """Tests whether the camera zooms from a fixed position, which the solver may have mistaken for forward motion.
 
-    A pan and zoom over a photo fits only with a very long lens, which then replaces the prior on the focal length.
+    Returns the zooming solution and its focal length if it explains the flow as well as the translating solution
+    `moving`, and otherwise None.
     """
     if focal.is_given:
         return None
     problem = views.coarse
-    how = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    settings = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
     state = bundle.State.start(problem, len(views.keys), focal.px)
+
+    # A pan and zoom over a photo fits only with a very long lens, so the second pass frees the focal length.
     for is_free in (False, True):
         state, fit = initialization.solve_roughly(
-            problem, state, focal.free_in(replace(how, iterations=30)) if is_free else how
+            problem, state, focal.free_in(replace(settings, iterations=30)) if is_free else settings
         )
         if state.zoom < MIN_ZOOM:
             break
@@ -36,16 +45,23 @@ def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution,
     return None
 
 
-def while_moving(views: Views, constant: Solution, focal: Focal, how: Solve) -> Solution | None:
-    """Fits a zoom for a translating camera; None unless it is clearly better than the `constant` solution."""
+def while_moving(views: Views, constant: Solution, focal: Focal, settings: Solve) -> Solution | None:
+    """Fits a varying focal length for a translating camera.
+
+    Returns None unless the zoom is large and fits clearly better than the solution with a `constant` focal length.
+    """
     if focal.is_given:
         return None
     problem = views.coarse
-    how = focal.free_in(replace(how, tolerance=1e-3))
+    settings = focal.free_in(replace(settings, tolerance=1e-3))
+
     inliers = epipolar.reweight(problem, epipolar.static_by_residual(problem, constant.state, search.COMMON_NOISE_PX))
-    state, fit = bundle.solve(inliers, constant.state, replace(how, zoom_frames=views.keys))
+    state, fit = bundle.solve(inliers, constant.state, replace(settings, zoom_frames=views.keys))
     if state.zoom < MIN_ZOOM:
         return None
-    rival, _ = bundle.solve(inliers, constant.state, how)
-    ours, theirs = (bundle.cost(inliers, bundle.predict(inliers, one), fit.sigma_px) for one in (state, rival))
-    return Solution.of(problem, state, fit) if ours < MAX_COST * theirs else None
+
+    without_zoom, _ = bundle.solve(inliers, constant.state, settings)
+    zoom_cost, constant_cost = (
+        bundle.cost(inliers, bundle.predict(inliers, candidate), fit.sigma_px) for candidate in (state, without_zoom)
+    )
+    return Solution.of(problem, state, fit) if zoom_cost < MAX_COST * constant_cost else None
