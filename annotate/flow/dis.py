@@ -1,4 +1,4 @@
-"""OpenCV's dense inverse search: optical flow without weights, in hundredths of a second (Kroeger et al., ECCV 2016)."""
+"""OpenCV's dense inverse search: fast optical flow without weights (Kroeger et al., ECCV 2016)."""
 
 import math
 from collections.abc import Sequence
@@ -43,14 +43,14 @@ MIN_SIDE_PX = 2 * _PATCH_PX
 
 
 class Search:
-    """Runs DIS on grayscale images."""
+    """Computes optical flow between two grayscale images with OpenCV's dense inverse search (DIS)."""
 
     def __init__(self, finest_scale: int, patch_stride: int, descents: int, refinements: int) -> None:
         self._options = patch_stride, descents, refinements
         self._finest_scale = finest_scale
         self._dis: dict[bool, Any] = {}
-        """One instance for calls with an initial flow and one for calls without: OpenCV keeps the initial flow, and crashes
-        if it does not fit a later call."""
+        """One instance for calls with an initial flow and one for calls without: OpenCV keeps the initial flow, and
+        crashes if it does not fit a later call."""
         self._shapes: dict[bool, tuple[int, ...]] = {}
 
     def __call__(
@@ -59,8 +59,7 @@ class Search:
         second: UInt8[np.ndarray, "H W"],
         start: Float32[np.ndarray, "H W 2"] | None = None,
     ) -> Float32[np.ndarray, "H W 2"]:
-        """Returns the flow from `first` to `second` in pixels. No state is kept between calls, so their order does not
-        matter.
+        """Returns the flow from `first` to `second` in pixels. The result does not depend on earlier calls.
 
         `start` is the initial flow, and is overwritten.
         """
@@ -70,11 +69,13 @@ class Search:
                 f"the clip has frames of {width} x {height} pixels, expected at least {MIN_SIDE_PX} px per side to "
                 "compute optical flow"
             )
+
         has_start = start is not None
         if self._shapes.get(has_start) != first.shape:
             self._dis[has_start] = self._create()
             self._shapes[has_start] = first.shape
             self._dis[has_start].setUseSpatialPropagation(not has_start)  # with a good initial flow it only costs time
+
         dis = self._dis[has_start]
         finest = min(self._finest_scale, int(math.log2(min(height, width) / _PATCH_PX)))
         dis.setFinestScale(finest)
@@ -83,6 +84,7 @@ class Search:
         return dis.calc(first, second, start)
 
     def _create(self) -> Any:
+        """Creates an OpenCV DIS optical flow estimator with the configured options."""
         import cv2  # a recipe that names `Dis` needs no OpenCV
 
         patch_stride, descents, refinements = self._options
@@ -95,7 +97,7 @@ class Search:
 
 
 class DisFlow:
-    """DIS as a `FlowModel`. It can also refine a given flow."""
+    """A flow model that runs OpenCV's dense inverse search (DIS) on frame pairs, optionally from an initial flow."""
 
     source = "dis"
 
@@ -108,7 +110,7 @@ class DisFlow:
         pairs: Int64[np.ndarray, "N 2"],
         start: Sequence[np.ndarray] | None = None,
     ) -> PairFlow:
-        """`start` has an initial flow for each pair."""
+        """Computes the flow of each pair of frames. `start` optionally gives an initial flow for each pair."""
         import cv2
 
         gray = {t: cv2.cvtColor(rgb[t], cv2.COLOR_RGB2GRAY) for t in np.unique(pairs).tolist()}

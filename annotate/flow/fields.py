@@ -16,14 +16,17 @@ def read(
     image: Num[np.ndarray, "H W *C"],
     u: Float32[np.ndarray, "n m"],
     v: Float32[np.ndarray, "n m"],
-    how: int = cv2.INTER_LINEAR,
+    interpolation: int = cv2.INTER_LINEAR,
 ) -> Num[np.ndarray, "..."]:
     """Samples an image at any number of coordinates (origin at the first pixel's center), replicating the border."""
     if u.shape[1] <= MAX_REMAP_WIDTH:
-        return cv2.remap(image, u, v, how, borderMode=cv2.BORDER_REPLICATE)
+        return cv2.remap(image, u, v, interpolation, borderMode=cv2.BORDER_REPLICATE)
+
+    # OpenCV limits the width of the coordinate maps.
     starts = range(0, u.shape[1], MAX_REMAP_WIDTH)
     return np.concatenate(
-        [read(image, u[:, s : s + MAX_REMAP_WIDTH], v[:, s : s + MAX_REMAP_WIDTH], how) for s in starts], axis=1
+        [read(image, u[:, s : s + MAX_REMAP_WIDTH], v[:, s : s + MAX_REMAP_WIDTH], interpolation) for s in starts],
+        axis=1,
     )
 
 
@@ -34,7 +37,7 @@ def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray,
 
 
 def resized_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
-    """Returns one flow field on another grid, in pixels of that grid."""
+    """Resizes an optical flow field to `size`, and scales its vectors to the new resolution."""
     if field.shape[:2] == size:
         return field
     is_slight = field.shape[1] < 2 * size[1]  # linear interpolation then leaves out no pixel, and is five times as fast

@@ -1,4 +1,7 @@
-"""Compares two frames along their flow. Forward and backward flow can agree on a wrong match, and only the frames show that."""
+"""Compares two frames along their flow.
+
+Forward and backward flow can agree on a wrong match, and only the frames show that.
+"""
 
 import cv2
 import numpy as np
@@ -15,12 +18,12 @@ Map = Float32[np.ndarray, "H W"]
 
 
 def error(first: Gray, second: Gray, flow: Field) -> Map:
-    """The photometric error of the window around each pixel, in gray levels. A change of brightness does not count."""
+    """Returns the photometric error around each pixel in gray levels, ignoring changes of brightness."""
     return contrast(read_along(second.astype(np.float32), flow) - first)
 
 
 def contrast(image: Map) -> Map:
-    """The standard deviation in the window around each pixel. The finest detail is left out, because warping blurs it."""
+    """Returns the standard deviation around each pixel. The finest detail is left out, because warping blurs it."""
     smooth = cv2.GaussianBlur(image, (3, 3), 0)
     mean = cv2.blur(smooth, (WINDOW_PX, WINDOW_PX))
     variance = cv2.blur(smooth * smooth, (WINDOW_PX, WINDOW_PX)) - mean * mean
@@ -28,6 +31,6 @@ def contrast(image: Map) -> Map:
 
 
 def agreement(first: Gray, second: Gray, flow: Field) -> Map:
-    """Near 1 where the flow matches two windows, and near 0 where their error exceeds their contrast."""
+    """Scores each flow vector: near 1 if the two patches match, and near 0 if their error exceeds their contrast."""
     relative = error(first, second, flow) / (contrast(first.astype(np.float32)) + 4 * NOISE)
     return np.exp(-(relative**2))

@@ -27,58 +27,68 @@ _PAIRS = np.array([(0, 1), (1, 0)])
 
 
 class _Verdict(NamedTuple):
-    """Where the vectors that a search found may replace the given ones."""
+    """Masks of the pixels at which refined flow may replace the original flow."""
 
     is_harmless: Bool[np.ndarray, "H W"]
-    """Neither the frames nor the other direction object."""
+    """Neither the photometric error nor the forward-backward error is clearly worse."""
     is_better: Bool[np.ndarray, "H W"]
-    """The frames refute the given vector."""
+    """The photometric error is clearly lower."""
 
 
-def refine_adjacent(rgb: Frames, given: BothWays, search: DisFlow) -> BothWays:
-    """Refines a network's flow. The search does not start from it, because it could not recover a small object that was lost."""
-    found = list(search(rgb, _PAIRS).flow)
-    taken = [verdict.is_harmless | verdict.is_better for verdict in _judge_both(rgb, given, found)]
-    return list(map(_merge, given, found, taken))
+def refine_adjacent(rgb: Frames, original: BothWays, search: DisFlow) -> BothWays:
+    """Refines a network's flow between two adjacent frames with DIS, wherever that does not make it clearly worse.
+
+    DIS starts from scratch, because from the network's flow it could not recover a small object that was lost.
+    """
+    refined = list(search(rgb, _PAIRS).flow)
+    accepted = [verdict.is_harmless | verdict.is_better for verdict in _judge_both(rgb, original, refined)]
+    return list(map(_merge, original, refined, accepted))
 
 
-def refine_chained(rgb: Frames, given: BothWays, search: DisFlow) -> BothWays:
-    """Removes the drift of chained flow by a local search."""
+def refine_chained(rgb: Frames, original: BothWays, search: DisFlow) -> BothWays:
+    """Removes the drift of flow that was chained over several frames, by a local DIS search between its end frames."""
     size = rgb.shape[1], rgb.shape[2]
     if max(size) <= MAX_SIDE_PX or min(size) < 2 * MIN_SIDE_PX:
-        return _search_nearby(rgb, given, search)
+        return _search_nearby(rgb, original, search)
+
+    # Drift is smooth, so large frames are searched at half their size.
     half = size[0] // 2, size[1] // 2
-    reduced = [resized_field(field, half) for field in given]
-    found = _search_nearby(warping.resized(rgb, half), reduced, search)
-    return [field + resized_field(after - before, size) for field, before, after in zip(given, reduced, found)]
+    reduced = [resized_field(field, half) for field in original]
+    refined = _search_nearby(warping.resized(rgb, half), reduced, search)
+    return [field + resized_field(after - before, size) for field, before, after in zip(original, reduced, refined)]
 
 
-def _search_nearby(rgb: Frames, given: BothWays, search: DisFlow) -> BothWays:
-    found = list(search(rgb, _PAIRS, given).flow)
-    taken = [verdict.is_harmless for verdict in _judge_both(rgb, given, found)]
-    return list(map(_merge, given, found, taken))
+def _search_nearby(rgb: Frames, original: BothWays, search: DisFlow) -> BothWays:
+    refined = list(search(rgb, _PAIRS, original).flow)
+    accepted = [verdict.is_harmless for verdict in _judge_both(rgb, original, refined)]
+    return list(map(_merge, original, refined, accepted))
 
 
-def _judge_both(rgb: Frames, given: BothWays, found: BothWays) -> list[_Verdict]:
+def _judge_both(rgb: Frames, original: BothWays, refined: BothWays) -> list[_Verdict]:
     first, second = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb)
-    return [_judge(first, second, given, found), _judge(second, first, given[::-1], found[::-1])]
+    return [_judge(first, second, original, refined), _judge(second, first, original[::-1], refined[::-1])]
 
 
-def _judge(first: photometric.Gray, second: photometric.Gray, given: BothWays, found: BothWays) -> _Verdict:
-    """Judges the flow from `first` to `second`. The search loses limbs that bend, which raises the forward-backward error."""
-    before, after = (photometric.error(first, second, flow) for flow, _ in (given, found))
-    cycle_before, cycle_after = (_cycle_error(*flows) for flows in (given, found))
-    is_near = cv2.magnitude(*cv2.split(found[0] - given[0])) < MAX_CHANGE * cycle_before
+def _judge(first: photometric.Gray, second: photometric.Gray, original: BothWays, refined: BothWays) -> _Verdict:
+    """Decides for each pixel whether the refined flow from `first` to `second` may replace the original flow.
+
+    It compares their photometric errors, and also their forward-backward errors, which rise where the refinement has
+    lost a bending limb.
+    """
+    error_before, error_after = (photometric.error(first, second, flow) for flow, _ in (original, refined))
+    cycle_before, cycle_after = (_cycle_error(*flows) for flows in (original, refined))
+
+    is_near = cv2.magnitude(*cv2.split(refined[0] - original[0])) < MAX_CHANGE * cycle_before
     # within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow
     is_consistent = cycle_after < np.maximum(cycle_before, CYCLE_TOLERANCE_PX)
     return _Verdict(
-        is_harmless=is_near & is_consistent & (after < MAX_ERROR_RATIO * before),
-        is_better=is_near & (MAX_ERROR_RATIO * after < before),
+        is_harmless=is_near & is_consistent & (error_after < MAX_ERROR_RATIO * error_before),
+        is_better=is_near & (MAX_ERROR_RATIO * error_after < error_before),
     )
 
 
-def _merge(given: Field, found: Field, is_taken: Bool[np.ndarray, "H W"]) -> Field:
-    return np.asarray(cv2.copyTo(found, is_taken.view(np.uint8), given.copy()), np.float32)
+def _merge(original: Field, refined: Field, is_accepted: Bool[np.ndarray, "H W"]) -> Field:
+    return np.asarray(cv2.copyTo(refined, is_accepted.view(np.uint8), original.copy()), np.float32)
 
 
 def _cycle_error(flow: Field, reverse: Field) -> np.ndarray:

@@ -17,9 +17,10 @@ class RetryingFlow:
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
         with in_network():
-            parts = in_batches(lambda some: self.model(rgb, pairs[some]), len(pairs), len(pairs))
-        if len(parts) <= 1:
-            return parts[0] if parts else self.model(rgb, pairs)
-        known = [part.uncertainty for part in parts if part.uncertainty is not None]
-        uncertainty = np.concatenate(known) if known else None
-        return PairFlow(flow=np.concatenate([part.flow for part in parts]), uncertainty=uncertainty)
+            results = in_batches(lambda batch: self.model(rgb, pairs[batch]), len(pairs), len(pairs))
+        if len(results) <= 1:
+            return results[0] if results else self.model(rgb, pairs)
+
+        uncertainties = [result.uncertainty for result in results if result.uncertainty is not None]
+        uncertainty = np.concatenate(uncertainties) if uncertainties else None
+        return PairFlow(flow=np.concatenate([result.flow for result in results]), uncertainty=uncertainty)

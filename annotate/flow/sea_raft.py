@@ -57,6 +57,7 @@ class SeaRaft(Annotator):
         return self.weights_licence if self.weights else self.licence
 
     def networks(self) -> tuple[Network, ...]:
+        """Describes the SEA-RAFT checkpoint to download: the user's `weights`, or the variant's official ones."""
         name = f"Tartan-C-T-TSKH432x960-{'S' if self.variant == 'S' else 'M'}"
         return (
             Network(
@@ -72,7 +73,10 @@ class SeaRaft(Annotator):
 
     @shareable
     def load(self) -> FlowModel:
-        """Loads the network. Raises ValueError if the weights are unavailable, or belong to another network or variant."""
+        """Loads the network.
+
+        Raises ValueError if the weights are unavailable, or belong to another network or variant.
+        """
         net = self._build().load_checkpoint(get(self.networks()[0]))
         return Loaded(self, net)
 
@@ -103,11 +107,12 @@ class Loaded:
         )
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
-        """Flow in pixels of `rgb`, with its uncertainty. Raises ValueError for a pair outside the clip."""
+        """Returns the flow in pixels of `rgb`, with its uncertainty. Raises ValueError for a pair outside the clip."""
         flow, uncertainty = cached(self._name, [rgb, pairs], lambda: self._predict(rgb, pairs))
         return PairFlow(flow=flow, uncertainty=uncertainty)
 
     def _predict(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> list[np.ndarray]:
+        """Runs SEA-RAFT on pairs of frames, and returns the flow fields and their per-pixel uncertainties."""
         import torch
 
         from ..networks.sea_raft import smallest_scale, uncertainty
@@ -116,15 +121,18 @@ class Loaded:
         if len(pairs) and not 0 <= pairs.min() <= pairs.max() < len(rgb):
             raise ValueError(f"flow was asked for frame {pairs.max()}, the clip has frames 0..{len(rgb) - 1}")
         self._video.net.scale = max(self._scale, smallest_scale(height, width))
+
         # Copies into pinned memory do not wait, so the GPU gets its next batch while it still works on the last.
         on_gpu = self._device == "cuda"
         flow = torch.empty((len(pairs), height, width, 2), pin_memory=on_gpu)
-        uncertain = torch.empty((len(pairs), height, width), pin_memory=on_gpu)
+        uncertainties = torch.empty((len(pairs), height, width), pin_memory=on_gpu)
         frames = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2)
-        for positions, pixels, info in self._video(frames, pairs):
-            for position, field, spread in zip(positions, pixels.permute(0, 2, 3, 1).contiguous(), uncertainty(info)):
+        for positions, batch_flow, info in self._video(frames, pairs):
+            for position, field, spread in zip(
+                positions, batch_flow.permute(0, 2, 3, 1).contiguous(), uncertainty(info)
+            ):
                 flow[position].copy_(field, non_blocking=True)
-                uncertain[position].copy_(spread, non_blocking=True)
+                uncertainties[position].copy_(spread, non_blocking=True)
         if on_gpu:
             torch.cuda.synchronize()
-        return [flow.numpy(), uncertain.numpy()]
+        return [flow.numpy(), uncertainties.numpy()]

@@ -1,8 +1,8 @@
 """SEA-RAFT on many pairs of one clip: the results of the pairwise network, with the work that pairs share done once.
 
-Features are computed once for each frame, the correlation once for both directions of a pair, and linear layers that follow each
-other are multiplied out beforehand. The context network takes an ordered pair, so it runs for each. But its first convolution (the
-stem) is the sum of one convolution of either image, and those are computed once for each frame.
+Features are computed once for each frame, the correlation once for both directions of a pair, and linear layers that
+follow each other are multiplied out beforehand. The context network takes an ordered pair, so it runs for each. But its
+first convolution (the stem) is the sum of one convolution of either image, and those are computed once for each frame.
 """
 
 import copy
@@ -42,7 +42,10 @@ class VideoFlow:
         channels_last: bool = False,
         compiled: bool = False,
     ) -> None:
-        """Prepares the network. `dtype` is that of the convolutions; correlation, coordinates and upsampling stay in float32."""
+        """Prepares the network.
+
+        `dtype` is that of the convolutions; correlation, coordinates and upsampling stay in float32.
+        """
         self.net, self.stem = _fold_layers(net)
         self.pairs_at_once = pairs_at_once
         self.dtype = dtype
@@ -57,7 +60,10 @@ class VideoFlow:
     def __call__(
         self, frames: Num[Tensor, "T 3 H W"], pairs: Int64[np.ndarray, "N 2"]
     ) -> Iterator[tuple[list[int], Float[Tensor, "n 2 H W"], Float[Tensor, "n 4 H W"]]]:
-        """Yields batches of results: indices into `pairs`, flow in pixels, and SEA-RAFT's `info`. Each index comes once."""
+        """Yields batches of results: indices into `pairs`, flow in pixels, and SEA-RAFT's `info`.
+
+        Each index comes once.
+        """
         positions: dict[Pair, list[int]] = {}
         for position, (first, second) in enumerate(pairs.tolist()):
             positions.setdefault((first, second), []).append(position)
@@ -73,24 +79,31 @@ class VideoFlow:
                 yield [position for position, _ in answers], _select(flow, source), _select(info, source)
 
     def _at_once(self, height: int, width: int) -> int:
-        """The number of pairs of this size for which the correlation of both directions can be kept."""
+        """Returns the batch size for this frame size: `pairs_at_once`, or fewer if the correlations would not fit."""
         volume = volume_mib(height, width, self.net.scale)
         return max(1, min(self.pairs_at_once, int(self.net.max_volume_mib / 2 / volume)))
 
     def _encode(
         self, frames: Tensor, groups: list["_Group"]
     ) -> Iterator[tuple["_Group", dict[int, Tensor], dict[int, Tensor]]]:
-        """Each group with the stems and features of its frames, which are kept only until the last group that needs them."""
+        """Encodes each frame once, and yields every batch of frame pairs with the encodings that it needs.
+
+        These are two dictionaries by frame: the output of the context network's first convolution (the stem), and the
+        matching features. A frame's entries are freed after the last batch that uses them.
+        """
         last_group = {frame: number for number, group in enumerate(groups) for pair in group.forward for frame in pair}
         stems: dict[int, Tensor] = {}
         features: dict[int, Tensor] = {}
+
         for number, group in enumerate(groups):
-            new = sorted({frame for pair in group.forward for frame in pair} - stems.keys())
-            if new:
-                prepared = self.net.prepare(_select(frames, new).to(self.net.init_conv.weight.device), self.net.scale)
+            new_frames = sorted({frame for pair in group.forward for frame in pair} - stems.keys())
+            if new_frames:
+                prepared = self.net.prepare(
+                    _select(frames, new_frames).to(self.net.init_conv.weight.device), self.net.scale
+                )
                 with self._precision(prepared):
-                    features.update(zip(new, self.net.fnet(prepared).float().split(1)))
-                    stems.update(zip(new, self.stem(prepared).split(1)))
+                    features.update(zip(new_frames, self.net.fnet(prepared).float().split(1)))
+                    stems.update(zip(new_frames, self.stem(prepared).split(1)))
             yield group, stems, features
             for frame in [frame for frame in stems if last_group[frame] == number]:
                 del stems[frame], features[frame]
@@ -98,7 +111,10 @@ class VideoFlow:
     def _predict(
         self, group: "_Group", stems: dict[int, Tensor], features: dict[int, Tensor]
     ) -> Iterator[tuple[list[Pair], Cells]]:
-        """The last prediction of the forward pairs, then of the backward pairs, whose correlation is the same one transposed."""
+        """Runs SEA-RAFT's refinement on a batch of frame pairs, and yields the pairs with their low-resolution output.
+
+        The forward pairs come first. The backward pairs then reuse their correlation volume, transposed.
+        """
         finest = None
         for pairs in (group.forward, group.backward):
             if not pairs:
@@ -117,22 +133,29 @@ class VideoFlow:
 
 
 def _select(batch: Tensor, indices: list[int]) -> Tensor:
-    """`batch[indices]`, which would send the list to the GPU and wait for its queue."""
+    """Returns `batch[indices]` without sending the indices to the GPU, which would wait for its queue."""
     return torch.cat([batch[index : index + 1] for index in indices])
 
 
 @dataclass(frozen=True)
 class _Group:
-    """Pairs that are computed together: `backward[k]` reverses `forward[k]`; pairs without a reverse are last in `forward`."""
+    """Frame pairs whose flow is computed together.
+
+    `backward[k]` is the reverse of `forward[k]`. Pairs without a reverse come last in `forward`.
+    """
 
     forward: list[Pair]
     backward: list[Pair]
 
 
 def _group_pairs(pairs: Collection[Pair], pairs_at_once: int) -> list[_Group]:
-    """Groups of distinct pairs, in the order of the later frame, so that few frames are in memory at once."""
+    """Splits frame pairs into batches, keeping each pair together with its reverse so that they can share work.
+
+    The batches are ordered by time, so that few frames are in memory at once.
+    """
     two_way = {pair for pair in pairs if pair[0] < pair[1] and pair[::-1] in pairs}
     leading = [pair for pair in pairs if pair in two_way or pair[::-1] not in two_way]
+
     groups: list[_Group] = []
     room = 0
     for pair in sorted(leading, key=lambda pair: (max(pair), pair)):
@@ -142,6 +165,7 @@ def _group_pairs(pairs: Collection[Pair], pairs_at_once: int) -> list[_Group]:
             room = max(pairs_at_once, size)
         room -= size
         groups[-1].forward.append(pair)
+
     for group in groups:
         group.forward.sort(key=lambda pair: pair not in two_way)
         group.backward.extend((second, first) for first, second in group.forward if (first, second) in two_way)
@@ -149,7 +173,10 @@ def _group_pairs(pairs: Collection[Pair], pairs_at_once: int) -> list[_Group]:
 
 
 def _fold_layers(net: SeaRAFT) -> tuple[SeaRAFT, nn.Conv2d]:
-    """A copy of the network with fewer linear layers and without the first convolution of `cnet`; and that convolution."""
+    """Speeds up a copy of SEA-RAFT for inference, by fusing its batch norms and its consecutive linear layers.
+
+    Returns that copy and, separately, the first convolution of its context network, which can then run once per frame.
+    """
     net = copy.deepcopy(net).eval().requires_grad_(False)
     for encoder in (net.cnet, net.fnet):
         _fold_norms(encoder)
@@ -180,19 +207,23 @@ def _fold_norm(module: nn.Module, conv: str, norm: str) -> None:
 
 
 def _split_by_image(conv1: nn.Conv2d) -> nn.Conv2d:
-    """The convolution of a pair, 6→64 channels, as one of an image, 3→128.
+    """Converts a convolution of two stacked images (6→64 channels) into one that runs on each image alone (3→128).
 
-    The first 64 are what the image adds as the first of a pair, bias included; the others what it adds as the second.
+    The first 64 output channels are the image's contribution as the first of a pair, including the bias. The other 64
+    are its contribution as the second.
     """
     assert conv1.bias is not None
-    of_image = nn.Conv2d(3, 128, 7, stride=2, padding=3)
-    of_image.weight = nn.Parameter(torch.cat(conv1.weight.split(3, dim=1)), requires_grad=False)
-    of_image.bias = nn.Parameter(torch.cat((conv1.bias, torch.zeros_like(conv1.bias))), requires_grad=False)
-    return of_image
+    conv = nn.Conv2d(3, 128, 7, stride=2, padding=3)
+    conv.weight = nn.Parameter(torch.cat(conv1.weight.split(3, dim=1)), requires_grad=False)
+    conv.bias = nn.Parameter(torch.cat((conv1.bias, torch.zeros_like(conv1.bias))), requires_grad=False)
+    return conv
 
 
 class _FoldedRefine(nn.Module):
-    """`Refine` with its last three linear maps as one: final(x + γ·pw2(y)) = final(x) + (final·γ·pw2)(y)."""
+    """SEA-RAFT's ConvNeXt refinement block with its last three linear maps fused, for faster inference.
+
+    It uses final(x + γ·pw2(y)) = final(x) + (final·γ·pw2)(y).
+    """
 
     def __init__(self, refine: Refine) -> None:
         super().__init__()

@@ -8,7 +8,7 @@ from .pairs import PairFlows
 
 
 def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:
-    """`flow` (stride 1) and `key_flow` (stride `KEY_STRIDE`), unless the clip came with them."""
+    """Computes the labels `flow` (stride 1) and `key_flow` (stride `KEY_STRIDE`), unless the clip came with them."""
     pairs = PairFlows.of(clip.rgb, flow)
     return Labels(
         flow=None if clip.flow else pairs.with_stride(1),
@@ -17,9 +17,10 @@ def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:
 
 
 def refined_flow(clip: AnnotatedClip, flow: FlowModel, long_side: int) -> Flow:
-    """The flow between adjacent frames for masks. A network's is refined at the working size; that of DIS or a dataset stays.
+    """Returns the flow between adjacent frames that motion segmentation should use.
 
-    Cameras are fitted to refined flow. Against them, the imprecision of a network's own flow would look like motion.
+    A network's flow is downscaled to `long_side` and refined, like the flow that the cameras were fitted to. Otherwise
+    its imprecision would look like object motion. Flow from DIS or from a dataset is returned unchanged.
     """
     assert clip.flow is not None
     if clip.flow.source != flow.source or flow.source == DisFlow.source:
