@@ -35,7 +35,10 @@ MAX_LOOP_STRAIN = 1.4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Adjustment:
-    """The adjusted keyframes of consecutive clips, with the evidence for and against them."""
+    """The result of a joint bundle adjustment of consecutive clips, with the evidence on whether to use it.
+
+    The alternative is the chain, in which each clip keeps its own cameras and is only aligned with the previous clip.
+    """
 
     chained: Sequence[Placement]
     graph: KeyframeGraph
@@ -51,7 +54,12 @@ class Adjustment:
     """The errors of the chain and of the estimate; None if the frames have too few features."""
 
     def find_objection(self, *, is_chain_whole: bool, has_conflicting_clips: bool) -> str:
-        """Returns why the chain should be kept, or an empty string if this result should replace it."""
+        """Returns a reason to reject the joint bundle adjustment and just chain the clips, or "" if there is none.
+
+        Args:
+            is_chain_whole: Whether the relative pose of all adjacent clips could be measured without the adjustment.
+            has_conflicting_clips: Whether clips for which it could not disagree on the lens or on the kind of motion.
+        """
         if self.held_out_errors_px is None:
             return "the frames have too few features to test a joint solution"
         if not self.reveals_lens and not has_conflicting_clips:
@@ -70,7 +78,13 @@ class Adjustment:
 
 
 def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is_undistorted: bool) -> Adjustment:
-    """Solves the keyframes of consecutive clips together, with one lens and with closed loops."""
+    """Runs one bundle adjustment over the keyframes of consecutive clips, with shared intrinsics and loop closure.
+
+    Args:
+        links: Each clip's own cameras, and its pose relative to the previous clip. They initialize the solver.
+        tracks: Each clip's keyframes, and the points tracked between them.
+        is_undistorted: Whether the frames were already undistorted, so that no distortion is estimated.
+    """
     chained = chain.chain_clips(links)
     unweighted_graph = build_graph(links, tracks, chained)
     start = chained_estimate(unweighted_graph, chained, links[0].size)
@@ -117,7 +131,10 @@ def _static_weights(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tenso
 def _close_loops(
     graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, loops: Sequence[Loop]
 ) -> tuple[KeyframeGraph, ShotEstimate, int]:
-    """Adds those loops that agree with each other and with the flow. Returns the new graph, estimate and their number."""
+    """Adds the loop closures that agree with each other and with the flow, and runs bundle adjustment with them.
+
+    Returns the new graph, the new estimate, and the number of loops that were accepted.
+    """
     num_flow_edges = len(graph.problem.edges)
     closed = estimate
     for iterations in (10, 3):
@@ -137,7 +154,10 @@ def _close_loops(
 def _try_distortion(
     graph: KeyframeGraph, pinhole: ShotEstimate, free: FreeUnknowns, feature_tracks: Sequence[Problem]
 ) -> ShotEstimate:
-    """Returns the estimate with radial distortion if that is significant and the features agree; otherwise `pinhole`."""
+    """Repeats bundle adjustment with radial lens distortion, and returns the result if it is convincing.
+
+    The distortion must be significant, and must not worsen held-out feature tracks. Otherwise `pinhole` is returned.
+    """
     distorted = sparse_bundle.adjust(graph, pinhole, replace(free, distortion=True), iterations=6)
     strength = abs(distorted.lens.distortion)
     pinhole_px, distorted_px = (_mean_error(graph, estimate) for estimate in (pinhole, distorted))
@@ -158,7 +178,10 @@ def _edge_errors(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tensor, 
 
 
 def _seam_inlier_shares(graph: KeyframeGraph, estimate: ShotEstimate, tracks: Sequence[ClipTracks]) -> list[float]:
-    """Returns the share of the confident flow across each seam that the estimate explains; 0 if hardly any is confident."""
+    """Returns, for each boundary between two clips, the share of the confident flow across it that fits the cameras.
+
+    The share is 0 if hardly any of that flow is confident, as at a scene cut.
+    """
     ends = graph.problem.edges.sort(dim=1).values
     shares = []
     for first in np.cumsum([len(clip_tracks.keyframes) for clip_tracks in tracks[:-1]]).tolist():

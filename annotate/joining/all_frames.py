@@ -19,18 +19,18 @@ from .tracking import ClipTracks
 
 
 def place_clips(adjustment: Adjustment, tracks: Sequence[ClipTracks], stored_size: tuple[int, int]) -> list[Placement]:
-    """Returns the cameras and depth corrections of every frame, for each clip."""
+    """Extends a multi-clip bundle adjustment from its keyframes to cameras and depth corrections for all frames."""
     estimate = adjustment.estimate
     intrinsics = camera.resized(estimate.lens.intrinsics(estimate.state.focal), estimate.lens.size, stored_size)
     log_factors = depth_fields.fit_keyframes(adjustment.graph, estimate)
 
     placements = []
-    own = slice(0, 0)
+    clip_keyframes = slice(0, 0)
     for clip_tracks, chained in zip(tracks, adjustment.chained):
         heartbeat.move_on()
-        own = slice(own.stop, own.stop + len(clip_tracks.keyframes))
-        poses = _solve_poses(adjustment, own, clip_tracks, chained)
-        factors = np.exp(np.tensordot(_interpolation_weights(clip_tracks), log_factors[own], 1))
+        clip_keyframes = slice(clip_keyframes.stop, clip_keyframes.stop + len(clip_tracks.keyframes))
+        poses = _solve_poses(adjustment, clip_keyframes, clip_tracks, chained)
+        factors = np.exp(np.tensordot(_interpolation_weights(clip_tracks), log_factors[clip_keyframes], 1))
         placement = Placement(
             world_from_cam=poses,
             intrinsics=np.tile(intrinsics, (len(poses), 1)) if adjustment.free.focal else chained.intrinsics,
@@ -52,9 +52,13 @@ def _interpolation_weights(tracks: ClipTracks) -> Float[np.ndarray, "T K"]:
 
 
 def _solve_poses(
-    adjustment: Adjustment, own: slice, tracks: ClipTracks, chained: Placement
+    adjustment: Adjustment, clip_keyframes: slice, tracks: ClipTracks, chained: Placement
 ) -> Float[np.ndarray, "T 4 4"]:
-    """Solves each frame of a clip against the two keyframes around it. `own` selects its keyframes among the shot's."""
+    """Computes the camera-to-world poses of all frames of a clip from its bundle-adjusted keyframes.
+
+    Each frame is resected against the two keyframes around it. `clip_keyframes` selects this clip's keyframes among
+    those of all clips, and `chained` has its poses from before the adjustment.
+    """
     estimate = adjustment.estimate
     keys = _keyframe_times(tracks)
     times = np.arange(keys[-1] + 1)
@@ -62,22 +66,22 @@ def _solve_poses(
 
     # Each frame starts with its stored motion since the keyframe before it.
     cam_from_key = camera.invert(chained.world_from_cam) @ chained.world_from_cam[keys[key_before]]
-    cam_from_key[:, :3, 3] /= estimate.log_scale[own][key_before].exp().numpy()
-    cam_from_world = torch.from_numpy(cam_from_key) @ estimate.state.cam_from_world()[own][key_before]
+    cam_from_key[:, :3, 3] /= estimate.log_scale[clip_keyframes][key_before].exp().numpy()
+    cam_from_world = torch.from_numpy(cam_from_key) @ estimate.state.cam_from_world()[clip_keyframes][key_before]
     if not tracks.frame_edges:
         return camera.invert(cam_from_world.numpy())
 
     # The solver's limits assume a median depth of 1.
-    inverse_depth = estimate.state.inverse_depth[own][key_before]
+    inverse_depth = estimate.state.inverse_depth[clip_keyframes][key_before]
     unit = 1 / float(inverse_depth.median())
     state = State(
         rotation=cam_from_world[:, :3, :3],
         translation=cam_from_world[:, :3, 3] / unit,
         inverse_depth=inverse_depth * unit,
-        log_focal=estimate.state.log_focal[own][key_before],
+        log_focal=estimate.state.log_focal[clip_keyframes][key_before],
     )
     problem = make_problem(tracks.frame_edges, (tracks.keyframes[0].frame + times).tolist(), estimate.lens.size)
-    problem = epipolar.reweight(estimate.undistort(problem), adjustment.static[own][key_before])
+    problem = epipolar.reweight(estimate.undistort(problem), adjustment.static[clip_keyframes][key_before])
     is_between = torch.from_numpy(~np.isin(times, keys))
     settings = Solve(iterations=6, free=is_between, translations=adjustment.free.translations, depths=False)
     state, _ = bundle.solve(problem, state, settings)

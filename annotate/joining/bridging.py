@@ -1,4 +1,4 @@
-"""Completes a chain by taking only the steps across its refused seams from bundle adjustment."""
+"""Completes a chain of clips, by taking the relative poses that could not be measured from bundle adjustment."""
 
 import math
 from collections.abc import Sequence
@@ -15,9 +15,9 @@ from .seam_pose import Join
 
 
 def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
-    """Returns whether the clips at a refused seam disagree on the lens, or on whether the camera travels.
+    """Returns whether two adjacent clips that could not be aligned disagree on focal length or on camera translation.
 
-    One of them is then probably wrong as a whole, which no step across the seam can correct.
+    One of them is then probably wrong as a whole, which no relative pose between them can correct.
     """
     for earlier, later in pairwise(links):
         if later.join is not None:
@@ -32,7 +32,10 @@ def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
 def bridge_seams(
     clips: Sequence[ClipSummary], adjusted: Sequence[Placement], inlier_shares: Sequence[float]
 ) -> list[ClipSummary]:
-    """Returns the clips with a join at each refused seam, except where their focal lengths disagree."""
+    """Fills in the missing relative poses and scales between adjacent clips from their joint bundle adjustment.
+
+    Clips whose focal lengths disagree stay unconnected. Returns the updated clips.
+    """
     bridged = list(clips)
     for index, (earlier, later) in enumerate(pairwise(clips)):
         assert earlier.link and later.link  # noqa: PT018
@@ -51,7 +54,10 @@ def bridge_seams(
 
 
 def _adjusted_unit(cameras: Cameras, adjusted: Placement) -> float:
-    """Returns the length of a clip's unit in the adjusted world. The camera path shows it more precisely than the depth."""
+    """Returns the factor by which the joint bundle adjustment has rescaled a clip.
+
+    It is taken from the camera path if the camera translates, because that is more precise than the depth.
+    """
     if not seam_pose.has_translation(cameras):
         return math.exp(adjusted.log_scale)
 

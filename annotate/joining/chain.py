@@ -16,7 +16,7 @@ from .seam_pose import Join
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ChainLink:
-    """A clip's cameras, and how they follow those of the clip before it."""
+    """A clip's cameras and its pose and scale relative to the previous clip, for concatenating their trajectories."""
 
     cameras: Cameras
     size: tuple[int, int]
@@ -28,10 +28,10 @@ class ChainLink:
 
 
 def chain_clips(links: Sequence[ChainLink]) -> list[Placement]:
-    """Places each clip after the one before it.
+    """Concatenates the camera paths of consecutive clips into one world, with one similarity transform per clip.
 
-    At a seam without a join, the camera keeps its speed and the scene its median depth. That is only a start for
-    bundle adjustment.
+    Where the relative pose of two clips is unknown, the camera is assumed to keep its velocity and the scene its median
+    depth. That guess only serves to initialize bundle adjustment.
     """
     placements: list[Placement] = []
     scale = 1.0

@@ -27,7 +27,7 @@ MIN_SEAM_MATCHES = 100
 
 
 def fit_keyframes(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[np.ndarray, "K rows columns"]:
-    """Returns the logarithms of the factors that take the keyframes' chained depth to the estimated depth."""
+    """Fits a smooth map of log scale factors for each keyframe, which corrects its depth to the bundle-adjusted one."""
     log_scales = -estimate.log_scale.numpy()
     log_ratios = (graph.prior / estimate.state.inverse_depth).log().numpy() - log_scales
     fields = []
@@ -39,12 +39,17 @@ def fit_keyframes(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[np.ndar
 def blend_seams(
     placements: Sequence[Placement], seams: Sequence[SeamMatches | None], size: tuple[int, int], k1: float
 ) -> list[Placement]:
-    """Lets the depth of the two clips at each seam meet halfway. `size` is that of the stored frames."""
+    """Removes the jump in depth at each boundary between clips, by scaling both sides smoothly to meet halfway.
+
+    `seams` has the point matches across each boundary. `size` and the radial distortion `k1` describe the stored
+    frames.
+    """
     grid, _ = point_grid(size, GRID_POINTS)
     blended = list(placements)
     for index, matches in enumerate(seams):
         if matches is None or len(matches.last_uv) < MIN_SEAM_MATCHES:
             continue
+
         earlier, later = blended[index : index + 2]
         jumps = depth_jumps(earlier, later, matches, size, k1)
         last_field = _smooth_field(_cells(matches.last_uv, grid, size), jumps / 2, grid, SEAM_BLUR)
@@ -57,7 +62,10 @@ def blend_seams(
 def depth_jumps(
     earlier: Placement, later: Placement, matches: SeamMatches, size: tuple[int, int], k1: float
 ) -> Float[np.ndarray, " N"]:
-    """Returns the logarithm of each match's depth in the later clip over what the earlier clip predicts for it."""
+    """Measures how much the depth of matched points jumps from one clip's last frame to the next clip's first.
+
+    Returns the log ratio of each point's depth in the later clip to its depth as reprojected from the earlier one.
+    """
     last_depth = matches.last_depth * sample_nearest(earlier.depth_factor(-1, size), matches.last_uv)
     first_depth = matches.first_depth * sample_nearest(later.depth_factor(0, size), matches.first_uv)
     rays = camera.rays(matches.last_uv, earlier.intrinsics[-1])
@@ -76,7 +84,10 @@ def _cells(uv: Float[np.ndarray, "N 2"], grid: tuple[int, int], size: tuple[int,
 def _smooth_field(
     cells: np.ndarray, values: Float[np.ndarray, " N"], grid: tuple[int, int], blur: float
 ) -> Float[np.ndarray, "rows columns"]:
-    """Fits a smooth field to values in grid cells, robustly. It falls to 0 far from all of them."""
+    """Robustly fits a smooth 2-D map to scattered values, whose flat grid indices are `cells`.
+
+    The map falls to 0 far from all samples. `blur` is the standard deviation of the smoothing, in grid cells.
+    """
 
     def blurred_sums(terms: np.ndarray) -> np.ndarray:
         sums = np.bincount(cells, terms, grid[0] * grid[1]).astype(np.float64)

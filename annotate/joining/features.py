@@ -26,7 +26,7 @@ class _Features(NamedTuple):
 
 
 class FeatureMatcher:
-    """Matches the static parts of keyframes, which are named by their index. Features are detected on first use."""
+    """Matches SIFT features between keyframes, ignoring moving objects. Features are detected on first use."""
 
     def __init__(self, keyframes: Sequence[Keyframe]) -> None:
         self._keyframes = keyframes
@@ -37,11 +37,12 @@ class FeatureMatcher:
         return self._detect(keyframe).uv
 
     def match(self, first: int, second: int) -> tuple[Int[Tensor, " M"], Int[Tensor, " M"]]:
-        """Returns the indices of the matching features in each of two keyframes."""
+        """Matches two keyframes' features by mutual nearest neighbors and the ratio test. Returns their indices."""
         heartbeat.move_on()
         distances = torch.cdist(self._detect(first).descriptors.float(), self._detect(second).descriptors.float())
         if min(distances.shape) < 2:
             return torch.arange(0), torch.arange(0)
+
         nearest, indices = distances.topk(2, largest=False)
         is_distinct = nearest[:, 0] < MAX_DISTANCE_RATIO * nearest[:, 1]
         is_mutual = nearest[:, 0] == distances.amin(0)[indices[:, 0]]
@@ -49,6 +50,7 @@ class FeatureMatcher:
         return matched, indices[matched, 0]
 
     def _detect(self, index: int) -> _Features:
+        """Detects and caches the SIFT features in the static regions of a keyframe."""
         if index not in self._features:
             keyframe = self._keyframes[index]
             sift = cv2.SIFT.create(MAX_FEATURES, contrastThreshold=MIN_CONTRAST, enable_precise_upscale=True)

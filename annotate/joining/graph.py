@@ -31,7 +31,10 @@ MIN_TRACKED_SHARE = 0.05
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class KeyframeGraph:
-    """The measurements of a shot. Lengths are in the unit of the chained clips."""
+    """The input of a bundle adjustment across clips: keyframes, point tracks between them, and depth priors.
+
+    All lengths are in the common unit that the clips got when their camera paths were concatenated.
+    """
 
     keyframes: Sequence[Keyframe]
     problem: Problem
@@ -48,7 +51,7 @@ class KeyframeGraph:
     """Whether tracking was lost between each keyframe and the next, as in a fast turn."""
 
     def with_edges(self, edges: Sequence[Edge]) -> "KeyframeGraph":
-        """Returns the graph with these edges after its own."""
+        """Returns a copy of the keyframe graph with additional edges, such as loop closures, appended."""
         added = make_problem(edges, [keyframe.frame for keyframe in self.keyframes], self.problem.size)
         problem = replace(
             self.problem,
@@ -68,7 +71,7 @@ class KeyframeGraph:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ShotEstimate:
-    """The unknowns of a shot: the keyframes' poses and depths, and one lens."""
+    """The state of a bundle adjustment across the clips of a shot: keyframe poses and depths, and one shared lens."""
 
     state: State
     lens: Lens
@@ -98,7 +101,10 @@ class ShotEstimate:
 
 
 def make_problem(edges: Sequence[Edge], frames: Sequence[int], size: tuple[int, int]) -> Problem:
-    """Stacks the edges between these frames into a problem, whose cameras are numbered in the order of `frames`."""
+    """Builds a bundle adjustment problem from the point tracks (`edges`) that connect two of the given `frames`.
+
+    The problem's cameras are numbered in the order of `frames`.
+    """
     index_of = {frame: index for index, frame in enumerate(frames)}
     edges = [edge for edge in edges if edge.source_frame in index_of and edge.target_frame in index_of]
     grid, points = point_grid(size, GRID_POINTS)
@@ -115,7 +121,10 @@ def make_problem(edges: Sequence[Edge], frames: Sequence[int], size: tuple[int, 
 def build_graph(
     links: Sequence[ChainLink], tracks: Sequence[ClipTracks], chained: Sequence[Placement]
 ) -> KeyframeGraph:
-    """Collects the keyframes and edges of consecutive clips, with their depth in the unit of `chained`."""
+    """Merges the keyframes and point tracks of consecutive clips into one graph for bundle adjustment.
+
+    The clips' stored depth becomes a prior, after scaling it as in their initial alignment `chained`.
+    """
     keyframes, edges, depths, fallback_depths, scale_sigmas = [], [], [], [], []
     for link, clip_tracks, placement in zip(links, tracks, chained):
         scale = float(placement.depth_factors[0, 0, 0])
@@ -151,7 +160,10 @@ def build_graph(
 
 
 def _without_lost_flow(problem: Problem, num_keyframes: int) -> tuple[Problem, Bool[np.ndarray, " steps"]]:
-    """Finds the steps at which tracking was lost, and takes the weight from all edges across them."""
+    """Finds where tracking was lost between consecutive keyframes, and zeroes the weights of all edges across a loss.
+
+    Returns the new problem, and for each consecutive pair of keyframes whether tracking was lost there.
+    """
     first, last = problem.edges.sort(dim=1).values.numpy().T
     tracked_share = (problem.weight > bundle.CONFIDENT).float().mean(1).numpy()
     is_lost = np.ones(num_keyframes - 1, bool)
@@ -163,7 +175,10 @@ def _without_lost_flow(problem: Problem, num_keyframes: int) -> tuple[Problem, B
 
 
 def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], stored_size: tuple[int, int]) -> ShotEstimate:
-    """Returns the chained clips as an estimate, in which each keyframe still has the focal length of its clip."""
+    """Builds the initial state of a multi-clip bundle adjustment from the clips' concatenated camera paths.
+
+    Each keyframe still has the focal length of its own clip.
+    """
     frames = [keyframe.frame - graph.keyframes[0].frame for keyframe in graph.keyframes]
     world_from_cam = np.concatenate([placement.world_from_cam for placement in chained])[frames]
     cam_from_world = torch.from_numpy(camera.invert(world_from_cam))

@@ -28,7 +28,10 @@ MIN_MATCHES = 20
 
 
 def find_tracks(graph: KeyframeGraph, matcher: FeatureMatcher) -> list[Problem]:
-    """Returns one problem for each anchor keyframe, whose points are its features. Unmatched ones have no weight."""
+    """Matches SIFT features from evenly spaced keyframes to their neighbors, as held-out data for scoring cameras.
+
+    Returns one problem per starting keyframe, whose points are its features. Unmatched features have zero weight.
+    """
     count = len(graph.keyframes)
     tracks = []
     for anchor in pick_evenly(list(range(0, count, 2)), MAX_ANCHORS):
@@ -47,7 +50,10 @@ def find_tracks(graph: KeyframeGraph, matcher: FeatureMatcher) -> list[Problem]:
 
 
 def mean_errors(tracks: Sequence[Problem], *estimates: ShotEstimate) -> list[float] | None:
-    """Returns each estimate's mean reprojection error in pixels, or None if there are too few matches to tell."""
+    """Returns each estimate's mean reprojection error on feature tracks in pixels, or None with too few matches.
+
+    Matches that none of the estimates explains are ignored as outliers.
+    """
     anchor_errors = []
     for problem in tracks:
         errors = np.stack([_reprojection_errors(problem, estimate) for estimate in estimates])
@@ -58,7 +64,7 @@ def mean_errors(tracks: Sequence[Problem], *estimates: ShotEstimate) -> list[flo
 
 
 def _reprojection_errors(tracks: Problem, estimate: ShotEstimate) -> Float[np.ndarray, " M"]:
-    """Triangulates an anchor's features with the estimate's cameras, and returns the truncated error of each match."""
+    """Triangulates feature tracks with the estimated cameras, and returns each match's clamped error in pixels."""
     problem = estimate.undistort(tracks)
     rotation, translation = (part.float() for part in bundle.relative(estimate.state, tracks.edges))
     source_camera, target_cameras = (

@@ -36,7 +36,7 @@ class Lens:
         return np.array([focal_px, focal_px * self.aspect, *self.principal_point])
 
     def to_pinhole(self, uv: Float[Tensor, "*batch 2"]) -> Float[Tensor, "*batch 2"]:
-        """Returns where the centered pinhole camera shows these pixels of a frame."""
+        """Undistorts pixel coordinates into a pinhole camera with square pixels and a centered principal point."""
         offset = (uv - uv.new_tensor(self.principal_point)) / uv.new_tensor((1, self.aspect))
         if self.distortion:
             # Newton's method finds the factor s on the radius, for which s + bend * s³ = 1.
@@ -48,7 +48,7 @@ class Lens:
         return offset + self._center(uv)
 
     def from_pinhole(self, uv: Float[Tensor, "*batch 2"]) -> Float[Tensor, "*batch 2"]:
-        """Returns where a frame shows these pixels of the centered pinhole camera."""
+        """Distorts pixel coordinates of the centered pinhole camera into those of the real frames."""
         offset = uv - self._center(uv)
         offset = offset * (1 + self.distortion * self._squared_radius(offset))[..., None]
         return offset * uv.new_tensor((1, self.aspect)) + uv.new_tensor(self.principal_point)

@@ -56,18 +56,20 @@ class LoopFinder:
         self._rotation_deg = np.append(0, _angle_deg(steps).cumsum())
 
     def find(self) -> list[Loop]:
-        """Returns the loops between every second keyframe and earlier ones."""
+        """Detects loop closures, by matching every second keyframe with earlier ones that may show the same place."""
         loops = []
         for later in range(MIN_SPAN, len(self._graph.keyframes), 2):
-            own_loops = []
+            keyframe_loops = []
             for earlier in self._similar_before_loss(later) or self._candidates(later):
                 forward = self._measure(earlier, later)
-                backward = forward and self._measure(later, earlier)
-                if forward and backward:
-                    own_loops.append((forward, backward))
-                if len(own_loops) == MAX_LOOPS:
+                if forward is None:
+                    continue
+                backward = self._measure(later, earlier)
+                if backward is not None:
+                    keyframe_loops.append((forward, backward))
+                if len(keyframe_loops) == MAX_LOOPS:
                     break
-            loops += own_loops
+            loops += keyframe_loops
         return loops
 
     def _similar_before_loss(self, later: int) -> list[int]:
@@ -79,7 +81,7 @@ class LoopFinder:
         return sorted(searched, key=lambda earlier: -len(self._matcher.match(earlier, later)[0]))[:MAX_CANDIDATES]
 
     def _candidates(self, later: int) -> list[int]:
-        """Returns earlier keyframes whose views overlap most with this one, the oldest first."""
+        """Proposes loop closure candidates: the earlier keyframes that overlap most with `later`, oldest first."""
         earlier = np.arange(0, later - MIN_SPAN + 1, 2)
         earlier_from_later = self._cam_from_world[earlier] @ self._world_from_cam[later]
         p_later = self._unproject(later, self._graph.problem.points[::7])
@@ -98,7 +100,10 @@ class LoopFinder:
         return sorted(candidates)
 
     def _measure(self, source: int, target: int) -> Edge | None:
-        """Returns the edge between two keyframes, or None unless they show the same place."""
+        """Verifies a loop closure candidate, and tracks the source keyframe's grid points into the target keyframe.
+
+        Returns the tracked points as a graph edge, or None if the keyframes do not show the same place.
+        """
         target_from_source = self._relative_pose(source, target)
         if target_from_source is None or not self._is_within_drift(source, target, target_from_source):
             return None
@@ -139,7 +144,7 @@ class LoopFinder:
         return np.block([[cv2.Rodrigues(rotation)[0], translation.reshape(3, 1)], [np.eye(4)[3:]]])
 
     def _is_within_drift(self, source: int, target: int, target_from_source: Float[np.ndarray, "4 4"]) -> bool:
-        """Returns whether drift along the path can explain how far this pose is from the current estimate."""
+        """Returns whether a loop closure's relative pose is plausible, given how far the path can have drifted."""
         if self._graph.is_lost[min(source, target) : max(source, target)].any():
             return True
         correction = self._cam_from_world[source] @ self._world_from_cam[target] @ target_from_source
@@ -166,7 +171,10 @@ def _angle_deg(poses: Float[np.ndarray, "*batch 4 4"]) -> Float[np.ndarray, "*ba
 def _track(
     first: UInt8[np.ndarray, "H W"], second: UInt8[np.ndarray, "H W"], points: Float[np.ndarray, "N 2"]
 ) -> tuple[Float[np.ndarray, "N 2"], np.ndarray]:
-    """Tracks points between two nearly aligned images. Returns their new positions, and which of them are confirmed."""
+    """Tracks points between two nearly aligned images by Lucas-Kanade.
+
+    Returns their new positions, and a mask of the points that moved little and whose patches correlate.
+    """
     first, second = _normalize_contrast(first), _normalize_contrast(second)
     start = points - np.float32(camera.CENTER)
     end, is_found, _ = cv2.calcOpticalFlowPyrLK(
@@ -179,6 +187,7 @@ def _track(
         criteria=(cv2.TERM_CRITERIA_COUNT | cv2.TERM_CRITERIA_EPS, 10, 0.03),
         minEigThreshold=1e-3,
     )
+
     correlation = (_unit_patches(first, start) * _unit_patches(second, end)).sum(1)
     is_near = np.linalg.norm(end - start, axis=1) < 2 * INLIER_PX
     return end + np.float32(camera.CENTER), (is_found.ravel() > 0) & is_near & (correlation > MIN_CORRELATION)

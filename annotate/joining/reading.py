@@ -17,27 +17,29 @@ from .seams import SeamMatches
 from .tracking import ClipTracks, GridTracker
 
 PARTS = ("rgb", "overlay", "cameras", "depth.z", "flow", "key_flow", "motion.dynamic")
-"""The members of a clip that are read."""
+"""The fields of a clip that are read."""
 MAX_KEYFRAMES = 3000
 """The limit on the keyframes of one bundle adjustment, which bounds its memory. Longer shots are only chained."""
 
 ReadClip = Callable[[int, Collection[str]], AnnotatedClip]
-"""Reads these members of the clip at this position in the shot."""
+"""Reads the named fields of the clip at this position in the shot."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Seam:
-    """What is known about the step to a clip from the one before it."""
+    """The boundary between two consecutive clips: the flow and point matches across it, and their relative pose."""
 
     join: Join | None = None
     refusal: str = ""
-    """The message for a split at this seam, if there is no join."""
+    """Explains to the user why the clips could not be aligned, if `join` is None."""
     matches: SeamMatches | None = None
     encoded_flow: bytes = b""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ClipSummary:
+    """The data of one clip that is needed to align it with its neighbors, so that its frames can be freed."""
+
     index: int
     """The clip's position in the shot."""
     source: str
@@ -53,7 +55,10 @@ class ClipSummary:
 
 
 def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummary]]:
-    """Yields groups of consecutive clips that may belong to one world. No method can cross the seam between two groups."""
+    """Reads a shot's clips in order, and yields summaries of each run of clips that might share one world frame.
+
+    A new run starts wherever two adjacent clips certainly cannot be aligned, for example because one has no cameras.
+    """
     group: list[ClipSummary] = []
     tracker = GridTracker()
     earlier = None
@@ -85,7 +90,11 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
 
 
 def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, Flow | None]:
-    """Returns the seam between two clips and its flow. The flow is None if not even bundle adjustment may cross it."""
+    """Estimates the optical flow and the relative pose from one clip's last frame to the next clip's first.
+
+    Returns the measurements, with the reason if the pose failed, and the flow. The flow is None if not even bundle
+    adjustment should try to connect the clips.
+    """
     prefix = f"{later.source}: clips {earlier.id} and {later.id} are not joined at frame {later.frames[0]}: "
     if defect := _defect(earlier) or _defect(later):
         return Seam(refusal=prefix + defect), None
@@ -106,7 +115,7 @@ def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, F
 
 
 def _defect(clip: AnnotatedClip) -> str:
-    """Returns why the clip cannot be joined with any other, or an empty string."""
+    """Returns why a clip cannot be aligned with others (no cameras, no depth, or unreliable cameras), or else ""."""
     if clip.cameras is None:
         return f"clip {clip.id} has no cameras"
     if clip.depth is None:
@@ -117,7 +126,10 @@ def _defect(clip: AnnotatedClip) -> str:
 
 
 def _reason_to_chain(clip: AnnotatedClip, earlier: AnnotatedClip | None = None) -> str:
-    """Returns why bundle adjustment must not replace the cameras of a clip after `earlier`, or an empty string."""
+    """Returns why a multi-clip bundle adjustment must not re-estimate this clip's cameras, or "" if it may.
+
+    `earlier` is the preceding clip, if there is one.
+    """
     if defect := _defect(clip):
         return defect
     assert clip.cameras is not None
@@ -153,8 +165,13 @@ def _undistortion(clip: AnnotatedClip) -> tuple | None:
 
 
 def _make_link(clip: AnnotatedClip, join: Join | None) -> ChainLink | None:
+    """Collects a clip's cameras and its first and last median depth, for appending it to the previous clip's path.
+
+    Returns None if the clip has no cameras or no depth.
+    """
     if clip.cameras is None or clip.depth is None:
         return None
+
     coarse = np.s_[:, ::4, ::4]
     medians = []
     for depth, is_valid in zip(clip.depth.z[coarse], clip.depth.valid[coarse]):

@@ -13,7 +13,7 @@ Method = Literal["single_clip", "chain", "bundle_adjustment"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Placement:
-    """The cameras and the depth correction that put one clip into the world of its piece."""
+    """The new cameras and the depth scale factors that put one clip into a world frame shared with its neighbors."""
 
     world_from_cam: Float64[np.ndarray, "T 4 4"]
     intrinsics: Float64[np.ndarray, "T 4"]
@@ -40,7 +40,10 @@ class Placement:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Piece:
-    """Consecutive clips in one world. A shot is one piece, unless some of its clips could not be joined."""
+    """A run of consecutive clips that were aligned into one world frame, with a report on how that was done.
+
+    It covers a whole shot, unless some of the shot's clips could not be aligned.
+    """
 
     clips: range
     """The positions of the piece's clips among those of the shot."""
@@ -56,7 +59,8 @@ class Piece:
     num_loops: int = 0
     """The number of keyframe pairs with which loops were closed."""
     seams: Sequence[Mapping[str, float]] = ()
-    """For each step from one clip to the next: `scale`, `focal_ratio`, `inlier_share` and, with depth, `depth_spread`."""
+    """For each step from one clip to the next: `scale`, `focal_ratio`, `inlier_share` and, with depth,
+    `depth_spread`."""
     seam_flows: Sequence[bytes] = ()
     """For each such step, the forward and the backward flow at the stored size, as `codecs.encode_flow` packs them."""
     split_reason: str = ""

@@ -31,6 +31,8 @@ STILL_PX = 0.35
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Join:
+    """The relative pose and scale between two consecutive clips."""
+
     last_from_first: Float64[np.ndarray, "4 4"]
     """The pose of the later clip's first camera in the earlier clip's last camera, in the unit of the earlier clip."""
     scale: float
@@ -91,7 +93,10 @@ def estimate_join(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matc
 
 
 def imported_join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join | None:
-    """Returns the join as the file of imported cameras has it, or None unless both clips record their place in it."""
+    """Computes the relative pose and scale of two consecutive clips whose cameras were imported from one file.
+
+    Returns None unless both clips have recorded their first pose in that file.
+    """
     earlier_pose, later_pose = (clip.provenance.get("import", {}).get("first_pose") for clip in (earlier, later))
     if earlier.cameras is None or earlier_pose is None or later_pose is None:
         return None
@@ -132,10 +137,10 @@ def _check_focal_lengths(earlier: Cameras, later: Cameras) -> None:
 
 
 def _intrinsics_after_seam(earlier: Cameras, later: Cameras) -> Float64[np.ndarray, " 4"]:
-    """Returns the intrinsics with which PnP sees the later clip's first frame.
+    """Chooses the intrinsics of the later clip's first frame, for estimating its pose in the earlier clip by PnP.
 
-    If they are estimates, the earlier clip's are continued, with its zoom. PnP would explain the difference between
-    two estimates by a jump along the optical axis.
+    Unless they are known, they are extrapolated from the earlier clip, including its zoom. PnP would explain the
+    difference between two independent estimates by a jump along the optical axis.
     """
     if later.focal_source == "given":
         return later.intrinsics[0]
@@ -155,7 +160,10 @@ def _fit_scale(depth: Float[np.ndarray, " N"], later_depth: Float[np.ndarray, " 
 
 
 class _StepSolver:
-    """Robust PnP of points in the last camera against pixels of the first. It starts from the identity."""
+    """Solves robust PnP between 3-D points of one clip's last frame and pixels of the next clip's first frame.
+
+    It starts from the identity.
+    """
 
     def __init__(
         self, p_last: Float64[np.ndarray, "N 3"], uv: Float64[np.ndarray, "N 2"], intrinsics: Float64[np.ndarray, " 4"]
@@ -180,7 +188,10 @@ class _StepSolver:
             self._step = least_squares(self._flow_residuals, self._step, loss=loss, f_scale=INLIER_PX / 2).x
 
     def fit_flow_and_depth(self, first_depth: Float[np.ndarray, "H W"]) -> None:
-        """Also aligns the points with a measured depth map. Each term counts by its precision, so exact depth wins."""
+        """Refines the relative pose on both the reprojection errors and the target frame's measured depth map.
+
+        Each term is weighted by its estimated precision, so exact depth dominates.
+        """
         inverse_depth = np.divide(1.0, first_depth, out=np.zeros(first_depth.shape), where=first_depth > 0)
 
         def depth_residuals(step: np.ndarray) -> np.ndarray:

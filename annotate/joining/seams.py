@@ -16,7 +16,10 @@ MAX_MATCHES = 4000
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class SeamMatches:
-    """A sample of the static points that both frames at a seam show. Each depth is in the unit of its own clip."""
+    """Static points matched between one clip's last frame and the next clip's first, with their depth in each.
+
+    Each depth is in the unit of its own clip.
+    """
 
     last_uv: Float[np.ndarray, "N 2"]
     last_depth: Float[np.ndarray, " N"]
@@ -34,7 +37,10 @@ def seam_flow(last_rgb: UInt8[np.ndarray, "H W 3"], first_rgb: UInt8[np.ndarray,
 
 
 def find_matches(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, *, with_depth: bool) -> SeamMatches:
-    """Matches static pixels whose flow agrees in both directions. Unless they must have depth, all get the depth 1."""
+    """Samples matches of static pixels between one clip's last frame and the next clip's first, by consistent flow.
+
+    If `with_depth` is true, only pixels with valid depth are matched. Otherwise all matches get the depth 1.
+    """
     find_usable = static_with_depth if with_depth else _static
     is_consistent = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()
     is_usable = is_consistent & find_usable(earlier, -1)

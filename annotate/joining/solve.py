@@ -24,9 +24,10 @@ VERSION = 3
 
 
 def solve_shot(num_clips: int, read_clip: ReadClip) -> Iterator[Piece]:
-    """Joins consecutive clips into one piece, or into several where a seam cannot be crossed.
+    """Aligns the consecutive clips of a shot into one world frame, and yields their cameras and depth corrections.
 
-    Each clip is read once, and memory holds two at a time. The same clips always give the same result.
+    There is one result for the shot, or several if some adjacent clips cannot be aligned. Each clip is read once, and
+    memory holds two at a time. The same clips always give the same result.
     """
     if num_clips == 1:
         yield Piece(clips=range(1))
@@ -36,6 +37,10 @@ def solve_shot(num_clips: int, read_clip: ReadClip) -> Iterator[Piece]:
 
 
 def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
+    """Aligns consecutive clips by joint bundle adjustment where possible, or else by concatenating their camera paths.
+
+    Returns one result for each run of clips that could be connected.
+    """
     if len(clips) == 1 or clips[-1].chain_reason:
         return _chained_pieces(clips, clips[-1].chain_reason)
     links = _links(clips)
@@ -57,7 +62,10 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
 
 
 def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list[Piece]:
-    """Returns the adjusted clips, or their chain if the evidence favors it. The adjustment has explained every seam."""
+    """Chooses between the clips' joint bundle adjustment and the simple concatenation of their own camera paths.
+
+    Returns the aligned runs of clips, with warnings where tracking was lost. The clips must contain no scene cut.
+    """
     is_chain_whole = all(clip.seam.join is not None for clip in clips[1:])
     objection = adjustment.find_objection(
         is_chain_whole=is_chain_whole, has_conflicting_clips=bridging.has_conflicting_clips(_links(clips))
@@ -77,7 +85,10 @@ def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list
 
 
 def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_frames: Collection[int]) -> Piece:
-    """Adds a warning if the piece continues after any of these frames of the video."""
+    """Adds a warning to a run of aligned clips if camera tracking was lost within it.
+
+    `lost_frames` are the frames of the source video after which tracking was lost.
+    """
     tracks = _tracks([clip for clip in clips if clip.index in piece.clips])
     first_frame = tracks[0].keyframes[0].video_frame
     last_frame = tracks[-1].keyframes[-1].video_frame
@@ -92,7 +103,10 @@ def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_fram
 
 
 def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
-    """Chains the clips, and starts a new piece at each seam that has no join."""
+    """Concatenates the clips' own camera paths, and starts a new world frame wherever a relative pose is unknown.
+
+    `reason` tells the user why bundle adjustment was not used.
+    """
     pieces = []
     for part in _split(clips, [clip.seam.join is None for clip in clips[1:]]):
         if len(part) == 1:
@@ -109,6 +123,7 @@ def _place_adjusted(clips: Sequence[ClipSummary], adjustment: Adjustment) -> lis
 
 
 def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Piece:
+    """Converts a joint bundle adjustment of consecutive clips into their final cameras, depth scales and distortion."""
     placements = _place_adjusted(clips, adjustment)
     estimate = adjustment.estimate
     piece = _make_piece(clips, placements, adjustment.seam_inlier_shares, k1=estimate.lens.k1(estimate.state.focal))
@@ -124,10 +139,14 @@ def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Pie
 def _make_piece(
     clips: Sequence[ClipSummary], placements: Sequence[Placement], inlier_shares: Sequence[float], k1: float
 ) -> Piece:
-    """Builds a piece from placed clips: it records how well they agree at each seam, and then blends their depth."""
+    """Builds the result for a run of aligned clips: measures their agreement at each boundary, and blends their depth.
+
+    The depth is not blended if any clip has measured or imported labels.
+    """
     links = _links(clips)
     size = links[0].size
     all_matches = [clip.seam.matches for clip in clips[1:]]
+
     seams = []
     for index, matches in enumerate(all_matches):
         earlier, later = placements[index : index + 2]

@@ -1,8 +1,9 @@
 """Bundle adjustment of a whole shot, in time and memory that grow linearly with the number of keyframes.
 
-Residuals and Jacobians are those of `cameras/bundle.py`. Here, depths are eliminated for a batch of keyframes at a time,
-and the reduced system is sparse. A keyframe has seven unknowns: translation, rotation, and the scale of its stored depth.
-That depth is a prior, which carries the scale through frames without parallax. ln f and the distortion come last.
+Residuals and Jacobians are those of `cameras/bundle.py`. Here, depths are eliminated for a batch of keyframes at a
+time, and the reduced system is sparse. A keyframe has seven unknowns: translation, rotation, and the scale of its
+stored depth. That depth is a prior, which carries the scale through frames without parallax. ln f and the distortion
+come last.
 """
 
 import math
@@ -68,7 +69,7 @@ class _BatchEquations:
 
 
 def adjust(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, iterations: int) -> ShotEstimate:
-    """Improves the estimate by at most this many steps of iteratively reweighted Gauss-Newton."""
+    """Runs sparse bundle adjustment on a keyframe graph, for at most `iterations` reweighted Gauss-Newton steps."""
     columns = _free_columns(len(graph.keyframes), free)
     for _ in range(iterations):
         batches = _linearize(graph, estimate)
@@ -88,7 +89,7 @@ def adjust(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, ite
 
 
 def focal_uncertainty(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns) -> float:
-    """Returns the relative standard deviation with which the camera's motion reveals the focal length."""
+    """Estimates the relative standard deviation of the focal length from the Hessian of bundle adjustment."""
     columns = _free_columns(len(graph.keyframes), replace(free, focal=True, distortion=False))
     hessian, _ = _assemble(graph, estimate, _linearize(graph, estimate))
     unit_vector = np.zeros(len(columns))
@@ -110,7 +111,10 @@ def _free_columns(num_keyframes: int, free: FreeUnknowns) -> Int[np.ndarray, " F
 
 
 def _linearize(graph: KeyframeGraph, estimate: ShotEstimate) -> list[_BatchEquations]:
-    """Builds the equations of all keyframes. Those of a batch have the same number of edges, so nothing is padded."""
+    """Builds the normal equations of bundle adjustment in batches of keyframes, with the depths eliminated.
+
+    The keyframes of a batch have the same number of edges, so nothing is padded.
+    """
     problem = graph.problem
     sources = problem.edges[:, 0]
     edges_by_source = sources.argsort(stable=True)
@@ -125,15 +129,23 @@ def _linearize(graph: KeyframeGraph, estimate: ShotEstimate) -> list[_BatchEquat
     for degree in degrees.unique().tolist():
         for keyframes in (degrees == degree).nonzero()[:, 0].split(BATCH_KEYFRAMES):
             heartbeat.move_on()
-            own = edges_by_source[starts[keyframes, None] + torch.arange(degree)].flatten()
-            edges = replace(problem, edges=problem.edges[own], target=problem.target[own], weight=problem.weight[own])
+            edge_indices = edges_by_source[starts[keyframes, None] + torch.arange(degree)].flatten()
+            edges = replace(
+                problem,
+                edges=problem.edges[edge_indices],
+                target=problem.target[edge_indices],
+                weight=problem.weight[edge_indices],
+            )
             linear = _linearize_edges(edges, estimate, noise_px)
             batches.append(_eliminate_depths(graph, estimate, linear, keyframes, edges.edges[:, 1].view(-1, degree)))
     return batches
 
 
 def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) -> bundle.Linear:
-    """Returns weighted residuals and Jacobians, whose columns are the target's pose, ln f and the distortion."""
+    """Computes robustly weighted reprojection residuals, and their Jacobians for pose, focal length and distortion.
+
+    The Jacobian's columns are the target camera's pose, the log focal length and the distortion.
+    """
     used, edges = problem.edges.unique(return_inverse=True)
     state = State(**{name: values[used] for name, values in vars(estimate.state).items()})
     problem = estimate.undistort(replace(problem, edges=edges))
@@ -181,10 +193,10 @@ def _eliminate_depths(
     gradient = hessian.new_zeros(count, size, 1)
     coupling = torch.zeros(count, size, linear.depth.shape[-1])
     for edge in range(degree):
-        own = torch.tensor([*range(POSE_PARAMS * edge, POSE_PARAMS * (edge + 1)), size + FOCAL, size + DISTORTION])
-        hessian[:, own[:, None], own] += edge_hessians[:, edge]
-        gradient[:, own] += edge_gradients[:, edge]
-        coupling.index_add_(1, own, edge_couplings[:, edge])
+        unknowns = torch.tensor([*range(POSE_PARAMS * edge, POSE_PARAMS * (edge + 1)), size + FOCAL, size + DISTORTION])
+        hessian[:, unknowns[:, None], unknowns] += edge_hessians[:, edge]
+        gradient[:, unknowns] += edge_gradients[:, edge]
+        coupling.index_add_(1, unknowns, edge_couplings[:, edge])
     depth_hessian = by_keyframe(bundle.dot(linear.depth, linear.depth)).sum(1)
     depth_gradient = by_keyframe(bundle.dot(linear.depth, linear.residual)).sum(1)
 
@@ -217,7 +229,7 @@ def _eliminate_depths(
 def _depth_prior(
     graph: KeyframeGraph, estimate: ShotEstimate, keyframes: Int[Tensor, " B"]
 ) -> tuple[Float[Tensor, "B N"], Float[Tensor, "B N"]]:
-    """Returns how far the scaled prior lies above each inverse depth, and the robust weight of that residual."""
+    """Returns the residuals and robust weights of the prior that ties the inverse depths to the stored depth maps."""
     scale = estimate.log_scale[keyframes].exp()
     prior = graph.prior[keyframes]
     residual = scale * prior - estimate.state.inverse_depth[keyframes]
@@ -229,12 +241,16 @@ def _depth_prior(
 def _local_unknowns(
     keyframes: Int[Tensor, " B"], targets: Int[Tensor, "B D"], adjoint: Float[Tensor, "E 8 7"], num_keyframes: int
 ) -> tuple[Int[Tensor, "B W"], Float[Tensor, "B L W"]]:
-    """Returns the fields `columns` and `local_from_shot` of a batch's equations."""
+    """Maps the unknowns of each keyframe's small local system to those of the global bundle adjustment.
+
+    Returns the global column indices that each keyframe touches, and the matrix that converts their update into that of
+    its local unknowns: the relative pose of each edge, the depth scale, and the lens.
+    """
     count, degree = targets.shape
-    own = KEYFRAME_PARAMS * keyframes[:, None] + torch.arange(KEYFRAME_PARAMS)
+    source = KEYFRAME_PARAMS * keyframes[:, None] + torch.arange(KEYFRAME_PARAMS)
     target_poses = (KEYFRAME_PARAMS * targets[..., None] + torch.arange(POSE_PARAMS)).flatten(1)
     lens = (KEYFRAME_PARAMS * num_keyframes + torch.arange(LENS_PARAMS)).expand(count, -1)
-    columns = torch.cat((target_poses, own[:, POSE_PARAMS:], lens, own[:, :POSE_PARAMS]), 1)
+    columns = torch.cat((target_poses, source[:, POSE_PARAMS:], lens, source[:, :POSE_PARAMS]), 1)
 
     # The keyframe's own pose changes the relative poses of all its edges. The other unknowns map one to one.
     width = columns.shape[1]
@@ -247,7 +263,7 @@ def _local_unknowns(
 def _assemble(
     graph: KeyframeGraph, estimate: ShotEstimate, batches: list[_BatchEquations]
 ) -> tuple[sparse.csc_array, Float[np.ndarray, " M"]]:
-    """Sums the equations of all batches into the shot's Hessian and gradient."""
+    """Sums the batches' normal equations into one sparse Hessian and gradient, and adds the scale and focal priors."""
     size = KEYFRAME_PARAMS * len(graph.keyframes) + LENS_PARAMS
     gradient = np.zeros(size)
     values, rows, columns = [], [], []
@@ -279,6 +295,7 @@ def _factorize(hessian: sparse.csc_array, columns: Int[np.ndarray, " F"]) -> Sup
 def _apply_step(
     graph: KeyframeGraph, estimate: ShotEstimate, batches: list[_BatchEquations], step: Float[Tensor, " M"]
 ) -> ShotEstimate:
+    """Applies a Gauss-Newton update to the poses, depth scales and lens, and back-substitutes it for the depths."""
     state = estimate.state
     translation_step, rotation_step, scale_step = step[:FOCAL].view(-1, KEYFRAME_PARAMS).split(3, dim=1)
     log_scale = estimate.log_scale + scale_step.float()

@@ -44,6 +44,8 @@ class Edge(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Keyframe:
+    """A downscaled keyframe for bundle adjustment across clips, with the weight and depth of its grid points."""
+
     frame: int
     video_frame: int
     """The frame's number in its video, for messages."""
@@ -58,7 +60,10 @@ class Keyframe:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ClipTracks:
-    """What bundle adjustment needs of one clip. Its first and last frames are always keyframes."""
+    """A clip's keyframes and the points tracked from them, as input for bundle adjustment across clips.
+
+    The clip's first and last frames are always keyframes.
+    """
 
     keyframes: list[Keyframe]
     keyframe_edges: list[Edge]
@@ -69,7 +74,7 @@ class ClipTracks:
 
 @dataclass(frozen=True)
 class _Interval:
-    """The flow from a keyframe to the next one, which are the frames `first` and `last` of `flows`."""
+    """The optical flow between two consecutive keyframes. `first` and `last` are their frame indices in `flows`."""
 
     keyframe: Keyframe
     flows: PairFlows
@@ -88,7 +93,10 @@ class GridTracker:
         """The last keyframe of the previous clip, and its stored image."""
 
     def add(self, clip: AnnotatedClip, seam_flow: Flow | None) -> ClipTracks:
-        """Tracks the next clip. `seam_flow` leads to it from the previous clip, if there is one."""
+        """Chooses the next clip's keyframes, and tracks their grid points to nearby keyframes and the frames between.
+
+        `seam_flow` is the flow from the previous clip's last frame to this clip's first, if there is a previous clip.
+        """
         flows = _at_working_size(clip.rgb, clip.flow, clip.key_flow)
         _, points = point_grid(flows.size, GRID_POINTS)
         offset = 0 if self._previous is None else self._previous[0].frame + 1
@@ -116,7 +124,10 @@ class GridTracker:
         return ClipTracks(keyframes=list(keyframes.values()), keyframe_edges=keyframe_edges, frame_edges=frame_edges)
 
     def _advance(self, interval: _Interval, keyframe: Keyframe, points: Float[Tensor, "N 2"]) -> list[Edge]:
-        """Moves on to the keyframe at the end of `interval`, and returns its edges with the recent keyframes."""
+        """Extends the point tracks to a new keyframe, and returns the graph edges between it and recent keyframes.
+
+        `interval` holds the flow from the previous keyframe to the new one.
+        """
         previous = interval.keyframe
         self._intervals.appendleft(interval)
         self._forward_edges.appendleft(Edge(previous.frame, previous.frame, points, previous.weight))
@@ -174,7 +185,10 @@ def _is_near(flows: PairFlows, points: Float[Tensor, "N 2"], key: int, t: int) -
 def _make_keyframe(
     clip: AnnotatedClip, flows: PairFlows, points: Float[Tensor, "N 2"], t: int, offset: int
 ) -> Keyframe:
-    """Keeps what is needed of frame `t` of a clip, which follows `offset` frames of earlier clips."""
+    """Builds a keyframe from frame `t` of a clip: its gray image, static mask, and weights and depths at `points`.
+
+    `offset` is the number of frames in the earlier clips.
+    """
     weight = np.ones(flows.size, np.float32)
     margin = np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)
     dynamic = None if clip.motion is None else clip.motion.dynamic
