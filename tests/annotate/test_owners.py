@@ -1,4 +1,4 @@
-"""Every label and score has one owner, and so any redo gives the clip of a fresh run."""
+"""Every label and score comes from exactly one stage, so `--redo` gives the same clip as a fresh run."""
 
 from dataclasses import replace
 from functools import cache
@@ -29,18 +29,21 @@ SIZE = {"frames": 9, "height": 64, "width": 96}
 
 
 @cache
-def ground_truth(name: str) -> AnnotatedClip:
-    if name != "nothing moves":
-        return jointed.scene(2, action="walks", camera=name, **SIZE).clip
+def ground_truth(scene_name: str) -> AnnotatedClip:
+    if scene_name != "nothing moves":
+        return jointed.scene(2, action="walks", camera=scene_name, **SIZE).clip
     clip = scene.clip("static", focal=90.0, **SIZE)  # its first frame, sliding
     rgb = np.stack([np.roll(clip.rgb[0], t, axis=1) for t in range(len(clip.rgb))])
     return clip.with_(rgb=rgb, motion=replace(clip.motion, instances=np.zeros(clip.shape, np.int32)))
 
 
-def plan(recipe: str, name: str, *, changed: str = "", meters: float = 1.0) -> Plan:
-    """The stages of a built-in recipe, one of them in a new version. Networks that must be downloaded answer with ground truth."""
-    true = ground_truth(name)
-    masks = TrueMasks(ground_truth(name), {1: "person"})
+def plan(recipe: str, scene_name: str, *, changed: str = "", meters: float = 1.0) -> Plan:
+    """Builds a built-in recipe's labeling stages, with stand-ins for the networks that answer with ground truth.
+
+    The stage named `changed` gets a new version, and the network's depth is multiplied by `meters`.
+    """
+    true = ground_truth(scene_name)
+    masks = TrueMasks(ground_truth(scene_name), {1: "person"})
     raw = RawDepth.of_frames(true.depth.z[::4] * np.float32(meters), (0, 4, 8), 9, metric=True, source="network")
     networks = {
         "depth": lambda: lambda clip, flow: Labels(raw_depth=raw),
@@ -64,23 +67,24 @@ def plan(recipe: str, name: str, *, changed: str = "", meters: float = 1.0) -> P
 
 
 def run(
-    plan: Plan, name: str, codec: str, earlier: dict[str, bytes] | None = None
+    plan: Plan, scene_name: str, codec: str, earlier: dict[str, bytes] | None = None
 ) -> tuple[dict[str, bytes], set[str]]:
-    """The members of the stored clip, and the stages that ran."""
+    """Labels a scene, reusing the `earlier` files. Returns the encoded clip's files and the stages that ran."""
 
     def read(slots: Any) -> AnnotatedClip:
         return members.decode(clip.id, {name: data for name, data in earlier.items() if members.is_part(name, slots)})
 
-    clip = labeling.bare(ground_truth(name))
+    clip = labeling.bare(ground_truth(scene_name))
     clock = Clock()
-    done = Runner(plan)(clip, clock, earlier and read)
-    return members.encode(done.with_(scores=measure.scores(done)), Store(codec=codec)), set(clock.seconds()["cpu"])
+    labeled = Runner(plan)(clip, clock, earlier and read)
+    files = members.encode(labeled.with_(scores=measure.scores(labeled)), Store(codec=codec))
+    return files, set(clock.seconds()["cpu"])
 
 
 @cache
-def fresh_run(recipe: str, name: str) -> tuple[dict[str, bytes], set[str]]:
-    """With a lossless codec."""
-    return run(plan(recipe, name), name, "plain")
+def fresh_run(recipe: str, scene_name: str) -> tuple[dict[str, bytes], set[str]]:
+    """Labels a scene from scratch, and encodes it losslessly."""
+    return run(plan(recipe, scene_name), scene_name, "plain")
 
 
 def without_keys(stored: dict[str, bytes]) -> dict[str, Any]:
@@ -94,12 +98,16 @@ SCENES = ("traveling", "fixed", "nothing moves")
 
 
 @pytest.mark.parametrize("recipe", slow_except(["embedded", "light"], "light"))
-@pytest.mark.parametrize("name", slow_except(SCENES, "fixed"))
-def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: str, name: str) -> None:
-    fresh, stages = fresh_run(recipe, name)
-    assert run(plan(recipe, name), name, "plain", fresh) == (fresh, set())
+@pytest.mark.parametrize("scene_name", slow_except(SCENES, "fixed"))
+def test_redoing_any_stage_of_a_lossless_clip_gives_the_bytes_of_a_fresh_run(recipe: str, scene_name: str) -> None:
+    fresh, stages = fresh_run(recipe, scene_name)
+
+    # If nothing has changed, no stage runs.
+    assert run(plan(recipe, scene_name), scene_name, "plain", fresh) == (fresh, set())
+
+    # A stage with a new version runs again, but the stages that do not depend on it are reused.
     for changed in sorted(stages - {"flow"}):
-        redone, ran = run(plan(recipe, name, changed=changed), name, "plain", fresh)
+        redone, ran = run(plan(recipe, scene_name, changed=changed), scene_name, "plain", fresh)
         assert without_keys(redone) == without_keys(fresh), changed
         assert changed in ran
         assert "flow" not in ran
@@ -108,12 +116,15 @@ def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", SCENES)
-def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same_labels(name: str) -> None:
-    stored, _ = run(plan("light", name), name, "compact", fresh_run("light", name)[0])  # no stage runs again
-    fresh = members.decode(ground_truth(name).id, stored)
+@pytest.mark.parametrize("scene_name", SCENES)
+def test_redoing_a_stage_of_a_lossy_clip_gives_nearly_the_same_labels(scene_name: str) -> None:
+    lossless, _ = fresh_run("light", scene_name)
+    stored, _ = run(plan("light", scene_name), scene_name, "compact", lossless)  # no stage runs again
+    fresh = members.decode(ground_truth(scene_name).id, stored)
+
     for changed in ("camera_flags", "alignment", "scene_flow"):
-        redone = members.decode(fresh.id, run(plan("light", name, changed=changed), name, "compact", stored)[0])
+        files, _ = run(plan("light", scene_name, changed=changed), scene_name, "compact", stored)
+        redone = members.decode(fresh.id, files)
         assert redone.scores.keys() == fresh.scores.keys()
         assert (redone.cameras.degenerate, redone.depth.metric) == (fresh.cameras.degenerate, fresh.depth.metric)
         assert np.mean(redone.motion.dynamic != fresh.motion.dynamic) < 0.002
@@ -121,11 +132,13 @@ def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same
 
 
 @pytest.mark.slow
-def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> None:
+def test_relabeling_with_another_depth_network_does_not_keep_the_old_metric_scale() -> None:
     first, _ = fresh_run("light", "fixed")
     other = plan("light", "fixed", changed="depth", meters=0.4)
+
     redone, _ = run(other, "fixed", "plain", first)
     fresh, _ = run(other, "fixed", "plain")
+
     assert redone == fresh
     before, after = (members.decode(ground_truth("fixed").id, stored) for stored in (first, redone))
     assert after.scores["depth_size_ratio"] == pytest.approx(0.4 * before.scores["depth_size_ratio"], rel=0.01)
@@ -138,23 +151,25 @@ def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> No
 
 
 @pytest.mark.slow
-def test_nothing_is_kept_of_other_frames() -> None:
+def test_relabeling_reruns_every_stage_if_the_frames_have_changed() -> None:
     stored, stages = fresh_run("embedded", "fixed")
     earlier = members.decode(ground_truth("fixed").id, stored)
     clock = Clock()
+
     Runner(plan("embedded", "fixed"))(labeling.bare(ground_truth("nothing moves")), clock, lambda slots: earlier)
+
     assert set(clock.seconds()["cpu"]) == stages
 
 
 def with_stage(annotate: Any, **declared: Any) -> AnnotatedClip:
-    """A clip after flow, true cameras and one more stage."""
+    """Labels a tiny clip with flow and true cameras, and then runs `annotate` as a stage with these declarations."""
     stage = Stage(name="mine", kind="test", load=lambda: annotate, **{"provides": ("mine",)} | declared)
     cameras = replace(scene.tiny().cameras, source="truth")
     stages = labeling.runner(until="cameras", cameras=lambda clip, flow: Labels(cameras=cameras)).plan.stages
     return Runner(Plan((*stages, stage)))(labeling.bare(scene.tiny(), scores={"luminance": 1.0}))
 
 
-def test_a_stage_sees_only_what_it_declares() -> None:
+def test_stage_receives_only_the_input_labels_that_it_declares() -> None:
     def annotate(clip: AnnotatedClip, flow: Any) -> Labels:
         return Labels(scores={"seen": float(clip.cameras is not None) + 2 * (clip.flow is not None)})
 
@@ -170,7 +185,9 @@ def test_a_stage_sees_only_what_it_declares() -> None:
         (lambda clip, flow: Labels(), {"provides": ("depth",)}, "gave no depth"),
     ],
 )
-def test_a_stage_must_return_what_it_declares(annotate: Any, declared: dict[str, Any], message: str) -> None:
+def test_runner_rejects_undeclared_duplicate_or_missing_stage_outputs(
+    annotate: Any, declared: dict[str, Any], message: str
+) -> None:
     with pytest.raises(InputError, match=message):
         with_stage(annotate, **declared)
 
@@ -181,10 +198,11 @@ def test_a_stage_cannot_write_into_its_inputs(write: Any) -> None:
         with_stage(lambda clip, flow: write(clip), requires=("flow",))
 
 
-def test_a_plug_in_that_returns_the_clip_changes_only_what_it_declares(caplog: pytest.LogCaptureFixture) -> None:
+def test_undeclared_changes_by_a_legacy_annotator_are_dropped_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     def annotate(clip: AnnotatedClip, flow: Any) -> AnnotatedClip:
         return clip.with_(cameras=replace(clip.cameras, source="mine"), scores={"luminance": 2.0, "new": 3.0})
 
     clip = with_stage(annotate, scores=None)
+
     assert (clip.cameras.source, clip.scores) == ("truth", {"luminance": 1.0, "new": 3.0})
     assert "mine (test) does not provide cameras, luminance" in caplog.text

@@ -59,7 +59,7 @@ STAGES = ("farthest", "boxes")
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The installed package and a video."""
+    """Creates a folder with a video, and with a package that registers two labeling stages as entry points."""
     folder = tmp_path_factory.mktemp("plan")
     metadata = folder / "site" / "my_stages-0.1.dist-info"
     metadata.mkdir(parents=True)
@@ -67,6 +67,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: my-stages\nVersion: 0.1\n")
     entries = (f"{name} = my_stages:{name.title()}" for name in STAGES)
     (metadata / "entry_points.txt").write_text("\n".join(["[worldreel.stages]", *entries]))
+
     clip = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, 24.0, crf=14))
     return folder
@@ -102,33 +103,36 @@ SHADING = stage("shading", "shading", requires=("normals",))
         ),
     ],
 )
-def test_stages_without_a_valid_plan_are_refused(stages: list[Stage], message: str) -> None:
+def test_planning_rejects_missing_inputs_duplicate_outputs_and_cycles(stages: list[Stage], message: str) -> None:
     with pytest.raises(InputError, match=re.escape(message)):
         Plan.of(stages)
 
 
-def test_a_recipe_is_refused_when_it_loads_if_it_has_no_plan(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loading_a_recipe_fails_if_a_stage_requires_a_label_that_none_provides(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Dis, "requires", ("normals",))
     with pytest.raises(InputError, match="requires normals, which no stage provides"):
         recipes.annotate_recipe("embedded", [])
 
 
 @pytest.mark.slow
-def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder: Path) -> None:
+def test_annotate_runs_installed_plugin_stages_in_dependency_order(folder: Path) -> None:
     path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
     options = ["--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *(f"--set={name}={{}}" for name in STAGES)]
     command = [sys.executable, "-m", "worldreel.pipelines.cli", "annotate", "video.mp4", "valid", *options]
-    done = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
-    assert done.stdout.startswith("Labeled 1 clip"), done.stderr
+
+    process = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
+
+    assert process.stdout.startswith("Labeled 1 clip"), process.stderr
     events = map(json.loads, (folder / "valid" / "journal.jsonl").read_text().splitlines())
     (order,) = (list(event["cpu"]) for event in events if "cpu" in event)
     assert order.index("boxes") < order.index("cameras") < order.index("alignment") < order.index("farthest")
+
     (clip,) = shards.read_clips(folder / "valid")
     assert clip.scores["farthest"] == pytest.approx(clip.depth.z.max(), rel=0.01)
     assert clip.depth.valid.any()
 
 
-def test_a_plug_in_may_set_the_earlier_names_of_the_smoke_test() -> None:
+def test_annotator_subclass_may_use_the_deprecated_smoke_test_attributes() -> None:
     class Earlier(Annotator):
         tries_small = False
         sure: ClassVar[bool] = True

@@ -17,6 +17,8 @@ UNIT = 3.0
 
 
 class Odometry(Annotator):
+    """A legacy camera plug-in that returns the true cameras."""
+
     kind: Literal["odometry"] = "odometry"
 
     def load(self):
@@ -34,7 +36,7 @@ class Odometry(Annotator):
 
 
 class Network(Annotator):
-    """It sees every second frame, and has a unit of its own."""
+    """A legacy depth plug-in that returns the true depth of every second frame, at a wrong scale."""
 
     kind: Literal["network"] = "network"
 
@@ -58,7 +60,7 @@ def label(**plugins):
 
 
 def depth_error(clip):
-    """In each frame, the median of the relative error in meters."""
+    """Returns the median relative depth error of each frame."""
     errors = np.abs(clip.depth.z / TRUTH.depth.z - 1)
     return [np.median(error[valid]) for error, valid in zip(errors, clip.depth.valid)]
 
@@ -72,7 +74,7 @@ def test_depth_is_estimated_in_the_unit_of_a_plugins_cameras():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("network", [Network(), EarlyNetwork()])
-def test_a_plugins_raw_depth_is_aligned_and_carried_to_all_frames(network):
+def test_plugin_depth_is_aligned_to_the_cameras_and_interpolated_to_all_frames(network):
     clip = label(cameras=Odometry(), depth=network)
     assert (clip.depth.source, clip.depth.metric) == ("network", True)
     assert clip.depth.valid.mean((1, 2)).min() > 0.8

@@ -1,4 +1,4 @@
-"""What travels with the camera does not stop it, and what moves before a fixed camera does not move it."""
+"""Camera estimation tells objects attached to a moving camera from objects that move in front of a fixed one."""
 
 from dataclasses import replace
 from functools import cache
@@ -42,7 +42,7 @@ OBJECTS = {
 
 @cache
 def rendered(objects: str, kind: str) -> AnnotatedClip:
-    """These objects before a camera of `scene`, which moves at four times its speed."""
+    """Renders the named objects in front of a camera that follows the path `kind` at four times its usual speed."""
     world = scene.build(kind, frames=4 * FRAMES, height=SIZE[0], width=SIZE[1], focal=FOCAL_PX, seed=0)
     cameras = world.stage_from_cam[::4]
     furniture = [replace(one, stage_from_body=one.stage_from_body[::4]) for one in world.bodies if not one.instance]
@@ -65,33 +65,39 @@ def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
     ("objects", "kind", "has_network"),
     [("hood", "orbit", False), ("hood", "dolly", True), ("selfie", "orbit", False), ("selfie", "lateral", True)],
 )
-def test_what_travels_with_the_camera_does_not_stop_it(objects: str, kind: str, has_network: bool) -> None:
+def test_camera_motion_is_recovered_despite_a_car_hood_or_selfie_face_in_view(
+    objects: str, kind: str, has_network: bool
+) -> None:
     clip = rendered(objects, kind)
     assert clip.motion.dynamic.mean() > 0.3
+
     cameras = cameras_of(clip, has_network)
+
     assert set(cameras.flags) <= {"focal_weak", "low_parallax"}
     assert rotation_deg(cameras.world_from_cam, clip.cameras.world_from_cam).max() < 1
     assert off_path(cameras, clip.cameras) < 0.06
 
 
-def test_a_hood_on_a_straight_drive_is_dynamic() -> None:
+def test_car_hood_is_labeled_as_moving_even_if_the_motion_network_misses_it() -> None:
     clip = rendered("hood", "dolly")
     raw = RawDepth.of_frames(clip.depth.z, list(range(FRAMES)), FRAMES, metric=False, source="net")
     blind = telling(np.zeros(clip.shape, bool), None)
+
     dynamic = label(bare(clip, cameras=clip.cameras, raw_depth=raw), until="dynamic", dynamic=blind).motion.dynamic
+
     assert iou(dynamic, clip.motion.dynamic) > 0.8
 
 
 @pytest.mark.parametrize(("objects", "has_network"), [("truck", False), ("turntable", True)])
-def test_a_rigid_object_before_a_fixed_camera_does_not_move_it(objects: str, has_network: bool) -> None:
+def test_fixed_camera_stays_static_when_a_large_rigid_object_moves(objects: str, has_network: bool) -> None:
     clip = rendered(objects, "static")
     assert clip.motion.dynamic.mean() > 0.5
     assert cameras_of(clip, has_network).flags == ("static_camera", *["focal_weak"] * (not has_network))
 
 
 @pytest.mark.parametrize("objects", ["train", "turntable"])
-def test_a_camera_that_may_be_fixed_or_not_is_unreliable(objects: str) -> None:
-    """The train passes above the ground as a wall would above a dashboard, and the turntable could be seen through a porthole."""
+def test_camera_is_flagged_if_it_is_ambiguous_whether_it_or_a_large_object_moves(objects: str) -> None:
+    """A train above the ground looks like a wall above a dashboard, and a turntable like a view through a porthole."""
     assert cameras_of(rendered(objects, "static"), has_network=False).flags == (
         "static_camera",
         "dynamic_dominated",
@@ -100,9 +106,11 @@ def test_a_camera_that_may_be_fixed_or_not_is_unreliable(objects: str) -> None:
 
 
 @pytest.mark.parametrize("tremor_deg", [0.0, 0.01])
-def test_cameras_of_another_model_that_follow_the_hood_are_unreliable(tremor_deg: float) -> None:
+def test_external_cameras_that_take_a_car_hood_for_the_static_scene_are_flagged(tremor_deg: float) -> None:
     clip = rendered("hood", "orbit")
     zero = np.zeros(FRAMES)
-    theirs = replace(clip.cameras, world_from_cam=poses(zero, zero, zero, yaw_deg=tremor_deg * np.arange(FRAMES)))
-    found = label(bare(clip), until="camera_flags", cameras=lambda clip, flow: clip.with_(cameras=theirs))
-    assert "dynamic_dominated" in found.cameras.flags
+    external = replace(clip.cameras, world_from_cam=poses(zero, zero, zero, yaw_deg=tremor_deg * np.arange(FRAMES)))
+
+    result = label(bare(clip), until="camera_flags", cameras=lambda clip, flow: clip.with_(cameras=external))
+
+    assert "dynamic_dominated" in result.cameras.flags

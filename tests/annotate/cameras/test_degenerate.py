@@ -1,4 +1,4 @@
-"""When a camera is still although most of the frame moves, and when it is not although much of it stands still."""
+"""Tests the detection of static cameras, also when large objects move or keep pace with the camera."""
 
 import cv2
 import numpy as np
@@ -16,7 +16,7 @@ GRID, POINTS = keyframes.point_grid(SIZE, 20)
 
 
 def seen(flow: np.ndarray) -> Problem:
-    """One edge with this flow at all points, pixels to the right."""
+    """Builds a bundle adjustment problem of one keyframe pair, with this horizontal flow at its grid points."""
     moved = torch.from_numpy(flow).flatten()[:, None] * POINTS.new_tensor([1.0, 0.0])
     return Problem(
         points=POINTS,
@@ -37,14 +37,17 @@ def seen(flow: np.ndarray) -> Problem:
         (np.s_[:, :], False),
     ],
 )
-def test_a_still_border_is_a_still_camera(moves: tuple[slice, slice], static: bool) -> None:
+def test_camera_counts_as_static_if_enough_of_the_image_border_has_no_flow(
+    moves: tuple[slice, slice], static: bool
+) -> None:
     flow = np.zeros(GRID)
     flow[moves] = 5
     problem = seen(flow)
+
     assert degenerate.is_static(problem) is static
 
 
-def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
+def test_object_that_keeps_pace_with_the_camera_does_not_make_it_look_static() -> None:
     flow = np.full(GRID, 5.0)
     flow[4:13, 3:17] = 0
     problem = seen(flow)
@@ -61,24 +64,26 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
         (0.6, 0.81, 0.89, True),  # a compromise between a room and its dynamic objects
     ],
 )
-def test_little_is_enough_if_it_is_the_border_and_apart(
+def test_solution_with_few_inliers_is_reliable_only_if_they_cover_the_border_and_are_well_separated(
     agreeing: float, border: float, inlier_separation: float, unreliable: bool
 ) -> None:
-    found = Agreement(agreeing=agreeing, agreeing_border=border, inlier_separation=inlier_separation)
-    assert found.is_unreliable(0.65) is unreliable
+    agreement = Agreement(agreeing=agreeing, agreeing_border=border, inlier_separation=inlier_separation)
+    assert agreement.is_unreliable(0.65) is unreliable
 
 
-def test_agreement_counts_what_is_near_what_is_said() -> None:
+def test_inlier_statistics_match_the_planted_small_and_large_flow_errors() -> None:
     flow = np.zeros(GRID)
     flow[4:, 3:10] = 1.5  # half explained
     flow[4:, 10:17] = 9.0
     still = State.start(seen(flow), 3, 300.0, inverse_depth=0.0)
-    found = degenerate.agreement(seen(flow), still, 0.15)
+
+    agreement = degenerate.agreement(seen(flow), still, 0.15)
+
     points = len(POINTS)
     moving = (GRID[0] - 4) * 7
-    assert found.agreeing == pytest.approx(1 - 2 * moving / points)
-    assert found.inlier_separation == pytest.approx((points - 2 * moving) / (points - moving))
-    assert found.agreeing < found.agreeing_border < 1
+    assert agreement.agreeing == pytest.approx(1 - 2 * moving / points)
+    assert agreement.inlier_separation == pytest.approx((points - 2 * moving) / (points - moving))
+    assert agreement.agreeing < agreement.agreeing_border < 1
 
 
 def textured(seed: int) -> np.ndarray:
@@ -87,7 +92,7 @@ def textured(seed: int) -> np.ndarray:
 
 
 def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
-    """Something large bends and changes before a background. The camera trembles by half a pixel, and travels if asked to."""
+    """Renders a large deforming object in front of a background. The camera trembles, and pans `travel_px` a frame."""
     background = textured(0)
     person = textured(1)
     v, u = np.mgrid[:240, :320].astype(np.float32)
@@ -113,7 +118,7 @@ def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
 
 
 @pytest.mark.slow
-def test_a_restless_person_who_fills_the_frame_does_not_make_the_camera_move() -> None:
+def test_camera_stays_static_when_a_moving_person_fills_the_frame() -> None:
     rgb = restless_person(25)
     clip = AnnotatedClip(id="person", rgb=rgb, fps=8.0, source="person", frames=np.arange(25))
     cameras = label(clip, until="camera_flags").cameras
@@ -124,6 +129,6 @@ def test_a_restless_person_who_fills_the_frame_does_not_make_the_camera_move() -
 @pytest.mark.parametrize(("travel_px", "steady_camera"), [(0.0, True), (2.0, False)])
 def test_a_background_is_steady_if_its_border_stays_in_place(travel_px: float, steady_camera: bool) -> None:
     frames = restless_person(25, travel_px)[::3]
-    often, border_share = steady.background(frames, POINTS, GRID)
+    unchanged_rate, border_share = steady.background(frames, POINTS, GRID)
     assert (border_share > steady.MIN_BORDER_SHARE) is steady_camera
-    assert often.reshape(GRID)[4:, 6:14].mean() < 0.2
+    assert unchanged_rate.reshape(GRID)[4:, 6:14].mean() < 0.2

@@ -1,4 +1,7 @@
-"""Planes, screens and drawings get no trusted depth and no meters, whatever a network says. Scenes from a tripod keep both."""
+"""Planes, screens and drawings get no trusted depth and no meters, whatever a network says.
+
+Scenes from a tripod keep both.
+"""
 
 import cv2
 import numpy as np
@@ -30,7 +33,7 @@ def page() -> np.ndarray:
 
 
 def film(plane: np.ndarray, degrees: tuple, travel: tuple, slant_deg: float = 0) -> np.ndarray:
-    """A camera at a distance of 1 from a plane rotates and travels by so much."""
+    """Renders a textured plane at distance 1, while the camera rotates by `degrees` and translates by `travel`."""
     frames = []
     for share in np.linspace(-0.5, 0.5, FRAMES):
         rotation = Rotation.from_rotvec(share * np.array(degrees) + (0, slant_deg, 0), degrees=True).as_matrix()
@@ -58,9 +61,14 @@ def annotate(rgb: np.ndarray, z: np.ndarray) -> AnnotatedClip:
     ],
     ids=["fields below a drone", "a slanted wall", "a page that scrolls", "a slide"],
 )
-def test_invented_depth_is_unreliable(flag: str, plane, motion: tuple) -> None:
+def test_footage_of_a_flat_surface_is_flagged_loses_metric_scale_and_fails_curation(
+    flag: str, plane, motion: tuple
+) -> None:
+    """The depth network wrongly predicts relief and a metric scale for it."""
     relief = np.tile(np.linspace(3, 2, HEIGHT, dtype=np.float32)[:, None], (FRAMES, 1, WIDTH))
+
     clip = annotate(film(plane(), *motion), relief)
+
     assert flag in clip.cameras.flags
     assert (clip.depth.metric, clip.cameras.metric) == (False, False)
     assert judge(measure.scores(clip))["degenerate"][0] == "fail"
@@ -68,12 +76,16 @@ def test_invented_depth_is_unreliable(flag: str, plane, motion: tuple) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("camera", jointed.CAMERAS)
-def test_a_room_is_not_flat_and_a_guessed_focal_length_is_reported(camera: str) -> None:
+def test_room_is_not_flagged_as_flat_and_keeps_its_metric_scale(camera: str) -> None:
     truth = jointed.scene(0, camera=camera, frames=FRAMES, height=HEIGHT, width=WIDTH).clip
+
     clip = annotate(truth.rgb, truth.depth.z)
+
     assert not {"planar", "drawn"} & set(clip.cameras.flags)
     assert clip.depth.metric
     assert judge(measure.scores(clip)).get("degenerate", ("pass",))[0] != "fail"
+
+    # A fixed camera cannot reveal its focal length.
     assert camera != "fixed" or "focal_weak" in clip.cameras.flags
 
 

@@ -1,4 +1,4 @@
-"""Which of several solutions is believed, and what is tried where a moving object was taken for the room."""
+"""Tests the choice among bundle adjustment solutions, and the recovery from one that followed a moving object."""
 
 import math
 from dataclasses import replace
@@ -20,7 +20,7 @@ KEYS = 6
 
 
 def trajectory(per_key_m: tuple[float, float, float], yaw_deg: float, seed: int) -> State:
-    """Keyframes along a line, turning, before a bumpy surface at about 1."""
+    """Creates keyframes that move along a line while turning, in front of a bumpy surface at a depth of about 1."""
     grid, points = keyframes.point_grid(SIZE, COARSE)
     k = torch.arange(KEYS, dtype=torch.float64)[:, None]
     rotation = bundle.rotate(math.radians(yaw_deg) * k * torch.tensor([[0.3, 1.0, 0.1]], dtype=torch.float64))
@@ -46,7 +46,7 @@ def moving() -> State:
 
 @pytest.fixture
 def problem(room: State, moving: State) -> Problem:
-    """The room, and a moving object over the right 40 % of the frame."""
+    """Builds the exact flow of a static room, with a moving object over the right 40 % of the frame."""
     grid, points = keyframes.point_grid(SIZE, COARSE)
     edges = np.array([(a, b) for a in range(KEYS) for b in range(KEYS) if 1 <= abs(a - b) <= 3], np.int64)
     blank = torch.zeros(len(edges), len(points), 2)
@@ -58,8 +58,8 @@ def problem(room: State, moving: State) -> Problem:
         weight=torch.ones(blank.shape[:2]),
         size=SIZE,
     )
-    seen, other = (-bundle.predict(problem, state).residual.mT for state in (room, moving))
-    target = torch.where((points[:, 0] > 0.6 * SIZE[1])[:, None], other, seen)
+    room_target, object_target = (-bundle.predict(problem, state).residual.mT for state in (room, moving))
+    target = torch.where((points[:, 0] > 0.6 * SIZE[1])[:, None], object_target, room_target)
     return replace(problem, target=target)
 
 
@@ -70,18 +70,22 @@ def solution(problem: Problem, state: State, sigma_px: float = 0.15) -> Solution
     return Solution.of(problem, state, Fit(sigma_px=sigma_px))
 
 
-def test_a_poor_fit_does_not_forgive_itself(problem: Problem, room: State, moving: State) -> None:
+def test_solution_ranking_is_not_fooled_by_a_poor_fit_with_a_wide_inlier_threshold(
+    problem: Problem, room: State, moving: State
+) -> None:
     poor = solution(problem, replace(room, translation=0.95 * room.translation), sigma_px=4.0)
     small = solution(problem, moving)
     good = solution(problem, room)
+
     assert search.area(problem, poor.static) > search.area(problem, small.static)
     assert search.best_of(problem, [poor, small]) is small
     assert search.best_of(problem, [small, poor, good]) is good
 
 
-def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
-    assert search.area(problem, found.static) == pytest.approx(0.6, abs=0.1)
-    pose, ground_truth = (camera.world_from_cam(s.cam_from_world().numpy()) for s in (found.state, room))
+def assert_is_the_room(problem: Problem, result: Solution, room: State) -> None:
+    """Asserts that a solution has the camera motion of the static room, and not that of the moving object."""
+    assert search.area(problem, result.static) == pytest.approx(0.6, abs=0.1)
+    pose, ground_truth = (camera.world_from_cam(s.cam_from_world().numpy()) for s in (result.state, room))
     assert rotation_deg(pose, ground_truth).max() < 0.1
     ahead, true_ahead = (
         p[1:, :3, 3] / np.linalg.norm(p[1:, :3, 3], axis=1, keepdims=True) for p in (pose, ground_truth)
@@ -90,43 +94,55 @@ def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
 
 
 @pytest.mark.slow
-def test_behind_a_moving_object_the_room_is_found(problem: Problem, room: State, moving: State) -> None:
-    of_object = solution(problem, moving)
-    assert search.area(problem, of_object.static) == pytest.approx(0.4, abs=0.1)
-    assert_is_the_room(
-        problem, search.best_of(problem, [of_object, *search.solve_parts(problem, of_object, GUESS)]), room
-    )
+def test_camera_search_recovers_the_background_after_locking_onto_a_moving_object(
+    problem: Problem, room: State, moving: State
+) -> None:
+    object_fit = solution(problem, moving)
+    assert search.area(problem, object_fit.static) == pytest.approx(0.4, abs=0.1)
+
+    best = search.best_of(problem, [object_fit, *search.solve_parts(problem, object_fit, GUESS)])
+
+    assert_is_the_room(problem, best, room)
 
 
 @pytest.mark.slow
-def test_what_moves_least_is_tried_too(problem: Problem, room: State) -> None:
-    """Nothing of the room is among the room's outliers."""
-    found = search.best_of(problem, search.solve_parts(problem, solution(problem, room), GUESS))
-    assert_is_the_room(problem, found, room)
+def test_camera_search_also_restarts_from_the_points_with_the_least_flow(problem: Problem, room: State) -> None:
+    """The outliers of the room's solution lie on the object, so only the slow points can lead back to the room."""
+    best = search.best_of(problem, search.solve_parts(problem, solution(problem, room), GUESS))
+    assert_is_the_room(problem, best, room)
 
 
 @pytest.mark.parametrize("axis", [1, 0], ids=["ground", "wall"])
-def test_a_scene_that_is_inside_out_is_turned_back_or_flagged(problem: Problem, axis: int) -> None:
-    """Through a long lens, a surface that comes nearer flows almost as one that recedes does. Only ground has a known side."""
+def test_depth_reversal_is_corrected_for_a_ground_plane_and_reported_as_ambiguous_for_a_wall(
+    problem: Problem, axis: int
+) -> None:
+    """Through a long lens, swapping near and far hardly changes the flow. Only the ground has a known near side."""
     true = trajectory((-0.003, 0.0, 0.0), 0.03, seed=0)
     ground = (0.5 + problem.points[:, axis] / SIZE[1 - axis] + 0.3 * true.inverse_depth) / 1.3
     true = replace(true, inverse_depth=ground, log_focal=true.log_focal + math.log(12))
     noise = 0.2 * torch.randn(problem.target.shape, generator=torch.Generator().manual_seed(0))
     problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT + noise)
     lens = Focal.known(true.focal, None, max(SIZE))
+
     mirrored = Solution.of(problem, *initialization.from_depth(problem, 2 - ground, true.focal))
     mirrored = search.refit_on_inliers(problem, mirrored, lens)
     assert np.corrcoef(mirrored.state.inverse_depth.flatten(), ground.flatten())[0, 1] < -0.5
-    found, is_ambiguous = search.resolve_mirror(problem, mirrored, lens)
+
+    resolved, is_ambiguous = search.resolve_mirror(problem, mirrored, lens)
+
     assert is_ambiguous == (axis == 0)
-    assert is_ambiguous or np.corrcoef(found.state.inverse_depth.flatten(), ground.flatten())[0, 1] > 0.9
+    assert is_ambiguous or np.corrcoef(resolved.state.inverse_depth.flatten(), ground.flatten())[0, 1] > 0.9
 
 
 @pytest.mark.parametrize(("yaw_deg", "source"), [(2.0, "self_calibrated"), (0.0, "network")])
-def test_the_focal_length_is_frozen_where_it_is_not_observable(problem: Problem, yaw_deg: float, source: str) -> None:
+def test_focal_length_is_self_calibrated_only_if_the_camera_rotates(
+    problem: Problem, yaw_deg: float, source: str
+) -> None:
     """A camera that only translates fits any focal length."""
     true = trajectory((-0.06, 0.01, -0.01), yaw_deg, seed=0)
     problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT)
-    state, _, found = Focal.known(None, 330.0, max(SIZE)).solve(problem, true, Solve(iterations=12))
-    assert found.source == source
+
+    state, _, focal = Focal.known(None, 330.0, max(SIZE)).solve(problem, true, Solve(iterations=12))
+
+    assert focal.source == source
     assert state.focal == pytest.approx(300 if yaw_deg else 330, rel=0.02 if yaw_deg else 1e-6)

@@ -1,4 +1,4 @@
-"""worldreel's real script of ViPE, in an environment of its own with a stand-in for what needs a GPU."""
+"""Runs worldreel's real ViPE script in a separate environment, with a fake ViPE that needs no GPU."""
 
 import os
 import shutil
@@ -25,7 +25,7 @@ FLOW = Dis().load()
 
 @pytest.fixture
 def options(tmp_path):
-    """Of a ViPE that is installed and has the weights of every preset."""
+    """Installs a fake ViPE with the weights of every preset, and returns the options that select it."""
     python = fake.install(tmp_path / "env")
     options = Vipe(accept_licence=True, python=python, weights_dir=str(tmp_path / "weights"))
     for preset in vipe_weights.PRESETS:
@@ -38,31 +38,37 @@ def a_clip(name="clip", shape=(T, H, W)):
     return AnnotatedClip(id=name, rgb=rgb, fps=8.0, source="made", frames=np.arange(shape[0]))
 
 
-def test_a_clip_comes_back_in_our_conventions(options, tmp_path, monkeypatch):
+def test_vipe_cameras_depth_and_masks_are_converted_to_worldreel_conventions(options, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+
     clip = options.load()(a_clip(), FLOW)
+
     focal = fake.FOCAL_OF_WIDTH * W
     np.testing.assert_allclose(clip.cameras.world_from_cam[0], np.eye(4))
     np.testing.assert_allclose(clip.cameras.world_from_cam[:, 0, 3], fake.STEP_X * np.arange(T), atol=1e-6)
     np.testing.assert_allclose(clip.cameras.intrinsics, np.tile((focal, focal, W / 2, H / 2), (T, 1)))
+
     ground_truth = np.stack([fake.depth(i, H, W) for i in range(T)]).astype(np.float32)
     assert not clip.raw_depth.valid[:, 0, :2].any()  # infinity, and the floor of inverse depth
     np.testing.assert_array_equal(clip.raw_depth.z[:, 1:], ground_truth[:, 1:])
+
     mask = np.tile(fake.mask(H, W), (T, 1, 1))
     assert np.array_equal(clip.instances.sky, mask == fake.SKY)
     assert np.array_equal(clip.instances.ids, (mask == fake.PERSON) + 2 * (mask == fake.CAR))
     assert clip.instances.classes == ["person", "car"]
     assert clip.dynamic is None  # movable is not moving
+
+    # ViPE leaves no files in the working directory.
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "weights"]
 
 
 @pytest.mark.slow
-def test_its_depth_is_used_where_the_recipe_has_no_network_for_depth(options):
+def test_vipe_depth_is_used_if_the_recipe_has_no_depth_network(options):
     clip = labeling.label(a_clip(shape=(T, 96, 128)), f"cameras={options.model_dump_json()}")
     assert (clip.cameras.source, clip.depth.source) == ("vipe-default", "vipe-default")
 
 
-def test_one_process_serves_so_many_clips(options):
+def test_vipe_restarts_after_clips_per_process_clips(options):
     session = options.changed(clips_per_process=2).load()
     for expected in (1, 1, 2):
         session(a_clip(), FLOW)
@@ -70,9 +76,11 @@ def test_one_process_serves_so_many_clips(options):
 
 
 @pytest.mark.slow
-def test_a_failure_is_reported_and_the_next_clip_is_labeled(options):
+def test_vipe_failures_raise_specific_errors_and_the_next_clip_still_succeeds(options):
+    """The clip's name tells the fake ViPE how to fail."""
     session = options.load()
-    for name, kind, words in (
+
+    for name, kind, message in (
         ("missing", ValueError, "not 5 frames"),
         ("torn", ValueError, "00001.exr is a damaged"),
         ("focal", ValueError, "implausible"),
@@ -81,13 +89,14 @@ def test_a_failure_is_reported_and_the_next_clip_is_labeled(options):
         ("oom_in_thread", MemoryError, "producer failed.*Tried to allocate 2 GiB"),
         ("oom_always", MemoryError, "CUDA out of memory"),
     ):
-        with pytest.raises(kind, match=words):
+        with pytest.raises(kind, match=message):
             session(a_clip(name), FLOW)
+
     assert session(a_clip(), FLOW).cameras.source == "vipe-default"
 
 
 @pytest.mark.slow
-def test_a_clip_that_lacks_memory_or_fails_in_the_depth_alignment_gets_a_lighter_configuration(options):
+def test_vipe_falls_back_to_a_lighter_configuration_after_out_of_memory_or_failed_depth_alignment(options):
     session = options.load()
     assert session(a_clip("oom"), FLOW).raw_depth.source == "vipe-no_vda"
     poses_only = session(a_clip("align"), FLOW)
@@ -95,41 +104,46 @@ def test_a_clip_that_lacks_memory_or_fails_in_the_depth_alignment_gets_a_lighter
     assert poses_only.raw_depth is None
 
 
-def test_a_wide_angle_lens_becomes_the_pinhole_camera_of_its_center(options):
+def test_vipe_wide_angle_camera_is_approximated_by_a_pinhole_and_its_distortion_is_scored(options):
     clip = options.changed(preset="wide_angle").load()(a_clip(), FLOW)
+
     focal = fake.FOCAL_OF_WIDTH * W
     corner = np.array([W / 2, H / 2])
     np.testing.assert_allclose(clip.cameras.intrinsics[:, :2], focal / (1 + fake.XI), rtol=1e-6)
+
     ray = np.append(corner / clip.cameras.intrinsics[0, :2], 1)
     seen = focal * ray[:2] / (ray[2] + fake.XI * np.linalg.norm(ray))
     assert clip.scores["lens_distortion_px"] == pytest.approx(np.linalg.norm(seen - corner), rel=1e-4)
 
 
-def test_panoramas_are_refused_with_the_reason():
+def test_vipe_panorama_preset_is_rejected():
     assert "expected pinhole cameras" in refusal(
         "config", "annotate", "--recipe=paper", "--set=cameras.preset=panorama"
     )
 
 
-def test_clips_that_vipe_cannot_take_are_refused(options, monkeypatch):
+def test_vipe_rejects_clips_that_are_too_short_too_long_odd_sized_or_too_large_for_memory(options, monkeypatch):
     session = options.load()
-    for shape, words in (((2, H, W), "takes 3 to"), ((1001, 2, 2), "to 1000"), ((4, H, 51), "even sides")):
-        with pytest.raises(InputError, match=words):
+
+    for shape, message in (((2, H, W), "takes 3 to"), ((1001, 2, 2), "to 1000"), ((4, H, 51), "even sides")):
+        with pytest.raises(InputError, match=message):
             session(a_clip(shape=shape), FLOW)
+
     monkeypatch.setattr(vipe_session, "_free_bytes", lambda: T * H * W * 12 * 3 - 1)
     with pytest.raises(MemoryError, match="GiB of memory"):
         session(a_clip(), FLOW)
 
 
-def test_what_the_set_up_lacks_is_said_before_any_clip(options, monkeypatch):
-    for wrong, words in (
+def test_loading_vipe_reports_a_missing_licence_installation_weights_or_gpu(options, monkeypatch):
+    for wrong, message in (
         ({"accept_licence": False}, "Set cameras.accept_licence=true"),
         ({"python": "/nowhere/python"}, r"cannot import ViPE \(No such file"),
         ({"python": sys.executable}, "No module named 'vipe'.*docs/external-models.md"),
         ({"weights_dir": "/nowhere"}, "lacks ViPE's DROID-SLAM: run `worldreel tools weights fetch`"),
     ):
-        with pytest.raises(InputError, match=words):
+        with pytest.raises(InputError, match=message):
             options.changed(**wrong).load()
+
     monkeypatch.setenv("FAKE_VIPE_GPU", "none")
     with pytest.raises(InputError, match="needs a CUDA device"):
         options.load()
@@ -144,34 +158,38 @@ def test_what_the_set_up_lacks_is_said_before_any_clip(options, monkeypatch):
         ("moge", "lyra", "Install MoGe"),
     ],
 )
-def test_a_broken_installation_is_reported_before_any_download(options, tmp_path, missing, preset, advice):
+def test_broken_vipe_installation_is_reported_with_advice_before_any_download(
+    options, tmp_path, missing, preset, advice
+):
     site = next(tmp_path.glob("env/lib/python*/site-packages"))
     if missing == "cv2":
         (site / "cv2.py").write_text("raise ImportError('libGL.so.1: cannot open shared object file')")
         (site / "vipe/config/__init__.py").write_text("")  # the real one does not import OpenCV
     else:
         shutil.rmtree(site / missing)
+
     with pytest.raises(InputError, match=advice):
         options.changed(preset=preset, weights_dir=str(tmp_path / "empty")).load()
 
 
-def test_the_keyframe_buffer_fits_the_clip_unless_the_user_sets_it(options, tmp_path):
+def test_vipe_keyframe_buffer_is_sized_for_the_clip_unless_overridden(options, tmp_path):
     session = options.load()
     for frames in (5, 49):
         session(a_clip(shape=(frames, H, W)), FLOW)
         assert frames + 16 <= int((tmp_path / "env/buffer").read_text()) <= 128
+
     options.changed(overrides=("pipeline.slam.buffer=300",)).load()(a_clip(), FLOW)
     assert (tmp_path / "env/buffer").read_text() == "300"
 
 
-def test_missing_weights_are_fetched_to_its_default_cache_before_it_starts(options, tmp_path, monkeypatch):
+def test_missing_vipe_weights_are_requested_for_the_torch_cache_before_vipe_starts(options, tmp_path, monkeypatch):
     monkeypatch.setenv("TORCH_HOME", str(tmp_path / "torch"))
     with pytest.raises(InputError, match=f"HF_HUB_OFFLINE .* at {tmp_path}/torch/hub/droid_slam/droid.pth"):
         options.changed(weights_dir=None).load()
     assert not fake.starts(options.python)
 
 
-def test_the_weights_follow_the_preset_and_the_overrides():
+def test_vipe_weight_list_depends_on_the_preset_and_overrides():
     def names(**options):
         return {network.name.removeprefix("ViPE's ") for network in Vipe(**options).networks()}
 
@@ -182,12 +200,14 @@ def test_the_weights_follow_the_preset_and_the_overrides():
     assert names(dense_depth=False, overrides=least) == {"DROID-SLAM", "GeoCalib pinhole", "MoGe"}
 
 
-def test_the_commands_know_its_weights(options):
+def test_cli_reports_present_damaged_and_missing_vipe_weights(options):
     recipe = ("--recipe=embedded", f"--set=cameras={options.model_dump_json()}")
     droid = options.networks()[0].place
     assert f"Path      {droid}" in worldreel("weights", "check", *recipe)
+
     droid.write_text("<html>")
     assert f"{droid}: is damaged" in refusal("weights", "check", *recipe)
+
     droid.unlink()
     assert "lacks the weights of ViPE's DROID-SLAM:" in refusal("weights", "check", *recipe)
     assert f"it belongs at {droid}" in worldreel("weights", "list", *recipe)
@@ -196,15 +216,18 @@ def test_the_commands_know_its_weights(options):
 
 @pytest.mark.release
 @pytest.mark.skipif("WORLDREEL_VIPE_PYTHON" not in os.environ, reason="set WORLDREEL_VIPE_PYTHON to a Python with ViPE")
-def test_vipes_own_configuration_code_takes_every_preset(options, tmp_path, monkeypatch):
-    """That Python needs no CUDA: ViPE's unpacked source on its path, hydra-core and pydantic are enough."""
+def test_real_vipe_config_loader_accepts_every_preset_and_rejects_unknown_overrides(options, tmp_path, monkeypatch):
+    """This needs no CUDA: a Python with ViPE's source on its path, hydra-core and pydantic is enough."""
     options = options.changed(python=fake.install(tmp_path / "real", os.environ["WORLDREEL_VIPE_PYTHON"]))
     monkeypatch.chdir(tmp_path)
+
     for preset, settings in vipe_weights.PRESETS.items():
         assert options.changed(preset=preset).load()(a_clip(), FLOW).cameras.source == f"vipe-{preset}"
         assert fake.starts(options.python)[-1] == settings
+
     documented = options.changed(dense_depth=False, overrides=("pipeline.slam.ba.dense_disp_alpha=0.01",))
     assert documented.load()(a_clip(), FLOW).raw_depth is None
+
     with pytest.raises(InputError, match=r"ViPE could not load: .*no_such_setting"):
         options.changed(overrides=("pipeline.no_such_setting=1",)).load()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "real", "weights"]
@@ -217,7 +240,7 @@ def test_exr_round_trip(size, zipped):
     np.testing.assert_array_equal(exr.read(fake.exr_half(z, zipped))["Z"], z)
 
 
-def test_what_is_no_exr_is_refused():
+def test_exr_reader_rejects_truncated_files_and_other_formats():
     with pytest.raises(InputError, match="damaged OpenEXR"):
         exr.read(fake.exr_half(np.ones((2, 2), np.float16), False)[:100])
     with pytest.raises(InputError, match="not an OpenEXR"):

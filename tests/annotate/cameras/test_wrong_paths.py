@@ -62,7 +62,7 @@ def test_a_pan_with_a_slight_zoom_has_no_translation(network_z: np.ndarray | Non
 
 
 @pytest.mark.parametrize("network_z", [None, WALL], ids=["flow alone", "with a network"])
-def test_a_step_toward_a_real_wall_remains_travel(network_z: np.ndarray | None) -> None:
+def test_motion_toward_a_real_wall_is_not_mistaken_for_a_zoom(network_z: np.ndarray | None) -> None:
     cameras = estimate_cameras(film(magnification=1.06), network_z)
 
     assert cameras.world_from_cam[-1, 2, 3] > 0
@@ -75,7 +75,7 @@ def test_a_slight_zoom_has_no_translation_if_the_network_sees_no_wall() -> None:
     assert not cameras.world_from_cam[:, :3, 3].any()
 
 
-def test_travel_along_a_real_wall_remains_travel() -> None:
+def test_motion_along_a_real_wall_is_not_mistaken_for_a_pan() -> None:
     cameras = estimate_cameras(film(slide_px=70), WALL)
 
     assert cameras.world_from_cam[-1, 0, 3] > 0
@@ -90,7 +90,7 @@ def test_a_long_fast_clip_has_keyframes_that_overlap() -> None:
     assert np.diff(keys).max() <= 2
 
 
-def test_a_jump_to_an_unrelated_view_is_flagged() -> None:
+def test_jump_to_an_unrelated_view_is_flagged_as_lost_tracking() -> None:
     room = scene.recorded("lateral", frames=9, height=120, width=160, focal=150.0).rgb
 
     cameras = estimate_cameras(np.concatenate((room, 255 - room[:, ::-1])))
@@ -98,7 +98,7 @@ def test_a_jump_to_an_unrelated_view_is_flagged() -> None:
     assert "tracking_lost" in cameras.flags
 
 
-def test_a_jump_in_a_pan_is_flagged() -> None:
+def test_jump_during_a_pan_is_flagged_as_lost_tracking() -> None:
     pan = film(pan_deg=6)
 
     cameras = estimate_cameras(np.concatenate((pan, 255 - pan[:, ::-1])))

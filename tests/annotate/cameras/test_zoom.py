@@ -34,9 +34,11 @@ def zoom_of(cameras: Cameras) -> np.ndarray:
 @pytest.mark.slow
 @pytest.mark.parametrize("has_depth", [False, True])
 @pytest.mark.parametrize("kind", ["static", "pure_rotation", "orbit"])
-def test_each_frame_of_a_zoom_has_its_focal_length(kind: str, has_depth: bool) -> None:
+def test_zoom_is_detected_and_its_focal_length_is_recovered_per_frame(kind: str, has_depth: bool) -> None:
     ground_truth = scene.recorded(kind, **SIZE)
+
     cameras = cameras_of(ground_truth, zoomed(ground_truth.rgb), zoomed(ground_truth.depth.z) if has_depth else None)
+
     assert "zoom" in cameras.flags
     assert zoom_of(cameras) == pytest.approx(ZOOM, rel=0.03)
     assert cameras.world_from_cam[:, :3, 3].any() == (kind == "orbit")
@@ -50,7 +52,7 @@ def test_a_pan_and_zoom_over_a_photo_has_no_translation() -> None:
 
 
 @pytest.mark.slow
-def test_a_step_forward_is_no_zoom() -> None:
+def test_forward_motion_is_not_mistaken_for_a_zoom() -> None:
     ground_truth = scene.recorded("dolly", **SIZE)
     cameras = cameras_of(ground_truth, ground_truth.rgb)
     assert (zoom_of(cameras) == 1).all()

@@ -1,4 +1,4 @@
-"""Another flow network changes how accurate labels are, and nothing else: SEA-RAFT's architecture at filled weights beside DIS."""
+"""The flow model changes only the accuracy of the labels. These tests compare DIS with an untrained SEA-RAFT."""
 
 import json
 from unittest.mock import patch
@@ -30,7 +30,7 @@ FLAGS = {
 
 
 class Counting:
-    """A model that notes what it is asked for."""
+    """Wraps a flow model, and records the frame pairs that it is asked for."""
 
     def __init__(self, model: FlowModel) -> None:
         self._model = model
@@ -61,24 +61,29 @@ def labeled(model: FlowModel, until: str = "") -> AnnotatedClip:
 
 @pytest.fixture(scope="module")
 def pair() -> tuple[AnnotatedClip, AnnotatedClip]:
-    """(by DIS, by SEA-RAFT that knows nothing)."""
+    """Labels the same clip twice: with DIS, and with a small untrained SEA-RAFT."""
     with patch.dict(sea_raft.BLOCKS, S=(1, 1, 1)), patch.dict(sea_raft.ITERATIONS, S=1):
         net = SeaRAFT("S")
         net.load_checkpoint(filling.state(net))
     return labeled(Dis().load()), labeled(Loaded(SeaRaft(variant="S"), net))
 
 
-def test_the_same_members_of_the_same_shapes(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:
+def test_dis_and_sea_raft_store_the_same_files_and_shapes_except_flow_uncertainty(
+    pair: tuple[AnnotatedClip, AnnotatedClip],
+) -> None:
     classical, neural = (members.encode(clip, Store()) for clip in pair)
     by_network_only = {"flow.uncertainty.wrz", "key_flow.uncertainty.wrz"}
     assert set(neural) - by_network_only == set(classical)
     assert by_network_only <= set(neural)
-    few, many = (json.loads(clip["json"])["shapes"] for clip in (classical, neural))
-    assert {name: many[name] for name in few} == few
+
+    classical_shapes, neural_shapes = (json.loads(clip["json"])["shapes"] for clip in (classical, neural))
+    assert {name: neural_shapes[name] for name in classical_shapes} == classical_shapes
     assert members.decode("any", neural).shape == (5, 128, 160)
 
 
-def test_what_is_told_of_cameras_and_motion_is_of_the_same_kinds(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:
+def test_camera_and_motion_labels_are_well_formed_and_name_their_flow_model(
+    pair: tuple[AnnotatedClip, AnnotatedClip],
+) -> None:
     for clip, source in zip(pair, ("dis", "sea-raft-s"), strict=True):
         assert clip.cameras is not None
         assert clip.motion is not None
@@ -88,8 +93,13 @@ def test_what_is_told_of_cameras_and_motion_is_of_the_same_kinds(pair: tuple[Ann
         assert not clip.motion.scene_flow[~clip.motion.dynamic[:-1]].any()
 
 
-def test_accuracy_is_what_changes(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:
-    """Refinement can rescue cameras from the flow of random weights. The stored flow is the network's, and is rejected."""
+def test_flow_of_an_untrained_network_fails_the_cycle_consistency_check(
+    pair: tuple[AnnotatedClip, AnnotatedClip],
+) -> None:
+    """Refinement can rescue cameras from the flow of random weights.
+
+    The stored flow is the network's, and is rejected.
+    """
     classical, neural = (judge(measure.scores(clip)) for clip in pair)
     assert "flow_cycle" not in classical
     assert neural["flow_cycle"][0] == "fail"
@@ -102,7 +112,7 @@ def test_a_network_is_asked_once_for_each_pair_of_adjacent_frames() -> None:
     assert sorted(network.asked) == [(i, j) for i in range(5) for j in range(5) if abs(i - j) == 1]
 
 
-def test_the_scale_of_an_uncertainty_does_not_change_the_cameras() -> None:
+def test_uniform_flow_uncertainty_does_not_change_the_cameras() -> None:
     plain, uncertain = (labeled(kind(Dis().load()), until="camera_flags").cameras for kind in (Counting, Uncertain))
     assert uncertain.flags == plain.flags
     assert np.allclose(uncertain.world_from_cam, plain.world_from_cam, atol=1e-3)

@@ -1,4 +1,4 @@
-"""Each slot gets its own pairs, there and back, from one call."""
+"""The flow stage computes forward and backward flow at strides 1 and 4 from one call of the model."""
 
 import numpy as np
 
@@ -11,7 +11,7 @@ from worldreel.shared.clip import AnnotatedClip
 
 
 class Numbered:
-    """Answers each pair with the sum of its frame numbers, negative if it leads backward, and remembers how it was asked."""
+    """A fake flow model that counts its calls. A pair's flow is the sum of its frame numbers, negated if backward."""
 
     source = "numbered"
 
@@ -30,9 +30,11 @@ def clip_of(frames: int) -> AnnotatedClip:
     return AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="a.mp4", frames=np.arange(frames))
 
 
-def test_every_slot_has_its_pairs_from_one_call():
+def test_flow_at_strides_1_and_4_in_both_directions_comes_from_one_model_call():
     model = Numbered()
+
     clip = compute_flow(clip_of(10), model)
+
     assert model.calls == 1
     assert clip.flow.forward[:, 0, 0].tolist() == [[2 * t + 1] * 2 for t in range(9)]
     assert clip.flow.backward[:, 0, 0].tolist() == [[-2 * t - 1] * 2 for t in range(9)]
@@ -42,44 +44,50 @@ def test_every_slot_has_its_pairs_from_one_call():
     assert clip.key_flow.uncertainty[:, 0, 0].tolist() == [3, 7]
 
 
-def test_filled_slots_are_kept():
+def test_compute_flow_returns_only_the_flow_labels_that_the_clip_lacks():
     model = Numbered()
-    half = clip_of(9).with_(flow=compute_flow(clip_of(9), model).flow)
-    again = compute_flow(half, model)
-    assert again.flow is None
-    assert again.key_flow.forward[:, 0, 0].tolist() == [[1 + 3 + 5 + 7] * 2, [9 + 11 + 13 + 15] * 2]
-    assert not compute_flow(half.with_(key_flow=again.key_flow), model).by_name()
+    with_flow = clip_of(9).with_(flow=compute_flow(clip_of(9), model).flow)
+
+    labels = compute_flow(with_flow, model)
+
+    assert labels.flow is None
+    assert labels.key_flow.forward[:, 0, 0].tolist() == [[1 + 3 + 5 + 7] * 2, [9 + 11 + 13 + 15] * 2]
+    assert not compute_flow(with_flow.with_(key_flow=labels.key_flow), model).by_name()
     assert model.calls == 2
 
 
-def test_short_clips_have_empty_slots():
+def test_clip_shorter_than_the_stride_gets_empty_flow_arrays():
     alone = compute_flow(clip_of(1), Numbered())
     assert alone.flow.forward.shape == alone.key_flow.backward.shape == (0, 16, 24, 2)
     assert compute_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 16, 24, 2)
 
 
-def test_flow_slots_hold_both_directions_and_both_strides() -> None:
+def test_dis_flow_labels_have_the_expected_shapes_and_match_the_ground_truth() -> None:
     clip = scene.tiny(frames=10)
     bare = AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
-    filled = compute_flow(bare, Dis().load())
-    assert filled.flow is not None
-    assert filled.key_flow is not None
-    assert filled.flow.forward.shape == (9, 48, 64, 2)
-    assert filled.key_flow.forward.shape == (2, 48, 64, 2)
-    assert np.median(np.abs(filled.key_flow.backward - clip.key_flow.backward)) < 0.2
+
+    labels = compute_flow(bare, Dis().load())
+
+    assert labels.flow is not None
+    assert labels.key_flow is not None
+    assert labels.flow.forward.shape == (9, 48, 64, 2)
+    assert labels.key_flow.forward.shape == (2, 48, 64, 2)
+    assert np.median(np.abs(labels.key_flow.backward - clip.key_flow.backward)) < 0.2
 
 
-def test_a_clip_of_one_frame_has_no_flow() -> None:
+def test_dis_flow_stage_accepts_a_single_frame() -> None:
     clip = scene.tiny(frames=2)
-    one = AnnotatedClip(id="one", rgb=clip.rgb[:1], fps=8.0, source="x", frames=clip.frames[:1])
-    assert compute_flow(one, Dis().load()).flow is not None
+    single_frame = AnnotatedClip(id="one", rgb=clip.rgb[:1], fps=8.0, source="x", frames=clip.frames[:1])
+    assert compute_flow(single_frame, Dis().load()).flow is not None
 
 
-def test_the_labels_are_the_models_own_array_and_are_not_computed_again() -> None:
+def test_flow_labels_share_memory_with_the_flow_cache_and_are_computed_once() -> None:
     model = Numbered()
     clip = clip_of(9)
     pairs = PairFlows(clip.rgb, model)
+
     labeled = compute_flow(clip, pairs)
     labeled.flow.forward[3] += 100
+
     assert pairs.get(np.array([(3, 4)]))[0, 0, 0].tolist() == [107, 107]
     assert model.calls == 1

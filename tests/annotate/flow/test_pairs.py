@@ -1,4 +1,4 @@
-"""One path for every flow model: adjacent pairs, chains, refinement where it helps, and trust from the frames."""
+"""Tests how any model's flow is chained, refined and given a confidence."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -32,6 +32,8 @@ def sliding() -> np.ndarray:
 
 
 class Model:
+    """A fake flow model whose flow and uncertainty are given functions of the frame numbers."""
+
     source = "network"
 
     def __init__(self, flow: Callable[[int, int], object], uncertainty: Callable[[int], object] | None = None) -> None:
@@ -51,32 +53,36 @@ def exact(first: int, last: int) -> np.ndarray:
 
 
 def measure(model: Model, first: int, last: int) -> tuple[np.ndarray, np.ndarray]:
-    """The flow at the points and its confidence, as geometry reads them."""
+    """Returns the refined flow at `POINTS` and its confidence, as camera estimation gets them."""
     flow, confidence, _ = PairFlows(sliding(), model).at_most(384).at_points(np.array([(first, last)]), POINTS)
     return flow[0].numpy(), confidence[0].numpy()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gap", [1, 4])
-def test_exact_flow_stays_exact_in_noisy_frames(gap: int) -> None:
+def test_refinement_keeps_exact_flow_accurate_in_noisy_frames(gap: int) -> None:
     scene = jointed.scene(20)
     noise = np.random.default_rng(0).normal(0, 4, scene.clip.rgb.shape)
     rgb = (scene.clip.rgb + noise).clip(0, 255).astype(np.uint8)
-    (found,) = PairFlows(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
-    errors = np.linalg.norm(found - scene.flow(0, gap), axis=-1)[scene.visible(0, gap)]
+
+    (refined,) = PairFlows(rgb, Model(scene.flow)).at_most(384).get(np.array([(0, gap)]))
+
+    errors = np.linalg.norm(refined - scene.flow(0, gap), axis=-1)[scene.visible(0, gap)]
     assert np.quantile(errors, 0.85) < 0.005 * gap  # a chain mixes two surfaces at their boundary
 
 
-def test_refinement_does_not_cost_a_changing_surface_its_consistent_flow() -> None:
+def test_refinement_keeps_flow_cycle_consistent_when_the_appearance_changes() -> None:
     """Limbs that bend look different four frames later, so a search finds wrong matches for them."""
     rgb = sliding()
     rgb[4] = rgb[4, ::-1]
     model = Model(lambda i, j: exact(i, j) + np.array((0.03, 0)))
+
     forward, backward = torch.from_numpy(PairFlows(rgb, model).get(np.array([(0, 4), (4, 0)])))
+
     assert warp.cycle_ok(forward[None], backward[None])[0, :, :80].float().mean() > 0.9
 
 
-def test_imprecise_flow_is_refined_for_geometry_and_stored_as_it_came() -> None:
+def test_imprecise_flow_is_refined_for_geometry_but_stored_unchanged() -> None:
     model = Model(lambda i, j: exact(i, j) + np.array((0.4, 0.3)))
     flow, confidence = measure(model, 0, 1)
     assert np.abs(flow - exact(0, 1)).mean() < 0.05
@@ -85,13 +91,13 @@ def test_imprecise_flow_is_refined_for_geometry_and_stored_as_it_came() -> None:
 
 
 @pytest.mark.parametrize("pair", [(0, 1), (2, 0)])
-def test_flow_that_is_consistent_but_wrong_gets_no_weight(pair: tuple[int, int]) -> None:
+def test_cycle_consistent_but_wrong_flow_gets_low_confidence(pair: tuple[int, int]) -> None:
     assert measure(Model(exact), *pair)[1].min() > 0.9
     assert np.median(measure(Model(lambda i, j: -1.5 * exact(i, j)), *pair)[1]) < 0.4
 
 
 @pytest.mark.parametrize(("pair", "is_trusted"), [((0, 2), True), ((1, 4), False), ((3, 2), False), ((4, 0), False)])
-def test_a_chain_is_as_uncertain_as_its_worst_step(pair: tuple[int, int], is_trusted: bool) -> None:
+def test_chained_flow_has_the_uncertainty_of_its_worst_step(pair: tuple[int, int], is_trusted: bool) -> None:
     pairs = PairFlows(sliding(), Model(exact, uncertainty=lambda t: 3 * (t == 2))).at_most(384)
     assert pairs.at_points(np.array([pair]), POINTS)[1].median() > 0.9
     assert np.allclose(pairs.uncertainty_at(np.array([pair]), POINTS), 0 if is_trusted else 3)
@@ -102,13 +108,14 @@ def test_flow_that_is_marked_as_missing_has_no_confidence() -> None:
 
 
 @pytest.mark.parametrize("intrinsics", [None, np.array((80.0, 80.0, 48.0, 32.0))])
-def test_the_solver_weighs_by_uncertainty_above_the_usual(intrinsics: np.ndarray | None) -> None:
+def test_bundle_adjustment_downweights_flow_with_above_median_uncertainty(intrinsics: np.ndarray | None) -> None:
     def make(uncertainty: Callable[[int], object] | None) -> Problem:
         pairs = PairFlows(sliding(), Model(exact, uncertainty)).at_most(384)
         return keyframes.make_problem(pairs, [0, 1, 2, 3], np.array([(0, 1), (1, 2), (2, 3)]), 12, intrinsics)
 
     plain = make(None)
     uncertain = make(lambda t: 0.8 + (t == 2))
+
     assert torch.equal(uncertain.weight, plain.weight)
     expected = plain.weight * plain.weight.new_tensor([[1], [1], [np.exp(-1)]])
     assert torch.allclose(uncertain.solver_weight, expected, atol=1e-5)
@@ -123,34 +130,35 @@ def with_lost_object() -> tuple[AnnotatedClip, Model]:
     return clip.with_(flow=flow_stage.compute_flow(clip, model).flow), model
 
 
-def test_masks_read_the_motion_of_an_object_that_the_network_lost() -> None:
+def test_motion_segmentation_gets_refined_flow_that_recovers_an_object_the_network_missed() -> None:
     clip, model = with_lost_object()
-    read = []
+    received_flows = []
 
     def weigh(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> np.ndarray:
-        read.append(flow.forward[0, ..., 0])
+        received_flows.append(flow.forward[0, ..., 0])
         return np.zeros(rgb.shape[:3], np.float32)
 
     label(bare(clip), flow=model, until="dynamic", dynamic=replace(telling(np.zeros(1), None), weigh=weigh))
-    assert np.abs(read[0][26:38, 42:54]).mean() < 0.3
-    assert np.abs(read[0][:12, 10:80] - 2 * STEP_PX).mean() < 0.1
+
+    assert np.abs(received_flows[0][26:38, 42:54]).mean() < 0.3
+    assert np.abs(received_flows[0][:12, 10:80] - 2 * STEP_PX).mean() < 0.1
 
 
-def test_masks_read_the_flow_of_a_dataset_as_it_came() -> None:
+def test_flow_from_a_dataset_is_not_refined_for_motion_segmentation() -> None:
     clip, model = with_lost_object()
-    brought = replace(clip.flow, source="dataset")
-    assert flow_stage.refined_flow(clip.with_(flow=brought), model, 384) is brought
+    dataset_flow = replace(clip.flow, source="dataset")
+    assert flow_stage.refined_flow(clip.with_(flow=dataset_flow), model, 384) is dataset_flow
 
 
 @pytest.mark.parametrize(("error_px", "left_px"), [(0.0, 1e-4), (0.3, 0.2)])
-def test_the_drift_of_large_frames_is_removed_at_half_their_size(error_px: float, left_px: float) -> None:
+def test_refinement_removes_the_drift_of_chained_flow_in_large_frames(error_px: float, left_px: float) -> None:
     rgb = np.tile(sliding(), (1, 1, 8, 1))[:, :63, :-1]
     model = Model(lambda first, last: exact(first, last) + error_px)
-    (found,) = PairFlows(rgb, model).get(np.array([(0, 4)]))
-    assert np.abs(found - exact(0, 4))[8:-8, 16:-16].mean() < left_px
+    (refined,) = PairFlows(rgb, model).get(np.array([(0, 4)]))
+    assert np.abs(refined - exact(0, 4))[8:-8, 16:-16].mean() < left_px
 
 
-def test_both_mask_stages_share_one_reduction_of_the_refined_flow() -> None:
+def test_downsampled_refined_flow_is_cached_between_stages() -> None:
     clip, model = with_lost_object()
     pairs = PairFlows.of(clip.rgb, model)
     first, second = (warping.reduced(flow_stage.refined_flow(clip, pairs, 384), (16, 24)) for _ in range(2))

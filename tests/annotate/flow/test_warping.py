@@ -6,7 +6,7 @@ from worldreel.annotate.flow import warping
 from worldreel.shared.clip import Flow
 
 
-def test_origins_from_a_small_grid_are_those_of_the_full_frame() -> None:
+def test_warp_from_downsampled_flow_matches_the_full_resolution_warp() -> None:
     """The view zooms and pans, and its size is no multiple of the grid's."""
     size = (241, 371)
     center = np.float32([185, 120])
@@ -14,9 +14,11 @@ def test_origins_from_a_small_grid_are_those_of_the_full_frame() -> None:
     offsets = np.dstack(warping.pixel_grid(size)) - center
     forward = 0.01 * offsets + pan
     backward = (offsets - pan) / 1.01 - offsets
+
     small = warping.reduced(Flow(forward=np.stack([forward] * 2), backward=np.stack([backward] * 2), source="zoom"))
     assert small.forward.shape[1:3] == (121, 186)
     ((t, sides),) = warping.from_both_sides(small, [0, 2], size)
+
     assert t == 1
     for (_, _, at, trust), step in zip(sides, (backward, forward), strict=True):
         inner = np.s_[8:-8, 8:-8]

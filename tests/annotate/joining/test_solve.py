@@ -61,7 +61,7 @@ def adjusted(drifting_clips) -> Piece:
     return piece
 
 
-def test_adjustment_recovers_the_path_of_drifting_clips(adjusted):
+def test_joint_bundle_adjustment_recovers_the_path_of_drifting_clips(adjusted):
     assert adjusted.method == "bundle_adjustment"
     assert path_error_percent(adjusted, WALK) < 0.2
     assert rotation_errors_deg(adjusted, WALK).max() < 0.2
@@ -78,7 +78,7 @@ def test_adjusted_depth_has_the_scale_of_the_path(adjusted, drifting_clips):
     assert np.median(depth_over_truth(adjusted, drifting_clips, WALK), (1, 2)) == pytest.approx(path_scale, rel=0.02)
 
 
-def test_solving_again_gives_the_same_bits(adjusted, drifting_clips):
+def test_joining_clips_is_deterministic(adjusted, drifting_clips):
     (again,) = solve(drifting_clips)
 
     assert np.array_equal(path_of(again), path_of(adjusted))
@@ -90,7 +90,7 @@ def test_adjustment_recovers_radial_distortion():
     assert piece.k1 == pytest.approx(-0.06, abs=0.005)
 
 
-def test_undistorted_frames_get_no_second_distortion():
+def test_joining_estimates_no_lens_distortion_for_already_undistorted_frames():
     source_map = replace(SourceMap.centered(WALK.size, WALK.size), intrinsics=(70.0, 70.0, 64.0, 48.0))
     source_map = source_map.undistorted("fisheye", (), WALK.size)
     clips = replace(WALK, k1=-0.06).estimated_clips(focal_factor=1.2)
@@ -100,7 +100,7 @@ def test_undistorted_frames_get_no_second_distortion():
     assert (piece.method, piece.k1) == ("bundle_adjustment", 0)
 
 
-def test_frames_above_the_working_size_get_intrinsics_in_their_own_pixels(drifting_clips, monkeypatch):
+def test_joined_intrinsics_refer_to_the_stored_resolution_when_the_solver_downscales(drifting_clips, monkeypatch):
     monkeypatch.setattr(tracking, "LONG_SIDE_PX", 112)
 
     (piece,) = solve(drifting_clips[:2])
@@ -108,7 +108,7 @@ def test_frames_above_the_working_size_get_intrinsics_in_their_own_pixels(drifti
     assert piece.placements[0].intrinsics[0] == pytest.approx([100, 100, 64, 48], rel=0.02)
 
 
-def test_the_world_has_the_mean_unit_of_its_clips():
+def test_joined_scale_is_the_geometric_mean_of_the_clip_scales():
     first, second = LongShot(stage_from_cam=straight(18, 0.0)).estimated_clips()
 
     (piece,) = solve([first, with_depth_times(second, 4.0)])
@@ -125,7 +125,7 @@ def test_points_on_an_overlay_are_not_tracked(drifting_clips):
     assert max(edge.weight.max() for edge in tracks.keyframe_edges + tracks.frame_edges) == 0
 
 
-def test_a_given_calibration_is_kept():
+def test_joining_clips_keeps_known_intrinsics():
     clips = [
         with_cameras(clip, focal_source="given") for clip in replace(WALK, k1=0.02).estimated_clips(scale_drift=1.5)
     ]
@@ -137,7 +137,7 @@ def test_a_given_calibration_is_kept():
 
 
 @pytest.mark.parametrize(("focal_factor", "depth_factor"), [(1.4, 1.0), (1.0, 0.0)], ids=["wrong lens", "no depth"])
-def test_adjustment_bridges_seams_that_the_chain_refuses(focal_factor, depth_factor):
+def test_joining_recovers_the_path_across_a_clip_with_a_wrong_focal_length_or_no_depth(focal_factor, depth_factor):
     clips = WALK.estimated_clips()
     clips[1] = with_depth_times(WALK.estimated_clip(1, focal_factor=focal_factor), depth_factor)
 
@@ -146,7 +146,7 @@ def test_adjustment_bridges_seams_that_the_chain_refuses(focal_factor, depth_fac
     assert path_error_percent(piece, WALK) < 0.2
 
 
-def test_a_loop_removes_the_drift_of_biased_flow():
+def test_loop_closure_removes_the_rotation_drift_of_biased_flow():
     shot = LongShot(stage_from_cam=circle(78, 5.0), clip_frames=26)
     clips = []
     for clip in shot.estimated_clips():
@@ -160,7 +160,7 @@ def test_a_loop_removes_the_drift_of_biased_flow():
     assert rotation_errors_deg(piece, shot)[-1] < 0.5
 
 
-def test_the_camera_is_found_again_after_tracking_was_lost():
+def test_joining_relocalizes_the_camera_after_tracking_was_lost():
     outward = circle(13, 4.0)
     shot = LongShot(stage_from_cam=np.concatenate((outward, outward[::-1])), clip_frames=13)
     first, second = shot.estimated_clips()
@@ -177,7 +177,7 @@ def test_the_camera_is_found_again_after_tracking_was_lost():
 @pytest.mark.parametrize(
     ("path", "method"), [(circle(18, 2.0), "bundle_adjustment"), (straight(18, 0.06), "chain")], ids=["walk", "ride"]
 )
-def test_tracking_that_stays_lost_gives_a_warning(path, method):
+def test_joining_warns_with_the_frame_number_if_tracking_is_lost_for_good(path, method):
     clips = LongShot(stage_from_cam=path).estimated_clips(focal_factor=1.1)
     for flow, step in ((clips[1].flow, 6), (clips[1].key_flow, 1)):
         flow.forward[step] = 500
@@ -195,7 +195,7 @@ def overturned(poses: np.ndarray, deg_per_frame: float) -> np.ndarray:
     return raycast.poses(zeros, zeros, zeros, yaw_deg=deg_per_frame * np.arange(len(poses))) @ poses
 
 
-def test_a_corridor_with_repeated_texture_is_not_folded():
+def test_repeated_corridor_texture_does_not_collapse_the_joined_camera_path():
     # The camera sways with the period of the texture, so every 16th frame looks the same.
     phase = 2 * np.pi * np.arange(36) / 16
     path = raycast.poses(0.1 * np.cos(phase), 0 * phase, phase / np.pi, yaw_deg=12 * np.sin(phase))
@@ -207,7 +207,7 @@ def test_a_corridor_with_repeated_texture_is_not_folded():
     assert path_error_percent(piece, shot) < 0.3
 
 
-def test_a_view_that_repeats_further_along_a_corridor_is_no_loop(monkeypatch):
+def test_loop_detection_rejects_a_repeated_texture_further_along_a_corridor(monkeypatch):
     # Every frame is a keyframe, and the texture repeats after eight of them.
     monkeypatch.setattr(tracking, "MAX_KEYFRAME_GAP", 1)
     shot = LongShot(stage_from_cam=straight(9, 0.25), half_room_m=(1.5, 1.2, 30.0), texture_period_m=2)
@@ -220,7 +220,7 @@ def test_a_view_that_repeats_further_along_a_corridor_is_no_loop(monkeypatch):
     assert finder.find() == []
 
 
-def test_a_straight_ride_keeps_the_chain():
+def test_clips_of_a_straight_path_are_concatenated_instead_of_bundle_adjusted():
     (piece,) = solve(RIDE.estimated_clips())
 
     assert piece.method == "chain"
@@ -228,7 +228,7 @@ def test_a_straight_ride_keeps_the_chain():
 
 
 @pytest.mark.parametrize("frames_without_depth", [3, 9], ids=["at the seam", "in the whole clip"])
-def test_a_ride_that_lacks_depth_is_bridged_and_keeps_its_cameras(frames_without_depth):
+def test_clips_of_a_straight_path_are_joined_at_a_consistent_scale_despite_missing_depth(frames_without_depth):
     clips = RIDE.estimated_clips()
     has_depth = np.arange(9) >= frames_without_depth
     clips[2] = with_depth_times(clips[2], has_depth[:, None, None])
@@ -240,7 +240,7 @@ def test_a_ride_that_lacks_depth_is_bridged_and_keeps_its_cameras(frames_without
     assert step_lengths == pytest.approx(step_lengths[0], rel=0.05)
 
 
-def test_a_ride_is_adjusted_if_one_clip_missed_the_travel():
+def test_joining_recovers_a_straight_path_although_one_clip_was_estimated_without_translation():
     clips = RIDE.estimated_clips()
     clips[0] = with_depth_times(clips[0], 0.0)
     clips[0].cameras.world_from_cam[:, :3, 3] = 0
@@ -250,13 +250,14 @@ def test_a_ride_is_adjusted_if_one_clip_missed_the_travel():
     assert path_error_percent(piece, RIDE) < 0.5
 
 
-def test_a_ride_gets_one_lens_if_its_clips_disagree():
+def test_clips_with_conflicting_focal_lengths_get_shared_intrinsics():
     (piece,) = solve([RIDE.estimated_clip(0), RIDE.estimated_clip(1, focal_factor=1.4)])
 
     assert np.array_equal(piece.placements[0].intrinsics, piece.placements[1].intrinsics)
 
 
-def test_the_chain_is_kept_if_the_flow_is_worse_than_the_cameras():
+def test_joint_bundle_adjustment_is_rejected_if_it_worsens_held_out_feature_tracks():
+    """The clips have correct cameras but wrong flow, so simply chaining their camera paths is better."""
     other_motion = replace(WALK, stage_from_cam=WALK.stage_from_cam @ circle(27, 0.15, radius_m=0.0))
     pairs = zip(WALK.estimated_clips(), other_motion.estimated_clips())
 
@@ -266,7 +267,7 @@ def test_the_chain_is_kept_if_the_flow_is_worse_than_the_cameras():
     assert "held-out features" in piece.method_reason
 
 
-def test_a_zoom_keeps_its_focal_lengths():
+def test_joining_zooming_clips_keeps_their_per_frame_focal_lengths():
     shot = replace(WALK, zoom_per_frame=1.02)
 
     (piece,) = solve(shot.estimated_clips())
@@ -277,7 +278,7 @@ def test_a_zoom_keeps_its_focal_lengths():
 
 
 @pytest.mark.parametrize("depth_factor", [1.0, 0.0], ids=["with depth", "without depth"])
-def test_a_fixed_camera_stays_exactly_in_place(depth_factor):
+def test_joining_clips_of_a_fixed_camera_gives_identity_poses(depth_factor):
     clips = LongShot(stage_from_cam=straight(27, 0.0)).estimated_clips()
     noise = np.random.default_rng(0).integers(4, size=clips[0].rgb.shape, dtype=np.uint8)
 
@@ -295,7 +296,7 @@ def test_a_pan_without_depth_is_joined_without_translation():
     assert rotation_errors_deg(piece, shot).max() < 0.3
 
 
-def test_depth_is_continuous_across_a_seam():
+def test_joined_depth_is_continuous_across_the_boundary_between_clips():
     shot = LongShot(stage_from_cam=straight(18, 0.0))
     clips = shot.estimated_clips()
     clips[1] = with_depth_times(clips[1], np.geomspace(1, 1.4, shot.size[1]))
@@ -306,7 +307,7 @@ def test_depth_is_continuous_across_a_seam():
     assert np.abs(ratios[1:] / ratios[:-1] - 1).max() < 0.02
 
 
-def test_measured_clips_give_the_exact_path_and_depth():
+def test_joining_ground_truth_clips_gives_the_exact_path_and_depth():
     clips = [WALK.measured_clip(index) for index in range(3)]
 
     (piece,) = solve(clips)
@@ -315,7 +316,7 @@ def test_measured_clips_give_the_exact_path_and_depth():
     assert (depth_over_truth(piece, clips, WALK) == 1).all()
 
 
-def test_imported_cameras_give_the_path_of_their_file():
+def test_joining_clips_with_imported_cameras_reproduces_the_imported_trajectory():
     clips = []
     for index in range(3):
         provenance = {"import": {"first_pose": WALK.stage_from_cam[9 * index].tolist()}}
@@ -326,7 +327,7 @@ def test_imported_cameras_give_the_path_of_their_file():
     assert path_of(piece) == pytest.approx(WALK.world_from_cam, abs=1e-9)
 
 
-def test_a_cut_to_a_similar_room_splits_the_shot():
+def test_clips_are_not_joined_across_a_scene_cut_to_a_similar_room():
     clips = WALK.estimated_clips()
     clips[2] = replace(WALK, seed=1).estimated_clip(2)
 
@@ -360,7 +361,7 @@ def test_a_clip_that_cannot_be_joined_is_split_off_with_the_reason(drifting_clip
     assert reason in second.split_reason
 
 
-def test_a_shot_with_too_many_keyframes_is_chained(drifting_clips, monkeypatch):
+def test_shot_with_too_many_keyframes_skips_joint_bundle_adjustment(drifting_clips, monkeypatch):
     monkeypatch.setattr(reading, "MAX_KEYFRAMES", 3)
 
     (piece,) = solve(drifting_clips)
