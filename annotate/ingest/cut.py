@@ -1,5 +1,7 @@
-"""From videos to clips. `screen_and_cut` decodes a video once, finds its shots and lists its clips with cheap scores; `load_clip`
-reads the pixels of one of them.
+"""Cuts videos into clips.
+
+`screen_and_cut` decodes a video once, finds its shots, and lists its clips with cheap quality scores. `load_clip` then
+reads the pixels of one clip.
 """
 
 import hashlib
@@ -46,13 +48,16 @@ _LONGEST_SHAPE = 3.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Span:
-    """A clip without its pixels: frames of a video, their scores, and the reason if it is refused."""
+    """Describes a clip without holding its pixels: which frames of a video it has, and their quality scores.
+
+    A span with a `reason` describes frames that are skipped and get no labels.
+    """
 
     id: str
     """The clip ID in hex digits. It is the same on any machine for the same bytes under the same URI, cut the same way."""
     video: Video
     frames: Int64[np.ndarray, " T"]
-    """Numbers of source frames; all those of a frame range if no clip fits into it."""
+    """The frame numbers in the source video. If no clip fits into a frame range, these are all frames of the range."""
     fps: float
     scores: Mapping[str, float] = field(default_factory=dict)
     source_map: SourceMap | None = None
@@ -66,17 +71,17 @@ class Span:
 
 
 def screen_and_cut(video: Video, cut: Cut, screen: Screen) -> list[Span]:
-    """All clips of a video in order, and one refused span for each frame range without a clip: see `find_clips`."""
+    """Cuts a whole video, and returns its clips and skipped frame ranges in order. See `find_clips`."""
     spans: list[Span] = []
-    seen = find_clips(video, cut, screen, spans.extend)
-    return [replace(span, video=replace(span.video, unused=seen.unused)) for span in spans]
+    scanned_video = find_clips(video, cut, screen, spans.extend)
+    return [replace(span, video=replace(span.video, unused=scanned_video.unused)) for span in spans]
 
 
 def find_clips(
     video: Video,
     cut: Cut,
     screen: Screen,
-    found: Callable[[list[Span]], Any],
+    on_clips: Callable[[list[Span]], Any],
     *,
     start: float = 0.0,
     end: float | None = None,
@@ -91,7 +96,7 @@ def find_clips(
         video: The video, as `shared.video.probe` describes it.
         cut: How to cut it.
         screen: Which clips to skip.
-        found: It is called with the next clips as soon as no later frame can change them.
+        on_clips: A function that is called with the next clips as soon as no later frame can change them.
         start: The time in seconds at which to begin.
         end: The time in seconds at which to stop, or None for the end of the video.
         camera: The calibration, if it is known.
@@ -109,8 +114,9 @@ def find_clips(
     if min(video.height, video.width) < _MIN_SIDE_PX:
         size = f"{video.width} x {video.height}"
         raise InputError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
+
     parts: list[_Part] = []
-    """The parts whose clips have not all been passed to `found`."""
+    """The parts whose clips have not all been passed to `on_clips`."""
     seconds = video.seconds
     tag = tag or video_options.range_tag(start, end)
 
@@ -130,9 +136,9 @@ def find_clips(
         nonlocal counted_seconds
         counted_seconds += _count_seconds(spans)
         spans = [_with_times(span, seconds) if span.frames[0] >= first_gap else span for span in spans]
-        found([replace(span, id=span.id + tag) for span in spans])
+        on_clips([replace(span, id=span.id + tag) for span in spans])
 
-    def measure(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:
+    def add_frame(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:
         if thumbnail.is_first:
             if parts and thumbnail.as_announced:
                 report(parts.pop().rest(video, seconds))
@@ -140,25 +146,33 @@ def find_clips(
             lens = _ShotLens(cut, is_estimated=estimates_lens)
             parts.append(_Part(thumbnail, mapping, layout.reason, cut, screen, video.fps, lens, labeled_frames))
         parts[-1].add(thumbnail, shift)
-        if thumbnail.as_announced and (spans := parts[-1].settled(video, seconds)):
-            report(spans)
+        if thumbnail.as_announced:
+            spans = parts[-1].settled(video, seconds)
+            if spans:
+                report(spans)
 
     is_partial = bool(tag) or len(wanted) < video.num_frames
-    frames = SceneFrames(video, wanted, cut, measure)
-    seen = videos.scan_range(video, wanted, frames.add) if is_partial else videos.scan(video, frames.add)
+    frames = SceneFrames(video, wanted, cut, add_frame)
+    scanned = videos.scan_range(video, wanted, frames.add) if is_partial else videos.scan(video, frames.add)
     frames.flush()
-    seconds = seen.seconds
-    first_gap = _find_first_gap(seen)
-    *spans, last = (span for part in parts for span in part.rest(seen, seconds))
+
+    # The remaining clips use the timestamps of the frames that were really decoded.
+    seconds = scanned.seconds
+    first_gap = _find_first_gap(scanned)
+    *spans, last = (span for part in parts for span in part.rest(scanned, seconds))
     duration = min(end or np.inf, video.stated_seconds) - start
-    report([*spans, _with_missing_time(last, duration - counted_seconds - _count_seconds([*spans, last]), seen)])
-    if end is not None and end > video.stated_seconds + _LATE_END_S and not seen.unused:
-        return replace(seen, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
-    return seen
+    missing_seconds = duration - counted_seconds - _count_seconds([*spans, last])
+    report([*spans, _with_missing_time(last, missing_seconds, scanned)])
+    if end is not None and end > video.stated_seconds + _LATE_END_S and not scanned.unused:
+        return replace(scanned, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
+    return scanned
 
 
 def _find_first_gap(video: Video) -> int:
-    """The first frame of a file that follows a gap in time. From there on, programs that fill gaps count frames differently."""
+    """Returns the first frame that follows a gap in the video's timestamps, or the number of frames if there is no gap.
+
+    From that frame on, programs that fill gaps count frames differently.
+    """
     if video.is_folder or video.num_frames < 2:
         return video.num_frames
     steps = np.diff(video.pts)
@@ -167,6 +181,7 @@ def _find_first_gap(video: Video) -> int:
 
 
 def _with_times(span: Span, seconds: Float64[np.ndarray, " N"]) -> Span:
+    """Stores the timestamps of a clip's frames in its source map. A skipped clip is returned unchanged."""
     if span.source_map is None or span.reason:
         return span
     return replace(span, source_map=replace(span.source_map, seconds=tuple(seconds[span.frames].round(6).tolist())))
@@ -185,17 +200,21 @@ def _with_missing_time(span: Span, seconds: float, video: Video) -> Span:
 
 
 def _source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | None, cut: Cut) -> SourceMap:
-    whole = SourceMap.centered(size, size, layout.crop, video.pixel_aspect * layout.stretch)
-    to_size = clip_size(*whole.shown_size, cut)
-    mapping = SourceMap.centered(size, to_size, whole.crop, whole.pixel_aspect)
+    """Builds the mapping from source to clip pixels: cropping, resizing, and a known camera's undistortion."""
+    unscaled = SourceMap.centered(size, size, layout.crop, video.pixel_aspect * layout.stretch)
+    target_size = clip_size(*unscaled.shown_size, cut)
+    mapping = SourceMap.centered(size, target_size, unscaled.crop, unscaled.pixel_aspect)
     try:
-        return mapping if camera is None or layout.reason else camera.applied(mapping, to_size)
+        return mapping if camera is None or layout.reason else camera.applied(mapping, target_size)
     except InputError as error:
         raise InputError(f"{video.uri}: {error}") from None
 
 
 class _ShotLens:
-    """Gives all clips of a shot the same lens. For a long shot, the clips that are cut first decide."""
+    """Estimates fisheye distortion once for each shot, so that all clips of the shot are undistorted alike.
+
+    For a long shot, the estimate comes from the clips that are cut first.
+    """
 
     def __init__(self, cut: Cut, *, is_estimated: bool) -> None:
         self._cut = cut
@@ -209,6 +228,10 @@ class _ShotLens:
         return [replace(span, lens=lens) for span in spans]
 
     def _estimate(self, spans: list[Span], ends_shot: bool) -> wide_lens.Fisheye | None:
+        """Estimates the lens distortion from some clips of a shot.
+
+        Returns None if each clip should estimate its own.
+        """
         if not self._is_estimated:
             return wide_lens.PINHOLE
         if not spans or not self._cut.keeps_shots_whole:
@@ -218,6 +241,7 @@ class _ShotLens:
         return wide_lens.estimate(self._read_samples(spans))
 
     def _read_samples(self, spans: list[Span]) -> Iterator[Clip]:
+        """Decodes a few clips from different places in the shot, without undistorting them."""
         samples = dict.fromkeys(spans[int(position * len(spans))] for position in _LENS_POSITIONS)
         for span in samples:
             # Whether another decoder suits this video is known only after the scan.
@@ -227,9 +251,10 @@ class _ShotLens:
 
 
 class _Part:
-    """Frames of one size that follow each other: most videos are one part. No shot spans two.
+    """Cuts a segment of a video into shots and clips while its frames are decoded.
 
-    Its distinct frames are counted from 0; `_numbers` has their numbers in the source.
+    A segment is a run of consecutive frames of one size. Most videos are one segment, and no shot spans two. The
+    segment's distinct frames are counted from 0; `_numbers` has their numbers in the source.
     """
 
     def __init__(
@@ -264,12 +289,17 @@ class _Part:
         self._meter = Meter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
 
     def add(self, thumbnail: videos.Thumbnail, shift: float) -> None:
+        """Passes the next frame to the detectors of cuts and split screens, and measures its quality.
+
+        `shift` is the time at which the frame was recorded minus its timestamp in the file, in seconds.
+        """
         index = len(self._numbers)
         self._seconds = thumbnail.seconds
         self._numbers.append(thumbnail.number)
         self._shifts.append(shift)
         if self._reason:
             return
+
         if self._cut.finds_edits and self._cut.layout.screen_unsupported:
             self._split_screens.add(index, thumbnail.luma)
         self._end_shots(self._shots.add(thumbnail))
@@ -287,33 +317,37 @@ class _Part:
             self._split_screens.end_shot(end)
 
     def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
-        """The clips that no later frame can change, each once.
+        """Returns the new clips that no later frame can change, so that they can be labeled while decoding continues.
 
-        A long shot that has not ended holds back the clips that depend on where it ends, so that its rest is never too short.
+        A long shot is cut before it ends. Its last clips depend on where it ends and are held back, so that the
+        remaining frames are never too few for a clip. `seconds` holds the timestamps of all source frames.
         """
         if self._cuts:
             is_decided = self._split_screens.is_decided(self._cuts[0])
             return self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True) if is_decided else []
         if self._seconds < self._look_at or self._cut.max_clips_per_shot or self._reason:
             return []
+
         self._look_at = self._seconds + _LONG_SHOT_S / 2
-        known = range(self._start, self._num_known)
-        spans = self._cut_shot(video, seconds, known, is_cut=False) if known else []
+        decided_frames = range(self._start, self._num_known)
+        spans = self._cut_shot(video, seconds, decided_frames, is_cut=False) if decided_frames else []
 
         # A clip of leftover frames is too short to keep the rate, and may have taken frames from the clip before it.
         ends_short = bool(spans) and len(spans[-1].frames) < self._cut.frames
         num_held = 2 if ends_short and self._cut.keeps_shots_whole else 1
         if len(spans) <= num_held:
             return []
+
         self._start = bisect_left(self._numbers, spans[-num_held].frames[0])
         self._has_clips = True
         return self._lens.assign(spans, ends_shot=False)[:-num_held]
 
     def rest(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
-        """The clips that are left when the part has ended."""
+        """Ends the last shot after the last frame was added, and returns all clips that have not been returned yet."""
         if self._reason:
             numbers = np.array(self._numbers)
             return spans_of(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
+
         self._end_shots(self._shots.finish())
         self._split_screens.end_shot(len(self._numbers))
         spans = []
@@ -322,6 +356,7 @@ class _Part:
         return spans + self._next_shot(video, seconds, len(self._numbers), is_cut=False)
 
     def _next_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], end: int, *, is_cut: bool) -> list[Span]:
+        """Cuts the current shot, which ends before frame `end`, into clips, and begins the next shot."""
         spans = self._cut_shot(video, seconds, range(self._start, end), is_cut=is_cut)
         self._start = end
         self._has_clips = False
@@ -329,7 +364,16 @@ class _Part:
         return self._lens.assign(spans, ends_shot=True)
 
     def _cut_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool) -> list[Span]:
-        """Clips of one shot, or of what is known of it. Frames are trimmed only at cuts; `is_cut`: there is one at its end."""
+        """Cuts the frames of one shot into clips with quality scores.
+
+        Transitions and split screens are marked as skipped.
+
+        Args:
+            video: The source video.
+            seconds: The timestamps of all source frames.
+            shot: The frames of the shot, or of the part of it that is known so far.
+            is_cut: Whether a cut follows these frames. Frames are trimmed only next to a cut.
+        """
         video = replace(video, height=self._mapping.source_size[0], width=self._mapping.source_size[1])
         numbers = np.array(self._numbers[shot.start : shot.stop])
         times = seconds[numbers] + self._shifts[shot.start : shot.stop]
@@ -350,50 +394,60 @@ class _Part:
             times = times[labeled]
             first, end = np.searchsorted(labeled, (first, end)).tolist()
 
+        # If the trimmed shot gives no clip, try again without trimming.
         clips = sampling.windows(times, first, end, self._cut, least_fps) if first < end else None
         if clips is None or not clips.frames:
             clips = sampling.windows(times, 0, len(times), self._cut, least_fps)
         return [self._with_scores(span) for span in spans_of(video, clips, numbers, self._cut, self._mapping)]
 
     def _with_scores(self, span: Span) -> Span:
+        """Adds a clip's quality scores and perceptual hash, and a reason to skip it if a score is out of range."""
         first, last = (bisect_left(self._numbers, span.frames[end]) for end in (0, -1))
         scores = self._meter.scores(first, last, span.video)
-        shown = self._mapping.shown_size
-        height, width = clip_size(*shown, self._cut)
+        display_size = self._mapping.shown_size
+        height, width = clip_size(*display_size, self._cut)
         scores |= {
             **span.scores,
-            "aspect": shown[1] / shown[0],
-            "upscale": max(height / shown[0], width / shown[1], 1.0),
+            "aspect": display_size[1] / display_size[0],
+            "upscale": max(height / display_size[0], width / display_size[1], 1.0),
         }
+
         has_subject = self._cut.confirms and self._meter.has_moving_subject(first, last)
         reason = span.reason or self._screen.reason(scores, has_moving_subject=has_subject)
         return replace(span, scores=scores, phash=self._meter.phash(first, last), reason=reason)
 
 
 def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
-    """The clip with its pixels at `clip_size`, and its overlay. Without `undistort`, no distortion is estimated.
+    """Decodes a clip's frames at the configured size, masks overlays such as logos, and removes fisheye distortion.
 
-    Raises InputError if exactly these frames cannot be decoded, or if they show a lens that is too wide to undistort.
+    Without `undistort`, no distortion is estimated.
+
+    Raises:
+        InputError: If exactly these frames cannot be decoded, or if the lens is too wide to undistort.
     """
     video = span.video
     mapping = span.source_map or _source_map(video, (video.height, video.width), Layout(), None, cut)
     clip = _read_clip(span, cut, mapping)
     if not (undistort and cut.layout.undistort) or mapping.intrinsics is not None:
         return clip
+
     lens = span.lens or wide_lens.estimate([clip])
-    undistorted = wide_lens.undistorted(clip, lens, confirm=cut.confirms)
-    return clip if undistorted is None else _read_clip(span, cut, undistorted)
+    undistortion_map = wide_lens.undistorted(clip, lens, confirm=cut.confirms)
+    return clip if undistortion_map is None else _read_clip(span, cut, undistortion_map)
 
 
 def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
+    """Decodes a clip's frames, crops and resizes them with `mapping`, and detects overlays such as logos."""
     video = span.video
     size = clip_size(*mapping.shown_size, cut)
-    known = mapping.given_intrinsics
+    source_intrinsics = mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
     seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else mapping.seconds
+
     overlay = None
     if cut.layout.mask_overlays:
         overlay = overlays.find(rgb, span.fps, webcams=cut.finds_edits, confirm=cut.confirms)
+
     return Clip(
         id=span.id,
         rgb=rgb,
@@ -403,34 +457,42 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
         caption=video.caption,
         licence=video.licence,
         overlay=overlay,
-        known_intrinsics=None if known is None else mapping.clip_intrinsics(known, size),
+        known_intrinsics=None if source_intrinsics is None else mapping.clip_intrinsics(source_intrinsics, size),
         source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]]), seconds=seconds),
     )
 
 
 def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int]:
-    """Height and width of the clips of a source: the recipe's size, turned upright for portrait sources.
+    """Chooses the height and width of a video's clips from the video's display size.
 
-    If cropping to it would lose more than a quarter of the frame, clips keep the shape of the source, at the area of the recipe's
-    size, with sides in multiples of 16.
+    Clips normally get the configured size, with the sides swapped for portrait videos. If cropping to it would lose
+    more than a quarter of the frame, they keep the video's aspect ratio, at the configured area, with sides in
+    multiples of 16. A configured size that is square or portrait is always used as it is.
     """
     if cut.height >= cut.width:
         return cut.height, cut.width
+
     height, width = (cut.width, cut.height) if shown_height > shown_width else (cut.height, cut.width)
-    shape = width / height
-    shown = shown_width / shown_height
-    if min(shape / shown, shown / shape) >= _LEAST_KEPT:
+    clip_aspect = width / height
+    source_aspect = shown_width / shown_height
+    if min(clip_aspect / source_aspect, source_aspect / clip_aspect) >= _LEAST_KEPT:
         return height, width
-    shown = min(max(shown, 1 / _LONGEST_SHAPE), _LONGEST_SHAPE)
+
+    source_aspect = min(max(source_aspect, 1 / _LONGEST_SHAPE), _LONGEST_SHAPE)
     area = cut.height * cut.width
-    height, width = (max(round(side / 16), 1) * 16 for side in ((area / shown) ** 0.5, (area * shown) ** 0.5))
+    height, width = (
+        max(round(side / 16), 1) * 16 for side in ((area / source_aspect) ** 0.5, (area * source_aspect) ** 0.5)
+    )
     return height, width
 
 
 def spans_of(
     video: Video, clips: Windows, shot: Int64[np.ndarray, " N"], cut: Cut, mapping: SourceMap | None = None
 ) -> list[Span]:
-    """The spans of a shot, whose frames have these numbers in the source. Their ids follow from what is cut and how."""
+    """Builds the description of each clip that was chosen from a shot, with its clip ID and source frame numbers.
+
+    `clips` counts frames from the start of the shot, and `shot` holds the source frame number of each of them.
+    """
     return [
         Span(
             id=clip_id(video, shot[window.frames].tolist(), window.fps, cut, mapping),
@@ -446,10 +508,14 @@ def spans_of(
 
 
 def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: SourceMap | None = None) -> str:
-    """A clip's ID, which is the same in every annotation of the same video. Another crop or camera gives another ID."""
+    """Computes a clip's ID by hashing the video's identity, the clip's frames, and the options that affect its pixels.
+
+    The ID is the same whenever the same video is cut in the same way. Another crop or camera gives another ID.
+    """
     # Lost frames do not count, so that the reviews and labels of earlier releases stay with their clips.
     decoded = [number - bisect_left(video.lost, number) for number in frames]
     content = f"{video.identity} {decoded} {cut.frames} {fps!r} {cut.height} {cut.width}"
+
     if mapping is not None and (mapping.given_intrinsics or mapping.crop != (0, 0, *mapping.source_size[::-1])):
         model = None if mapping.is_estimated else mapping.distortion_model  # it is estimated after the clip has its id
         content += f" {mapping.crop} {mapping.given_intrinsics} {model} {mapping.distortion}"

@@ -26,7 +26,7 @@ _CLIPS_PER_FILE = 4
 
 @dataclass(frozen=True, kw_only=True)
 class Listed:
-    """One clip of a cut video: what the scheduler and the index need of it."""
+    """An entry in a video's list of clips, with what is needed to schedule the clip's labeling and to index it."""
 
     clip_id: str
     reason: str
@@ -40,7 +40,7 @@ class Listed:
 
 
 class Writer:
-    """Writes the list of one video from its first clip to its last."""
+    """Writes a video's list of clips to small JSON files, so that labeling can begin before cutting ends."""
 
     def __init__(self, uri: str, dataset: str) -> None:
         self._uri = uri
@@ -62,15 +62,19 @@ class Writer:
         self._write(self._uri, self._spans, video)
 
     def _write(self, uri: str, spans: list[Span], video: Video) -> None:
-        read = [number for span in spans if not span.reason for number in (int(span.frames[0]), int(span.frames[-1]))]
-        first, end = (min(read), max(read) + 1) if read else (0, 0)
+        """Writes one JSON file that describes these clips and their source video."""
+        # Timestamps are stored only for the frame range of the clips that will be labeled.
+        kept_spans = [span for span in spans if not span.reason]
+        first = min((int(span.frames[0]) for span in kept_spans), default=0)
+        end = max((int(span.frames[-1]) + 1 for span in kept_spans), default=0)
         video_fields = {f.name: getattr(video, f.name) for f in fields(video)}
         video_fields |= {"time_base": str(video.time_base), "pts": video.pts[first:end].tolist()}
+
         content = {
             "dataset": self._dataset,
             "video": video_fields,
             "first_pts": video.pts[:1].tolist(),
-            "first_frame": first,  # of those whose pts are here
+            "first_frame": first,  # the frame at which the stored timestamps begin
             "first_clip": self._written,
             "spans": [_span_to_json(span) for span in spans],
         }
@@ -85,33 +89,43 @@ def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
 
 
 def read(uri: str, since: int = 0) -> list[Listed]:
-    """Every clip of a cut video from this number on, in order."""
-    last = _load(uri)
-    first = last["first_clip"]
-    parts = [_part(uri, number) for number in (0, *range(1, first, _CLIPS_PER_FILE)) if since < _next(number) <= first]
-    unused = last["video"].get("unused", "")
-    clips = [clip for part in parts for clip in _listed(part, _load(part))] + _listed(uri, last)
+    """Reads the complete list of a video's clips from its JSON files, beginning with clip number `since`."""
+    last_file = _load(uri)
+    num_earlier_clips = last_file["first_clip"]
+    unused = last_file["video"].get("unused", "")
+
+    clips: list[Listed] = []
+    for first_clip in (0, *range(1, num_earlier_clips, _CLIPS_PER_FILE)):
+        if since < _next(first_clip) <= num_earlier_clips:
+            part_uri = _part(uri, first_clip)
+            clips += _listed(part_uri, _load(part_uri))
+    clips += _listed(uri, last_file)
     return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips if clip.number >= since]
 
 
 def read_unfinished(uri: str, since: int = 0) -> Iterator[Listed]:
-    """The clips from this number on in an incomplete list, whose video is still being cut or was given up."""
+    """Yields the clips from number `since` on of an incomplete list, whose video is still being cut or was given up."""
     while files.exists(part := _part(uri, since)):
         yield from _listed(part, _load(part))
         since = _next(since)
 
 
 def has_started(uri: str, since: int, names: set[str]) -> bool:
-    """Whether `read_unfinished` would find a clip, given the names of all files beside the list."""
+    """Checks whether `read_unfinished` would find a clip, given the names of all files in the list's folder."""
     return _part(uri, since).rpartition("/")[2] in names
 
 
 def read_span(uri: str, number: int) -> Span:
-    """One clip of a cut video, ready for `cut.load_clip`. `uri` is that of the list, or of the file that describes the clip."""
+    """Reads the description of clip `number` from a video's list of clips, so that `cut.load_clip` can decode it.
+
+    `uri` is that of the list, or of the JSON file that describes this clip.
+    """
     content = _load(uri)
     first = content["first_clip"]
     if number < first:
-        return read_span(_part(uri, number and (number - 1) // _CLIPS_PER_FILE * _CLIPS_PER_FILE + 1), number)
+        # The clip is in an earlier file. Clip 0 has a file of its own.
+        first_in_file = (number - 1) // _CLIPS_PER_FILE * _CLIPS_PER_FILE + 1 if number else 0
+        return read_span(_part(uri, first_in_file), number)
     span = content["spans"][number - first]
     return Span(
         id=span["id"],
@@ -144,16 +158,20 @@ def _load(uri: str) -> dict[str, Any]:
 
 
 def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
-    """The video with the times of the frames that are described here; all others have that of the first frame."""
+    """Rebuilds the metadata of a clip's source video from the JSON file that describes the clip.
+
+    The file stores timestamps only for its own clips. All other frames get the timestamp of the first frame.
+    """
     video_fields = content["video"]
     video_fields["height"], video_fields["width"] = span["size"]
     video_fields.pop("note", None)  # an earlier release wrote it
+
     pts = np.array(video_fields["pts"], np.int64)
     if "first_pts" in content:  # an earlier release wrote the times of all frames
-        known = pts
+        stored_pts = pts
         first = content["first_frame"]
         pts = np.repeat(np.array(content["first_pts"], np.int64), video_fields["num_frames"])
-        pts[first : first + len(known)] = known
+        pts[first : first + len(stored_pts)] = stored_pts
     return Video(**video_fields | {"time_base": Fraction(video_fields["time_base"]), "pts": pts})
 
 
@@ -165,10 +183,11 @@ def _listed(uri: str, content: dict[str, Any]) -> list[Listed]:
 
 
 def _span_to_json(span: Span) -> dict[str, Any]:
+    """Converts the description of a clip to a dictionary that can be stored as JSON."""
     frames = span.frames.tolist()
     return {
         "id": span.id,
-        # only the first and last frame of what is screened out are ever needed, and a shot may be long
+        # A skipped frame range may be long, and only its first and last frame are ever needed.
         "frames": [frames[0], frames[-1]] if span.reason else frames,
         "num_frames": len(frames),
         "size": [span.video.height, span.video.width],
@@ -182,6 +201,10 @@ def _span_to_json(span: Span) -> dict[str, Any]:
 
 
 def _row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
+    """Builds a clip's row for the dataset index, with the columns that are known before labeling.
+
+    `span` is the clip's entry in the parsed JSON file `content`.
+    """
     video = content["video"]
     height, width = span["size"]
     return {

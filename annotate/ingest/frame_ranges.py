@@ -30,13 +30,18 @@ class FrameRange:
 
 
 def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameRange]:
-    """All frames in order: frame ranges of one rate with at least `min_frames`, and what lies between them, divided at its gaps."""
+    """Splits a shot into frame ranges wherever its frame rate changes or its timestamps have a gap.
+
+    Consecutive ranges with fewer than `min_frames` frames are merged into one of variable rate, unless a gap separates
+    them. A time step of up to `longest_step` seconds never prevents such a merge.
+    """
     steps = np.diff(seconds)
-    usual = _usual_steps(seconds)
-    is_odd = (steps > JITTER * usual) | (steps < usual / JITTER)
-    edges = [0, *(np.flatnonzero(is_odd) + 1).tolist(), len(seconds)]
+    typical_steps = _usual_steps(seconds)
+    is_irregular = (steps > JITTER * typical_steps) | (steps < typical_steps / JITTER)
+    edges = [0, *(np.flatnonzero(is_irregular) + 1).tolist(), len(seconds)]
     runs = [run for first, end in pairwise(edges) for run in _constant_runs(seconds, first, end)]
-    is_gap = steps > np.maximum(_GAP_RATIO * usual, longest_step)
+
+    is_gap = steps > np.maximum(_GAP_RATIO * typical_steps, longest_step)
     frame_ranges: list[FrameRange] = []
     follows_short = False
     for first, end in runs:
@@ -50,13 +55,13 @@ def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameR
 
 
 def durations(seconds: Seconds, default: float) -> tuple[Seconds, Seconds]:
-    """How long each frame lasts, and the gap in time that follows it. A single frame lasts `default`."""
+    """Returns the duration of each frame and of the gap after it, in seconds. A single frame lasts `default`."""
     if len(seconds) < 2:
         return np.full(len(seconds), default), np.zeros(len(seconds))
     steps = np.diff(seconds)
-    usual = _usual_steps(seconds)
-    gaps = np.where(steps > JITTER * usual, steps - usual, 0)
-    return np.append(steps - gaps, usual[-1]), np.append(gaps, 0)
+    typical_steps = _usual_steps(seconds)
+    gaps = np.where(steps > JITTER * typical_steps, steps - typical_steps, 0)
+    return np.append(steps - gaps, typical_steps[-1]), np.append(gaps, 0)
 
 
 def _usual_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
@@ -67,18 +72,22 @@ def _usual_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
 
 
 def _constant_runs(seconds: Seconds, first: int, end: int) -> list[tuple[int, int]]:
-    """Divides frames where they are furthest from one rate, until each part has one."""
+    """Splits the frames `first` to `end - 1` into ranges `(first, end)` that each have a constant frame rate.
+
+    A range is split again and again at the frame whose timestamp is furthest from even spacing.
+    """
     runs = []
-    waiting = [(first, end)]
-    while waiting:
-        first, end = waiting.pop()
+    pending = [(first, end)]
+    while pending:
+        first, end = pending.pop()
         times = seconds[first:end]
         offsets = np.abs(times - np.linspace(times[0], times[-1], len(times)))
-        at = int(offsets.argmax())
+        worst = int(offsets.argmax())
+
         step = (times[-1] - times[0]) / max(len(times) - 1, 1)
-        to_end = min(times[at] - times[0], times[-1] - times[at])
-        if offsets[at] > max(_MAX_OFFSET * step, _MAX_DRIFT * to_end):
-            waiting += [(first + at + 1, end), (first, first + at + 1)]
+        to_end = min(times[worst] - times[0], times[-1] - times[worst])
+        if offsets[worst] > max(_MAX_OFFSET * step, _MAX_DRIFT * to_end):
+            pending += [(first + worst + 1, end), (first, first + worst + 1)]
         else:
             runs.append((first, end))
     return runs

@@ -58,12 +58,12 @@ class LayoutOptions(Config):
 
 @dataclass(frozen=True, kw_only=True)
 class Layout:
-    """Where the scene is in the frames of a video."""
+    """Says how to crop a video's frames to remove bars or a second stereo view, or why the video cannot be used."""
 
     crop: Box | None = None
     """The part of the frame that shows the scene; None for all of it."""
     stretch: float = 1.0
-    """The factor on the pixels' aspect that undoes the squeezing of an eye."""
+    """The factor on the pixel aspect ratio that restores a stereo view that was squeezed to half its size."""
     reason: str = ""
     """Why the video cannot be used; empty if it can."""
 
@@ -78,7 +78,7 @@ def find(
     confirm: bool = True,
     soft_bars: bool = True,
 ) -> Layout:
-    """Finds the layout of a video from some of its frames.
+    """Detects black bars, blurred padding, stereo views and panoramas in a video from some of its frames.
 
     Args:
         frames: The luma of the frames.
@@ -89,13 +89,16 @@ def find(
         confirm: The option `cut.confirm`.
         soft_bars: The option `cut.soft_bars`.
     """
-    shown = _without_blank(frames)
-    if not shown or not (options.crop or options.screen_unsupported):
+    nonblank_frames = _without_blank(frames)
+    if not nonblank_frames or not (options.crop or options.screen_unsupported):
         return Layout()
-    lumas = np.stack(shown).astype(np.int16)
+
+    lumas = np.stack(nonblank_frames).astype(np.int16)
     _, height, width = lumas.shape
     left, top, right, bottom = scene_box(lumas, confirm=confirm, soft_bars=soft_bars)
     scene = lumas[:, top:bottom, left:right]
+
+    # Of a stereo video, only the left or upper view is kept.
     stretch = 1.0
     reason = ""
     aspect = size[1] * pixel_aspect / size[0]
@@ -107,16 +110,24 @@ def find(
     elif _is_stereo(scene, side_by_side=False):
         bottom = (top + bottom) // 2
         stretch = 0.5 if aspect > 1.2 else 1.0
-    elif splits and is_split_screen(shown):
+    elif splits and is_split_screen(nonblank_frames):
         reason = SPLIT_SCREEN
     if _is_equirectangular(lumas[:, top:bottom, left:right]):
         reason = f"360° video: its left and right borders meet, {_EXPECTED}"
+
     if reason and options.screen_unsupported:
         return Layout(reason=reason)
     if not options.crop or (left, top, right, bottom) == (0, 0, width, height):
         return Layout()
-    x, y = size[1] / width, size[0] / height
-    crop = math.ceil(left * x), math.ceil(top * y), math.floor(right * x + 1e-6), math.floor(bottom * y + 1e-6)
+
+    # The frames may have been shrunk, so convert the crop to pixels of the video.
+    scale_x, scale_y = size[1] / width, size[0] / height
+    crop = (
+        math.ceil(left * scale_x),
+        math.ceil(top * scale_y),
+        math.floor(right * scale_x + 1e-6),
+        math.floor(bottom * scale_y + 1e-6),
+    )
     return Layout(crop=crop, stretch=stretch)
 
 
@@ -126,22 +137,25 @@ def is_split_screen(frames: Frames) -> bool:
 
 
 def find_seams(frames: Frames, *, confirm: bool) -> dict[Seam, bool]:
-    """Finds the straight edges that stay at a half or a third of these frames.
+    """Finds possible borders of a split screen: straight edges that stay at a half or a third of these frames.
 
     An edge maps to True if unrelated scenes move on its two sides. Any other edge may be a horizon or a door frame.
     With `confirm`, the edges of an encoder's blocks are left out.
     """
-    if not (shown := _without_blank(frames)):
+    nonblank_frames = _without_blank(frames)
+    if not nonblank_frames:
         return {}
-    scene = _without_padding(shown)
+    scene = _without_padding(nonblank_frames)
     if min(scene.shape[1:]) < 96:
         return {}
-    return {
-        (direction, share): _separates_scenes(turned, row)
-        for direction, turned in (("horizontal", scene), ("vertical", scene.swapaxes(1, 2)))
-        for share in _SPLITS
-        if _has_seam(turned, row := round(share * turned.shape[1])) and not (confirm and _is_block_edge(turned, row))
-    }
+
+    seams: dict[Seam, bool] = {}
+    for direction, lumas in (("horizontal", scene), ("vertical", scene.swapaxes(1, 2))):
+        for share in _SPLITS:
+            row = round(share * lumas.shape[1])
+            if _has_seam(lumas, row) and not (confirm and _is_block_edge(lumas, row)):
+                seams[direction, share] = _separates_scenes(lumas, row)
+    return seams
 
 
 def _is_block_edge(lumas: Lumas, row: int) -> bool:
@@ -152,11 +166,15 @@ def _is_block_edge(lumas: Lumas, row: int) -> bool:
 
 
 def is_cut_in_one_pane(across_cut: Frames, seam: Seam) -> bool:
-    """Whether, between these two frames, the scene continues on one side of the seam and is replaced on the other."""
+    """Checks whether a cut replaces the scene on only one side of a dividing line, which reveals a split screen.
+
+    `across_cut` holds a frame before the cut and a frame after it, and `seam` is the dividing line.
+    """
     direction, share = seam
     scene = _without_padding(across_cut).astype(np.float32)
     scene = scene if direction == "horizontal" else scene.swapaxes(1, 2)
     scene -= scene.mean(2, keepdims=True)  # two plain skies above a horizon are not the same scene
+
     panes = np.split(scene, [round(share * scene.shape[1])], axis=1)
     replaced, continued = sorted(_correlation(*pane) for pane in panes)
     return replaced < 0.3 and continued > 0.8 and all(pane.std() > 2 * _FLAT for pane in panes)
@@ -169,18 +187,19 @@ def _without_padding(frames: Frames) -> Int16[np.ndarray, "N rows columns"]:
 
 
 def _without_blank(frames: Frames) -> Frames:
-    """Fades and blank frames say nothing about a layout."""
+    """Drops fades and blank frames, which say nothing about a layout."""
     return [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]
 
 
 def scene_box(lumas: Lumas, *, confirm: bool = False, soft_bars: bool = False) -> Box:
-    """Finds the part of these frames that is neither bars nor blurred padding.
+    """Finds the box (left, top, right, bottom) that remains when letterbox bars and blurred padding are cropped.
 
-    With `confirm`, a bar without a counterpart counts only if the scene does not reach into it. With `soft_bars`,
-    two black bars of the same width need no sharp edges.
+    With `confirm`, a bar on only one side counts only if the scene does not reach into it. With `soft_bars`, two black
+    bars of the same width need no sharp edges.
     """
     top, bottom = _padding(lumas, confirm, soft_bars)
     left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2), confirm, soft_bars)
+
     scene = lumas[:, top:bottom, left:right]
     rows, columns = max(scene.shape[1] // 16, 1), max(scene.shape[2] // 16, 1)
     corners = (scene[:, ::y, ::x][:, :rows, :columns] for y in (1, -1) for x in (1, -1))
@@ -190,17 +209,24 @@ def scene_box(lumas: Lumas, *, confirm: bool = False, soft_bars: bool = False) -
 
 
 def _padding(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
-    """The first row of the scene and the one after its last, between bars or blurred padding."""
+    """Detects letterbox bars or blurred padding at the top and bottom, and returns the row range between them.
+
+    The range is `(first, end)`, with `end` excluded. `scene_box` explains `confirm` and `soft_bars`.
+    """
     height = lumas.shape[1]
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
     steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2), dtype=np.float32)
     top, top_is_clean = _bar(lumas, steps)
     bottom, bottom_is_clean = _bar(lumas[:, ::-1], steps[::-1])
-    if soft_bars and not (top and bottom) and (scene_rows := _find_rows_between_soft_bars(lumas, steps)):
-        return scene_rows
+
+    if soft_bars and not (top and bottom):
+        scene_rows = _find_rows_between_soft_bars(lumas, steps)
+        if scene_rows:
+            return scene_rows
     if not top and not bottom:
         blurred = _blurred_padding(lumas, steps)
         return blurred, height - blurred
+
     levels = np.median(lumas[:, 0]), np.median(lumas[:, -1])
     is_pair = top and bottom and abs(levels[0] - levels[1]) <= _FLAT
     if not (is_pair and (levels[0] <= _BLACK or abs(top - bottom) <= 2)):
@@ -239,7 +265,11 @@ def _find_rows_between_soft_bars(lumas: Lumas, steps: Float32[np.ndarray, " S"])
 
 
 def _find_soft_edge(black_share: Float64[np.ndarray, " h"], steps: Float32[np.ndarray, " S"], bar_rows: int) -> int:
-    """Returns the first row after the straight edge at which a bar at the top ends, or 0 if there is no such edge."""
+    """Finds where a black bar at the top of the frame ends, even if its edge is blurred.
+
+    Returns the first row of the scene, or 0 if there is no straight edge near row `bar_rows`. `black_share` is the
+    share of black pixels in each row, and `steps` the mean luma difference between adjacent rows.
+    """
     steepest = bar_rows - 1 + int(steps[bar_rows - 1 : bar_rows + _RINGING_PX].argmax())
     scene_row = steepest + _SOFT_EDGE_PX
     scene_step = np.median(steps[scene_row : scene_row + _RINGING_PX])
@@ -268,51 +298,65 @@ def _scene_reaches_into(bar: Lumas) -> bool:
 
 
 def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
-    """The rows of one flat color at the top that end at a straight edge, and whether nothing is written on them."""
+    """Detects a letterbox bar at the top of the frames: rows of one flat color that end at a straight edge.
+
+    Returns the bar's height (0 if there is none), and whether it is free of text. `steps` is the mean luma difference
+    between adjacent rows.
+    """
     height = lumas.shape[1]
-    limit = int(_MAX_BAR * height)
+    max_rows = int(_MAX_BAR * height)
     level = np.int16(np.median(lumas[:, 0]))
     if height < 24 or (np.abs(lumas[:, 0] - level) <= _FLAT).mean() < 0.6:
         return 0, False
-    off = np.abs(lumas[:, : limit + _RINGING_PX + 4] - level)
-    flat = np.quantile((off <= _FLAT).mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
-    last = _count_flat_rows(flat[:limit]) - 1
-    end = last + 1 + int(steps[last : last + _RINGING_PX + 1].argmax())
-    before = off[:, max(end - 2, 0)]
-    after = off[:, end + 1]
-    is_straight = flat[end + 1 :][:3].max() < 0.6 and before.mean() < 0.3 * after.mean() < steps[end - 1]
+
+    # The bar ends at the strongest edge near its last flat row.
+    deviation = np.abs(lumas[:, : max_rows + _RINGING_PX + 4] - level)
+    flat_share = np.quantile((deviation <= _FLAT).mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
+    last_flat_row = _count_flat_rows(flat_share[:max_rows]) - 1
+    end = last_flat_row + 1 + int(steps[last_flat_row : last_flat_row + _RINGING_PX + 1].argmax())
+
+    before = deviation[:, max(end - 2, 0)]
+    after = deviation[:, end + 1]
+    is_straight = flat_share[end + 1 :][:3].max() < 0.6 and before.mean() < 0.3 * after.mean() < steps[end - 1]
     if not is_straight or np.median(before) > _FLAT or end < max(_MIN_BAR * height, 3):
         return 0, False
-    return _past_edge(steps, end), bool(flat[: max(end - _RINGING_PX, 1)].min() > 0.95)
+    return _past_edge(steps, end), bool(flat_share[: max(end - _RINGING_PX, 1)].min() > 0.95)
 
 
 def _past_edge(steps: Float32[np.ndarray, " S"], row: int) -> int:
-    """The row after an edge, or the next if resizing has mixed it with what is before the edge."""
+    """Returns `row`, the first after an edge, or the next row if resizing has blended `row` with the padding."""
     return row + int(steps[row] > 1.5 * steps[row + 1 : row + 4].mean() + 0.15 * steps[row - 1])
 
 
 def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
-    """The rows at the top, and as many at the bottom, that have no detail and end at a seam."""
+    """Returns the height of the equal blurred bands that pad a video at the top and bottom, or 0 if it has none.
+
+    `steps` is the mean luma difference between adjacent rows.
+    """
     height = lumas.shape[1]
     first, last = max(round(0.05 * height), 6), int(_MAX_BAR * height)
     if last <= first:
         return 0
+
+    # Find the strongest pair of edges at the same distance from the top and the bottom.
     widened = np.maximum(steps, np.roll(steps, 1))  # the two sides may differ by a row
     row = first + 1 + int(np.minimum(steps, widened[::-1])[first:last].argmax())
     if not (_has_seam(lumas, row) or _has_seam(lumas, height - row)):
         return 0
+
+    # Both bands must have much less detail than the scene, and end abruptly.
     detail = np.abs(np.diff(lumas, 2, axis=1)).mean((0, 2))
-    for of_side, steps_of_side in ((detail, steps), (detail[::-1], steps[::-1])):
-        outside = np.quantile(of_side[: row - 4], 0.9)
-        inside = of_side[row + 2 : height // 2].mean()
-        around = np.median(np.r_[steps_of_side[row - 6 : row - 2], steps_of_side[row + 1 : row + 5]])
-        if outside > min(0.5 * inside, 1.5) or steps_of_side[row - 2 : row + 1].max() < _SEAM_RATIO * around + 3:
+    for side_detail, side_steps in ((detail, steps), (detail[::-1], steps[::-1])):
+        outside = np.quantile(side_detail[: row - 4], 0.9)
+        inside = side_detail[row + 2 : height // 2].mean()
+        around = np.median(np.r_[side_steps[row - 6 : row - 2], side_steps[row + 1 : row + 5]])
+        if outside > min(0.5 * inside, 1.5) or side_steps[row - 2 : row + 1].max() < _SEAM_RATIO * around + 3:
             return 0
     return max(_past_edge(steps, row), _past_edge(steps[::-1], row))
 
 
 def _has_seam(lumas: Lumas, row: int) -> bool:
-    """Whether two images meet at about this row, along most of its length."""
+    """Checks whether a sharp horizontal edge near `row` crosses most of the frame, as where two images are joined."""
     if not 8 <= row <= lumas.shape[1] - 8:
         return False
     steps = np.abs(np.diff(lumas[:, row - 8 : row + 8], axis=1)).mean(0)
@@ -322,12 +366,17 @@ def _has_seam(lumas: Lumas, row: int) -> bool:
 
 
 def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
-    """Whether the upper and lower half show the same, but for a disparity. Frames that are side by side come transposed."""
+    """Checks whether the upper and lower halves of the frames are the two views of a stereo video.
+
+    To test for views that lie side by side, pass transposed frames and set `side_by_side`.
+    """
     import cv2
 
     half = lumas.shape[1] // 2
     if not _has_seam(lumas, half):
         return False
+
+    # Stereo views match once one of them is warped by the horizontal flow alone.
     search = Search(finest_scale=0, patch_stride=4, descents=12, refinements=0)
     similarities = []
     for luma in lumas[:: max(len(lumas) // 3, 1)].astype(np.uint8):
@@ -341,15 +390,18 @@ def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
 
 
 def _separates_scenes(lumas: Lumas, row: int) -> bool:
-    """Whether unrelated scenes move above and below the seam at this row."""
+    """Checks whether unrelated scenes move above and below the horizontal edge at `row`, as in a split screen."""
     if len(lumas) < 3:
         return False
+
     splits = [round(share * lumas.shape[1]) for share in _SPLITS]
     steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2))
     steps -= np.median(steps)
     elsewhere = np.abs(np.arange(len(steps))[:, None] - splits).min(1) > 4
     if steps[elsewhere].max() > 0.5 * steps[row - 4 : row + 3].max():  # one of many edges, as on a tiled wall
         return False
+
+    # Changes over time must correlate less across the edge than within each side.
     rows = lumas[:, [row - 10, row - 4, row + 2, row + 8]].astype(np.float32)
     rows -= rows.mean(0)
     rows -= rows.mean(2, keepdims=True)  # a change of exposure is no motion
@@ -359,7 +411,7 @@ def _separates_scenes(lumas: Lumas, row: int) -> bool:
 
 
 def _is_equirectangular(lumas: Lumas) -> bool:
-    """Whether the right border continues at the left one, and the first and last rows are stretched poles."""
+    """Detects 360° video, whose left and right borders meet and whose first and last rows are stretched poles."""
     _, height, width = lumas.shape
     if width < 1.5 * height or height < 16:
         return False

@@ -22,7 +22,10 @@ _WIDESPREAD = 0.1
 
 
 def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
-    """True for the frames that repeat the one before. Repeats must recur: a single one is a stutter or a pause."""
+    """Marks the frames that duplicate the previous frame, as when 24 fps footage is stored at 30 fps.
+
+    Duplicates count only if they recur regularly. A single one is a stutter or a pause.
+    """
     import cv2
 
     small = [cv2.resize(luma, None, fx=0.5, fy=0.5, interpolation=cv2.INTER_AREA) for luma in lumas]  # less noise
@@ -30,6 +33,8 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
     is_repeat = np.zeros(len(lumas), bool)
     if np.count_nonzero(changes > _MIN_MOTION) < 4:
         return is_repeat
+
+    # A duplicate changes much less than the frames on both sides of it.
     for step, change in enumerate(changes):
         before = changes[max(step - _LONGEST_HOLD, 0) : step]
         after = changes[step + 1 : step + 1 + _LONGEST_HOLD]
@@ -40,7 +45,7 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
 
 
 def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarray, " N"]) -> bool:
-    """Checks that something moves in these frames, and that it stops at the repeats that `find` has marked.
+    """Verifies that the frames marked in `is_repeat` are duplicates: there is clear motion, and it stops at them.
 
     `find` compares mean changes. Where little moves, the noise of regular keyframes outweighs the motion, so that the
     frames between them look like repeats. That noise is weak everywhere, whereas motion is strong in a few places.
@@ -68,39 +73,45 @@ def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarra
 
 
 def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:
-    """The distinct frames at which the rate changes, as where slow motion begins, from the times at which all are first shown."""
-    even, step = np.linspace(seconds[0], seconds[-1], len(seconds), retstep=True)
-    offsets = np.abs(seconds - even)
-    at = int(offsets.argmax())
-    if len(seconds) < 3 or not offsets[at] > _MAX_OFFSET * abs(step):
+    """Returns the indices at which the frame rate changes, for example where slow motion begins.
+
+    `seconds` holds the timestamps of the frames that remain after duplicates were dropped.
+    """
+    even_times, step = np.linspace(seconds[0], seconds[-1], len(seconds), retstep=True)
+    offsets = np.abs(seconds - even_times)
+    worst = int(offsets.argmax())
+    if len(seconds) < 3 or not offsets[worst] > _MAX_OFFSET * abs(step):
         return []
-    later = [at + index for index in find_rate_changes(seconds[at:])]
-    return [*find_rate_changes(seconds[: at + 1]), at, *later]
+
+    later = [worst + index for index in find_rate_changes(seconds[worst:])]
+    return [*find_rate_changes(seconds[: worst + 1]), worst, *later]
 
 
-def step_seconds(seconds: Float64[np.ndarray, " N"], before: float | None) -> float:
-    """The time between two distinct frames when they were recorded, from the times at which they are first shown.
+def step_seconds(seconds: Float64[np.ndarray, " N"], previous_interval: float | None) -> float:
+    """Estimates the original time between frames from the timestamps that remain after duplicates were dropped.
 
-    `before` is the step of the frames before these. It is kept if it fits, so that a video has one rate.
+    If `previous_interval`, the estimate for the preceding frames, fits too, it is kept, so that a video has one rate.
     """
     rate = 1 / float(np.polyfit(np.arange(len(seconds)), seconds, 1)[0])
-    if before is not None and abs(rate * before - 1) < 0.03:
-        return before
+    if previous_interval is not None and abs(rate * previous_interval - 1) < 0.03:
+        return previous_interval
     return 1 / (round(rate) if abs(round(rate) / rate - 1) < 0.01 else rate)
 
 
 def _is_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
-    """Whether the distinct frames are spread as evenly as a change of rate leaves them."""
+    """Checks whether duplicate frames recur in the regular pattern that a frame rate conversion produces."""
     distinct = np.flatnonzero(~is_repeat)
     holds = np.diff(distinct)
     if np.count_nonzero(holds > 1) < 3:
         return False
+
     counts = np.arange(len(distinct))
     deviations = distinct - np.polyval(np.polyfit(counts, distinct, 1), counts)
     if np.abs(deviations).max() < 0.75:
         return True
+
     # Cuts and slow passages break the pattern. Then most of it must still be there, unlike where a recorder stutters.
     intervals = holds if np.mean(holds > 1) > 0.4 else np.diff(np.flatnonzero(holds > 1))
-    often = np.bincount(intervals)
-    usual = (np.convolve(often, (1, 1)) if intervals is holds else often).max()
-    return bool(usual >= max(0.7 * len(intervals), 5))
+    histogram = np.bincount(intervals)
+    num_regular = (np.convolve(histogram, (1, 1)) if intervals is holds else histogram).max()
+    return bool(num_regular >= max(0.7 * len(intervals), 5))

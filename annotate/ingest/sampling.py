@@ -1,4 +1,4 @@
-"""Which frames of a shot become clips, at which rate, and what becomes of the rest of its time."""
+"""Chooses the frames and the frame rate of a shot's clips, and accounts for the time that no clip uses."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -36,7 +36,7 @@ Frames = Int64[np.ndarray, " _"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Window:
-    """The frames of one clip, or those of a frame range that gives none."""
+    """The frame indices and frame rate of one clip within a shot, or a skipped frame range with the reason."""
 
     frames: Frames
     fps: float
@@ -58,28 +58,34 @@ class Windows:
 
 
 def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
-    """Clips in frames `first` to `end - 1` of a shot, one after the other, and the frame ranges without one. None crosses a gap.
+    """Divides the frames `first` to `end - 1` of a shot into consecutive clips, and lists the frame ranges without one.
 
-    Each frame range is sampled at the lowest rate at which `cut.frames` frames fit into it. A range that is too short
-    at every rate gives a shorter clip. If a shot has several ranges, their leftover frames give shorter clips too,
-    because every gap could otherwise cost the length of a clip.
-    `least_fps` is the lowest rate at which flow between frames can be followed.
+    The shot is first split at gaps in its timestamps `seconds` and at changes of frame rate. Each frame range is
+    sampled at the lowest rate at which `cut.frames` frames fit into it. A range that is too short at every rate gives a
+    shorter clip. If a shot has several ranges, their leftover frames give shorter clips too, because every gap could
+    otherwise cost the length of a clip.
+
+    `least_fps` is the lowest rate at which optical flow between frames is reliable.
     """
-    needed = min(cut.min_frames, cut.frames)
-    relative = frame_ranges.split(seconds[first:end], needed, (1 + _SAME_RATE) / cut.fps)
-    pieces = [
+    min_frames = min(cut.min_frames, cut.frames)
+    relative = frame_ranges.split(seconds[first:end], min_frames, (1 + _SAME_RATE) / cut.fps)
+    ranges = [
         replace(frame_range, first=first + frame_range.first, end=first + frame_range.end) for frame_range in relative
     ]
-    is_broken = sum(piece.end - piece.first >= needed for piece in pieces) > 1
-    rest_mode = cut.rest_mode or is_broken
-    found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, rest_mode)]
+    has_several_ranges = sum(part.end - part.first >= min_frames for part in ranges) > 1
+    rest_mode = cut.rest_mode or has_several_ranges
+    candidates = [window for part in ranges for window in _sample(seconds, part, cut, least_fps, rest_mode)]
+
+    # Consecutive ranges that are too short are reported as one.
     parts: list[Window] = []
-    for reason, group in groupby(found, key=lambda window: window.reason):
-        alike = list(group)
+    for reason, group in groupby(candidates, key=lambda window: window.reason):
+        same_reason = list(group)
         if reason == _TOO_SHORT:
-            parts.append(_join_short(seconds, alike, cut))
+            parts.append(_join_short(seconds, same_reason, cut))
         else:
-            parts += alike
+            parts += same_reason
+
+    # If the number of clips is limited, spread them evenly over the shot.
     clips = [window for window in parts if not window.reason]
     count = min(len(clips), cut.max_clips_per_shot or len(clips))
     skipped = set(clips) - {clips[index * len(clips) // count] for index in range(count)}
@@ -87,22 +93,28 @@ def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float =
 
 
 def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
-    """A shot that gives no clip, for a reason other than its times."""
+    """Marks a whole shot as skipped, for a reason other than its timestamps."""
     return _with_times(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
 
 
 def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, rest_mode: RestMode) -> list[Window]:
-    """Cuts one frame range into clips. If none fits, returns one window with the reason."""
+    """Chooses a frame rate for a range of frames without gaps, and cuts the range into clips at that rate.
+
+    If the range is too short or too slow, the result is a single entry with the reason. `least_fps` is the lowest rate
+    at which optical flow is reliable, and `rest_mode` says what to do with leftover frames.
+    """
     times = seconds[frame_range.first : frame_range.end]
-    whole = np.arange(frame_range.first, frame_range.end)
+    all_frames = np.arange(frame_range.first, frame_range.end)
     steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
     if len(times) < min(cut.min_frames, cut.frames):
-        return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
+        return [Window(frames=all_frames, fps=cut.fps, reason=_TOO_SHORT)]
+
     source_fps = 1 / float(steps.mean() if frame_range.is_constant else np.median(steps))
     gapless_fps = source_fps if frame_range.is_constant else 1 / float(steps.max())
     if gapless_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
         reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
-        return [Window(frames=whole, fps=cut.fps, reason=reason)]
+        return [Window(frames=all_frames, fps=cut.fps, reason=reason)]
+
     rates = [fps for fps in _rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
     rates = rates or _rates(gapless_fps, cut)
     if frame_range.is_constant:
@@ -114,27 +126,30 @@ def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: floa
     picker = next((picker for picker in pickers if picker.pick_clip(0, cut.frames) is not None), pickers[-1])
     clips = picker.pick_clips(rest_mode)
     if not clips:
-        return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
+        return [Window(frames=all_frames, fps=cut.fps, reason=_TOO_SHORT)]
     return [Window(frames=frame_range.first + frames, fps=picker.fps) for frames in clips]
 
 
 def _stride(source_fps: float, fps: float) -> int | None:
-    """The n for which every n-th frame of the source has this rate; None if there is none."""
+    """Returns the n for which every n-th source frame gives about `fps`, or None if there is none."""
     stride = max(round(source_fps / fps), 1)
     return stride if abs(source_fps / stride / fps - 1) <= _SAME_RATE else None
 
 
 def _rates(source_fps: float, cut: Cut) -> list[float]:
-    """Rates to try, from the lowest: those that take every n-th frame of the source, so that steps are even.
+    """Lists the frame rates that a clip may have, in ascending order.
 
-    Only if `cut.max_fps` allows none of them, it is the recipe's rate with uneven steps.
+    These take every n-th frame of the source, so that frames are evenly spaced. Only if `cut.max_fps` allows none of
+    them, the result is `cut.fps`, with uneven spacing.
     """
-    own = [cut.fps] if _stride(source_fps, cut.fps) else []
+    rates = [cut.fps] if _stride(source_fps, cut.fps) else []
     if source_fps < cut.fps:
-        return own or [round(source_fps, 3)]
-    even = [round(source_fps / stride, 3) for stride in range(int(source_fps / cut.fps), 0, -1)]
-    highest = cut.max_fps or source_fps
-    return own + [fps for fps in even if cut.fps * (1 + _SAME_RATE) < fps <= highest * (1 + _SAME_RATE)] or [cut.fps]
+        return rates or [round(source_fps, 3)]
+
+    strided_rates = [round(source_fps / stride, 3) for stride in range(int(source_fps / cut.fps), 0, -1)]
+    max_fps = cut.max_fps or source_fps
+    rates += [fps for fps in strided_rates if cut.fps * (1 + _SAME_RATE) < fps <= max_fps * (1 + _SAME_RATE)]
+    return rates or [cut.fps]
 
 
 class _FramePicker:
@@ -150,7 +165,11 @@ class _FramePicker:
         """For each frame, the latest time to which it is the nearest frame."""
 
     def pick_clips(self, rest_mode: RestMode) -> list[Frames]:
-        """Picks as many full clips as fit, and treats the leftover frames as the option `cut.keep_rest` describes."""
+        """Picks the frame indices of as many full-length clips as fit, one after the other.
+
+        `rest_mode` decides about the leftover frames: False drops them unless there is no full clip, True makes a
+        shorter clip of 4k + 1 frames, and "all" tries to use all of them.
+        """
         full_clips: list[Frames] = []
         while (clip := self.pick_clip(self._start_after(full_clips), self._cut.frames)) is not None:
             full_clips.append(clip)
@@ -164,7 +183,10 @@ class _FramePicker:
         return full_clips + self._pick_longest(self._start_after(full_clips), shorter_lengths)
 
     def pick_clip(self, earliest: int, num_frames: int) -> Frames | None:
-        """Picks distinct frames that are nearest to even steps in time, as early as possible. Returns None if they do not fit."""
+        """Picks the frame indices of one clip, as evenly spaced in time as possible and without repeating a frame.
+
+        The clip starts as soon as it can from frame `earliest` on. Returns None if it does not fit.
+        """
         for start in range(earliest, len(self._times)):
             frames = np.searchsorted(self._frame_ends, self._times[start] + self._step_seconds * np.arange(num_frames))
             if frames[-1] == len(self._times):
@@ -193,19 +215,21 @@ class _FramePicker:
         return [*full_clips[:-1], last_frames[:-min_frames], last_frames[-min_frames:]]
 
     def _start_after(self, clips: list[Frames]) -> int:
-        """Returns the frame at which the clip after these may start."""
+        """Returns the first frame at which the next clip may start, given the clips that were already picked."""
         if not clips:
             return 0
         last_clip = clips[-1]
         next_frame = int(last_clip[-1]) + 1
         if not self._cut.keeps_shots_whole:
             return next_frame
+
+        # Keep the same time step between two clips as within a clip.
         next_time = self._times[last_clip[0]] + self._step_seconds * len(last_clip)
         return max(int(np.searchsorted(self._frame_ends, next_time)), next_frame)
 
 
 def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
-    """One window for consecutive frame ranges that are too short, with the whole reason."""
+    """Merges consecutive frame ranges that are too short for a clip, so that they are reported only once."""
     frames = np.concatenate([window.frames for window in short])
     duration = sum(part.sum() for part in frame_ranges.durations(seconds[frames], 1 / cut.fps))
     expected = f"expected at least {min(cut.min_frames, cut.frames)} without a gap (cut.min_frames)"
@@ -215,25 +239,36 @@ def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
 
 
 def _with_times(seconds: Seconds, parts: list[Window], skipped: set[Window], cut: Cut) -> Windows:
-    """The windows with `TIME_SCORES`. Each counts the time up to the next one, and the first also the time before it."""
-    shown, gaps = frame_ranges.durations(seconds, 1 / cut.fps)
-    by_frame = {LEFTOVER: shown.copy(), GAP: gaps, SKIPPED: np.zeros_like(shown), SOURCE: np.zeros_like(shown)}
-    for name, some in ((SKIPPED, skipped), (SOURCE, parts)):
-        for window in some:
+    """Records with each clip how many seconds of its shot it covers, and how many beside it go unused.
+
+    Unused time is leftover frames, gaps in the timestamps, or the `skipped` clips. Each entry of `parts` accounts for
+    the time up to the next one, and the first also for the time before it, so the scores add up to the shot's duration.
+    """
+    durations, gaps = frame_ranges.durations(seconds, 1 / cut.fps)
+    by_frame = {
+        LEFTOVER: durations.copy(),
+        GAP: gaps,
+        SKIPPED: np.zeros_like(durations),
+        SOURCE: np.zeros_like(durations),
+    }
+    for name, group in ((SKIPPED, skipped), (SOURCE, parts)):
+        for window in group:
             first, last = window.frames[0], window.frames[-1]
-            by_frame[name][first : last + 1] = shown[first : last + 1]
+            by_frame[name][first : last + 1] = durations[first : last + 1]
             by_frame[name][first:last] += gaps[first:last]
             by_frame[LEFTOVER][first : last + 1] = gaps[first:last] = 0
+
     starts = [0, *(window.frames[0] for window in parts[1:])]
     sums = {name: np.add.reduceat(values, starts).round(3).tolist() for name, values in by_frame.items()}
-    timed = []
+    scored_parts = []
     for index, window in enumerate(parts):
         scores = {name: values[index] for name, values in sums.items() if values[index] >= ROUNDING_SECONDS}
-        timed.append(replace(window, scores=scores | _uneven_score(seconds, window)))
-    return Windows(timed)
+        scored_parts.append(replace(window, scores=scores | _uneven_score(seconds, window)))
+    return Windows(scored_parts)
 
 
 def _uneven_score(seconds: Seconds, window: Window) -> dict[str, float]:
+    """Measures how unevenly a clip's frames are spaced in time. The result is empty for an even or a skipped clip."""
     steps = np.diff(seconds[window.frames])
     if window.reason or not len(steps):
         return {}

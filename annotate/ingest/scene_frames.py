@@ -1,4 +1,4 @@
-"""Between the decoder and the cut detector: the frames of a video as they were recorded, without padding and without repeats."""
+"""Restores decoded frames to how they were recorded, without padding and duplicates, before cuts are detected."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -22,15 +22,20 @@ _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES = 100, 16
 
 
 class SceneFrames:
-    """Takes the thumbnails of `shared.video.scan`, and passes them on a block later."""
+    """Crops the thumbnails of `shared.video.scan`, drops duplicates, and passes the others to a callback in blocks."""
 
-    def __init__(self, video: Video, wanted: range, cut: Cut, show: Callable[[Thumbnail, Layout, float], Any]) -> None:
-        """`show` gets each distinct frame, cropped and with the time at which it was recorded; the layout; and that time minus the
-        one in the file."""
+    def __init__(
+        self, video: Video, wanted: range, cut: Cut, on_frame: Callable[[Thumbnail, Layout, float], Any]
+    ) -> None:
+        """Prepares to receive the `wanted` frames of a video.
+
+        `on_frame` is called with each distinct frame, the video's layout, and the frame's time shift. The frame is
+        cropped and has the time at which it was recorded. The shift is that time minus the timestamp in the file.
+        """
         self._video = video
         self._wanted = wanted
         self._cut = cut
-        self._show = show
+        self._show = on_frame
         self._waiting: list[Thumbnail] = []
         self._layouts: dict[tuple[int, int], Layout] = {}
         """The layout for each frame size, which may change within a file."""
@@ -47,18 +52,21 @@ class SceneFrames:
             self._pass_on(_BLOCK_FRAMES)
 
     def flush(self) -> None:
-        """Passes on the frames that wait. Call it after the last one."""
+        """Passes on all buffered frames. Call it after the last frame."""
         if self._waiting:
             self._pass_on(len(self._waiting))
         self._last = self._step = None
 
     def _pass_on(self, count: int) -> None:
+        """Crops the next `count` buffered frames, drops duplicates, and passes the remaining frames to the callback."""
         size = self._waiting[0].size
         if size not in self._layouts:
             self._layouts[size] = self._find_layout()
         layout = self._layouts[size]
         block = [_cropped(thumbnail, layout) for thumbnail in self._waiting[:count]]
         self._waiting = self._waiting[count:]
+
+        # Dropping duplicates leaves uneven timestamps, so estimate the original rate of each frame range.
         distinct = self._distinct(block)
         seconds = np.array([thumbnail.seconds for thumbnail in distinct])
         has_repeats = len(distinct) < len(block)
@@ -71,6 +79,7 @@ class SceneFrames:
         self._last = block[-1]
 
     def _show_range(self, distinct: list[Thumbnail], layout: Layout) -> None:
+        """Passes frames to the callback, with evenly spaced timestamps if duplicates were dropped between them."""
         for thumbnail in distinct:
             if self._step is not None and not thumbnail.is_first:
                 self._shift = self._last_seconds + self._step - thumbnail.seconds
@@ -78,6 +87,7 @@ class SceneFrames:
             self._show(replace(thumbnail, seconds=self._last_seconds), layout, self._shift)
 
     def _distinct(self, block: list[Thumbnail]) -> list[Thumbnail]:
+        """Removes the frames that only repeat the previous frame, unless `cut.layout.drop_repeats` is off."""
         if not self._cut.layout.drop_repeats:
             return block
         before = [] if self._last is None else [self._last]
@@ -91,12 +101,17 @@ class SceneFrames:
         return [thumbnail for thumbnail, repeat in zip(block, is_repeat[len(before) :]) if not repeat]
 
     def _find_layout(self) -> Layout:
+        """Detects black bars, stereo views and panoramas from a few of the buffered frames.
+
+        The first call also samples frames from the rest of the video, because the video may begin with a title.
+        """
         first = self._waiting[0]
         later = []
         if not self._layouts:
             rest = range(self._waiting[-1].number + 1, self._wanted.stop)
             glimpses = videos.glimpses(self._video, rest, min(len(rest) // _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES))
             later = [luma for luma in glimpses if luma.shape == first.luma.shape]
+
         count = min(max(_LAYOUT_FRAMES - len(later), 2), len(self._waiting))
         early = [self._waiting[index].luma for index in np.linspace(0, len(self._waiting) - 1, count).astype(int)]
         aspect = self._video.pixel_aspect
@@ -112,6 +127,7 @@ class SceneFrames:
 
 
 def _cropped(thumbnail: Thumbnail, layout: Layout) -> Thumbnail:
+    """Crops a downscaled frame to `layout.crop`, which is in source pixels, and recomputes its mean brightness."""
     if layout.crop is None:
         return thumbnail
 

@@ -1,4 +1,4 @@
-"""Cheap scores of clips, all from one decode, and thresholds on them that keep useless clips away from the expensive models.
+"""Measures cheap quality scores while a video is decoded, so that useless clips never reach the expensive models.
 
 Frames are measured at the area of 640 x 360 pixels or less, so that a threshold means the same for videos of any size.
 Text has no score: without a trained detector, the edges of letters cannot be told from those of leaves.
@@ -65,10 +65,10 @@ class Screen(Config):
     """Interval, in seconds, between the frames on which motion, sharpness, contrast and borders are measured."""
 
     def reason(self, scores: dict[str, float], *, has_moving_subject: bool = False) -> str:
-        """Names the scores that are out of range, with their values and thresholds. The text is empty if there are none.
+        """Explains why a clip is skipped by listing its scores that are out of range. Returns "" if the clip passes.
 
-        The default ranges look for empty clips by averages over the frame, to which a small subject adds little.
-        So a clip with a moving subject only has to meet the ranges that the user has changed.
+        The default ranges look for empty clips by averages over the frame, to which a small subject adds little. So a
+        clip with a moving subject only has to meet the ranges that the user has changed.
         """
         ranges = {name: allowed for name, allowed in self if isinstance(allowed, Range)}
         if has_moving_subject:
@@ -83,7 +83,7 @@ PUBLISHED = Screen(luminance=Range(min=20, max=140), motion2=Range(min=2, max=14
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Sample:
-    """The measurements of one frame."""
+    """The image quality and motion that were measured on one sampled frame of a video."""
 
     number: int
     seconds: float
@@ -99,7 +99,7 @@ class _Sample:
 
 
 class Meter:
-    """Measures every frame of a video once, and then gives the scores of any span of it."""
+    """Measures the frames of a video once, and then computes the quality scores of any frame range."""
 
     def __init__(self, sample_seconds: float, lowest_fps: float) -> None:
         import cv2
@@ -120,11 +120,13 @@ class Meter:
         self._blurred: Float32[np.ndarray, "h w"] | None = None
 
     def add(self, thumbnail: Thumbnail) -> None:
+        """Measures the next frame's brightness and change, and at intervals also its sharpness and flow."""
         self._luminance.append(thumbnail.luminance)
         mean_change, peak_change = self._change_to(thumbnail.luma)
         self._change.append(mean_change)
         has_local_change = peak_change > max(_MIN_PEAK_CHANGE, _NOISE_PEAK_RATIO * mean_change)
         self._has_local_motion.append(has_local_change and self._shows_anything())
+
         while len(self._recent) > 1 and thumbnail.seconds - self._recent[0].seconds > 1 / self._lowest_fps + 1e-6:
             self._recent.popleft()
         if not self._samples or thumbnail.seconds >= self._samples[-1].seconds + self._sample_seconds - 1e-6:
@@ -132,7 +134,10 @@ class Meter:
         self._recent.append(thumbnail)
 
     def scores(self, first: int, last: int, video: Video) -> dict[str, float]:
-        """Scores of the frames `first` to `last`, both included. A score that cannot be measured is left out."""
+        """Computes the quality scores, such as brightness, blur and motion, of the frames `first` to `last`, inclusive.
+
+        A score that cannot be measured is left out.
+        """
         steps = np.array(self._change[first + 1 : last + 1])
         samples = self._samples_in(first, last + 1) or [self._sample_near(first, last)]
         scores = {
@@ -142,13 +147,17 @@ class Meter:
         if len(steps):
             scores |= {"motion2": motion2(steps), "frozen": float((steps < _NO_CHANGE).mean()), "cut": jump(steps)}
             scores["freeze"] = float(find_freezes(steps).mean())
+
         top, bottom, left, right = np.min([sample.borders for sample in samples], axis=0).tolist()
         scores |= {
             "contrast": float(np.median([sample.contrast for sample in samples])),
             "blur": float(np.median([sample.blur for sample in samples])),
             "letterbox": 1 - max(1 - top - bottom, 0.0) * max(1 - left - right, 0.0),
         }
-        if motion := [sample.motion for sample in samples[1:] if sample.motion is not None]:
+
+        # The flow of the first sample starts before this frame range.
+        motion = [sample.motion for sample in samples[1:] if sample.motion is not None]
+        if motion:
             scores["motion"] = float(np.mean(motion))
         return scores
 
@@ -157,7 +166,7 @@ class Meter:
         return sum(self._has_local_motion[first + 1 : last + 1]) > 2 / 3 * (last - first)
 
     def least_fps(self, first: int, end: int) -> float:
-        """The rate at which flow between most neighbors of the frames `first` to `end - 1` is reliable; 0: any rate."""
+        """Returns the lowest rate at which flow is mostly reliable in this frame range, or 0 for any rate."""
         rates = [sample.least_fps for sample in self._samples_in(first + 1, end)]
         return float(np.quantile(rates, 0.75, method="lower")) if rates else 0.0
 
@@ -191,7 +200,11 @@ class Meter:
         return self._blurred is not None and bool(np.ptp(self._blurred) > _MIN_SUBJECT_CONTRAST)
 
     def _find_least_fps(self, thumbnail: Thumbnail, half_luma: UInt8[np.ndarray, "h w"]) -> float:
-        """The lowest frame rate at which flow to this frame is consistent. It halves the gap, from 1 / lowest_fps on."""
+        """Finds the lowest frame rate at which optical flow to this frame passes the forward-backward check.
+
+        It starts with the frame 1 / `lowest_fps` seconds earlier, and halves the gap until the check passes or no frame
+        is left. Returns 0 if the first attempt passes.
+        """
         frames_back = len(self._recent)
         fps = 0.0
         while frames_back:
@@ -206,6 +219,7 @@ class Meter:
         return fps
 
     def _sample(self, thumbnail: Thumbnail) -> _Sample:
+        """Measures a frame's contrast, sharpness, black borders and hash, and the flow since the last sampled frame."""
         import cv2
 
         luma = thumbnail.luma
@@ -217,6 +231,7 @@ class Meter:
             length_px = float(np.linalg.norm(flow, axis=-1).mean()) * (SCAN_PIXELS / half_luma.size) ** 0.5
             motion = length_px * _MOTION_SECONDS / (thumbnail.seconds - before.seconds)
         self._half_luma = half_luma
+
         return _Sample(
             number=thumbnail.number,
             seconds=thumbnail.seconds,
@@ -256,17 +271,20 @@ _BLACK = 24
 
 
 def motion2(steps: np.ndarray) -> float:
-    """Mean over all frames of min(s[t], s[t + 1]), where s[t] is the change from frame t - 1 to t, and 0 for the first frame.
+    """Computes VMAF's `motion2` score from `steps`, the mean luma changes between consecutive frames.
 
-    `steps` holds s[1] to s[T - 1]. The minimum is what sets libvmaf's `motion2` apart from ffmpeg's `vmafmotion`: a cut or a
-    flash does not count as motion.
+    Each frame counts with the smaller of the changes before and after it, and the first frame with 0. Unlike in
+    ffmpeg's `vmafmotion`, a cut or a flash therefore does not count as motion.
     """
     following = np.append(steps[1:], steps[-1])
     return float(np.minimum(steps, following).sum() / (len(steps) + 1))
 
 
 def jump(steps: np.ndarray) -> float:
-    """The largest ratio of a step to the mean of the two steps before and the two after it; steps below 1 count as 1."""
+    """Measures how much the most abrupt change between two frames stands out, which can reveal a missed cut.
+
+    Each change in `steps` is divided by the mean of the two before and the two after it, or by 1 if that is larger.
+    """
     if len(steps) < 2:
         return 1.0
     padded = np.pad(steps, 2, constant_values=np.nan)
@@ -275,7 +293,10 @@ def jump(steps: np.ndarray) -> float:
 
 
 def find_freezes(steps: np.ndarray) -> Bool[np.ndarray, " S"]:
-    """True for the steps in which a frame is held right before or after motion at full speed."""
+    """Detects freeze frames, where the image stands still right before or after motion at full speed.
+
+    `steps` holds the mean luma changes between consecutive frames, and the result has one flag for each.
+    """
     is_frozen = np.zeros(len(steps), bool)
     edges = np.flatnonzero(np.diff(steps < _HELD_CHANGE, prepend=False, append=False))
     for first, end in edges.reshape(-1, 2):
@@ -292,7 +313,10 @@ def _stops_suddenly(steps: np.ndarray) -> bool:
 
 
 def borders(luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float, float, float]:
-    """Shares of the height that are black at top and bottom, and of the width at left and right. All are 1 for a black frame."""
+    """Measures the black borders at the top, bottom, left and right, as shares of the frame's height or width.
+
+    All four are 1 for a black frame.
+    """
     dark_rows, dark_columns = (luma.max(axis=axis) <= _BLACK for axis in (1, 0))
 
     def leading_share(dark: np.ndarray) -> float:
@@ -303,9 +327,9 @@ def borders(luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float, float, float]
 
 
 def phash(luma: UInt8[np.ndarray, "h w"]) -> int:
-    """Perceptual hash: which of the 64 lowest cosine frequencies are above their median, as the bits of a signed integer.
+    """Computes a frame's perceptual hash as a signed 64-bit integer. Similar frames differ in few bits.
 
-    Similar frames differ in few bits.
+    Each bit says whether one of the 64 lowest DCT coefficients is above their median.
     """
     import cv2
 
@@ -323,7 +347,7 @@ def _halve(luma: UInt8[np.ndarray, "h w"]) -> UInt8[np.ndarray, "h2 w2"]:
 
 
 def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[np.ndarray, "h w 2"]) -> float:
-    """The share of pixels that pass the forward-backward check, with the thresholds of `curate`."""
+    """Returns the share of pixels whose optical flow passes the forward-backward check, with `curate`'s thresholds."""
     import cv2
 
     height, width = forward.shape[:2]
@@ -331,6 +355,7 @@ def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[n
     no_map = np.zeros(0, np.float32)
     error = forward + cv2.remap(backward, ends, no_map, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
     inside = ((ends >= 0) & (ends <= (width - 1, height - 1))).all(-1)
+
     pixel = max(height, width) / 720  # of a clip whose long side has 720
     allowed = np.maximum(0.01 * np.linalg.norm(forward, axis=-1) + 0.5 * pixel, pixel)
     return float((np.linalg.norm(error, axis=-1) < allowed)[inside].mean()) if inside.any() else 0.0
@@ -343,7 +368,7 @@ def _deviation(image: np.ndarray) -> float:
 
 
 def _complaint(name: str, score: float | None, allowed: Range) -> str:
-    """Says that a score is out of its range; empty if it is within."""
+    """Returns a message if a score is missing or outside its allowed range, and an empty string otherwise."""
     if score is None or math.isnan(score):
         return f"{name} is not known"
     if allowed.min is not None and score < allowed.min:

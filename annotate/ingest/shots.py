@@ -23,7 +23,7 @@ _MAX_REPEAT_CHANGE = 0.2
 
 
 class Shots:
-    """Divides frames, counted from 0, into shots and the transitions between them."""
+    """Divides a stream of frames, counted from 0, into shots and the gradual transitions between them."""
 
     def __init__(self, cut: Cut, fps: float) -> None:
         self._cut_detector = CutDetector(cut)
@@ -34,7 +34,10 @@ class Shots:
         """The number of frames of which it is known whether they belong to a transition."""
 
     def add(self, thumbnail: Thumbnail) -> list[int]:
-        """Takes the next frame. Returns the first frames of the shots and transitions that are decided with it."""
+        """Processes the next frame, and returns the first frame of each newly detected shot or gradual transition.
+
+        Detection needs some later frames, so the returned indices lag behind this frame.
+        """
         cuts = self._cut_detector.add(thumbnail.bgr)
         if self._transitions is None:
             self.num_decided += 1
@@ -44,7 +47,7 @@ class Shots:
         return self._decide(self._transitions.inside)
 
     def finish(self) -> list[int]:
-        """Like `add`, after the last frame."""
+        """Returns the first frames of the remaining shots and transitions, after the last frame was added."""
         if self._transitions is None:
             return []
         self._transitions.finish()
@@ -53,19 +56,27 @@ class Shots:
     def is_transition(self, index: int) -> bool:
         return self._transitions is not None and self._transitions.inside[index]
 
-    def _decide(self, inside: list[bool]) -> list[int]:
-        edges = {t for t in range(max(self.num_decided, 1), len(inside)) if inside[t] != inside[t - 1]}
-        self.num_decided = len(inside)
-        cuts = {t for t in self._cuts if t < len(inside)}
+    def _decide(self, in_transition: list[bool]) -> list[int]:
+        """Returns the new shot boundaries in order: hard cuts, and the starts and ends of fades, dissolves and wipes.
+
+        `in_transition` says for each frame analyzed so far whether it is part of such a transition. Cuts inside a
+        transition are dropped, and cuts in later frames wait for a later call.
+        """
+        edges = {
+            t for t in range(max(self.num_decided, 1), len(in_transition)) if in_transition[t] != in_transition[t - 1]
+        }
+        self.num_decided = len(in_transition)
+        cuts = {t for t in self._cuts if t < len(in_transition)}
         self._cuts -= cuts
-        # with a large `min_shot_frames`, a cut can be reported after a later transition
-        starts = sorted(edges | {t for t in cuts if t > self._last_start and not inside[t]})
+
+        # With a large `min_shot_frames`, a cut can be reported after a later transition.
+        starts = sorted(edges | {t for t in cuts if t > self._last_start and not in_transition[t]})
         self._last_start = max(starts, default=self._last_start)
         return starts
 
 
 class TransitionDetector:
-    """Applies `transitions.find` to a video of any length, in blocks that overlap."""
+    """Detects fades, dissolves and wipes in a stream of frames, using overlapping blocks to limit memory."""
 
     def __init__(self, fps: float) -> None:
         self._fps = fps
@@ -93,7 +104,7 @@ class TransitionDetector:
 
 
 class _KeyframeFilter:
-    """Rejects the cuts of the adaptive detector that are only keyframes of the encoder.
+    """Rejects false cuts that PySceneDetect's adaptive detector reports at the keyframes of a compressed video.
 
     That detector compares hues, and the hue of a gray or dark pixel changes at random with each keyframe.
     """
@@ -112,7 +123,7 @@ class _KeyframeFilter:
         return cuts
 
     def _has_visible_jump(self) -> bool:
-        """Checks whether the cut still stands out from the steps around it if faint changes of color are ignored."""
+        """Checks whether a detected cut stands out from the changes around it, ignoring compression noise."""
         import cv2
 
         small_frames = [cv2.resize(bgr, _COARSE, interpolation=cv2.INTER_AREA) for bgr in self._recent_frames]
@@ -132,7 +143,7 @@ class _KeyframeFilter:
 
 
 class CutDetector:
-    """PySceneDetect's detector, and beside the adaptive one a test for faint cuts.
+    """Detects hard cuts with PySceneDetect, and supplements its adaptive detector with a test for faint cuts.
 
     PySceneDetect measures hue, saturation and brightness in absolute levels, so it misses cuts in gray, dim or foggy footage.
     A faint cut is a change of luma that is large for the contrast of its frames.
@@ -158,41 +169,45 @@ class CutDetector:
         """For each recent frame, its change of luma and the least change that can be a cut there."""
 
     def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> list[int]:
-        """Takes the next frame. Returns the first frames of the shots that are found with it, counted from 0."""
+        """Processes the next frame, and returns the indices of the frames at which newly detected cuts start a shot."""
         index = self._count
-        repeats = self._cut.min_shot_frames
+        min_length = self._cut.min_shot_frames
+
+        # The detectors find no cut right after their first frame, so they get frame 0 several times.
         cuts = []
-        for step in range(0 if index == 0 else repeats, repeats + 1):  # the detectors find no cut right after frame 0
-            found = self._detector.process_frame(self._clock + (step + index), bgr)
-            cuts += [time.frame_num - repeats for time in found if time.frame_num > repeats]
+        for step in range(0 if index == 0 else min_length, min_length + 1):
+            timecodes = self._detector.process_frame(self._clock + (step + index), bgr)
+            cuts += [time.frame_num - min_length for time in timecodes if time.frame_num > min_length]
         self._count += 1
+
         if self._keyframe_filter:
             cuts = self._keyframe_filter.add(bgr, cuts)
         if self._cut.detector == "adaptive":
             self._measure(bgr)
-            if not cuts and index - _NEIGHBORS - self._last_cut >= repeats and self._is_faint_cut():
+            if not cuts and index - _NEIGHBORS - self._last_cut >= min_length and self._is_faint_cut():
                 cuts = [index - _NEIGHBORS]
         self._last_cut = max([self._last_cut, *cuts])
         return cuts
 
     def _measure(self, bgr: UInt8[np.ndarray, "H W 3"]) -> None:
+        """Records the luma change since the previous frame, and the threshold for a cut at these frames' contrast."""
         import cv2
 
-        luma = cv2.resize(cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY), _SMALL, interpolation=cv2.INTER_AREA).astype(
-            np.float32
-        )
+        gray = cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY)
+        luma = cv2.resize(gray, _SMALL, interpolation=cv2.INTER_AREA).astype(np.float32)
         luma -= luma.mean()  # a change of exposure is no cut
-        before = self._luma
+
+        previous = self._luma
         self._luma = luma
-        if before is not None:
-            shuffled = np.sqrt(2 / np.pi * (before.var() + luma.var()))  # exact if luma is normally distributed
-            least = max(_CONTRAST_PER_CONTENT * self._cut.min_content * float(shuffled), _NOISE)
-            self._changes.append((float(np.abs(luma - before).mean()), least))
+        if previous is not None:
+            shuffled = np.sqrt(2 / np.pi * (previous.var() + luma.var()))  # exact if luma is normally distributed
+            threshold = max(_CONTRAST_PER_CONTENT * self._cut.min_content * float(shuffled), _NOISE)
+            self._changes.append((float(np.abs(luma - previous).mean()), threshold))
 
     def _is_faint_cut(self) -> bool:
         """Whether the middle one of the recent frames begins a new shot by a faint cut."""
         if len(self._changes) <= 2 * _NEIGHBORS:
             return False
-        change, least = self._changes[_NEIGHBORS]
+        change, threshold = self._changes[_NEIGHBORS]
         around = (sum(other for other, _ in self._changes) - change) / (2 * _NEIGHBORS)
-        return change >= max(least, self._cut.threshold * around)
+        return change >= max(threshold, self._cut.threshold * around)

@@ -17,13 +17,13 @@ _FRAMES = 8
 
 @dataclass(eq=False)
 class _SeamRun:
-    """Consecutive shots that have the same seam."""
+    """The shared verdict on consecutive shots that have the same seam, a straight edge across the whole frame."""
 
     is_split: bool = False
 
 
 class SplitScreens:
-    """Takes frames, counted from 0, before it is known where their shots end."""
+    """Detects the shots that show a split screen. It takes frames, counted from 0, before their shot's end is known."""
 
     def __init__(self, *, confirm: bool = True) -> None:
         self._confirm = confirm
@@ -48,9 +48,9 @@ class SplitScreens:
 
     def continue_shot(self, end: int) -> None:
         """Thins out the frames before `end`, which are known to belong to the current shot."""
-        known = self._before(end)
-        if len(known) > 4 * _FRAMES:
-            self._forget(sorted(set(known) - set(_spread(known, 2 * _FRAMES))))
+        shot_frames = self._before(end)
+        if len(shot_frames) > 4 * _FRAMES:
+            self._forget(sorted(set(shot_frames) - set(_spread(shot_frames, 2 * _FRAMES))))
 
     def is_decided(self, end: int) -> bool:
         """Whether no later shot can change the verdict on the finished shot that ends before this frame."""
@@ -62,13 +62,19 @@ class SplitScreens:
         return any(run.is_split for run in runs)
 
     def _follow_seams(self, end: int) -> tuple[dict[layout.Seam, _SeamRun], layout.Frames]:
-        """Adds the evidence of the current shot to the runs of its seams. Returns those runs and frames of the shot."""
+        """Looks for the dividing lines of a split screen in the current shot, up to frame `end`.
+
+        Consecutive shots with the same line share one verdict, which is updated here. Returns the verdict for each
+        line, and the frames that were examined.
+        """
         frames = [self._lumas[index] for index in _spread(self._before(end), _FRAMES)]
         seams = layout.find_seams(frames, confirm=self._confirm)
-        if continued := seams.keys() & self._open.keys():
+        continued = seams.keys() & self._open.keys()
+        if continued:
             across_cut = self._earlier[-1], frames[0]
             for seam in continued:
                 seams[seam] |= layout.is_cut_in_one_pane(across_cut, seam)
+
         runs = {seam: self._open.get(seam, _SeamRun()) for seam in seams}
         for seam, run in runs.items():
             run.is_split |= seams[seam]

@@ -1,4 +1,4 @@
-"""What a list says about how to read one video: a time range, the rate of a folder of frames, and the camera."""
+"""Applies the options that a list of videos gives for one video, such as its time range and its camera."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -33,7 +33,7 @@ def tag_of(clip_id: str) -> str:
 
 
 def frames_between(video: Video, start: float, end: float | None) -> range:
-    """The frames that are shown from `start` until before `end`. Raises InputError if there is none."""
+    """Returns the frames from `start` seconds until before `end` seconds. Raises InputError if there is none."""
     times = np.array((start, np.inf if end is None else end)) - ROUNDING_SECONDS
     frames = range(*np.searchsorted(video.seconds, times).tolist())
     if not frames:
@@ -72,7 +72,7 @@ def frames_to_seconds(video: Video, start_frame: int, end_frame: int | None) -> 
 
 @dataclass(frozen=True, kw_only=True)
 class KnownCamera:
-    """The camera that recorded a video, in pixels of the video's upright frames."""
+    """The intrinsics and lens distortion that were supplied with a video, in pixels of its upright frames."""
 
     fov: float | None = None
     """The horizontal field of view in degrees. It is used if `fx` is not given."""
@@ -91,21 +91,26 @@ class KnownCamera:
         return cls(**fields)
 
     def applied(self, mapping: SourceMap, size: Size) -> SourceMap:
-        """The source map with these intrinsics, undistorted for this clip size. Raises InputError if they do not fit the video."""
+        """Adds this camera's intrinsics and undistortion to the mapping from a video's pixels to a clip of `size`.
+
+        Raises InputError if the calibration does not fit the video.
+        """
         left, top, right, bottom = mapping.crop
         fx = self.fx or self._focal_of_fov(mapping)
-        cx, cy = (left + right) / 2 if self.cx is None else self.cx, (top + bottom) / 2 if self.cy is None else self.cy
+        cx = (left + right) / 2 if self.cx is None else self.cx
+        cy = (top + bottom) / 2 if self.cy is None else self.cy
         if not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
             middle = f"({(left + right) / 2:g}, {(top + bottom) / 2:g})"
             raise InputError(
                 f"cx, cy is ({cx:g}, {cy:g}), expected the principal point in pixels of the stored video, near its "
                 f"center at {middle}"
             )
+
         mapping = replace(mapping, intrinsics=(fx, self.fy or fx * mapping.pixel_aspect, cx, cy))
         return mapping if self.model is None else mapping.undistorted(self.model, self.distortion, size)
 
     def _focal_of_fov(self, mapping: SourceMap) -> float:
-        """The focal length at which the lens shows half the field of view at the border."""
+        """Converts the horizontal field of view to a focal length in pixels, taking lens distortion into account."""
         assert self.fov is not None
         half_width = (mapping.crop[2] - mapping.crop[0]) / 2
         angle = np.radians(self.fov / 2)

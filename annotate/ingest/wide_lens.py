@@ -39,7 +39,7 @@ _NOISE_PX = 0.3
 
 @dataclass(frozen=True)
 class _Pair:
-    """The ends of the tracks between two frames, relative to the center and in long sides."""
+    """Point correspondences between two frames, relative to the image center and in units of the image's long side."""
 
     ends: Float64[np.ndarray, "2 N 2"]
     is_inlier: Bool[np.ndarray, " N"]
@@ -89,9 +89,10 @@ def undistorted(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> SourceMap | N
 
 
 def estimate(clips: Iterable[Clip]) -> Fisheye:
-    """Estimates one lens from the first few of these clips in which the camera moves.
+    """Estimates fisheye distortion from point tracks in the first few of these clips in which the camera moves.
 
-    Returns `PINHOLE` unless the distortion is strong and explains the tracks clearly better.
+    It searches for the field of view at which the tracks fit epipolar geometry best. Returns `PINHOLE` unless the
+    distortion is strong and explains the tracks clearly better.
     """
     pairs_by_clip = (_tracked(clip.rgb, clip.overlay) for clip in clips)
     with_motion = (clip_pairs for clip_pairs in pairs_by_clip if len(clip_pairs) >= _MIN_PAIRS)
@@ -99,18 +100,23 @@ def estimate(clips: Iterable[Clip]) -> Fisheye:
     if not pairs:
         return PINHOLE
 
-    each = np.array([_costs(pair, _ANGLES) for pair in pairs])
-    costs = each.mean(0)
-    votes = np.mean(_ANGLES[each.argmin(1)] > _MIN_ANGLE)
+    costs_by_pair = np.array([_costs(pair, _ANGLES) for pair in pairs])
+    costs = costs_by_pair.mean(0)
+    votes = np.mean(_ANGLES[costs_by_pair.argmin(1)] > _MIN_ANGLE)
     if votes < _MIN_VOTES or costs.min() > _MAX_COST * costs[0]:
         return PINHOLE
-    finer = _ANGLES[costs.argmin()] + np.radians(np.arange(-15.0, 16.0))
-    angle = float(finer[np.mean([_costs(pair, finer) for pair in pairs], axis=0).argmin()])
+
+    # Refine the best angle in steps of one degree.
+    fine_angles = _ANGLES[costs.argmin()] + np.radians(np.arange(-15.0, 16.0))
+    angle = float(fine_angles[np.mean([_costs(pair, fine_angles) for pair in pairs], axis=0).argmin()])
     return Fisheye(angle, float(costs.min() / costs[0])) if angle > _MIN_ANGLE else PINHOLE
 
 
 def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> list[_Pair]:
-    """Pairs of frames from all over the clip, without those between which too little moves."""
+    """Tracks corners from several frames of a clip, and returns the point correspondences of each pair of frames.
+
+    Corners on overlays are ignored, and pairs with too few tracks or too little motion are left out.
+    """
     import cv2
 
     scale = min(_LONG_SIDE_PX / max(rgb.shape[1:3]), 1)
@@ -120,6 +126,7 @@ def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W
     if overlay is not None:
         never_covered = np.array(~overlay.any(0), np.uint8)
         scene = cv2.erode(cv2.resize(never_covered, size), np.ones((15, 15), np.uint8))
+
     pairs = []
     for first in np.unique(np.linspace(0, len(rgb) - 1, _STARTS).round().astype(int)):
         frames = grays[first:] if first < len(rgb) / 2 else grays[first::-1]
@@ -129,6 +136,7 @@ def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W
         ends = _followed(frames[: _MAX_STEPS + 1], corners[:, 0])
         if ends.shape[1] < _MIN_TRACKS or np.median(np.linalg.norm(ends[1] - ends[0], axis=1)) < _MIN_MOTION_PX:
             continue
+
         _, inliers = cv2.findFundamentalMat(ends[0], ends[1], cv2.FM_RANSAC, 1.5, 0.99, 200)
         if inliers is not None and inliers.sum() >= _MIN_TRACKS:
             pairs.append(_Pair((ends + 0.5 - np.array(size) / 2) / max(size), inliers[:, 0] > 0, max(size)))
@@ -136,46 +144,55 @@ def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W
 
 
 def _followed(grays: list[np.ndarray], corners: np.ndarray) -> Float64[np.ndarray, "2 N 2"]:
-    """The corners of the first frame, and where they are in the last frame to which half of them can be followed."""
+    """Tracks corners with Lucas-Kanade flow for as long as half of them survive.
+
+    Returns their start and end positions.
+    """
     import cv2
 
-    starts = here = corners
+    starts = points = corners
     criteria = cv2.TERM_CRITERIA_COUNT | cv2.TERM_CRITERIA_EPS, 10, 0.02
     flow = cv2.SparsePyrLKOpticalFlow.create(winSize=(11, 11), crit=criteria)
-    for one, other in pairwise(grays):
-        there, found, _ = flow.calc(one, other, here, here.copy())
-        back, _, _ = flow.calc(other, one, there, there.copy())
-        kept = (found.ravel() > 0) & (np.linalg.norm(back - here, axis=1) < _NOISE_PX)
-        kept &= ((there > 5) & (there < np.array(one.shape[::-1]) - 6)).all(1)
+
+    for frame, next_frame in pairwise(grays):
+        next_points, status, _ = flow.calc(frame, next_frame, points, points.copy())
+        returned_points, _, _ = flow.calc(next_frame, frame, next_points, next_points.copy())
+        kept = (status.ravel() > 0) & (np.linalg.norm(returned_points - points, axis=1) < _NOISE_PX)
+        kept &= ((next_points > 5) & (next_points < np.array(frame.shape[::-1]) - 6)).all(1)
         if kept.sum() < len(corners) / 2:
             break
         starts = starts[kept]
-        here = there[kept]
-    return np.stack((starts, here)).astype(np.float64)
+        points = next_points[kept]
+    return np.stack((starts, points)).astype(np.float64)
 
 
 def _costs(pair: _Pair, angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray, " A"]:
-    """For each angle, the mean Cauchy cost of the Sampson distances in the frames, by reweighted eight-point fits."""
+    """Measures how badly point correspondences fit epipolar geometry for each candidate fisheye field of view.
+
+    A fundamental matrix is fitted with the iteratively reweighted eight-point algorithm. The result is the mean Cauchy
+    cost of the Sampson distances, which are measured in pixels of the distorted frames.
+    """
     rays = _rays(pair.ends, angles)
-    by_pixel = np.stack([_rays(pair.ends + 1e-6 * step, angles) - rays for step in np.eye(2)]) / (
-        1e-6 * pair.long_side_px
-    )
+    ray_differences = np.stack([_rays(pair.ends + 1e-6 * step, angles) - rays for step in np.eye(2)])
+    ray_jacobian = ray_differences / (1e-6 * pair.long_side_px)
     rows = (rays[:, 1, :, :, None] * rays[:, 0, :, None, :]).reshape(len(angles), -1, 9)
+
     weight = np.broadcast_to(pair.is_inlier, rows.shape[:2])
-    squared = 0.0
+    squared_distances = 0.0
     for scale_px in _NOISE_PX * np.array((4, 4, 2, 2, 1, 1, 1, 1)):
-        matrix = np.linalg.eigh((rows * weight[..., None]).swapaxes(1, 2) @ rows)[1][..., 0].reshape(-1, 3, 3)
-        lines = np.stack((rays[:, 1] @ matrix, rays[:, 0] @ matrix.swapaxes(1, 2)), 1)
-        variance = (np.einsum("aenk,paenk->paen", lines, by_pixel) ** 2).sum((0, 2)) + 1e-18
-        squared = (lines[:, 0] * rays[:, 0]).sum(-1) ** 2 / variance
-        weight = 1 / (variance * (1 + squared / scale_px**2))
-    return np.log1p(squared / _NOISE_PX**2).mean(1)
+        fundamental = np.linalg.eigh((rows * weight[..., None]).swapaxes(1, 2) @ rows)[1][..., 0].reshape(-1, 3, 3)
+        lines = np.stack((rays[:, 1] @ fundamental, rays[:, 0] @ fundamental.swapaxes(1, 2)), 1)
+        variance = (np.einsum("aenk,paenk->paen", lines, ray_jacobian) ** 2).sum((0, 2)) + 1e-18
+        squared_distances = (lines[:, 0] * rays[:, 0]).sum(-1) ** 2 / variance
+        weight = 1 / (variance * (1 + squared_distances / scale_px**2))
+    return np.log1p(squared_distances / _NOISE_PX**2).mean(1)
 
 
 def _rays(xy: Float64[np.ndarray, "2 N 2"], angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray, "A 2 N 3"]:
-    """Homogeneous coordinates of the undistorted points, for each angle. They exist also beyond 90° from the axis.
+    """Unprojects image points through an equidistant fisheye lens, for each candidate field of view in `angles`.
 
-    The factor gives the three coordinates a like size, as the eight-point fit needs.
+    The result is in homogeneous coordinates, which also exist beyond 90° from the axis. The factor 4 gives the three
+    coordinates a similar size, as the eight-point algorithm needs.
     """
     off_axis = angles[:, None, None, None] * np.linalg.norm(xy, axis=-1, keepdims=True)
     return np.concatenate((4 * xy * np.sinc(off_axis / np.pi), np.cos(off_axis)), -1)

@@ -17,9 +17,10 @@ _MARGIN_PX = 2
 def find(
     rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True, confirm: bool = True
 ) -> Bool[np.ndarray, "T H W"] | None:
-    """Finds the overlay of each frame, or returns None if the clip has none.
+    """Returns a mask of the logos, subtitles, inset videos and padding in each frame, or None if the clip has none.
 
-    `webcams` also looks for inset videos that hardly change, and `confirm` is the option `cut.confirm`.
+    `webcams` also looks for inset videos that hardly change. With `confirm`, a black bar on only one side must pass a
+    second test, which tells it from dark scenery.
     """
     import cv2
 
@@ -29,19 +30,22 @@ def find(
     num_frames, height, width, _ = rgb.shape
     if num_frames < _MIN_FRAMES or min(height, width) < _MIN_SIDE_PX:
         return None
+
     gray = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb])
-    if (scale := (_PIXELS / (height * width)) ** 0.5) < 0.9:
+    scale = (_PIXELS / (height * width)) ** 0.5
+    if scale < 0.9:
         gray = np.stack([cv2.resize(frame, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for frame in gray])
+
     # Bars that only some shots of a video have were not cropped.
-    left, top, right, bottom = layout.scene_box(
-        gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16), confirm=confirm
-    )
+    sampled_frames = gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16)
+    left, top, right, bottom = layout.scene_box(sampled_frames, confirm=confirm)
     scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
-    always = fixed.find(scene, webcams=webcams)
+    fixed_overlay = fixed.find(scene, webcams=webcams)
     masks = np.ones(gray.shape, bool)
-    masks[:, top:bottom, left:right] = text.find(scene, fps, always) | always
+    masks[:, top:bottom, left:right] = text.find(scene, fps, fixed_overlay) | fixed_overlay
     if not masks.any():
         return None
+
     margin = np.ones((2 * _MARGIN_PX + 1,) * 2, np.uint8)
     widened = (cv2.dilate(mask.view(np.uint8), margin) for mask in masks)
     return np.stack([cv2.resize(mask, (width, height), interpolation=cv2.INTER_NEAREST_EXACT) for mask in widened]) > 0

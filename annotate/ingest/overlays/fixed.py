@@ -26,26 +26,35 @@ _WEBCAM_EDGES = 0.2
 
 
 def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:
-    """The pixels that are an overlay in every frame."""
+    """Returns a mask of the overlays that stay for the whole clip: logos, banners, inset videos and a car's hood.
+
+    They are recognized by staying in place while the scene moves. If the scene is static, only scrolling tickers are
+    masked. `webcams` also looks for inset videos that hardly change.
+    """
     evidence = _Evidence(gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))])
     mask = np.zeros(gray.shape[1:], bool)
     tickers = mask.copy()
     for box in _rectangles(evidence):
         mask[box] |= evidence.moves_around(box)
         tickers[box] |= box[1] == slice(0, evidence.width) and _scrolls(evidence.frames[(slice(None), *box)])
-    for box in _webcams(evidence) if webcams else ():
-        mask[box] |= evidence.moves_around(box)
+    if webcams:
+        for box in _webcams(evidence):
+            mask[box] |= evidence.moves_around(box)
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
+
     mask |= _hood(evidence, mask)
-    for box, region in regions.components(regions.morphed(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13), 40):
+    logo_candidates = regions.morphed(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
+    for box, region in regions.components(logo_candidates, min_area=40):
         if _is_logo(evidence, box, region):
             mask[box] |= regions.filled(region)
-    return mask | tickers if mask.mean() <= _MAX_AREA and evidence.scene_moves(mask, at_least=0.6) else tickers
+
+    is_plausible = mask.mean() <= _MAX_AREA and evidence.scene_moves(mask, at_least=0.6)
+    return mask | tickers if is_plausible else tickers
 
 
 class _Evidence:
-    """The edges that stay in place, and the cells of the frame whose edges do not."""
+    """Measures which edges of a clip stay in place and which regions move, to tell overlays from scenery."""
 
     def __init__(self, frames: UInt8[np.ndarray, "N H W"]) -> None:
         self.frames = frames
@@ -55,17 +64,19 @@ class _Evidence:
         self.gy = gy.mean(0)
         self.early, self.late = (np.stack((gx[part].mean(0), gy[part].mean(0))) for part in (np.s_[:3], np.s_[-3:]))
         self.strength: Image = cv2.magnitude(self.gx, self.gy)
+
         # The scene shows through a transparent logo, so its gradients only agree with their mean.
-        needed = 0.4 * self.strength**2
+        min_agreement = 0.4 * self.strength**2
         agreeing, edges = np.zeros((2, self.height, self.width), np.uint8)
         self.steps_x, self.steps_y = np.zeros((2, self.height, self.width), np.float32)
         """Mean size of the gradients, whatever their sign."""
         for x, y in zip(gx, gy):
-            agreeing += x * self.gx + y * self.gy > needed
+            agreeing += x * self.gx + y * self.gy > min_agreement
             x, y = np.abs(x), np.abs(y)
             edges += x + y > 1.25 * _EDGE
             self.steps_x += x / len(frames)
             self.steps_y += y / len(frames)
+
         self.fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.9 * len(frames))
         self.mostly_fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.65 * len(frames))
         """Edges that stay in most frames. Not all are required, because the scene beside an overlay is at times as dark as it."""
@@ -83,25 +94,34 @@ class _Evidence:
         return bool(scene.mean() > 0.1 and self._moving[scene].mean() >= at_least)
 
     def moves_around(self, box: Slices) -> bool:
-        """Whether the nearest texture outside of a box moves. It may be far away, as from a logo on a plain sky."""
+        """Checks whether the scene around a box moves, judging by the nearest textured regions outside of the box.
+
+        These may be far away, as for a logo on a plain sky.
+        """
         inside = np.zeros((self.height, self.width), bool)
         inside[regions.around(box, 1)] = True
         distance = cv2.distanceTransform((self._cells(inside) == 0).view(np.uint8), cv2.DIST_C, 3)
         outside = self._textured & (distance > 0)
         if outside.sum() < 32:
             return False
+
         nearest = outside & (distance <= max(np.partition(distance[outside], 31)[31], 3))
         return bool(self._moving[nearest].mean() >= 0.75)
 
 
 def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
-    """Whether a region is a logo: sharp, with corners. In mid-frame only text counts: a followed subject stays there too."""
+    """Checks whether a region is a logo: it has sharp edges and corners that stay in place while the scene moves.
+
+    In the middle of the frame, only regions shaped like a line of text count, because a subject that the camera follows
+    stays in place too.
+    """
     rows, columns = box
     height, width = region.shape
     edges = evidence.fixed[box] & region
     y, x = (rows.start + rows.stop) / 2 / evidence.height, (columns.start + columns.stop) / 2 / evidence.width
     early, late = (gradients[:, rows, columns][:, edges] for gradients in (evidence.early, evidence.late))
     is_central = 0.25 < y < 0.75 and 0.2 < x < 0.8
+
     return bool(
         min(height, width) >= 5
         and height < 0.35 * evidence.height
@@ -115,7 +135,7 @@ def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
 
 
 def _drift_px(evidence: _Evidence, box: Slices, edges: Mask) -> float:
-    """How far these edges move from the first frames to the last, by one step of Lucas and Kanade."""
+    """Estimates how many pixels these edges move from the first frames to the last, with one Lucas-Kanade step."""
     frames = evidence.frames[(slice(None), *box)][:, edges]
     change = frames[-3:].mean(0) - frames[:3].mean(0)
     # Sobel's gradients span two pixels. The constant absorbs a change of brightness.
@@ -123,12 +143,16 @@ def _drift_px(evidence: _Evidence, box: Slices, edges: Mask) -> float:
     return float(np.hypot(*np.linalg.lstsq(terms, change)[0][:2]))
 
 
-def _hood(evidence: _Evidence, known: Mask) -> Mask:
-    """Finds a hood: all below a wide fixed boundary near the bottom, if it changes much less than the scene above it."""
+def _hood(evidence: _Evidence, overlay: Mask) -> Mask:
+    """Returns a mask of the car's hood in dashcam footage, which is empty if there is no hood.
+
+    A hood is everything below a wide, fixed boundary near the bottom, if it changes much less than the scene above it.
+    """
     height, width = evidence.height, evidence.width
     first = round(0.55 * height)
     change = np.abs(np.diff(evidence.frames[::2, first:].astype(np.int16), axis=0)).mean(0, dtype=np.float32)
-    edges = (evidence.mostly_fixed & ~regions.morphed(known, cv2.MORPH_DILATE, 5, 5))[first:]
+    edges = (evidence.mostly_fixed & ~regions.morphed(overlay, cv2.MORPH_DILATE, 5, 5))[first:]
+
     # In each column, the boundary is the fixed edge at which the change drops most.
     sums = np.cumsum(cv2.blur(change, (9, 1)), axis=0)
     reach = 8
@@ -140,6 +164,8 @@ def _hood(evidence: _Evidence, known: Mask) -> Mask:
     hood = np.zeros((height, width), bool)
     if len(columns) < 0.5 * width:
         return hood
+
+    # Fit a smooth curve to the boundary, and reject outliers ever more strictly.
     rows = first + drop.argmax(0)[columns]
     on_curve = np.ones(len(columns), bool)
     for tolerance in (16, 8, 4, 3):
@@ -150,22 +176,26 @@ def _hood(evidence: _Evidence, known: Mask) -> Mask:
     across = np.clip(rows[on_curve] + np.arange(-4, 5)[:, None], 0, height - 1)
     if not _is_exact(evidence.frames[:, across, columns[on_curve]], 4):  # the far edge of a plain floor moves slowly
         return hood
+
     boundary = curve(np.clip(np.arange(width), *columns[on_curve][[0, -1]]))
     hood = np.arange(height)[:, None] >= boundary - 1
-    is_calm = change[hood[first:]].mean() < 0.5 * change[~hood[first:]].mean() if not hood[first].any() else False
-    is_calm = is_calm and evidence.scene_moves(hood | known, at_least=0.85)  # not a platform before a passing train
+    is_calm = not hood[first].any() and change[hood[first:]].mean() < 0.5 * change[~hood[first:]].mean()
+    is_calm = is_calm and evidence.scene_moves(hood | overlay, at_least=0.85)  # not a platform before a passing train
     return hood & (is_calm and evidence.moves_around((slice(int(boundary.min()), height), slice(0, width))))
 
 
 def _rectangles(evidence: _Evidence) -> Iterator[Slices]:
-    """Boxes whose sides are seams or the frame's border. What is in them may move, as a ticker or a second video does."""
+    """Yields boxes with fixed, straight sides. Their content may move, as a ticker or a second video does."""
     for box in _boxes(evidence.steps_x, evidence.steps_y, evidence.frames):
         if box[1] != slice(0, evidence.width) or _is_strip(evidence, box):
             yield box
 
 
 def _webcams(evidence: _Evidence) -> Iterator[Slices]:
-    """Boxes with fixed edges in them, at whose sides the frames stop changing. Those edges can hide a seam from `_rectangles`."""
+    """Yields possible webcam insets: boxes that contain fixed edges, and at whose sides the motion changes.
+
+    `_rectangles` can miss them, because the edges inside hide their sides.
+    """
     activity = _ACTIVITY_GAIN * np.log1p(evidence.frames.std(0, dtype=np.float32))
     steps_x, steps_y = (np.abs(cv2.Sobel(activity, cv2.CV_32F, dx, 1 - dx, scale=0.25)) for dx in (1, 0))
     for rows, columns in _boxes(steps_x, steps_y, None):
@@ -175,11 +205,15 @@ def _webcams(evidence: _Evidence) -> Iterator[Slices]:
 
 
 def _boxes(steps_x: Image, steps_y: Image, frames: UInt8[np.ndarray, "N H W"] | None) -> Iterator[Slices]:
-    """Boxes whose sides are the frame's border or seams in these steps. A seam must be exact in `frames`, if they are given."""
+    """Yields candidates for rectangular overlays: boxes whose sides are long straight edges or the frame's border.
+
+    `steps_x` and `steps_y` are gradient magnitudes. If `frames` are given, each edge must also stay in place in them.
+    """
     height, width = steps_x.shape
     ys, along_rows = _seams(steps_y)
     xs, along_columns = _seams(np.ascontiguousarray(steps_x.T))
     transposed = None if frames is None else frames.swapaxes(1, 2)
+
     for left, right in itertools.combinations(xs, 2):
         rows = [y for y in ys if right - left >= _MIN_BOX_PX and _is_side(frames, along_rows, y, slice(left, right))]
         for top, bottom in itertools.combinations(rows, 2):
@@ -193,6 +227,7 @@ def _boxes(steps_x: Image, steps_y: Image, frames: UInt8[np.ndarray, "N H W"] | 
 
 
 def _is_side(frames: UInt8[np.ndarray, "N h w"] | None, seams: Mask, row: int, columns: slice) -> bool:
+    """Checks whether `row` can be a side of a box over `columns`: it is the frame's border, or a straight edge."""
     if row in (0, len(seams)):
         return True
     is_covered = np.count_nonzero(seams[row, columns]) >= 0.65 * (columns.stop - columns.start)
@@ -200,26 +235,33 @@ def _is_side(frames: UInt8[np.ndarray, "N h w"] | None, seams: Mask, row: int, c
 
 
 def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
-    """Whether the seam at this row is in the same place, to a fraction of a pixel, in every frame and all along its length."""
+    """Checks whether the horizontal edge at `row` keeps its subpixel position across frames and along its length."""
     steps = np.abs(np.diff(frames[:, row - 4 : row + 5].astype(np.float32), axis=1))
     by_frame = steps.mean(2)
     by_part = np.stack([part.mean((0, 2)) for part in np.array_split(steps, 3, axis=2)])
     profiles = np.concatenate((by_frame, by_part))
-    usual = np.sort(profiles)[:, 2:3]
-    is_clear = profiles.max(1) > 1.7 * usual[:, 0] + 2
-    weights = (profiles - usual).clip(min=0) ** 2
+
+    # Locate the edge in each frame, and in each third of its length.
+    baseline = np.sort(profiles)[:, 2:3]
+    is_clear = profiles.max(1) > 1.7 * baseline[:, 0] + 2
+    weights = (profiles - baseline).clip(min=0) ** 2
     centers = weights @ np.arange(profiles.shape[1]) / (weights.sum(1) + 1e-6)
     return bool((is_clear & (np.abs(centers - np.median(centers)) < 0.35)).mean() >= 0.85)
 
 
 def _seams(steps: Image) -> tuple[list[int], Mask]:
-    """The rows with the longest straight seams, between the first and last row; and the pixels that are on a seam."""
+    """Finds long, straight horizontal edges in an image of vertical gradient magnitudes.
+
+    Returns the sorted rows of up to six of the strongest edges, preceded by 0 and followed by the image's height, and a
+    mask of the pixels on any straight edge.
+    """
     height = len(steps)
     padded = np.pad(steps, ((4, 4), (0, 0)), mode="edge")
     is_seam = steps > 1.4 * np.minimum(padded[:-8], padded[8:]) + 3
     is_seam &= steps >= 0.8 * np.maximum(np.maximum(padded[2:-6], padded[6:-2]), padded[3:-5])
     is_seam &= steps > 1.2 * np.maximum(padded[:-8], padded[8:])
     lines = regions.morphed(regions.morphed(is_seam, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
+
     lengths = (regions.morphed(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
     rows: list[int] = []
     for row in np.argsort(-lengths)[:24].tolist():
@@ -229,16 +271,22 @@ def _seams(steps: Image) -> tuple[list[int], Mask]:
 
 
 def _is_strip(evidence: _Evidence, box: Slices) -> bool:
-    """Whether a band at the top or bottom has writing on one color. The sky has no writing, and the ground has many colors."""
+    """Checks whether a band near the top or bottom of the frame is a banner, with text on a plain color.
+
+    This rules out the sky, which has no text, and the ground, which has many colors.
+    """
     rows = box[0]
     if rows.stop > 0.2 * evidence.height and rows.start < 0.7 * evidence.height:
         return False
+
     band = evidence.frames[::3, rows.start + 1 : rows.stop - 1].astype(np.int16)
-    off = np.abs(band - np.median(band))
-    plain = (off < 10).mean((0, 2))
-    return bool(plain.mean() > 0.45 and min(plain[:2].max(), plain[-2:].max()) > 0.6 and (off > 60).mean() > 0.005)
+    deviation = np.abs(band - np.median(band))
+    plain = (deviation < 10).mean((0, 2))
+    return bool(
+        plain.mean() > 0.45 and min(plain[:2].max(), plain[-2:].max()) > 0.6 and (deviation > 60).mean() > 0.005
+    )
 
 
 def _scrolls(band: UInt8[np.ndarray, "N h w"]) -> bool:
-    """Whether the writing changes along most of a strip."""
+    """Checks whether the text changes along most of a banner, as in a news ticker."""
     return bool((np.ptp(band, axis=0).max(0) > 60).mean() > 0.7)

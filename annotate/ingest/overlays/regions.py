@@ -11,13 +11,13 @@ Slices = tuple[slice, slice]
 
 
 def morphed(mask: Mask, operation: int, height: int, width: int) -> Mask:
-    """One of OpenCV's morphological operations with a rectangle of about this size."""
+    """Applies one of OpenCV's morphological operations, with a rectangular kernel whose sides are rounded up to odd."""
     kernel = np.ones((height | 1, width | 1), np.uint8)
     return cv2.morphologyEx(np.ascontiguousarray(mask).view(np.uint8), operation, kernel).view(bool)
 
 
 def components(mask: Mask, min_area: int) -> Iterator[tuple[Slices, Mask]]:
-    """The bounding box of each connected region, and its mask within that box."""
+    """Yields the bounding box and the cropped mask of each connected component of at least `min_area` pixels."""
     if np.count_nonzero(mask) < min_area:
         return
     _, labels, stats, _ = cv2.connectedComponentsWithStats(np.ascontiguousarray(mask).view(np.uint8))
@@ -28,7 +28,7 @@ def components(mask: Mask, min_area: int) -> Iterator[tuple[Slices, Mask]]:
 
 
 def filled(region: Mask) -> Mask:
-    """The pixels that have the region on both sides, in their row and in their column."""
+    """Fills a mask's holes by adding each pixel that has mask pixels to its left and right, and above and below it."""
 
     def between(axis: int) -> Mask:
         after = np.flip(np.logical_or.accumulate(np.flip(region, axis), axis), axis)
@@ -43,7 +43,10 @@ def around(box: Slices, margin: int) -> Slices:
 
 
 def has_corners(gx: np.ndarray, gy: np.ndarray) -> bool:
-    """Whether these gradients point in several directions. A line along which the scene slides looks fixed, but is not."""
+    """Checks whether these gradients point in several directions.
+
+    An edge in only one direction looks fixed even while the scene slides along it.
+    """
     gradients = np.stack((gx, gy)).astype(np.float64)
     weak, strong = np.linalg.eigvalsh(gradients @ gradients.T)
     return bool(weak > 0.25 * strong)

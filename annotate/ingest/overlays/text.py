@@ -22,27 +22,36 @@ _LINE = (21, 7)
 _NEIGHBORS = np.ones((3, 3), np.uint8)
 
 
-def find(gray: UInt8[np.ndarray, "T H W"], fps: float, known: Mask) -> Bool[np.ndarray, "T H W"]:
-    """The lines of text of each frame. `known` is an overlay that was found already."""
+def find(gray: UInt8[np.ndarray, "T H W"], fps: float, fixed_overlay: Mask) -> Bool[np.ndarray, "T H W"]:
+    """Returns a mask of the subtitles and other temporary text in each frame.
+
+    Text consists of high-contrast strokes that stay unchanged for a moment, and appear or vanish abruptly. Edges inside
+    `fixed_overlay` are ignored, because that region is masked already.
+    """
     masks = np.zeros(gray.shape, bool)
-    length = min(max(round(_WINDOW_SECONDS * fps), 2), len(gray) - 1)
-    starts = sorted({*range(0, len(gray) - length, length), len(gray) - 1 - length})
-    steady = [_steady(gray[start], gray[start + length // 2], gray[start + length]) for start in starts]
+    window = min(max(round(_WINDOW_SECONDS * fps), 2), len(gray) - 1)
+    starts = sorted({*range(0, len(gray) - window, window), len(gray) - 1 - window})
+    steady = [_steady(gray[start], gray[start + window // 2], gray[start + window]) for start in starts]
+
     for index, start in enumerate(starts):
-        edges = (cv2.morphologyEx(gray[start], cv2.MORPH_GRADIENT, _NEIGHBORS) > _CONTRAST) & ~known & ~masks[start]
-        held = edges & steady[index]
-        lines = list(_lines(held, gray[start])) if steady[index].mean() < 0.9 else []
-        found = [line for line in lines if _scene_moves(edges, held, line[0], lines)]
-        # Before a static camera everything is steady. There, text is what another steady moment does not show.
-        switched = np.zeros_like(held)
+        edges = (
+            (cv2.morphologyEx(gray[start], cv2.MORPH_GRADIENT, _NEIGHBORS) > _CONTRAST) & ~fixed_overlay & ~masks[start]
+        )
+        steady_edges = edges & steady[index]
+        lines = list(_lines(steady_edges, gray[start])) if steady[index].mean() < 0.9 else []
+        lines_over_motion = [line for line in lines if _scene_moves(edges, steady_edges, line[0], lines)]
+
+        # With a static camera, everything is steady. Text is then what differs from another steady moment.
+        switched = np.zeros_like(steady_edges)
         for other in (index - 4, index - 2, index + 2, index + 4):
             if 0 <= other < len(starts):
                 switched |= steady[other] & (cv2.absdiff(gray[start], gray[starts[other]]) > _CONTRAST)
-        for candidates, is_static in ((found, False), (_lines(held & switched, gray[start]), True)):
+
+        for candidates, is_static in ((lines_over_motion, False), (_lines(steady_edges & switched, gray[start]), True)):
             for box, region, letters in candidates:
-                shown = _matches(gray, start, box, letters)
-                if _ends_at_once(shown, start) and (not is_static or _switches(gray, box, shown)):
-                    masks[(shown > _MIN_SHOWN_SHARE, *box)] |= region
+                visibility = _matches(gray, start, box, letters)
+                if _ends_at_once(visibility, start) and (not is_static or _switches(gray, box, visibility)):
+                    masks[(visibility > _MIN_SHOWN_SHARE, *box)] |= region
     return masks
 
 
@@ -51,54 +60,73 @@ def _steady(first: Gray, *others: Gray) -> Mask:
 
 
 def _lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
-    """Wide, dense groups of strokes in all directions: the box of each, its region in the box, and its strokes."""
+    """Finds lines of text in the edge mask `letters`: wide, dense groups of strokes that run in several directions.
+
+    Yields each line's bounding box and two masks within that box: the area of the line, and its strokes.
+    """
     if np.count_nonzero(letters) < 40:
         return
+
     dense = cv2.boxFilter(letters.view(np.uint8), cv2.CV_16U, _LINE, normalize=False) > 0.15 * _LINE[0] * _LINE[1]
     for box, region in regions.components(regions.morphed(dense, cv2.MORPH_CLOSE, 1, 15), 120):
         height, width = region.shape
         if width < 2.5 * height or not 6 <= height <= 0.25 * len(gray) or region.mean() < 0.5:
             continue
+
         strokes = letters[box] & region
         patch = gray[box]
         gradients = (cv2.Sobel(patch, cv2.CV_16S, dx, 1 - dx)[strokes] for dx in (1, 0))
         if strokes.any() and np.ptp(np.quantile(patch[region], (0.05, 0.95))) > 100 and regions.has_corners(*gradients):
-            whole = np.zeros(gray.shape, bool)
-            whole[box] = regions.filled(region)
-            wider = regions.around(box, 4)  # ascenders and punctuation are not dense
-            yield wider, regions.morphed(whole[wider], cv2.MORPH_DILATE, 5, 9), (letters & whole)[wider]
+            line_mask = np.zeros(gray.shape, bool)
+            line_mask[box] = regions.filled(region)
+            padded_box = regions.around(box, 4)  # ascenders and punctuation are not dense
+            yield (
+                padded_box,
+                regions.morphed(line_mask[padded_box], cv2.MORPH_DILATE, 5, 9),
+                (letters & line_mask)[padded_box],
+            )
 
 
-def _scene_moves(edges: Mask, held: Mask, box: Slices, lines: list[tuple[Slices, Mask, Mask]]) -> bool:
-    """Whether few of the edges outside of the lines stay in place, in the whole frame and near this box."""
+def _scene_moves(edges: Mask, steady_edges: Mask, box: Slices, lines: list[tuple[Slices, Mask, Mask]]) -> bool:
+    """Checks whether the scene behind some lines of text moves, both in the whole frame and near `box`.
+
+    It moves if few of the `edges` outside of the text are among the `steady_edges`, which stay in place.
+    """
     scene = edges.copy()
-    for other, _, _ in lines:
-        scene[other] = False
+    for line_box, _, _ in lines:
+        scene[line_box] = False
+
     near = regions.around(box, 24)
-    num_held = np.count_nonzero(scene & held)
+    num_steady = np.count_nonzero(scene & steady_edges)
     num_edges = np.count_nonzero(scene)
-    is_still_nearby = np.count_nonzero((scene & held)[near]) > 0.3 * np.count_nonzero(scene[near]) + 30
-    return bool(num_held < 0.25 * num_edges + 20 and not is_still_nearby)
+    is_still_nearby = np.count_nonzero((scene & steady_edges)[near]) > 0.3 * np.count_nonzero(scene[near]) + 30
+    return bool(num_steady < 0.25 * num_edges + 20 and not is_still_nearby)
 
 
 def _matches(gray: UInt8[np.ndarray, "T H W"], start: int, box: Slices, letters: Mask) -> np.ndarray:
-    """For each frame, the share of the letters of frame `start` that it shows too."""
+    """Returns, for each frame, the share of the letter pixels of frame `start` that it shows too."""
     pixels = gray[(slice(None), *box)][:, letters].astype(np.int16)
     return (np.abs(pixels - pixels[start]) < 2 * _ENCODING_NOISE).mean(1)
 
 
-def _ends_at_once(shown: np.ndarray, start: int) -> bool:
-    """Whether the text appears or vanishes abruptly. A far and slow part of the scene drifts away from frame `start` instead."""
-    for away in (shown[start:], shown[start::-1]):
+def _ends_at_once(visibility: np.ndarray, start: int) -> bool:
+    """Checks that a candidate for text does not fade gradually, as distant scenery does when it drifts out of place.
+
+    `visibility` is the share of the letter pixels of frame `start` that each frame shows.
+    """
+    for away in (visibility[start:], visibility[start::-1]):
         end = int(np.argmax(away <= _MIN_SHOWN_SHARE))
         if end and away[end - 1] - away[end] < 0.3:
             return False
-    return bool(np.median(shown[shown > _MIN_SHOWN_SHARE]) > 0.85)
+    return bool(np.median(visibility[visibility > _MIN_SHOWN_SHARE]) > 0.85)
 
 
-def _switches(gray: UInt8[np.ndarray, "T H W"], box: Slices, shown: np.ndarray) -> bool:
-    """Whether the letters come or go from one frame to the next while little else changes, unlike what a hand uncovers."""
-    changes = np.abs(np.diff(shown))
+def _switches(gray: UInt8[np.ndarray, "T H W"], box: Slices, visibility: np.ndarray) -> bool:
+    """Checks whether the text in `box` appears or vanishes within one frame while its surroundings stay the same.
+
+    This tells a subtitle from writing that a hand uncovers. `visibility` is the share of the text in each frame.
+    """
+    changes = np.abs(np.diff(visibility))
     step = int(changes.argmax())
     changed = cv2.absdiff(gray[step], gray[step + 1]) > 2 * _ENCODING_NOISE
     rows, columns = box
