@@ -7,9 +7,9 @@ Result = TypeVar("Result")
 
 
 def in_batches(run: Callable[[slice], Result], count: int, size: int) -> list[Result]:
-    """The results of `run` for consecutive slices of `count` items. When memory runs out, the slices get half as long.
+    """Calls `run` on consecutive slices of `count` items, and halves the batch size whenever GPU memory runs out.
 
-    Raises torch.OutOfMemoryError if a single item does not fit.
+    Returns one result for each batch. Raises torch.OutOfMemoryError if a single item does not fit.
     """
     import torch
 

@@ -21,10 +21,15 @@ Arrays = Sequence[np.ndarray]
 
 @in_network()
 def cached(network: str, inputs: Arrays, compute: Callable[[], Arrays]) -> Arrays:
-    """What `compute` returns for these inputs. `network` names the weights and every option that changes the output."""
+    """Loads a network's outputs for these inputs from the disk cache, or calls `compute` and stores them.
+
+    `network` must name the weights and every option that changes the output. If the cache is off, this only calls
+    `compute`.
+    """
     folder = os.environ.get(VARIABLE)
     if not folder:
         return compute()
+
     key = hashlib.sha256(network.encode())
     for array in inputs:
         key.update(f"{array.shape}{array.dtype}".encode() + array.tobytes())
@@ -32,6 +37,7 @@ def cached(network: str, inputs: Arrays, compute: Callable[[], Arrays]) -> Array
     if path.exists():
         with np.load(path, allow_pickle=False) as stored:
             return list(stored.values())
+
     outputs = compute()
     file = io.BytesIO()
     np.savez(file, *outputs)

@@ -47,18 +47,19 @@ class ClipVision(nn.Module):
         state, name = read_state_dict(weights)
         load_strictly(self.model, {key: tensor for key, tensor in state.items() if key != OLD_BUFFER}, name)
         embeddings = self.model.vision_model.embeddings
-        # the file lacks it, so a network built on the meta device would stay without it
+
+        # The checkpoint lacks this buffer, so a network that was built on the meta device needs a new one.
         embeddings.register_buffer("position_ids", torch.arange(embeddings.num_positions)[None], persistent=False)
         return self
 
     def forward(self, video: Float[Tensor, "T 3 H W"]) -> Float[Tensor, "T E"]:
-        """One embedding for each frame; RGB in -1..1."""
+        """Computes one embedding for each frame of an RGB video in -1..1."""
         dtype = self.model.visual_projection.weight.dtype
         return self.model(pixels(video.float()).to(dtype)).image_embeds
 
 
 def pixels(video: Float[Tensor, "T 3 H W"]) -> Float[Tensor, "T 3 224 224"]:
-    """The encoder's input: whole frames, blurred against aliasing, resized (bicubic, corners aligned) and normalized."""
+    """Preprocesses whole frames for CLIP: blurs them against aliasing, resizes them, and normalizes them."""
     blurred = _blur_rows(_blur_rows(video).mT).mT
     small = F.interpolate(blurred, size=(SIDE, SIDE), mode="bicubic", align_corners=True)
     mean, std = (torch.tensor(c, dtype=video.dtype, device=video.device).view(3, 1, 1) for c in (MEAN, STD))
@@ -66,7 +67,7 @@ def pixels(video: Float[Tensor, "T 3 H W"]) -> Float[Tensor, "T 3 224 224"]:
 
 
 def _blur_rows(video: Float[Tensor, "T 3 H W"]) -> Float[Tensor, "T 3 H W"]:
-    """Blurs along W by a Gaussian of σ = (W/224 − 1)/2, with reflected borders."""
+    """Blurs frames horizontally with a Gaussian, so that resizing them to a width of 224 causes no aliasing."""
     sigma = max((video.shape[3] / SIDE - 1) / 2, 0.001)
     taps = max(int(max(4 * sigma, 3)) // 2 * 2 + 1, 3)
     x = torch.arange(taps, dtype=video.dtype, device=video.device) - taps // 2

@@ -24,9 +24,9 @@ _RENAMED = (
     (r"backbone\.conv_encoder\.", "backbone."),
     (r"backbone\.model\.conv1", "backbone.model.embedder.embedder.convolution"),
     (r"backbone\.model\.bn1", "backbone.model.embedder.embedder.normalization"),
-    (r"\.layer(\d)\.", lambda found: f".encoder.stages.{int(found[1]) - 1}.layers."),
-    (r"\.conv(\d)\.", lambda found: f".layer.{int(found[1]) - 1}.convolution."),
-    (r"\.bn(\d)\.", lambda found: f".layer.{int(found[1]) - 1}.normalization."),
+    (r"\.layer(\d)\.", lambda match: f".encoder.stages.{int(match[1]) - 1}.layers."),
+    (r"\.conv(\d)\.", lambda match: f".layer.{int(match[1]) - 1}.convolution."),
+    (r"\.bn(\d)\.", lambda match: f".layer.{int(match[1]) - 1}.normalization."),
     (r"downsample\.0", "shortcut.convolution"),
     (r"downsample\.1", "shortcut.normalization"),
     (r"out_proj", "o_proj"),
@@ -37,6 +37,8 @@ _NORM_EPS = 1e-5
 
 
 class Detr(nn.Module):
+    """The DETR object detector with a ResNet-50 backbone, for the categories of COCO."""
+
     def __init__(self) -> None:
         super().__init__()
         from transformers import DetrConfig, DetrForObjectDetection, ResNetConfig
@@ -51,13 +53,18 @@ class Detr(nn.Module):
         self.model = DetrForObjectDetection(config)
 
     def load_checkpoint(self, weights: Weights) -> "Detr":
-        """Loads the weights. Raises InputError if keys or shapes are not those of the published ones."""
+        """Loads the published DETR weights under the key names that the installed `transformers` uses.
+
+        Raises InputError if keys or shapes do not match.
+        """
         state, name = read_state_dict(weights)
-        own = {_normalized_key(key): key for key in self.model.state_dict()}
-        used = {
-            own.get(_normalized_key(key), key): state[key] for key in state if not key.endswith("num_batches_tracked")
+        model_keys = {_normalized_key(key): key for key in self.model.state_dict()}
+        renamed_state = {
+            model_keys.get(_normalized_key(key), key): state[key]
+            for key in state
+            if not key.endswith("num_batches_tracked")
         }
-        load_strictly(self.model, used, name)
+        load_strictly(self.model, renamed_state, name)
         return self
 
     def tune_for_cpu(self) -> None:
@@ -71,7 +78,7 @@ class Detr(nn.Module):
 
 
 def _fold_normalization(layer: Any) -> None:
-    """Makes the frozen batch normalization of a ResNet layer a part of its convolution."""
+    """Fuses the frozen batch normalization of a ResNet layer into its convolution, in place."""
     convolution = layer.convolution
     norm = layer.normalization
     convolution.weight, convolution.bias = fuse_conv_bn_weights(

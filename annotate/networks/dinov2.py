@@ -31,11 +31,15 @@ class DINOv2(nn.Module):
     def forward(
         self, image: Float[Tensor, "B 3 H W"], blocks: Sequence[int]
     ) -> tuple[list[Float[Tensor, "B C h w"]], Float[Tensor, "B C"]]:
-        """Normalized patch features after each of these blocks, and the class token after the last. Sides are multiples of 14."""
+        """Returns the normalized patch features after each of `blocks`, and the class token after the last of them.
+
+        The image's height and width must be multiples of 14.
+        """
         patches = self.patch_embed(image)
         height, width = patches.shape[2:]
         tokens = torch.cat((self.cls_token.expand(len(patches), -1, -1), patches.flatten(2).mT), dim=1)
         tokens = tokens + resize_positions(self.pos_embed, height, width)
+
         outputs = []
         for number, block in enumerate(self.blocks):
             tokens = block(tokens)
@@ -49,9 +53,10 @@ def patch_embedding(width: int, patch: int) -> nn.Sequential:
 
 
 def resize_positions(embedding: Float[Tensor, "1 N C"], height: int, width: int) -> Float[Tensor, "1 L C"]:
-    """Position embeddings of a square grid, after that of the class token, for a grid of `height` x `width` patches.
+    """Interpolates a ViT's position embeddings to a grid of `height` x `width` patches, keeping the class token's.
 
-    They are resized by factors that include the official 0.1, not to a size: the samples would lie elsewhere.
+    As in the official code, the scale factors include an offset of 0.1. Resizing to a size would sample other
+    positions.
     """
     side = math.isqrt(embedding.shape[1] - 1)
     if height == width == side:
@@ -63,7 +68,7 @@ def resize_positions(embedding: Float[Tensor, "1 N C"], height: int, width: int)
 
 
 class Block(nn.Module):
-    """x += γ₁·attention(norm x); x += γ₂·mlp(norm x). Without `layer_scale` there is no γ."""
+    """A pre-norm transformer block of self-attention and an MLP, each optionally followed by LayerScale."""
 
     def __init__(
         self,
@@ -88,6 +93,8 @@ class Block(nn.Module):
 
 
 class Attention(nn.Module):
+    """Multi-head self-attention with one fused projection for queries, keys and values."""
+
     def __init__(self, width: int, heads: int) -> None:
         super().__init__()
         self.heads = heads
@@ -109,6 +116,8 @@ class LayerScale(nn.Module):
 
 
 class Mlp(nn.Module):
+    """The feed-forward part of a transformer block, with a hidden layer of four times its width."""
+
     def __init__(self, width: int, activation: Callable[[Tensor], Tensor]) -> None:
         super().__init__()
         self.fc1 = nn.Linear(width, 4 * width)

@@ -1,4 +1,4 @@
-"""Tells a passing fault of a download from a lasting one, and retries it."""
+"""Tells transient download errors from permanent ones, and retries after the transient ones."""
 
 import errno
 import ssl
@@ -18,7 +18,10 @@ T = TypeVar("T")
 
 
 def retry(name: str, request: Callable[[], T]) -> T:
-    """Repeats a request for the weights `name` after a passing fault. Raises StorageError if the fault stays."""
+    """Runs a request for the weights `name`, and retries it with growing pauses after transient network errors.
+
+    Raises StorageError if all attempts fail in this way. Other errors are raised at once.
+    """
     pauses = list(PAUSES_S)
     while True:
         try:
@@ -36,7 +39,7 @@ def retry(name: str, request: Callable[[], T]) -> T:
 
 
 def is_denied(error: BaseException) -> bool:
-    """Whether a download failed because the server does not offer the file, or because this user may not store it."""
+    """Checks whether a download failed because the server does not offer the file, or the user may not store it."""
     for cause in _causes(error):
         if _status(cause) in _NOT_OFFERED:
             return True
@@ -45,26 +48,35 @@ def is_denied(error: BaseException) -> bool:
     return False
 
 
-def explain(what: str, error: BaseException) -> InputError:
-    """Why the hub did not describe some weights: NotFound if a lesser network may take their place."""
+def explain(weights_name: str, error: BaseException) -> InputError:
+    """Converts a failed request to the Hugging Face Hub into an error with a readable message.
+
+    The result is NotFound if the hub refused or cannot be reached, so that the caller may fall back to another network.
+    A wrong revision or an untrusted certificate gives a plain InputError, because the user should fix it.
+    """
     from huggingface_hub.errors import RevisionNotFoundError
 
-    offline = "or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
+    offline_advice = "or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
     for cause in _causes(error):
         if isinstance(cause, RevisionNotFoundError):
             return InputError(
-                f"{what}: the Hugging Face Hub has no such revision; update worldreel or your mirror, {offline}"
+                f"{weights_name}: the Hugging Face Hub has no such revision; update worldreel or your mirror, {offline_advice}"
             )
         if isinstance(cause, ssl.SSLCertVerificationError):
             fault = f"the hub's certificate is not trusted ({cause.verify_message})"
-            return InputError(f"{what}: {fault}; set SSL_CERT_FILE to the file with your CA certificates, {offline}")
+            return InputError(
+                f"{weights_name}: {fault}; set SSL_CERT_FILE to the file with your CA certificates, {offline_advice}"
+            )
         if status := _status(cause):
             return NotFound(f"the Hugging Face Hub refused the download (HTTP status {status})")
     return NotFound(f"the Hugging Face Hub cannot be reached ({' '.join(str(error).split())[:160]})")
 
 
 def _passing_fault(error: BaseException) -> str | None:
-    """What the server did, if another attempt may succeed. None for a refusal, and for a machine that is offline."""
+    """Describes a download error that is worth a retry: a busy server, a timeout or a dropped connection.
+
+    Returns None for other errors, such as a refusal or a machine that is offline.
+    """
     from huggingface_hub.utils import httpx
 
     for cause in _causes(error):
@@ -87,7 +99,7 @@ def _status(error: BaseException) -> int:
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """The error and those that led to it. The hub's client wraps most of them."""
+    """Yields the error and the chain of errors that caused it, because the hub's client wraps most of them."""
     while error is not None:
         yield error
         error = error.__cause__ or error.__context__

@@ -35,7 +35,7 @@ Prior = Callable[[Float[Tensor, "T 3 H W"]], Points]
 
 
 class PriorMaps(NamedTuple):
-    """The prior in the representation of the point-map VAE."""
+    """Per-frame geometry estimates (the prior), in the representation that GeometryCrafter's point-map VAE takes."""
 
     disparity: Float[Tensor, "T 1 H W"]
     """Inverse depth, normalized to -1..1 by one range for all frames."""
@@ -50,7 +50,10 @@ class PriorMaps(NamedTuple):
     """The focal lengths f of the fit xy ≈ center + f · grid."""
 
     def stacked(self, size: tuple[int, int]) -> Float[Tensor, "T 4 h w"]:
-        """The VAE's input at a processing size: θ, log z, disparity and sign. Depth itself is resized, not its logarithm."""
+        """Builds the point-map VAE's input at `size`, with the channels field of view, log depth, disparity, validity.
+
+        Depth itself is interpolated, not its logarithm.
+        """
         theta = self.focal.norm(dim=1)[:, None, None, None].expand_as(self.disparity)
         maps = torch.cat((theta, self.log_z, self.disparity, self.sign), dim=1)
         if maps.shape[2:] == size:
@@ -62,22 +65,27 @@ class PriorMaps(NamedTuple):
 
 
 def prior_maps(points: Float[Tensor, "T H W 3"], valid: Bool[Tensor, "T H W"]) -> PriorMaps:
-    """Converts the prior's points, with one scale and disparity range for all frames. Points behind the camera are not valid."""
+    """Converts per-frame point maps to the disparity, log depth and field of view that GeometryCrafter takes.
+
+    All frames share one scale and one disparity range. Points behind the camera become invalid.
+    """
     points = points.permute(0, 3, 1, 2)
     valid = (valid & (points[:, 2] > 0))[:, None]
-    m = valid.float()
-    scale = ((points[:, 2:] * m).mean() / (m.mean() + 1e-8)).clamp(min=1e-3)
+    mask = valid.float()
+    scale = ((points[:, 2:] * mask).mean() / (mask.mean() + 1e-8)).clamp(min=1e-3)
     points = points / scale
+
     z = torch.where(points[:, 2:] > 0, points[:, 2:], MIN_Z)
     # x/z of a point behind the camera is still that of its ray, unless z is near 0
     ray_z = torch.where(points[:, 2:] < -MIN_Z, points[:, 2:], z)
     xy = points[:, :2] / (ray_z + 1e-7)
     center, focal = _fit_grid(xy)
-    return PriorMaps(_scaled_disparity(z, m), 2 * m - 1, xy, (z + 1e-7).log() * m, center, focal)
+    return PriorMaps(_scaled_disparity(z, mask), 2 * mask - 1, xy, (z + 1e-7).log() * mask, center, focal)
 
 
-def _scaled_disparity(z: Float[Tensor, "T 1 H W"], m: Float[Tensor, "T 1 H W"]) -> Float[Tensor, "T 1 H W"]:
-    disparity = m / z.clamp(min=MIN_Z)
+def _scaled_disparity(z: Float[Tensor, "T 1 H W"], mask: Float[Tensor, "T 1 H W"]) -> Float[Tensor, "T 1 H W"]:
+    """Converts depth to disparity in -1..1, with one range for all frames that ignores their extreme values."""
+    disparity = mask / z.clamp(min=MIN_Z)
     pixels = disparity[0].numel()
     low_rank, high_rank = (round(q * (pixels - 1)) for q in (QUANTILE, 1 - QUANTILE))
     ordered = disparity.flatten(1).sort(dim=1).values
@@ -86,13 +94,14 @@ def _scaled_disparity(z: Float[Tensor, "T 1 H W"], m: Float[Tensor, "T 1 H W"]) 
 
 
 def _fit_grid(xy: Float[Tensor, "T 2 H W"]) -> tuple[Float[Tensor, "T 2"], Float[Tensor, "T 2"]]:
-    """Center and focal length, as mean(xy) and mean((xy − center)/grid).
+    """Fits a pinhole camera to each frame's rays (x/z, y/z), as `xy ≈ center + focal * grid`. Returns both terms.
 
-    The second leaves out the middle row or column of an odd side, where the grid is 0.
+    The grid runs from -1 to 1. The middle row or column of an odd side, where it is 0, is left out of `focal`.
     """
     center = xy.mean(dim=(2, 3))
     grid_x, grid_y = grid(xy.shape[2], xy.shape[3], xy)
     offset = xy - center[:, :, None, None]
+
     columns, rows = grid_x.abs() > 1e-6, grid_y.abs() > 1e-6
     fx = (offset[:, 0][..., columns] / grid_x[columns]).mean(dim=(1, 2))
     fy = (offset[:, 1][:, rows] / grid_y[rows][:, None]).mean(dim=(1, 2))
@@ -100,7 +109,7 @@ def _fit_grid(xy: Float[Tensor, "T 2 H W"]) -> tuple[Float[Tensor, "T 2"], Float
 
 
 def grid(height: int, width: int, like: Tensor) -> tuple[Float[Tensor, " W"], Float[Tensor, " H"]]:
-    """x and y of the pixel centers: from -1 at the first to 1 at the last, 0 for a side of one pixel."""
+    """Returns the x and y of the pixel centers, from -1 at the first to 1 at the last, or 0 for a single pixel."""
     x, y = (
         torch.linspace(-1, 1, n, dtype=like.dtype, device=like.device) if n > 1 else like.new_zeros(1)
         for n in (width, height)
@@ -117,7 +126,10 @@ def sigmas(steps: int) -> Float[Tensor, " S"]:
 
 
 def spans(frames: int, window: int, overlap: int) -> list[tuple[int, int]]:
-    """First frame and end of each window of a video; the last may be shorter. Raises InputError for windows that never end."""
+    """Divides a video into overlapping windows, and returns the `(start, end)` of each. The last may be shorter.
+
+    Raises InputError if several windows are needed and the overlap is not smaller than a window.
+    """
     if frames <= window:
         return [(0, frames)]
     if overlap >= window:
@@ -130,7 +142,7 @@ def spans(frames: int, window: int, overlap: int) -> list[tuple[int, int]]:
 def blended(
     so_far: Float[Tensor, "S 4 h w"] | None, new: Float[Tensor, "N 4 h w"], overlap: int
 ) -> Float[Tensor, "M 4 h w"]:
-    """The next window appended to the frames so far, with a linear fade over the `overlap` frames that they share."""
+    """Appends the latents of the next window to those so far, cross-fading the `overlap` frames that they share."""
     if so_far is None:
         return new
     if not overlap:
@@ -141,7 +153,7 @@ def blended(
 
 
 class Encoded(NamedTuple):
-    """A video ready for the UNet."""
+    """The conditioning of GeometryCrafter's UNet: CLIP embeddings, RGB latents, and latents of per-frame geometry."""
 
     images: Float[Tensor, "T E"]
     """CLIP embeddings."""
@@ -155,7 +167,7 @@ class Encoded(NamedTuple):
 
 
 class Networks:
-    """The networks by name, each loaded when it is first used. `one_at_a_time` keeps only the last one in memory."""
+    """Looks up networks by name, and loads each on first use. `one_at_a_time` keeps only the last one in memory."""
 
     def __init__(self, loaders: Mapping[str, Callable[[], Any]], one_at_a_time: bool) -> None:
         self._loaders = loaders
@@ -173,14 +185,20 @@ class Networks:
 
 @torch.inference_mode()
 def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int, int], frames_at_once: int) -> Encoded:
-    """CLIP embeddings and latents of a video in 0..1 and of its prior, processed at `size`, whose sides are multiples of 64."""
+    """Computes the conditioning of GeometryCrafter's UNet for a video in 0..1.
+
+    It consists of CLIP embeddings, VAE latents of the frames, and latents of per-frame point maps (the prior). The
+    video is processed at `size`, whose sides must be multiples of 64.
+    """
     if size[0] % 64 or size[1] % 64:
         raise InputError(f"GeometryCrafter was asked to process {size[0]}×{size[1]}, expected sides that divide by 64")
+
     points, valid = networks["prior"](frames)
     maps = prior_maps(points, valid).stacked(size)
     if frames.shape[2:] != size:
         frames = F.interpolate(frames, size=size, mode="bicubic", antialias=True).clamp(0, 1)
     video = 2 * frames - 1
+
     images = _run_in_parts(networks["clip"], frames_at_once, video).float()
     disparity = maps[:, 2:3].expand(-1, 3, -1, -1)
     latents = _run_in_parts(networks["svd_encoder"], frames_at_once, video)[:, :4]
@@ -191,13 +209,15 @@ def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int
 
 @torch.inference_mode()
 def determ(networks: Networks, encoded: Encoded, window: int, overlap: int) -> Float[Tensor, "T 4 h w"]:
-    """Latents of the point maps, by one pass of the UNet for each window: −UNet([prior, video])."""
+    """Predicts point-map latents with GeometryCrafter's deterministic variant: one UNet pass per window of frames."""
     unet = networks["unet"]
     latents = None
     for start, end in spans(len(encoded.video), window, overlap):
-        part = encoded.window(start, end)
-        new = -_run_unet(unet, torch.cat((part.prior, part.video), dim=1), DETERM_TIMESTEP, part.images)
-        latents = blended(latents, new, overlap)
+        conditioning = encoded.window(start, end)
+        window_latents = -_run_unet(
+            unet, torch.cat((conditioning.prior, conditioning.video), dim=1), DETERM_TIMESTEP, conditioning.images
+        )
+        latents = blended(latents, window_latents, overlap)
     assert latents is not None
     return latents / LATENT_SCALE
 
@@ -213,23 +233,28 @@ def diff(
     steps: int = 5,
     guidance: float = 1.0,
 ) -> Float[Tensor, "T 4 h w"]:
-    """Latents of the point maps, by `steps` Euler steps for each window.
+    """Samples point-map latents with GeometryCrafter's diffusion variant: `steps` Euler steps per window of frames.
 
-    `noise` is unit noise of the length of one window; every window reuses it.
+    `noise` is standard normal noise of the length of one window; every window reuses it.
     """
     unet = networks["unet"]
     latents = None
     levels = sigmas(steps).tolist()
     start_scale = math.sqrt(levels[0] ** 2 + 1)
+
     for start, end in spans(len(encoded.video), window, overlap):
-        part = encoded.window(start, end)
+        conditioning = encoded.window(start, end)
         x = noise[: end - start] * start_scale
+
+        # The overlapping frames start from the previous window's result, with noise added.
         if latents is not None and overlap:
             x = torch.cat((latents[-overlap:] + x[:overlap] / start_scale * levels[0], x[overlap:]))
+
         for sigma, next_sigma in pairwise(levels):
-            v = _run_guided_unet(unet, x / math.sqrt(sigma**2 + 1), part, math.log(sigma) / 4, guidance)
+            v = _run_guided_unet(unet, x / math.sqrt(sigma**2 + 1), conditioning, math.log(sigma) / 4, guidance)
             denoised = x / (sigma**2 + 1) - v * (sigma / math.sqrt(sigma**2 + 1))
             x = x + (x - denoised) / sigma * (next_sigma - sigma)
+
         latents = blended(latents, x, overlap)
         noise = torch.cat((noise[len(noise) - overlap :], noise[: len(noise) - overlap]))
     assert latents is not None
@@ -237,7 +262,7 @@ def diff(
 
 
 def _run_guided_unet(unet: nn.Module, x: Tensor, part: Encoded, timestep: float, guidance: float) -> Tensor:
-    """Classifier-free guidance; at 1 it is off."""
+    """Runs the UNet with classifier-free guidance. A `guidance` of 1 or less skips the unconditional pass."""
     conditioned = _run_unet(unet, torch.cat((x, part.video, part.prior), dim=1), timestep, part.images)
     if guidance <= 1:
         return conditioned
@@ -253,7 +278,7 @@ def _run_unet(unet: nn.Module, x: Tensor, timestep: float, images: Tensor) -> Fl
 
 
 class Geometry(NamedTuple):
-    """The point maps of a video at its own size, as depth and focal lengths."""
+    """GeometryCrafter's decoded output for a video: depth, validity and focal lengths, which define its point maps."""
 
     z: Float[Tensor, "T H W"]
     valid: Bool[Tensor, "T H W"]
@@ -279,24 +304,31 @@ def decode(
     fixed_focal: bool = True,
     nearest: bool = False,
 ) -> Geometry:
-    """Point maps at `size`. Frames see each other only within a chunk, so the result depends on its length.
+    """Decodes GeometryCrafter's latents to depth, validity and focal lengths.
 
-    With `projection` the video has one pinhole camera (`fixed_focal`) or each frame has its own, for zooms; without, every pixel
-    has its own focal length. `nearest` resizes depth and validity without blending across edges.
+    Args:
+        networks: The networks, of which the point-map VAE is used.
+        latents: The point-map latents.
+        size: The height and width of the output.
+        chunk: The number of frames to decode together. They influence each other, so the result depends on it.
+        projection: Whether to assume a pinhole camera. Otherwise, every pixel has its own focal length.
+        fixed_focal: With `projection`, whether all frames share one camera. Turn it off for zooms.
+        nearest: Whether to resize depth and validity without blending across edges.
     """
     vae = networks["pointmap_vae"]
-    decoded = in_batches(lambda some: vae.decode(latents[some]), len(latents), chunk)
+    decoded = in_batches(lambda batch: vae.decode(latents[batch]), len(latents), chunk)
     theta, log_z, logit = (torch.cat(parts) for parts in zip(*decoded))
-    fewest = min(len(part.theta) for part in decoded[:-1] or decoded)
+    smallest_chunk = min(len(part.theta) for part in decoded[:-1] or decoded)
     if theta.shape[2:] != size:
         theta = F.interpolate(theta, size=size, mode="bilinear")
         log_z, logit = _resize_depth(log_z, logit, size, nearest)
+
     valid = logit[:, 0] > 0
     diagonal = math.hypot(*size)
     focal_x, focal_y = (theta[:, 0] * side / diagonal for side in size[::-1])
     if projection:
         focal_x, focal_y = (_mean_focal(focal, valid, fixed_focal) for focal in (focal_x, focal_y))
-    return Geometry(log_z[:, 0].clamp(max=MAX_LOG_Z).exp(), valid, focal_x, focal_y, fewest)
+    return Geometry(log_z[:, 0].clamp(max=MAX_LOG_Z).exp(), valid, focal_x, focal_y, smallest_chunk)
 
 
 def _resize_depth(log_z: Tensor, logit: Tensor, size: tuple[int, int], nearest: bool) -> tuple[Tensor, Tensor]:
@@ -309,11 +341,12 @@ def _resize_depth(log_z: Tensor, logit: Tensor, size: tuple[int, int], nearest: 
 
 def _mean_focal(focal: Float[Tensor, "T H W"], valid: Bool[Tensor, "T H W"], fixed: bool) -> Float[Tensor, "T 1 1"]:
     """The mean focal length over the valid pixels of each frame or, if `fixed`, of the whole video."""
-    over = (0, 1, 2) if fixed else (1, 2)
-    m = valid.float()
-    mean = (focal * m).mean(dim=over, keepdim=True) / (m.mean(dim=over, keepdim=True) + 1e-4)
+    axes = (0, 1, 2) if fixed else (1, 2)
+    mask = valid.float()
+    mean = (focal * mask).mean(dim=axes, keepdim=True) / (mask.mean(dim=axes, keepdim=True) + 1e-4)
     return mean.expand(len(focal), 1, 1)
 
 
 def _run_in_parts(function: Callable[..., Tensor], frames_at_once: int, *inputs: Tensor) -> Tensor:
-    return torch.cat(in_batches(lambda some: function(*(one[some] for one in inputs)), len(inputs[0]), frames_at_once))
+    outputs = in_batches(lambda batch: function(*(tensor[batch] for tensor in inputs)), len(inputs[0]), frames_at_once)
+    return torch.cat(outputs)

@@ -17,15 +17,17 @@ Net = TypeVar("Net", bound=nn.Module)
 
 
 def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, Any], str]:
-    """The content of a weights file, and its name for error messages. A state dict is returned as it is.
+    """Reads a checkpoint without unpickling code, and returns its content and a name for error messages.
 
-    Raises InputError if the file is missing, or is neither safetensors nor readable by `torch.load(weights_only=True)`.
+    `weights` may also be a state dict. Raises InputError if the file is missing, or is neither safetensors nor readable
+    by `torch.load(weights_only=True)`.
     """
     if isinstance(weights, Mapping):
         return dict(weights), "the state dict"
     path = Path(weights)
     if not path.is_file():
         raise InputError(f"{path}: no such file, expected weights (.safetensors, .pth or .pt)")
+
     try:
         if path.suffix == ".safetensors":
             return load_file(path, device), str(path)
@@ -42,7 +44,7 @@ def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, An
 
 
 def read_shapes(path: Path) -> dict[str, Any]:
-    """Reads shapes and dtypes onto the meta device, without values, so that a file of any size is checked quickly."""
+    """Reads a checkpoint's tensors onto the meta device, so that their shapes can be checked without loading them."""
     if path.suffix != ".safetensors" or not path.is_file():
         return read_state_dict(path, "meta")[0]
     try:
@@ -59,9 +61,9 @@ def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
     A network on the meta device gets its memory here, so that the largest one never exists twice.
     """
     _check_keys(net, state, name)
-    own = net.state_dict()
-    if any(tensor.is_meta for tensor in own.values()):
-        net.load_state_dict({key: tensor.to(own[key].dtype) for key, tensor in state.items()}, assign=True)
+    net_state = net.state_dict()
+    if any(tensor.is_meta for tensor in net_state.values()):
+        net.load_state_dict({key: tensor.to(net_state[key].dtype) for key, tensor in state.items()}, assign=True)
     else:
         net.load_state_dict(dict(state))
     return net
@@ -78,23 +80,27 @@ def load_tuned(build: Callable[[], Any], path: Path, device: str) -> Any:
 
 
 def _check_keys(net: nn.Module, state: Mapping[str, Tensor], name: str) -> None:
-    """Raises InputError naming up to three keys that are missing, unexpected, or of another shape or dtype."""
-    own = net.state_dict()
-    shared = [(key, state[key], own[key]) for key in sorted(own.keys() & state.keys())]
-    shapes = [
-        f"{key} of shape {_shape(found)} instead of {_shape(expected)}"
-        for key, found, expected in shared
-        if found.shape != expected.shape
+    """Checks that a checkpoint's keys, shapes and kinds of dtype match the network.
+
+    Raises InputError with up to three examples of each problem.
+    """
+    net_state = net.state_dict()
+    shared = [(key, state[key], net_state[key]) for key in sorted(net_state.keys() & state.keys())]
+    wrong_shapes = [
+        f"{key} of shape {_shape(stored)} instead of {_shape(expected)}"
+        for key, stored, expected in shared
+        if stored.shape != expected.shape
     ]
-    dtypes = [
-        f"{key} of {found.dtype} instead of {expected.dtype}"
-        for key, found, expected in shared
-        if found.is_floating_point() != expected.is_floating_point()
+    wrong_dtypes = [
+        f"{key} of {stored.dtype} instead of {expected.dtype}"
+        for key, stored, expected in shared
+        if stored.is_floating_point() != expected.is_floating_point()
     ]
+
     problems = {
-        "lacks": sorted(own.keys() - state.keys()),
-        "has the surplus": sorted(state.keys() - own.keys()),
-        "holds": shapes or dtypes,
+        "lacks": sorted(net_state.keys() - state.keys()),
+        "has the surplus": sorted(state.keys() - net_state.keys()),
+        "holds": wrong_shapes or wrong_dtypes,
     }
     sentences = [f"{verb} {_first_three(keys)}" for verb, keys in problems.items() if keys]
     if sentences:

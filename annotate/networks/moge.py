@@ -27,7 +27,10 @@ SOLVER_SIDE = 64
 
 
 class Inferred(NamedTuple):
-    """Maps at the size of the images. Outside `valid` the values are meaningless and may be negative."""
+    """The point maps, depth and focal lengths that MoGe predicts for a batch of images, at the images' size.
+
+    Outside `valid`, the values are meaningless and may be negative.
+    """
 
     points: Float[Tensor, "B H W 3"]
     z: Float[Tensor, "B H W"]
@@ -68,12 +71,16 @@ class MoGe(nn.Module):
         return load_strictly(self, state.get("model", state), name)
 
     def forward(self, image: Float[Tensor, "B 3 H W"]) -> tuple[Float[Tensor, "B H W 3"], Float[Tensor, "B H W"]]:
-        """Points up to scale and a shift of z, and raw validity (above 0.5 is valid); RGB in 0..1, any size."""
+        """Predicts a point map and a validity score for RGB images in 0..1 of any size.
+
+        The points have an unknown scale and an unknown shift along z. A pixel is valid if its score is above 0.5.
+        """
         check_image(image, "MoGe")
         height, width = image.shape[2:]
         normalized = (image - self.image_mean) / self.image_std
         whole_patches = (height // PATCH * PATCH, width // PATCH * PATCH)
         normalized = F.interpolate(normalized, size=whole_patches, mode="bilinear", antialias=True)
+
         points, raw_valid = self.head(self.backbone(normalized, self.blocks)[0], (height, width))
         xy = points[..., :2]
         z = points[..., 2:].exp()
@@ -87,9 +94,10 @@ class MoGe(nn.Module):
         level: int = 9,
         focal: Float[np.ndarray, " B"] | float | None = None,
     ) -> Inferred:
-        """Points of a pinhole camera with its center in the middle, at the image's size; each image has its own unit.
+        """Predicts each image's point map, depth and focal length, assuming a pinhole camera with a centered axis.
 
-        `level` is the detail, 0 to 9. With a known `focal` only the shift of z is solved for.
+        Each image has its own unknown scale. `level`, from 0 to 9, sets the network's resolution. With a known `focal`,
+        in units of half the image diagonal, only the shift of z is solved for.
         """
         points, raw_valid = self.maps(image, level)
         focals, shifts = solve(points, raw_valid > VALID_THRESHOLD, focal)
@@ -98,7 +106,7 @@ class MoGe(nn.Module):
     def maps(
         self, image: Float[Tensor, "B 3 H W"], level: int
     ) -> tuple[Float[Tensor, "B h w 3"], Float[Tensor, "B h w"]]:
-        """Points and raw validity, as `forward` gives them, at the size of this level of detail."""
+        """Resizes images to the resolution `level` (0 to 9), and predicts their point maps and validity scores."""
         height, width = image.shape[2:]
         low, high = TRAINED_AREAS
         factor = math.sqrt((low + (high - low) * level / 9) / (height * width))
@@ -122,7 +130,10 @@ def apply_camera(
     shifts: Float[Tensor, " B"],
     size: tuple[int, int],
 ) -> Inferred:
-    """The maps of these pinhole cameras, resized to `size`. Where nothing could be solved, z is unchanged and the focal is 1."""
+    """Shifts MoGe's raw depth, unprojects it with the recovered focal lengths, and resizes the maps to `size`.
+
+    An image whose camera could not be recovered (NaN) keeps its depth, and is unprojected with a focal length of 1.
+    """
     z = points[..., 2] + shifts.to(points).nan_to_num()[:, None, None]
     projected = pinhole(z, focals.nan_to_num(1.0), size[1] / size[0])
     stacked = torch.cat((projected.permute(0, 3, 1, 2), raw_valid[:, None]), dim=1)
@@ -136,7 +147,10 @@ def focal_px(focal: float, height: int, width: int) -> float:
 
 
 def uv_grid(height: int, width: int, aspect: float, like: Tensor) -> Float[Tensor, "H W 2"]:
-    """uv of the pixel centers of a map of this size, which covers an image of this aspect."""
+    """Returns the (u, v) coordinates of all pixel centers, from the image center and in units of half the diagonal.
+
+    `aspect` is the width divided by the height of the image that the grid covers. `like` gives the dtype and device.
+    """
     span_x = aspect / math.sqrt(1 + aspect**2)
     span_y = 1 / math.sqrt(1 + aspect**2)
     u, v = (
@@ -147,7 +161,7 @@ def uv_grid(height: int, width: int, aspect: float, like: Tensor) -> Float[Tenso
 
 
 def pinhole(z: Float[Tensor, "B H W"], focal: Float[Tensor, " B"], aspect: float) -> Float[Tensor, "B H W 3"]:
-    """Points at these depths in front of a pinhole camera with its center in the middle."""
+    """Unprojects depth maps with a pinhole camera whose principal point is the image center."""
     rays = uv_grid(z.shape[1], z.shape[2], aspect, z) / focal.to(z)[:, None, None, None]
     return torch.cat((rays * z[..., None], z[..., None]), dim=-1)
 
@@ -161,7 +175,7 @@ class Samples(NamedTuple):
 
 
 def samples(points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"]) -> Samples:
-    """The pixels nearest to an even grid."""
+    """Subsamples point maps to the 64 x 64 pixels from which the camera is recovered."""
     height, width = valid.shape[1:]
     uv = uv_grid(height, width, width / height, points)[None]
     uv, points, valid_float = (_subsample(maps).cpu() for maps in (uv, points, valid[..., None].float()))
@@ -171,18 +185,29 @@ def samples(points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"]) -> S
 def solve(
     points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"], focal: Float[np.ndarray, " B"] | float | None = None
 ) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
-    """Focal length and shift of z with which the points project to their pixels; NaN where fewer than two are valid."""
+    """Recovers the focal length and the shift of z with which each point map projects onto its own pixels.
+
+    Both are NaN for an image with fewer than two valid samples.
+    """
     return solve_samples(samples(points, valid), focal)
 
 
 def solve_samples(
     samples: Samples, focal: Float[np.ndarray, " B"] | float | None = None
 ) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
-    """Focal length and shift of z from sampled points. MINPACK runs with the official options: its stopping point matters."""
+    """Recovers each image's focal length and shift of z from its subsampled point map. A known `focal` is kept.
+
+    The least-squares solver has MoGe's official options, because the result depends on where it stops.
+    """
     uv, points, valid = (part.numpy() for part in samples)
-    known = [None] * len(points) if focal is None else np.broadcast_to(np.asarray(focal, np.float64), len(points))
-    solved = [_solve_image(uv[keep], p[keep], f) for p, keep, f in zip(points, valid, known)]
-    focals, shifts = torch.tensor(solved, dtype=torch.float32).unbind(1)
+    known_focals = (
+        [None] * len(points) if focal is None else np.broadcast_to(np.asarray(focal, np.float64), len(points))
+    )
+    solutions = [
+        _solve_image(uv[keep], image_points[keep], image_focal)
+        for image_points, keep, image_focal in zip(points, valid, known_focals)
+    ]
+    focals, shifts = torch.tensor(solutions, dtype=torch.float32).unbind(1)
     return focals, shifts
 
 
@@ -194,7 +219,10 @@ def _subsample(maps: Float[Tensor, "B H W C"]) -> Float[Tensor, "B 64 64 C"]:
 def _solve_image(
     uv: Float[np.ndarray, "N 2"], points: Float[np.ndarray, "N 3"], focal: float | None
 ) -> tuple[float, float]:
-    """The f and s that minimize |f·xy/(z+s) − uv|²; f is known, or follows from s in closed form."""
+    """Finds the focal length f and depth shift s that minimize one image's reprojection error |f·xy/(z+s) − uv|².
+
+    Unless `focal` is given, f follows from s in closed form. Both are NaN for fewer than two points.
+    """
     if len(uv) < 2:
         return math.nan, math.nan
     xy = points[:, :2]
@@ -214,7 +242,10 @@ def _solve_image(
 
 
 class Head(nn.Module):
-    """Sums the features of several blocks, enlarges them eightfold with uv appended at each size, and has two outputs."""
+    """MoGe's convolutional decoder, which turns the features of several ViT blocks into points and validity scores.
+
+    It sums the features and upsamples them eightfold, with the pixel coordinates appended at each resolution.
+    """
 
     def __init__(self, width: int, last_blocks: int, projection: int, upsampling: tuple[int, ...]) -> None:
         super().__init__()
@@ -229,6 +260,7 @@ class Head(nn.Module):
     def forward(
         self, features: list[Float[Tensor, "B C h w"]], size: tuple[int, int]
     ) -> tuple[Float[Tensor, "B H W 3"], Float[Tensor, "B H W"]]:
+        """Decodes ViT features to a raw point map (x/z, y/z, log z) and validity scores at `size`."""
         aspect = size[1] / size[0]
         x = torch.stack([project(maps) for project, maps in zip(self.projects, features)], dim=1).sum(dim=1)
         for block in self.upsample_blocks:
@@ -239,7 +271,7 @@ class Head(nn.Module):
 
 
 class Residual(nn.Module):
-    """Two convolutions with a shortcut around them. Version 2 has no norms, but the same keys."""
+    """A residual block of two convolutions. MoGe-2 uses it without group norms, but with the same checkpoint keys."""
 
     def __init__(self, channels: int, hidden: int, *, norms: bool = True) -> None:
         super().__init__()

@@ -51,9 +51,10 @@ class MoGe2(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe2":
-        """Loads the official `model.pt` (configuration and weights), or its weights. Raises InputError naming keys that differ."""
+        """Loads the official `model.pt` or its state dict. Raises InputError with the keys that do not match."""
         state, name = read_state_dict(weights)
-        # only the configuration tells which of the backbone's blocks are read: their indices, or how many of the last ones
+
+        # Only the stored configuration says which backbone blocks are read: by index, or as the last n.
         blocks = state.get("model_config", {}).get("encoder", {}).get("intermediate_layers")
         if blocks is not None:
             depth = len(self.encoder.backbone.blocks)
@@ -68,6 +69,7 @@ class MoGe2(nn.Module):
         if not (is_float32 and winograd.is_fast()):
             self.to(memory_format=torch.channels_last)  # pyright: ignore[reportCallIssue]
             return
+
         pyramids = (self.neck, self.points_head, self.normal_head, self.mask_head)
         winograd.convert(*pyramids)
         for pyramid in pyramids:  # enlarging is four times as fast in this layout
@@ -76,24 +78,31 @@ class MoGe2(nn.Module):
             )
 
     def _narrow_last_level(self) -> None:
-        """Narrows the finest level from 32 channels to the 7 that the heads output. It is linear, so the result is the same."""
+        """Saves computation by folding the heads' output projections into the convolutions before them.
+
+        The decoder's highest resolution then needs only the 7 output channels instead of 32. These layers are linear,
+        so the result is the same.
+        """
         heads: Any = (self.points_head, self.normal_head, self.mask_head)
         for head in heads:
             head.mix_last_level(head.output_blocks[-1].weight)
             head.input_blocks[-1].bias += head.output_blocks[-1].bias
             head.output_blocks[-1] = nn.Identity()
+
+        # The neck now computes the contributions to all heads, and each head only selects its channels.
         from_neck = [head.input_blocks[-1].weight for head in heads]
         self.neck.mix_last_level(torch.cat(from_neck))
         counts = [len(matrix) for matrix in from_neck]
-        for head, own_channels in zip(heads, torch.eye(sum(counts)).split(counts)):
-            head.input_blocks[-1].weight = nn.Parameter(own_channels[..., None, None])
+        for head, selector in zip(heads, torch.eye(sum(counts)).split(counts)):
+            head.input_blocks[-1].weight = nn.Parameter(selector[..., None, None])
 
     def forward(
         self, image: Float[Tensor, "B 3 H W"], num_tokens: int, *, normals: bool = True
     ) -> tuple[Float[Tensor, "B H W 3"], Float[Tensor, "B H W 3"] | None, Float[Tensor, "B H W"], Float[Tensor, " B"]]:
-        """Points up to a shift of z, normals towards the camera, the probability of being valid, and the metric scale; RGB in 0..1.
+        """Predicts point maps, normals, the probability that each pixel is valid, and the metric scale.
 
-        The image is resized to about `num_tokens` patches. `normals=False` saves a fifth of the time.
+        The RGB image in 0..1 is resized to about `num_tokens` patches. The points have an unknown shift along z, and
+        the normals point towards the camera. `normals=False` saves a fifth of the time.
         """
         check_image(image, "MoGe-2")
         size = (image.shape[2], image.shape[3])
@@ -123,7 +132,7 @@ def grid(num_tokens: int, height: int, width: int) -> tuple[int, int]:
 
 
 class Encoder(nn.Module):
-    """DINOv2: the sum of the features after some of its blocks, and its class token."""
+    """MoGe-2's image encoder, which sums the projected features of several DINOv2 blocks."""
 
     image_mean: Tensor
     image_std: Tensor
@@ -139,6 +148,7 @@ class Encoder(nn.Module):
     def forward(
         self, image: Float[Tensor, "B 3 H W"], patches: tuple[int, int]
     ) -> tuple[Float[Tensor, "B C h w"], Float[Tensor, "B C"]]:
+        """Resizes images to a grid of `patches` (rows, columns), and returns their feature map and class token."""
         size = (patches[0] * PATCH, patches[1] * PATCH)
         image = F.interpolate(image, size=size, mode="bilinear", antialias=True)
         features, class_token = self.backbone((image - self.image_mean) / self.image_std, self.blocks)
@@ -147,7 +157,10 @@ class Encoder(nn.Module):
 
 
 class Pyramid(nn.Module):
-    """Five levels. Each enlarges the result of the one before to twice its size and adds an input of its own."""
+    """A convolutional decoder with five resolutions, used as MoGe-2's neck and as each of its heads.
+
+    Each level upsamples the previous one by a factor of two, and adds its own input.
+    """
 
     def __init__(self, inputs: tuple[int, ...], width: int, repeats: int, outputs: int | None = None) -> None:
         super().__init__()
@@ -157,13 +170,13 @@ class Pyramid(nn.Module):
             nn.Sequential(*(Residual(w, w, norms=False) for _ in range(repeats if 0 < level < 4 else 0)))
             for level, w in enumerate(widths)
         )
-        self.resamplers = nn.ModuleList(enlarge(here, there) for here, there in pairwise(widths[:-1]))
+        self.resamplers = nn.ModuleList(enlarge(coarse, fine) for coarse, fine in pairwise(widths[:-1]))
         self.resamplers.append(nn.Sequential(nn.Upsample(scale_factor=2, mode="bilinear"), convolution(*widths[-2:])))
         last = nn.Identity() if outputs is None else nn.Conv2d(widths[-1], outputs, 1)
         self.output_blocks = nn.ModuleList([*(nn.Identity() for _ in LEVELS), last])
 
     def mix_last_level(self, matrix: Float[Tensor, "O C 1 1"]) -> None:
-        """Folds a matrix into the last level, whose output channels become these mixtures of the present ones."""
+        """Folds the 1x1 convolution `matrix` into the highest-resolution layers, as if it were applied after them."""
         for layer in (*self.resamplers[-1].children(), self.input_blocks[-1]):
             if not isinstance(layer, nn.Conv2d):
                 continue

@@ -27,7 +27,11 @@ class PointMaps(NamedTuple):
 
 
 class PointmapVAE(nn.Module):
-    """Encodes a point map as an offset to the latent of its disparity, and decodes the frames of a video together."""
+    """GeometryCrafter's VAE for videos of point maps.
+
+    The encoder predicts a correction to the latent that Stable Video Diffusion's VAE gives for the disparity. The
+    decoder processes several frames together.
+    """
 
     def __init__(
         self,
@@ -59,7 +63,7 @@ class PointmapVAE(nn.Module):
 
 
 class SVDEncoder(nn.Module):
-    """The encoder of Stable Video Diffusion's VAE: mean and log-variance of an unscaled latent."""
+    """The encoder of Stable Video Diffusion's VAE, which returns the mean and log-variance of unscaled latents."""
 
     def __init__(self, *, widths: tuple[int, ...] = (128, 256, 512, 512), layers: int = 2) -> None:
         super().__init__()
@@ -83,7 +87,7 @@ def _encoder(inputs: int, widths: Any, layers: int, *, double_z: bool) -> Encode
 
 
 class Decoder(TemporalDecoder):
-    """Stable Video Diffusion's temporal decoder, with three heads (θ, log z, validity) instead of the RGB head."""
+    """Stable Video Diffusion's temporal VAE decoder, with heads for field of view, log depth and validity."""
 
     def __init__(self, widths: Any, layers: int) -> None:
         super().__init__(LATENT_CHANNELS, block_out_channels=widths, layers_per_block=layers)
@@ -92,19 +96,25 @@ class Decoder(TemporalDecoder):
         self.time_conv_outs = nn.ModuleList(nn.Conv3d(1, 1, (3, 1, 1), padding=(1, 0, 0)) for _ in range(3))
 
     def forward(self, latents: Float[Tensor, "T 4 h w"]) -> list[Float[Tensor, "T 1 H W"]]:
+        """Decodes the latents of a video to three maps: field of view, log depth and the logit of validity."""
         is_image = latents.new_zeros(1, len(latents))  # the blocks read the number of frames from its length
         frames = list(self.mid_block(self.conv_in(latents), is_image).split(1))
         blocks: Any = self.up_blocks
         for block in blocks:
             _apply_in_place([*block.resnets, *(block.upsamplers or ())], frames)
-        return [
-            over_time(torch.stack(_apply_in_place(head, frames.copy()), dim=2))[0].transpose(0, 1)
-            for head, over_time in zip(self.out_blocks, self.time_conv_outs)
-        ]
+
+        maps = []
+        for head, temporal_conv in zip(self.out_blocks, self.time_conv_outs):
+            video = temporal_conv(torch.stack(_apply_in_place(head, frames.copy()), dim=2))
+            maps.append(video[0].transpose(0, 1))
+        return maps
 
 
 def _apply_in_place(layers: Any, frames: list[Tensor]) -> list[Tensor]:
-    """Replaces each frame by its output. Only temporal layers get all frames at once, which more than halves the memory."""
+    """Runs decoder layers on a list of per-frame features, and overwrites the list with their outputs.
+
+    Only the temporal layers get all frames at once, which more than halves the peak memory.
+    """
     for layer in layers:
         is_temporal = isinstance(layer, SpatioTemporalResBlock)
         for t in range(len(frames)):
@@ -119,7 +129,7 @@ def _apply_in_place(layers: Any, frames: list[Tensor]) -> list[Tensor]:
 
 
 def _head(channels: int) -> nn.ModuleList:
-    """Norm, ReLU, 3x3 convolution, video resnet, ReLU, 1x1 convolution; the official files number them so."""
+    """Builds a decoder head with one output channel. The order of its layers matches the official checkpoint."""
     half = channels // 2
     no_time: Any = None
     resnet = SpatioTemporalResBlock(

@@ -55,6 +55,7 @@ class Sam2(nn.Module):
             backbone_channel_list=stages[::-1],
             backbone_feature_sizes=[[size_px // part] * 2 for part in (4, 8, 16)],
         )
+
         self.size_px = size_px
         self.model = Sam2Model(
             Sam2Config(vision_config=vision, prompt_encoder_config=Sam2PromptEncoderConfig(image_size=size_px))
@@ -83,12 +84,12 @@ class Sam2(nn.Module):
     def forward(
         self, embedded: list[Tensor], prompts: Float[Tensor, "N C"]
     ) -> tuple[Float[Tensor, "N M h w"], Float[Tensor, "N M"]]:
-        """Returns mask logits at a quarter of the network's size, and the predicted IoU of each mask.
+        """Segments an embedded image for each prompt, and returns the mask logits and each mask's predicted IoU.
 
-        Prompts are points (C = 2), with three nested masks each, or boxes (C = 4) with one, as fractions of width and
-        height.
+        Prompts are points (C = 2), which give three nested masks each, or boxes (C = 4), which give one. Their
+        coordinates are fractions of the width and height. The masks have a quarter of the network's input size.
         """
         pixels = prompts[None] * self.size_px - 0.5
-        given = {"input_points": pixels[:, :, None]} if prompts.shape[1] == 2 else {"input_boxes": pixels}
-        found = self.model(image_embeddings=embedded, multimask_output=prompts.shape[1] == 2, **given)
-        return found.pred_masks[0], found.iou_scores[0]
+        prompt_inputs = {"input_points": pixels[:, :, None]} if prompts.shape[1] == 2 else {"input_boxes": pixels}
+        outputs = self.model(image_embeddings=embedded, multimask_output=prompts.shape[1] == 2, **prompt_inputs)
+        return outputs.pred_masks[0], outputs.iou_scores[0]

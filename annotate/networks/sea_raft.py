@@ -33,9 +33,9 @@ class SeaRAFT(nn.Module):
     """SEA-RAFT's network. S has 2 blocks in each stage; M and L have 3, 4 and 6. S and M run 4 iterations, and L runs 12."""
 
     def __init__(self, variant: str, *, scale: int = 0, max_volume_mib: int = 4096) -> None:
-        """Images are resized by 2^`scale` first (the Spring settings use -1).
+        """Builds the variant S, M or L, which resizes images by 2^`scale` first (the Spring settings use -1).
 
-        A correlation that takes more than `max_volume_mib` is not kept, but computed in rows of queries at each look-up.
+        A correlation volume larger than `max_volume_mib` is not stored, but recomputed in chunks at each lookup.
         """
         super().__init__()
         if variant not in BLOCKS:
@@ -44,6 +44,7 @@ class SeaRAFT(nn.Module):
         self.iterations = ITERATIONS[variant]
         self.scale = scale
         self.max_volume_mib = max_volume_mib
+
         self.cnet = Encoder(6, BLOCKS[variant])
         self.fnet = Encoder(3, BLOCKS[variant])
         self.init_conv = nn.Conv2d(256, 256, 3, padding=1)
@@ -53,37 +54,42 @@ class SeaRAFT(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SeaRAFT":
-        """Loads the official `.pth` (both names of shared tensors) or safetensors (one of them), or such a state dict.
+        """Loads official SEA-RAFT weights from a `.pth` file, a safetensors file or a state dict.
 
-        Raises InputError naming the keys that are missing, left over, or of the other variant.
+        Raises InputError if keys are missing or unexpected, or if the weights belong to another variant.
         """
         state, name = read_state_dict(weights)
-        deep = any(key.startswith("cnet.layer1.2.") for key in state)
-        if deep != (self.variant != "S") and any(key.startswith("cnet.") for key in state):
-            holds = "M or L" if deep else "S"
-            raise InputError(f"{name}: holds SEA-RAFT {holds}, expected weights of {self.variant}")
+        is_deep = any(key.startswith("cnet.layer1.2.") for key in state)
+        if is_deep != (self.variant != "S") and any(key.startswith("cnet.") for key in state):
+            stored_variant = "M or L" if is_deep else "S"
+            raise InputError(f"{name}: holds SEA-RAFT {stored_variant}, expected weights of {self.variant}")
         return load_strictly(self, _with_aliases(state), name)
 
     def forward(
         self, image1: Num[Tensor, "B 3 H W"], image2: Num[Tensor, "B 3 H W"], *, scale: int | None = None
     ) -> tuple[Float[Tensor, "B 2 H W"], Float[Tensor, "B 4 H W"]]:
-        """Flow from image1 to image2 in pixels, and `info` (2 mixture logits, 2 raw log-scales); RGB in 0..255."""
+        """Estimates the optical flow from `image1` to `image2`, which are RGB in 0..255.
+
+        Returns the flow in pixels, and its uncertainty as a Laplace mixture (2 logits and 2 raw log-scales).
+        """
         size = (image1.shape[-2], image1.shape[-1])
         scale = self.scale if scale is None else scale
         image1 = self.prepare(image1, scale)
         image2 = self.prepare(image2, scale)
+
         features1, features2 = self.fnet(torch.cat((image1, image2))).chunk(2)
         correlation = Correlation(features1, features2, self.max_volume_mib)
         predictions = self.refinements(self.cnet(torch.cat((image1, image2), dim=1)), correlation)
         return self.finish(*self.upsample(*last(predictions)), size, scale)  # only the last one is worth up-sampling
 
     def prepare(self, image: Num[Tensor, "B 3 H W"], scale: int) -> Float[Tensor, "B 3 H8 W8"]:
-        """The network's input: the image scaled, in -1..1, and padded to multiples of 8 by repeating the border."""
+        """Resizes images by 2^`scale`, normalizes them to -1..1, and pads their sides to multiples of 8."""
         if image.is_floating_point() and not torch.isfinite(image).all():  # this check waits for the GPU
             raise InputError("SEA-RAFT was given an image with values that are not finite, expected 0..255")
         image = image.to(self.init_conv.weight.dtype)
         if scale:
             image = F.interpolate(image, scale_factor=2.0**scale, mode="bilinear", align_corners=False)
+
         height, width = image.shape[-2:]
         if min(height, width) < SMALLEST_SIDE:
             raise InputError(
@@ -93,10 +99,14 @@ class SeaRAFT(nn.Module):
         return F.pad(2 * (image / 255) - 1, _padding(height, width), mode="replicate")
 
     def refinements(self, encoded: Float[Tensor, "B 256 h w"], correlation: "Correlation") -> Iterator[Cells]:
-        """The first guess, then the prediction of each iteration."""
+        """Refines the flow iteratively at 1/8 resolution, and yields the initial estimate and each refinement.
+
+        Each item holds the hidden state, the flow, and the parameters of its uncertainty.
+        """
         hidden, context = self.init_conv(encoded).split(128, dim=1)
         flow, info = self._head(hidden)
         yield hidden, flow, info
+
         for _ in range(self.iterations):
             flow = flow.detach()
             taps = correlation(flow).to(hidden.dtype)
@@ -112,24 +122,31 @@ class SeaRAFT(nn.Module):
     def upsample(
         self, hidden: Tensor, flow: Float[Tensor, "B 2 h w"], info: Float[Tensor, "B 4 h w"]
     ) -> tuple[Float[Tensor, "B 2 H8 W8"], Float[Tensor, "B 4 H8 W8"]]:
-        """Flow in pixels, and info. Each pixel is a convex combination of the 3x3 cells around its own."""
+        """Upsamples the flow and its uncertainty `info` eightfold, with RAFT's learned convex upsampling.
+
+        Each pixel is a convex combination of the 3x3 coarse cells around it. The returned flow is in pixels.
+        """
         weights = 0.25 * self.upsample_weight(hidden).float()
         batch, _, height, width = weights.shape
         weights = weights.view(batch, 1, 9, 64, height * width).softmax(dim=2)
-        around = F.unfold(torch.cat((8 * flow, info), dim=1), 3, padding=1)
-        around = around.view(batch, 6, 9, 1, height * width)
-        full = weights[:, :, 0] * around[:, :, 0]
+        neighbors = F.unfold(torch.cat((8 * flow, info), dim=1), 3, padding=1)
+        neighbors = neighbors.view(batch, 6, 9, 1, height * width)
+
+        upsampled = weights[:, :, 0] * neighbors[:, :, 0]
         for neighbor in range(1, 9):
-            full.addcmul_(weights[:, :, neighbor], around[:, :, neighbor])
-        full = full.reshape(batch, 6 * 64, height, width)
-        full = F.pixel_shuffle(full, 8)
-        return full[:, :2], full[:, 2:]
+            upsampled.addcmul_(weights[:, :, neighbor], neighbors[:, :, neighbor])
+        upsampled = upsampled.reshape(batch, 6 * 64, height, width)
+        upsampled = F.pixel_shuffle(upsampled, 8)
+        return upsampled[:, :2], upsampled[:, 2:]
 
     @staticmethod
     def finish(
         flow: Float[Tensor, "B 2 H8 W8"], info: Float[Tensor, "B 4 H8 W8"], size: tuple[int, int], scale: int
     ) -> tuple[Float[Tensor, "B 2 H W"], Float[Tensor, "B 4 H W"]]:
-        """Crops the padding and undoes the scale, to exactly the size of the images (the official code loses odd rows)."""
+        """Restores the flow and its uncertainty `info` to the original image size, undoing padding and resizing.
+
+        Unlike the official code, this loses no row or column of an odd size.
+        """
         height, width = (math.floor(side * 2.0**scale) for side in size)
         left, _, top, _ = _padding(height, width)
         flow = flow[..., top : top + height, left : left + width]
@@ -165,10 +182,9 @@ def volume_mib(height: int, width: int, scale: int) -> float:
 
 
 class Correlation:
-    """Dot products of every cell of image 1 with every cell of image 2 at four resolutions, looked up around a flow.
+    """RAFT's all-pairs correlation pyramid between two feature maps, in float32.
 
-    Always in float32. If they do not fit into `max_volume_mib`, they are not kept: each look-up computes them again, some rows of
-    queries at a time, with the same result.
+    If it does not fit into `max_volume_mib`, each lookup recomputes it in chunks, with the same result.
     """
 
     def __init__(
@@ -180,7 +196,7 @@ class Correlation:
         *,
         radius: int = RADIUS,
     ) -> None:
-        """`finest` are the products at full resolution where they are known already: those of the swapped pair, transposed."""
+        """Builds the pyramid. `finest` can supply its first level, which is the transpose of the swapped pair's."""
         batch, channels, self.height, self.width = features1.shape
         self.radius = radius
         cells = self.height * self.width
@@ -188,6 +204,7 @@ class Correlation:
         self.targets = [features2.float()]
         for _ in range(LEVELS - 1):
             self.targets.append(F.avg_pool2d(self.targets[-1], 2))
+
         row_bytes = 4 * batch * sum(target[0, 0].numel() for target in self.targets)
         self.rows = max(1, min(cells, max_volume_mib * 2**20 // row_bytes))
         self.kept = self._volumes(slice(None), finest) if self.rows == cells else None
@@ -198,10 +215,11 @@ class Correlation:
         return self.kept[0].flatten(2) if self.kept else None
 
     def __call__(self, flow: Float[Tensor, "B 2 h w"]) -> Float[Tensor, "B N h w"]:
-        """Level by level, the taps around (grid + flow) / 2^level: 9x9 with a radius of 4. x is the slow axis of the taps."""
+        """Samples each level in a window around (grid + flow) / 2^level. x is the slow axis within a window."""
         x = flow[:, 0] + torch.arange(self.width, device=flow.device, dtype=flow.dtype)
         y = flow[:, 1] + torch.arange(self.height, device=flow.device, dtype=flow.dtype)[:, None]
         x, y = x.flatten(1), y.flatten(1)
+
         parts = []
         for start in range(0, x.shape[1], self.rows):
             rows = slice(start, start + self.rows)
@@ -224,12 +242,14 @@ class Correlation:
 
 
 def _read_taps(volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"], radius: int) -> Float[Tensor, "B R N"]:
-    """The volume at (x, y) and up to `radius` cells away along each axis: bilinear, 0 outside.
+    """Bilinearly samples a correlation volume in a window of `radius` around each (x, y), with zeros outside.
 
-    All taps of a query lie at the same fraction of a cell, so each cell is fetched once and mixed along x, then along y.
+    All samples of a window have the same fractional offset, so each cell is fetched once and interpolated along x, then
+    along y.
     """
     height, width = volume.shape[2:]
     offsets = torch.arange(-radius, radius + 2, device=x.device)
+
     # Beyond these bounds all cells are outside. Clamping keeps extreme flow from overflowing the integers.
     left = x.floor().clamp(-2 * radius, width + 2 * radius)
     top = y.floor().clamp(-2 * radius, height + 2 * radius)
@@ -238,6 +258,7 @@ def _read_taps(volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"],
     index = columns.clamp(0, width - 1) + width * rows.clamp(0, height - 1)
     cells = volume.flatten(2).gather(2, index.flatten(2)) * inside
     cells = cells.unflatten(2, (len(offsets), len(offsets)))
+
     along_x = (x - left).clamp(0, 1)[..., None, None]
     along_y = (y - top).clamp(0, 1)[..., None, None]
     cells = torch.lerp(cells[:, :, :-1], cells[:, :, 1:], along_x)
@@ -262,7 +283,7 @@ class Encoder(nn.Module):
 
 
 class ResidualBlock(nn.Module):
-    """torchvision's residual block, but with a ReLU before the sum. `bn3` and `downsample.1` are one module with two names."""
+    """A ResNet basic block with an extra ReLU before the sum. `bn3` and `downsample.1` are the same module."""
 
     def __init__(self, in_channels: int, channels: int, stride: int) -> None:
         super().__init__()
@@ -282,7 +303,10 @@ class ResidualBlock(nn.Module):
 
 
 class Update(nn.Module):
-    """One iteration: two ConvNeXt blocks (no GRU) update the hidden state from the context, the taps and the flow."""
+    """SEA-RAFT's recurrent update, in which two ConvNeXt blocks take the place of RAFT's GRU.
+
+    It updates the hidden state from the context features, the correlation samples (`taps`) and the current flow.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -297,6 +321,8 @@ class Update(nn.Module):
 
 
 class MotionEncoder(nn.Module):
+    """Encodes the correlation samples (`taps`) and the current flow into motion features, as in RAFT."""
+
     def __init__(self) -> None:
         super().__init__()
         self.convc1 = nn.Conv2d(LEVELS * (2 * RADIUS + 1) ** 2, 256, 1)
@@ -312,7 +338,7 @@ class MotionEncoder(nn.Module):
 
 
 class Refine(nn.Module):
-    """A ConvNeXt block of 3·channels, then a projection to `channels`, without an outer residual."""
+    """A ConvNeXt block on `3 * channels` inputs, followed by a projection to `channels`."""
 
     def __init__(self, channels: int, hidden: int = 512) -> None:
         super().__init__()

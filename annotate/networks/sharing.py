@@ -29,17 +29,21 @@ _side: ContextVar["Host | Client | None"] = ContextVar("side", default=None)
 
 
 def shareable(load: Callable[P, Model]) -> Callable[P, Model]:
-    """Marks a function that loads a model. Its name and the `repr` of its arguments must identify the model.
+    """Decorates a function that loads a model, so that several worker processes can share one loaded copy.
 
-    The model is a callable that keeps nothing from one clip to the next. Its arguments are positional. They and its result can be
-    pickled, unless the result is a function. If it is an `Annotate`, it must not call the flow model.
+    The function's name and the `repr` of its arguments must identify the model. The model must be a callable with
+    positional arguments that keeps no state from one clip to the next. Its arguments and its result must be picklable,
+    unless the result is a function. If it is an `Annotate`, it must not call the flow model.
     """
 
     @functools.wraps(load)
     def load_once(*args: P.args, **kwargs: P.kwargs) -> Model:
         side = _side.get()
-        here = functools.partial(load, *args, **kwargs)
-        return here() if side is None else side.load(f"{load.__module__}.{load.__qualname__}{args}{kwargs}", here)
+        load_locally = functools.partial(load, *args, **kwargs)
+        if side is None:
+            return load_locally()
+        model_name = f"{load.__module__}.{load.__qualname__}{args}{kwargs}"
+        return side.load(model_name, load_locally)
 
     vars(load_once)["is_shareable"] = True
     return load_once
@@ -47,7 +51,11 @@ def shareable(load: Callable[P, Model]) -> Callable[P, Model]:
 
 @contextlib.contextmanager
 def loading_through(side: "Host | Client | None") -> Iterator[None]:
-    """Within this block, shareable models are loaded into this host, or taken from the host of this client."""
+    """Sets how `@shareable` functions load their models within this block.
+
+    A `Host` loads each model and keeps it for other processes. A `Client` returns a proxy of its host's copy. With
+    None, models are loaded as usual.
+    """
     token = _side.set(side)
     try:
         yield
@@ -61,6 +69,8 @@ Calls = tuple[tuple[uuid.UUID, tuple[Any, ...]], ...]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Request:
+    """A worker's request to call a model that is loaded in another process, the host."""
+
     model: str
     calls: Calls = ()
     """The calls to make. A request without any only asks whether the host has the model."""
@@ -83,7 +93,7 @@ class _Forgotten:
 
 
 class Host:
-    """The loaded models of the network process."""
+    """Keeps one loaded copy of each shared model, and runs the calls that worker processes send to it."""
 
     def __init__(self) -> None:
         self._models: dict[str, Any] = {}
@@ -95,7 +105,7 @@ class Host:
         return self._models[name]
 
     def __call__(self, worker: int, request: Request) -> Any:
-        """The result of a request, or the exception that it raised. Raises an error itself only if the GPU is unusable."""
+        """Returns the result of a request, or the exception that it raised. Raises only if the GPU is unusable."""
         try:
             answer = self._answer(worker, request)
         except Exception as error:
@@ -104,12 +114,19 @@ class Host:
         return answer
 
     def _answer(self, worker: int, request: Request) -> Any:
+        """Runs a worker's chain of calls on a shared model, and returns the last result, or None for an unknown model.
+
+        A result that is a function stays in this process for later calls, and the worker gets a placeholder.
+        """
         if request.model not in self._models:
             return None
-        known = self._functions.get(worker, {})
-        functions = self._functions[worker] = {call: known[call] for call in request.in_use & known.keys()}
+
+        # Release the functions that the worker no longer holds.
+        previous = self._functions.get(worker, {})
+        functions = self._functions[worker] = {call: previous[call] for call in request.in_use & previous.keys()}
         if request.after is not None and request.after not in functions:
             return _Forgotten()
+
         result = self._models[request.model] if request.after is None else functions[request.after]
         for call, arguments in request.calls:
             result = functions[call] if call in functions else _call(result, arguments)
@@ -119,13 +136,14 @@ class Host:
 
 
 def _call(model: Any, arguments: tuple[Any, ...]) -> Any:
+    """Calls a shared model for a worker. If it labels a clip, only the changed fields are returned, as a dictionary."""
     match arguments:
-        case (AnnotatedClip() as clip,):  # of a returned clip, only the new labels are sent back
-            done = model(clip, NoFlow())
-            if not isinstance(done, AnnotatedClip):
-                return done
+        case (AnnotatedClip() as clip,):
+            result = model(clip, NoFlow())
+            if not isinstance(result, AnnotatedClip):
+                return result
             names = (field.name for field in fields(clip))
-            return {name: getattr(done, name) for name in names if getattr(done, name) is not getattr(clip, name)}
+            return {name: getattr(result, name) for name in names if getattr(result, name) is not getattr(clip, name)}
         case _:
             with in_network() if hasattr(model, "source") else contextlib.nullcontext():  # as `RetryingFlow` counts it
                 return model(*arguments)
@@ -141,13 +159,17 @@ class NoFlow:
 
 
 def _picklable(error: BaseException, max_causes: int = 8) -> BaseException:
-    """A copy of the exception with its traceback as a note, as an instance of its nearest class that survives pickling."""
+    """Copies an exception so that it can be sent to another process, with its causes and its traceback as a note.
+
+    If its class does not survive pickling, the copy has the nearest base class that does.
+    """
     for kind in type(error).__mro__:
         with contextlib.suppress(Exception):
             copy = pickle.loads(pickle.dumps(error if kind is type(error) else kind(str(error))))
             if isinstance(copy, Exception):
                 copy.add_note(f"In the network process:\n{''.join(traceback.format_exception(error))}")
-                if max_causes and isinstance(cause := error.__cause__ or error.__context__, Exception):
+                cause = error.__cause__ or error.__context__
+                if max_causes and isinstance(cause, Exception):
                     vars(copy)["remote_cause"] = _picklable(cause, max_causes - 1)  # pickle drops `__cause__`
                 return copy
     raise error
@@ -161,13 +183,19 @@ def _restore_causes(error: BaseException) -> BaseException:
 
 
 def _check_gpu() -> None:
-    """CUDA reports errors late, and an annotator may catch them. The call that broke the GPU must fail, not the next one."""
+    """Raises any pending CUDA error, so that the call that broke the GPU fails, and not the next one.
+
+    CUDA reports errors late, and an annotator may catch them.
+    """
     if (torch := sys.modules.get("torch")) and torch.cuda.is_initialized():
         torch.cuda.synchronize()
 
 
 class Client:
-    """A worker's access to the models of a host. `send` delivers a request and returns the answer."""
+    """Lets a worker call models that are loaded in another process, the host.
+
+    `send` delivers a request to the host and returns the answer.
+    """
 
     def __init__(self, send: Callable[[Request], Any]) -> None:
         self._send = send
@@ -179,12 +207,18 @@ class Client:
         return self.ask(name, ()) or load()
 
     def ask(self, model: str, calls: Calls) -> Any:
+        """Calls a model in the host process, and returns the result or raises the call's exception.
+
+        `calls` is a chain such as `model(a)(b)`. Only its last call is sent, unless the host has lost the intermediate
+        result. A result that is a function is returned as a proxy.
+        """
         with self._lock:  # a stage may ask from several threads
             in_use = frozenset(call for remote in self._remotes for call, _ in remote.calls)
             after = calls[-2][0] if len(calls) > 1 else None
             answer = self._send(Request(model=model, calls=calls[-1:], after=after, in_use=in_use))
             if isinstance(answer, _Forgotten):
                 answer = self._send(Request(model=model, calls=calls, in_use=in_use))
+
             if isinstance(answer, Exception):
                 raise _restore_causes(answer)
             if isinstance(answer, _Function):
@@ -195,7 +229,7 @@ class Client:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Remote:
-    """A model in the host, or the function that these calls to it returned."""
+    """A callable proxy for a model in another process, or for a function that `calls` to that model returned."""
 
     client: Client
     model: str

@@ -40,12 +40,12 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDUNet":
-        """Loads the official safetensors. Raises InputError naming the keys that differ, or the other variant."""
+        """Loads the official UNet weights. Raises InputError if their keys or their input channels do not match."""
         state, name = read_state_dict(weights)
-        first = state.get("conv_in.weight")
-        if first is not None and first.shape[1] != self.conv_in.in_channels:
+        input_weight = state.get("conv_in.weight")
+        if input_weight is not None and input_weight.shape[1] != self.conv_in.in_channels:
             raise InputError(
-                f"{name}: holds a UNet of {first.shape[1]} input channels, expected {self.conv_in.in_channels}. The "
+                f"{name}: holds a UNet of {input_weight.shape[1]} input channels, expected {self.conv_in.in_channels}. The "
                 "weights must match depth.variant: `determ` has 8 channels, and `diff` has 12."
             )
         return load_strictly(self, state, name)
@@ -57,7 +57,10 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         images: Float[Tensor, "B T E"],
         time_ids: Float[Tensor, "B 3"],
     ) -> Float[Tensor, "B T 4 h w"]:
-        """The UNet's prediction. `images` are CLIP embeddings; `time_ids` are frame rate, motion bucket and noise augmentation."""
+        """Runs the UNet on video latents, with each frame conditioned on its own CLIP embedding in `images`.
+
+        `time_ids` holds Stable Video Diffusion's frame rate, motion bucket and noise augmentation.
+        """
         self._images = images.flatten(0, 1)[:, None]
         return super().forward(sample, timestep, images[:, :1], time_ids, return_dict=False)[0]
 

@@ -73,7 +73,7 @@ def folder() -> Path:
 
 @dataclass(frozen=True, kw_only=True)
 class Network:
-    """One published set of weights."""
+    """Describes the published weights of a network: where to get them, their license, and how to load them."""
 
     name: str
     source: str
@@ -119,7 +119,10 @@ class Network:
 
     @property
     def place(self) -> Path:
-        """The path where a user can put the file. For a hub ID with a `cache`, it is the repository's folder in that cache."""
+        """The local path at which the weights are expected, and where a user can put them by hand.
+
+        For a hub ID with a `cache`, it is the repository's folder in that cache.
+        """
         if self.cache is not None:
             return self.cache / (self.file if self.is_url else f"models--{self.source.replace('/', '--')}")
         if self.is_pretrained:
@@ -151,7 +154,10 @@ def needed(recipe: Config) -> Iterator[tuple[str, HasStages, Network]]:
 
 
 def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network, ...]:
-    """The weights that transformers downloads for a model: none for a folder, and with 0 bytes if their size is not known."""
+    """Describes the download that a `transformers` model needs, as a tuple of one entry.
+
+    The tuple is empty if `model` is a local folder or no valid hub ID. An unknown size is given as 0 bytes.
+    """
     if Path(model).is_dir() or not re.fullmatch(r"(\w[\w.-]*/)?\w[\w.-]*", model):
         return ()
     return (
@@ -177,7 +183,10 @@ def find(network: Network) -> Path | None:
 
 
 def _cached_commits(source: str) -> list[str]:
-    """The commits of a repository in the hub's cache, the newest first. A download by commit leaves no branch that names it."""
+    """Lists the commits of a repository in the hub's cache, the newest first.
+
+    A download by commit leaves no branch name under which it could be found.
+    """
     from huggingface_hub import constants
 
     snapshots = Path(constants.HF_HUB_CACHE, f"models--{source.replace('/', '--')}", "snapshots").glob("*")
@@ -185,13 +194,16 @@ def _cached_commits(source: str) -> list[str]:
 
 
 def _find_as_named(network: Network) -> Path | None:
+    """Looks for a network's weights at their expected local path, then under their revision in the hub's cache."""
     if network.is_pretrained:
         return _find_pretrained(network)
+
     for name in filter(None, (network.place.name, network.other_file)):
         if (path := network.place.with_name(name)).is_file():
             return path
     if network.is_file or network.is_url:
         return None
+
     from huggingface_hub import try_to_load_from_cache
 
     cached = [
@@ -210,7 +222,10 @@ def _find_pretrained(network: Network) -> Path | None:
 
 
 def files_at(path: Path) -> list[Path]:
-    """The weight files at a path that `find` returned, or in a model's folder; none if a file of a split checkpoint is missing."""
+    """Lists the weight files in a `transformers` model folder, or returns `[path]` if the path is no folder.
+
+    The list is empty if the folder has no weights, or lacks a file of a sharded checkpoint.
+    """
     if not path.is_dir():
         return [path]
     for name in ("model.safetensors", "pytorch_model.bin"):
@@ -229,16 +244,18 @@ def size_at(path: Path) -> int:
 
 
 def get_pretrained(model: str, revision: str | None) -> str:
-    """The folder for `from_pretrained`, given a folder or a hub id. Downloads the model as `get` does."""
-    return next((str(get(network)) for network in hub_weights(model, revision, "")), model)
+    """Returns the folder for `from_pretrained`, given a folder or a hub ID. Downloads the model if needed."""
+    networks = hub_weights(model, revision, "")
+    return str(get(networks[0])) if networks else model
 
 
 def load_pretrained(auto_class: Any, folder: str, **options: Any) -> Any:
-    """Loads a network of transformers. Raises InputError for missing weights, which the library would leave random."""
+    """Loads a `transformers` model. Raises InputError for missing weights, which the library would leave random."""
     net, report = auto_class.from_pretrained(folder, output_loading_info=True, **options)
-    if missing := sorted(name for name in report["missing_keys"] if not _NEVER_USED.search(name)):
-        found = f"its checkpoint lacks weights of {type(net).__name__} ({len(missing)}, such as {missing[0]})"
-        raise InputError(f"{found}; use a checkpoint that was trained for this task")
+    missing = sorted(name for name in report["missing_keys"] if not _NEVER_USED.search(name))
+    if missing:
+        problem = f"its checkpoint lacks weights of {type(net).__name__} ({len(missing)}, such as {missing[0]})"
+        raise InputError(f"{problem}; use a checkpoint that was trained for this task")
     return net
 
 
@@ -257,6 +274,7 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
         return path
     if network.is_file:
         raise InputError(f"{network.name}: the weights file {network.source} does not exist")
+
     download = _from_url if network.is_url else _from_hub
     try:
         with _reporting_progress():
@@ -267,17 +285,20 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
         reason = " ".join(str(error).split()).split(". ")[0][:160]
         if network.signed and not isinstance(error, OSError | InputError):  # it may quote the address
             reason = "the address is invalid, or has a login, which is not supported"
-        of_hub = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
-        server, what = ("its server", network.source) if network.is_url else ("the hub", of_hub)
+        hub_files = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
+        server, wanted_files = ("its server", network.source) if network.is_url else ("the hub", hub_files)
         raise InputError(
             f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `{fetch_command}` "
-            f"with an internet connection, or put {what} at {network.place}"
+            f"with an internet connection, or put {wanted_files} at {network.place}"
         ) from None
 
 
 @contextlib.contextmanager
 def _reporting_progress() -> Iterator[None]:
-    """Keeps a download from counting against a worker's time for loading. One that stalls ends by its client's own timeout."""
+    """Sends heartbeats from a background thread, so that a long download does not make the worker time out.
+
+    A download that stalls is still ended by the timeout of its HTTP client.
+    """
     is_done = threading.Event()
 
     def report() -> None:
@@ -292,7 +313,10 @@ def _reporting_progress() -> Iterator[None]:
 
 
 def _download_pretrained(network: Network) -> Path:
-    """Downloads a model of transformers. The weights come last and in one format only, so a folder that has them is complete."""
+    """Downloads a `transformers` model from the Hugging Face Hub, and returns its folder.
+
+    The weights come last and in one format only, so a folder that has them is complete.
+    """
     from huggingface_hub import snapshot_download
 
     snapshot_download(network.source, revision=network.revision, ignore_patterns=_NOT_SETTINGS)
@@ -306,6 +330,7 @@ def _download_pretrained(network: Network) -> Path:
 
 
 def _from_hub(network: Network) -> Path:
+    """Downloads a network's weights and accompanying files from the Hugging Face Hub, and returns the weights' path."""
     from huggingface_hub import hf_hub_download
 
     if network.is_pretrained:
@@ -317,6 +342,7 @@ def _from_hub(network: Network) -> Path:
 
 
 def _from_url(network: Network) -> Path:
+    """Downloads a weights file atomically, and returns its path. Rejects truncated downloads and HTML pages."""
     from huggingface_hub import constants
 
     if constants.HF_HUB_OFFLINE:
@@ -346,9 +372,12 @@ def _from_url(network: Network) -> Path:
 
 
 def ask_hub(network: Network) -> Any:
-    """The hub's metadata of the file. Raises NotFound with the cause if it is not offered, or this machine is offline.
+    """Fetches the metadata of a weights file, such as its commit, from the Hugging Face Hub.
 
-    Raises InputError for a fault that should be repaired, and StorageError if the hub stays busy or silent.
+    Raises:
+        NotFound: If the hub does not offer the file, or this machine is offline.
+        InputError: If the revision does not exist, or the hub's certificate is not trusted.
+        StorageError: If the hub stays busy or silent.
     """
     from huggingface_hub import constants, get_hf_file_metadata, hf_hub_url
 
@@ -364,9 +393,9 @@ def ask_hub(network: Network) -> Any:
 
 
 def find_revision(network: Network) -> str | None:
-    """The commit of the hub from which this machine has the weights, or would get them; None if it is not known."""
+    """Returns the hub commit of the cached weights, or the one that a download would get. None means unknown."""
     if (path := find(network)) is not None:
-        return next((each.name for each in (path, *path.parents) if each.parent.name == "snapshots"), None)
+        return next((ancestor.name for ancestor in (path, *path.parents) if ancestor.parent.name == "snapshots"), None)
     try:
         return ask_hub(network).commit_hash
     except NotFound:
@@ -384,9 +413,10 @@ def _with_pin(network: Network) -> Network:
 
 
 def check(network: Network, path: Path) -> None:
-    """Compares a file's keys and shapes with the network, without reading its values. Raises InputError if they differ.
+    """Checks that a weights file has the keys and shapes of the network, without reading its values.
 
-    For weights that transformers or an external model loads, only the file format is checked.
+    Raises InputError if it does not. For weights that transformers or an external model loads, only the file format is
+    checked.
     """
     import torch
 
@@ -401,6 +431,7 @@ def check(network: Network, path: Path) -> None:
                     f"{file}: is damaged, expected the weights of {network.name}; delete it and fetch it again"
                 )
         return
+
     with torch.device("meta"):
         empty = network.build()
     try:
@@ -416,15 +447,18 @@ def _is_torch_file(path: Path) -> bool:
 
 
 def device_of(gpus: float) -> str:
-    """Returns the device for an annotator that needs this fraction of a GPU. Raises InputError if there is none."""
+    """Returns "cuda" if `gpus`, the requested fraction of a GPU, is positive, and "cpu" otherwise.
+
+    Raises InputError if a GPU is requested but none is usable.
+    """
     if gpus <= 0:
         return "cpu"
     if device.default().type != "cuda":
-        none = (
+        no_gpu_message = (
             f"an annotator asks for {gpus:g} GPUs, but this process sees none. To run it on the CPU, set its "
             "option gpus=0, as in --set depth.gpus=0."
         )
-        raise InputError(device.why_unusable() or none)
+        raise InputError(device.why_unusable() or no_gpu_message)
     return "cuda"
 
 

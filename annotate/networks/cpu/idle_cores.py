@@ -18,14 +18,17 @@ Result = TypeVar("Result")
 
 
 def map_frames(run: Callable[[Item], Result], items: Sequence[Item], *, on_cpu: bool) -> list[Result]:
-    """The results of `run`, in the order of the items. It must not change anything that its calls share."""
+    """Applies `run` to each item, in parallel threads if the work is on the CPU and some cores are idle.
+
+    The results keep the order of the items. `run` must not change any state that its calls share.
+    """
     import torch
 
     threads = torch.get_num_threads()
-    at_once = min(len(items), MAX_AT_ONCE, free_cores() // threads) if on_cpu else 1
-    if at_once <= 1:
+    num_parallel = min(len(items), MAX_AT_ONCE, free_cores() // threads) if on_cpu else 1
+    if num_parallel <= 1:
         return [run(item) for item in items]
-    with in_network(), ThreadPoolExecutor(at_once, initializer=torch.set_num_threads, initargs=(threads,)) as pool:
+    with in_network(), ThreadPoolExecutor(num_parallel, initializer=torch.set_num_threads, initargs=(threads,)) as pool:
         return list(pool.map(run, items))
 
 

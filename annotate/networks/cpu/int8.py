@@ -42,7 +42,7 @@ def precision_on(device: str) -> str:
 
 
 def quantize(*nets: nn.Module) -> None:
-    """Replaces the large linear layers and convolutions within these networks, which then run only on a CPU."""
+    """Replaces the large linear layers and convolutions of these networks by int8 versions, which need a CPU."""
     for net in nets:
         for name, layer in net.named_children():
             if type(layer) is nn.Linear and min(layer.weight.shape) >= MIN_CHANNELS:
@@ -60,9 +60,13 @@ def _is_worth_it(layer: nn.Conv2d) -> bool:
 
 
 class _Layer(nn.Module):
-    """A quantized layer. The input `low + step * levels` gives `step * (weights @ levels) + low * sum(weights) + bias`."""
+    """The base class of layers with int8 weights.
+
+    A quantized input `low + step * levels` gives the output `step * (weights @ levels) + low * sum(weights) + bias`.
+    """
 
     def _quantize_weights(self, layer: nn.Linear | nn.Conv2d) -> Int8[Tensor, "O I *kernel"]:
+        """Returns the layer's weights in int8, and stores their per-channel scales and sums, and the bias."""
         rows = layer.weight.detach().flatten(1)
         self._scales = torch.maximum(rows.amax(1), -rows.amin(1)).clamp_(min=1e-20) / MAX_WEIGHT
         self._zero_points = torch.zeros(len(rows), dtype=torch.int64)
@@ -73,7 +77,7 @@ class _Layer(nn.Module):
 
 
 class Linear(_Layer):
-    """`nn.Linear` with a range of inputs for each token."""
+    """An int8 replacement for `nn.Linear` on the CPU, which dynamically quantizes each input token."""
 
     def __init__(self, layer: nn.Linear) -> None:
         super().__init__()
@@ -89,7 +93,10 @@ class Linear(_Layer):
 
 
 class Conv2d(_Layer):
-    """`nn.Conv2d` with a range of inputs for each image. Its output is channels last."""
+    """An int8 replacement for `nn.Conv2d` on the CPU, which dynamically quantizes each input image.
+
+    Its output has the channels-last memory format.
+    """
 
     def __init__(self, layer: nn.Conv2d) -> None:
         super().__init__()
@@ -100,7 +107,7 @@ class Conv2d(_Layer):
         self._packed_for = lru_cache(PACKED_SHAPES)(self._pack)
 
     def _pack(self, input_shape: torch.Size) -> Tensor:
-        """Weights that were packed for another shape are repacked in every call, which can take ten times as long."""
+        """Packs the weights for an input shape. Otherwise oneDNN repacks them in each call, up to ten times slower."""
         return torch.ops.onednn.qconv_prepack(self._weights, self._scales, 1.0, 0, *self._geometry, input_shape)
 
     def forward(self, x: Float32[Tensor, "B I H W"]) -> Float32[Tensor, "B O h w"]:
@@ -108,14 +115,16 @@ class Conv2d(_Layer):
         return outputs[0] if len(outputs) == 1 else torch.cat(outputs)
 
     def _convolve(self, image: Float32[Tensor, "1 I H W"]) -> Float32[Tensor, "1 O h w"]:
+        """Quantizes one image to 8 bits, convolves it with the int8 weights, and returns the result in float32."""
         low, high = image.amin().clamp(max=0), image.amax().clamp(min=0)
         step = (high - low).clamp(min=1e-12) / (MAX_INPUT - 1)  # one level is spare, so that 0 can have its own
-        zero = (-low / step).ceil().nan_to_num()
-        levels = _levels(image, -zero * step, step)
+        zero_point = (-low / step).ceil().nan_to_num()
+        levels = _levels(image, -zero_point * step, step)
         if any(self._padding):  # oneDNN's own padding with a zero point is a fifth slower
-            levels = F.pad(levels, self._padding, value=int(zero))
+            levels = F.pad(levels, self._padding, value=int(zero_point))
+
         weights = (self._packed_for(levels.shape), self._scales * step, self._zero_points)
-        bias = self._bias - zero * step * self._sums
+        bias = self._bias - zero_point * step * self._sums
         return torch.ops.onednn.qconv_pointwise(levels, 1.0, 0, *weights, bias, *self._geometry, *_AS_FLOAT)
 
 

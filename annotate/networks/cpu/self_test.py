@@ -8,9 +8,10 @@ from torch import Tensor, nn
 
 
 def agrees(convert: Callable[[Any], nn.Module], layer: nn.Module, shape: tuple[int, ...], tolerance: float) -> bool:
-    """Whether `convert(layer)` runs on an input of this shape, and gives the layer's output within a relative tolerance.
+    """Checks that an optimized layer, `convert(layer)`, runs and matches the original on a random input of `shape`.
 
-    The layer is on the device `meta`. It gets its weights here, so that the global random generator is left alone.
+    `tolerance` is relative. `layer` must be on the meta device. It gets random weights here, from a generator of its
+    own, so that the global random state does not change.
     """
     generator = torch.Generator().manual_seed(0)
 

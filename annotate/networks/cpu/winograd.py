@@ -28,7 +28,7 @@ def _kernels_work() -> bool:
 
 
 def convert(*nets: nn.Module) -> None:
-    """Replaces the wide 3x3 convolutions that repeat the border within these networks, which then run only on a CPU."""
+    """Replaces wide 3x3 convolutions with replicate padding by faster Winograd convolutions, which need a CPU."""
     for net in nets:
         for name, layer in net.named_children():
             if type(layer) is nn.Conv2d and _fits(layer):
@@ -44,7 +44,7 @@ def _fits(layer: nn.Conv2d) -> bool:
 
 
 class Conv2d(nn.Module):
-    """A 3x3 `nn.Conv2d` that repeats the border. Its output is channels first."""
+    """A 3x3 convolution with replicate padding that uses NNPACK's Winograd kernel. Its output is channels first."""
 
     def __init__(self, layer: nn.Conv2d) -> None:
         super().__init__()
@@ -54,5 +54,5 @@ class Conv2d(nn.Module):
     def forward(self, x: Float32[Tensor, "B I H W"]) -> Float32[Tensor, "B O H W"]:
         padded = F.pad(x.contiguous(), (1, 1, 1, 1), "replicate")
         # NNPACK takes another algorithm for a batch, which rounds differently
-        outputs = [torch._nnpack_spatial_convolution(one, self._weight, self._bias, 0) for one in padded.split(1)]
+        outputs = [torch._nnpack_spatial_convolution(image, self._weight, self._bias, 0) for image in padded.split(1)]
         return outputs[0] if len(outputs) == 1 else torch.cat(outputs)

@@ -32,15 +32,15 @@ class Prediction(NamedTuple):
 
 
 def choose_head(net: Any, votes: Sequence[int]) -> int:
-    """The metric head for a clip whose frames chose these. The outdoor head is the one that reaches farthest."""
-    by_reach = sorted(set(votes), key=lambda head: net.config.bin_configurations[head]["max_depth"])
-    is_outdoors = votes.count(by_reach[-1]) >= MIN_OUTDOOR_SHARE * len(votes)
-    return by_reach[-1] if is_outdoors else by_reach[0]
+    """Chooses ZoeDepth's indoor or outdoor head for a whole clip, given the head that each frame voted for."""
+    by_max_depth = sorted(set(votes), key=lambda head: net.config.bin_configurations[head]["max_depth"])
+    is_outdoors = votes.count(by_max_depth[-1]) >= MIN_OUTDOOR_SHARE * len(votes)
+    return by_max_depth[-1] if is_outdoors else by_max_depth[0]
 
 
 @contextmanager
 def use_head(net: Any, head: int) -> Iterator[None]:
-    """Makes the network use this metric head, whichever its classifier prefers."""
+    """Forces ZoeDepth to use one metric head (indoor or outdoor) within this block, overriding its classifier."""
 
     def overrule(module: torch.nn.Module, inputs: Any, logits: Tensor) -> Tensor:
         forced = torch.zeros_like(logits)
@@ -52,7 +52,10 @@ def use_head(net: Any, head: int) -> Iterator[None]:
 
 
 def tune_for_cpu(net: Any) -> None:
-    """Speeds the network up for a CPU, in place. The metric head's bins stay float32: rounded depth turns surfaces into stairs."""
+    """Speeds ZoeDepth up for a CPU, in place, with int8 layers and cached position biases.
+
+    The metric head stays float32, because quantized depth turns smooth surfaces into stairs.
+    """
     if int8.is_fast():
         int8.quantize(net.backbone, net.neck, net.relative_head)
     for parameter in net.parameters():  # while one tensor is mapped from the file, the whole file stays in memory
@@ -71,7 +74,7 @@ def predict(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Pred
 
 
 def predict_small(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Prediction:
-    """Predicts from a smaller input with a narrow margin, for a CPU."""
+    """Predicts metric depth with ZoeDepth at a reduced resolution and with little padding, to save time on a CPU."""
     height, width = (side - 2 * MARGIN_PX for side in small_size(rgb.shape[1], rgb.shape[2]))
     options = {"do_pad": False, "keep_aspect_ratio": False, "size": {"height": height, "width": width}}
     images = processor(images=list(rgb), return_tensors="pt", **options).pixel_values
