@@ -33,7 +33,7 @@ def bikes() -> str:
 
 
 def scene(count: int, seed: int, height: int = 96, width: int = 128) -> list[np.ndarray]:
-    """A colored texture of its own that drifts by 2 px a frame."""
+    """Makes frames of a random colored texture that drifts by 2 px per frame."""
     import cv2
 
     noise = np.random.default_rng(seed).uniform(0, 255, (height, width + 2 * count, 3)).astype(np.float32)
@@ -50,20 +50,26 @@ def spans_of(path: Path, cut: Cut, **gates: Range | None) -> list[Span]:
 
 
 @pytest.mark.slow
-def test_clips_are_found_while_a_long_shot_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are those that are found when it has ended."""
+def test_cutting_a_long_shot_incrementally_gives_the_same_clips_as_cutting_it_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Clips are reported while the shot is still being decoded, with unchanged IDs and scores."""
     film = video.probe(videos.write(tmp_path / "a.mp4", scene(140, seed=1), fps=8, options=H264))
     cut = Cut(frames=9, fps=8, height=96, width=128)
-    in_the_end = [(span.id, span.scores) for span in screen_and_cut(film, cut, Screen())]
+    expected = [(span.id, span.scores) for span in screen_and_cut(film, cut, Screen())]
+
     monkeypatch.setattr(cutting, "_LONG_SHOT_S", 1.0)
     calls: list[list[tuple]] = []
     cutting.find_clips(film, cut, Screen(), lambda spans: calls.append([(span.id, span.scores) for span in spans]))
-    assert [clip for clips in calls for clip in clips] == in_the_end
+
+    assert [clip for clips in calls for clip in clips] == expected
     assert len(calls) > 3
 
 
 @pytest.mark.slow
-def test_a_long_shot_is_evenly_spaced_to_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clips_of_a_long_shot_are_evenly_spaced_up_to_its_last_frame(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     videos.write(tmp_path / "a.mp4", scene(149, seed=1), fps=8, options=H264)
     monkeypatch.setattr(cutting, "_LONG_SHOT_S", 1.0)
 
@@ -74,11 +80,13 @@ def test_a_long_shot_is_evenly_spaced_to_its_end(tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.slow
-def test_every_cut_of_real_footage_is_found_and_no_clip_crosses_one(bikes: str) -> None:
+def test_shot_detection_finds_every_cut_in_real_footage_and_no_clip_crosses_one(bikes: str) -> None:
     spans = spans_of(Path(bikes), Cut(frames=8, fps=25))
     for first, end in zip((0, *BIKES_CUTS), (*BIKES_CUTS, 250)):
         assert [s for s in spans if first <= s.frames[0] and s.frames[-1] < end], f"no clip in {first} to {end - 1}"
     assert all(not (s.frames[0] < cut <= s.frames[-1]) for s in spans for cut in BIKES_CUTS)
+
+    # If no clip fits, each shot is reported with its exact frame range.
     shots = screen_and_cut(video.probe(bikes), Cut(frames=100, min_frames=100, fps=25, trim_frames=0), Screen())
     assert [(s.frames[0], s.frames[-1]) for s in shots] == list(
         zip((0, *BIKES_CUTS), (*(c - 1 for c in BIKES_CUTS), 249))
@@ -87,35 +95,41 @@ def test_every_cut_of_real_footage_is_found_and_no_clip_crosses_one(bikes: str) 
 
 
 @pytest.mark.slow
-def test_a_clip_of_real_footage_has_the_size_and_length_asked_for(bikes: str) -> None:
+def test_clip_of_real_footage_has_the_requested_size_and_length(bikes: str) -> None:
     cut = Cut(frames=9, fps=8, height=120, width=240)
     kept = [span for span in spans_of(Path(bikes), cut) if not span.reason]
+
     clip = load_clip(kept[0], cut)
+
     assert clip.rgb.shape == (9, 120, 240, 3)
     assert clip.source == bikes
 
 
 @pytest.mark.slow
-def test_a_video_as_asked_for_comes_through_untouched(tmp_path: Path) -> None:
+def test_video_with_the_requested_size_and_rate_keeps_its_exact_pixels(tmp_path: Path) -> None:
     path = tmp_path / "exact.mp4"
     videos.write(path, scene(49, 0, 240, 320), fps=24, options=H264)
     cut = Cut(frames=49, fps=24, height=240, width=320)
+
     (span,) = spans_of(path, cut)
     assert span.reason == ""
+
     clip = load_clip(span, cut)
     assert clip.frames.tolist() == list(range(49))
     assert clip.fps == 24
-    whole = np.stack([rgb for _, rgb in video.frames(span.video)])
-    assert np.array_equal(clip.rgb, whole)
+    source_frames = np.stack([rgb for _, rgb in video.frames(span.video)])
+    assert np.array_equal(clip.rgb, source_frames)
 
 
-def test_cuts_are_found_to_the_frame_and_the_trim_stays_inside(tmp_path: Path) -> None:
+def test_cuts_are_frame_accurate_and_trimmed_unless_the_shot_would_be_too_short(tmp_path: Path) -> None:
     path = tmp_path / "three.mp4"
     videos.write(path, [*scene(30, 1), *scene(41, 2), *scene(25, 3)], fps=24, options=H264)
+
     spans = spans_of(path, Cut(frames=20, fps=24, height=96, width=128, trim_frames=2))
     assert [(span.frames[0], span.frames[-1]) for span in spans] == [(0, 19), (32, 51), (52, 68), (73, 92)]
-    long = spans_of(path, Cut(frames=41, min_frames=41, fps=24, height=96, width=128, trim_frames=2))
-    assert [(span.frames[0], span.frames[-1], span.reason[:9]) for span in long] == [
+
+    long_clips = spans_of(path, Cut(frames=41, min_frames=41, fps=24, height=96, width=128, trim_frames=2))
+    assert [(span.frames[0], span.frames[-1], span.reason[:9]) for span in long_clips] == [
         (0, 29, "too short"),
         (30, 70, ""),
         (71, 95, "too short"),
@@ -126,20 +140,24 @@ def test_cuts_are_found_to_the_frame_and_the_trim_stays_inside(tmp_path: Path) -
 def test_cuts_are_found_in_gray_dim_and_foggy_footage(
     tmp_path: Path, contrast: float, level: int, is_gray: bool
 ) -> None:
-    """The exposure also jumps, at frame 10: that is no cut."""
+    """The cut is at frame 30. A jump in exposure at frame 10 must not count as a cut."""
     frames = np.stack([*scene(30, 1), *scene(30, 2)]) * contrast + level
     frames[10:] += 6
     videos.write(
         tmp_path / "a.mp4", (frames[..., [1, 1, 1]] if is_gray else frames).astype(np.uint8, order="C"), options=H264
     )
+
     spans = spans_of(tmp_path / "a.mp4", Cut(frames=29, fps=24, trim_frames=0, min_frames=29))
+
     assert [(span.frames[0], span.reason) for span in spans] == [(0, ""), (30, "")]
 
 
-def test_a_black_first_frame_is_in_no_clip(tmp_path: Path) -> None:
+def test_black_first_frame_is_excluded_from_clips(tmp_path: Path) -> None:
     path = tmp_path / "black.mp4"
     videos.write(path, [np.zeros((96, 128, 3), np.uint8), *scene(60, 0)], options=H264)
+
     refused, clip = spans_of(path, Cut(frames=49, fps=24, trim_frames=0, keep_rest=False))
+
     assert refused.frames.tolist() == [0]
     assert clip.frames.tolist() == list(range(1, 50))
 
@@ -151,8 +169,8 @@ def test_a_video_without_a_cut_is_one_shot(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_rate_rises_until_flow_can_follow(tmp_path: Path) -> None:
-    """A texture that moves by 12 px a frame, 36 from one frame of the clip to the next, and one that moves by 2."""
+def test_fast_motion_raises_the_frame_rate_of_clips(tmp_path: Path) -> None:
+    """Optical flow can follow 2 px per source frame at 8 fps, but needs all 24 fps for 12 px."""
     for pace, fps in ((1, 8.0), (6, 24.0)):
         path = tmp_path / f"{pace}.mp4"
         videos.write(path, scene(80 * pace, 3)[::pace], fps=24, options=H264)
@@ -161,26 +179,33 @@ def test_the_rate_rises_until_flow_can_follow(tmp_path: Path) -> None:
         assert load_clip(span, Cut(frames=9)).fps == fps
 
 
-def test_a_clip_with_uneven_steps_stores_the_time_of_each_frame(tmp_path: Path) -> None:
+def test_clip_with_unevenly_spaced_frames_stores_their_timestamps(tmp_path: Path) -> None:
     videos.write(tmp_path / "a.mp4", scene(24, 4), fps=30, options=H264)
     cut = Cut(frames=9, fps=24, max_fps=24, height=96, width=128)
     clip = load_clip(spans_of(tmp_path / "a.mp4", cut)[1], cut)
+
     stored = shards.decode(clip.id, shards.encode(AnnotatedClip.of(clip), shards.Store()))
+
     assert stored.source_map.seconds == pytest.approx(clip.frames / 30, abs=1e-3)
 
 
 @pytest.mark.slow
-def test_ids_are_stable_hex_and_change_with_what_is_cut(tmp_path: Path) -> None:
+def test_clip_ids_are_reproducible_and_change_with_the_video_or_the_clip_format(tmp_path: Path) -> None:
     path = tmp_path / "ids.mp4"
     videos.write(path, scene(60, 4), fps=24, options=H264)
     cut = Cut(frames=10, fps=24)
+
     ids = [span.id for span in spans_of(path, cut)]
     assert ids == [span.id for span in spans_of(path, cut)]
     assert len(set(ids)) == 6
     assert all(set(name) <= set("0123456789abcdef") for name in ids)
+
+    # Only options that change a clip's frames or pixels change its ID.
     for changed in (cut.changed(height=120), cut.changed(frames=9), cut.changed(fps=23.976)):
         assert not set(ids) & {span.id for span in spans_of(path, changed)}
     assert ids == [span.id for span in spans_of(path, cut.changed(max_clips_per_shot=100))]
+
+    # Another video at the same path gets other IDs.
     videos.write(path, scene(60, 5), fps=24, options=H264)
     assert not set(ids) & {span.id for span in spans_of(path, cut)}
 
@@ -195,46 +220,57 @@ def test_ids_are_stable_hex_and_change_with_what_is_cut(tmp_path: Path) -> None:
         ("fine", scene(24, 7), ""),
     ],
 )
-def test_only_what_shows_nothing_is_screened_out(what: str, images: list, reason: str, tmp_path: Path) -> None:
+def test_default_screening_skips_only_black_white_blank_and_frozen_clips(
+    what: str, images: list, reason: str, tmp_path: Path
+) -> None:
     videos.write(tmp_path / "x.mp4", images, fps=24, options=H264)
+
     (span,) = spans_of(tmp_path / "x.mp4", Cut(frames=24, fps=24))
+
     assert span.reason.startswith(reason), what
     assert bool(span.reason) == bool(reason), what
 
 
-def test_a_gate_of_the_recipe_is_heard(tmp_path: Path) -> None:
+def test_screening_skips_a_clip_above_the_configured_upscale_threshold(tmp_path: Path) -> None:
     videos.write(tmp_path / "x.mp4", scene(24, 7), fps=24, options=H264)
     (span,) = spans_of(tmp_path / "x.mp4", Cut(frames=24, fps=24, height=192, width=256), upscale=Range(max=1.5))
     assert span.reason == "upscale 2 is above 1.5"
     assert span.scores["upscale"] == 2
 
 
-def test_damage_costs_only_the_clips_that_it_hits(tmp_path: Path) -> None:
+def test_corrupted_video_loses_only_the_clips_with_damaged_frames(tmp_path: Path) -> None:
     path = tmp_path / "torn.mp4"
     videos.write(path, scene(96, 8), fps=24, options={**H264, "x264-params": "scenecut=0"})
     cut = Cut(frames=12, fps=24, height=96, width=128)
-    sound = spans_of(path, cut)
-    truth = np.stack([rgb for _, rgb in video.frames(video.probe(str(path)))])
+    undamaged_spans = spans_of(path, cut)
+    original_frames = np.stack([rgb for _, rgb in video.frames(video.probe(str(path)))])
+
     videos.blank(path, 0.5, 0.52)
     kept = [span for span in spans_of(path, cut) if not span.reason]
     assert "s: damaged at frame " in kept[0].video.unused
-    assert kept[0].id == sound[0].id
+    assert kept[0].id == undamaged_spans[0].id
+
+    # The lost time is accounted for.
     spans = spans_of(path, cut)
     assert sum(span.scores.get(name, 0) for span in spans for name in TIME_SCORES) == pytest.approx(4, abs=0.01)
     assert spans[-1].scores["unread_seconds"] > 0.1
-    assert 2 < len(kept) < len(sound)
+
+    # The clips before and after the damage have the original pixels.
+    assert 2 < len(kept) < len(undamaged_spans)
     assert kept[-1].frames[0] > 48, "nothing after the damage is used"
     for span in kept:
         assert (np.diff(span.frames) == 1).all()
-        assert np.array_equal(video.read(span.video, span.frames), truth[span.frames])
+        assert np.array_equal(video.read(span.video, span.frames), original_frames[span.frames])
 
 
 @pytest.mark.slow
-def test_cutting_continues_where_the_image_size_changes(tmp_path: Path) -> None:
+def test_cutting_continues_after_the_video_changes_its_resolution(tmp_path: Path) -> None:
     parts = videos.numbered(30, 96, 128), videos.numbered(20, 128, 96), videos.numbered(15, 48, 64)
     videos.write_sizes(tmp_path / "call.webm", parts)
     cut = Cut(frames=13, fps=24, height=48, width=64)
+
     spans = spans_of(tmp_path / "call.webm", cut)
+
     assert [(span.frames[0], span.frames[-1], span.reason) for span in spans] == [
         (0, 12, ""),
         (13, 25, ""),
@@ -257,10 +293,12 @@ def test_tiny_videos_are_refused(tmp_path: Path) -> None:
         spans_of(tmp_path / "tiny.mp4", Cut())
 
 
-def test_images_cover_the_clip_and_are_cut_at_the_center() -> None:
+def test_resampling_fills_the_target_size_and_crops_at_the_center() -> None:
     rgb = np.zeros((100, 400, 3), np.uint8)
     rgb[:, 150:250] = 255
+
     fitted = resampled(rgb, 50, 50)
+
     assert fitted.shape == (50, 50, 3)
     assert fitted.min() == 255, "only the middle of a wide image is seen"
     assert resampled(np.full((10, 20, 3), 7, np.uint8), 37, 41).shape == (37, 41, 3)
@@ -278,11 +316,11 @@ def test_images_cover_the_clip_and_are_cut_at_the_center() -> None:
         ((100, 3000), (336, 1024)),
     ],
 )
-def test_clips_have_the_shape_of_their_source(source: tuple[int, int], size: tuple[int, int]) -> None:
+def test_clip_size_adapts_to_the_aspect_ratio_of_the_video(source: tuple[int, int], size: tuple[int, int]) -> None:
     assert cutting.clip_size(source[0], float(source[1]), Cut(height=480, width=720)) == size
 
 
-def test_a_square_size_holds_for_every_source() -> None:
+def test_square_clip_size_applies_to_landscape_and_portrait_videos() -> None:
     for source in ((1080, 1920.0), (1280, 720.0)):
         assert cutting.clip_size(*source, Cut(height=256, width=256)) == (256, 256)
 
@@ -309,17 +347,19 @@ def test_pixels_of_anamorphic_video_become_square(tmp_path: Path) -> None:
     path = tmp_path / "squeezed.mp4"
     videos.write(path, [disk] * 6, fps=24, options=H264, pixel_aspect=Fraction(2, 1))
     cut = Cut(frames=6, fps=24, height=96, width=96)
+
     (span,) = spans_of(path, cut, frozen=None)
     assert span.scores["aspect"] == 2
     inside = load_clip(span, cut).rgb[0, ..., 0] > 128
     assert inside.any(axis=0).sum() == pytest.approx(inside.any(axis=1).sum(), abs=3)
 
 
-def test_decord_loads_the_same_clip(tmp_path: Path) -> None:
+def test_decord_and_pyav_decode_identical_clips(tmp_path: Path) -> None:
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     path = tmp_path / "x.mp4"
     videos.write(path, scene(48, 9), fps=24, options=H264)
     cut = Cut(frames=12, fps=8, height=48, width=64)
     (span,) = spans_of(path, cut)
-    other = replace(span, video=replace(span.video, decoder="decord"))
-    assert np.array_equal(load_clip(other, cut).rgb, load_clip(span, cut).rgb)
+    decord_span = replace(span, video=replace(span.video, decoder="decord"))
+
+    assert np.array_equal(load_clip(decord_span, cut).rgb, load_clip(span, cut).rgb)

@@ -16,7 +16,7 @@ VIDEO = Video(uri="a.mp4", fps=25.0, height=48, width=64, num_frames=400, identi
 
 
 def _spans(count: int) -> list[Span]:
-    """Clips of ten frames; every fifth one is screened out."""
+    """Describes `count` clips of ten frames each. Every fifth one is marked as skipped."""
     return [
         Span(
             id=f"{number:032x}",
@@ -32,16 +32,20 @@ def _spans(count: int) -> list[Span]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 8, 9, 40])
-def test_a_list_is_read_as_it_was_written(count: int, tmp_path: Path) -> None:
+def test_clip_list_round_trips_through_its_json_files(count: int, tmp_path: Path) -> None:
     uri = str(tmp_path / "a.cut.json")
     spans = _spans(count)
+
     cut_list.write(uri, "video", replace(VIDEO, unused="1 of 17 s: damaged"), spans)
     listed = cut_list.read(uri)
+
     assert [(clip.clip_id, clip.number, clip.reason) for clip in listed] == [
         (span.id, number, span.reason) for number, span in enumerate(spans)
     ]
     assert {clip.row["unused"] for clip in listed} <= {"1 of 17 s: damaged"}
     assert [clip.number for clip in cut_list.read(uri, since=11)] == list(range(11, count))
+
+    # Each clip can be read through the list's URI, or through that of its own file.
     for clip in listed:
         for place in (uri, clip.uri):
             span = cut_list.read_span(place, clip.number)
@@ -51,34 +55,38 @@ def test_a_list_is_read_as_it_was_written(count: int, tmp_path: Path) -> None:
                 assert np.array_equal(span.video.seconds[span.frames], VIDEO.seconds[span.frames])
 
 
-def test_the_first_clips_are_listed_before_the_last_is_found(tmp_path: Path) -> None:
+def test_clip_list_can_be_read_while_it_is_being_written(tmp_path: Path) -> None:
     uri = str(tmp_path / "a.cut.json")
     spans = _spans(20)
     writer = cut_list.Writer(uri, "video")
     assert list(cut_list.read_unfinished(uri)) == []
+
     writer.add(spans[:2])
     assert [clip.clip_id for clip in cut_list.read_unfinished(uri)] == [spans[0].id]
+
     writer.add(spans[2:18])
     assert [clip.clip_id for clip in cut_list.read_unfinished(uri)] == [span.id for span in spans[:17]]
     assert [clip.number for clip in cut_list.read_unfinished(uri, since=9)] == list(range(9, 17))
     with pytest.raises(files.NotFound):
         cut_list.read(uri)
+
     writer.add(spans[18:])
     writer.close(VIDEO)
     assert len(cut_list.read(uri)) == 20
 
 
-def test_a_clip_of_a_long_film_is_found_without_reading_all_others(tmp_path: Path) -> None:
+def test_clip_list_files_stay_small_for_a_long_video(tmp_path: Path) -> None:
     sizes = []
     for count in (16, 1600):
         uri = tmp_path / f"{count}.cut.json"
         cut_list.write(str(uri), "video", VIDEO, _spans(count))
         sizes.append(max(file.stat().st_size for file in tmp_path.glob(f"{count}.cut.json*")))
+
     assert sizes[1] < 1.2 * sizes[0]
 
 
-def test_the_list_of_an_earlier_release_is_read(tmp_path: Path) -> None:
-    """It is one file, with the times of all frames."""
+def test_clip_list_in_the_format_of_an_earlier_release_is_readable(tmp_path: Path) -> None:
+    """Earlier releases wrote a single JSON file, with the timestamps of all frames."""
     uri = tmp_path / "a.cut.json"
     spans = _spans(20)
     video = {f.name: getattr(VIDEO, f.name) for f in fields(VIDEO) if f.name not in ("unused", "stated_seconds")}
@@ -96,6 +104,7 @@ def test_the_list_of_an_earlier_release_is_read(tmp_path: Path) -> None:
     ]
     content = {"dataset": "video", "video": video, "spans": [row | {"reason": ""} for row in rows]}
     uri.write_text(json.dumps(content))
+
     assert [clip.clip_id for clip in cut_list.read(str(uri))] == [span.id for span in spans]
     span = cut_list.read_span(str(uri), 19)
     assert (span.id, span.video.pts.tolist()) == (spans[19].id, VIDEO.pts.tolist())

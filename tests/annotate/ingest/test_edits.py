@@ -24,16 +24,18 @@ def used_frames(spans: list[Span]) -> set[int]:
 
 
 @pytest.mark.slow
-def test_a_split_screen_after_an_ordinary_shot_is_screened_out(tmp_path: Path) -> None:
+def test_split_screen_after_an_ordinary_shot_is_skipped(tmp_path: Path) -> None:
     frames = np.concatenate((panning(48, 120, 160, seed=2) // 2, split_screen(14)))
+
     spans = spans_of(tmp_path, frames)
+
     assert used_frames(spans) == set(range(45))
     assert (spans[-1].reason.partition(":")[0], spans[-1].frames[0]) == ("split screen", 48)
     assert max(used_frames(spans_of(tmp_path, frames, CUT.changed(**AS_RELEASED)))) > 48
 
 
 @pytest.mark.slow
-def test_a_split_screen_does_not_cost_the_other_shots(tmp_path: Path) -> None:
+def test_ordinary_shot_after_a_split_screen_is_kept(tmp_path: Path) -> None:
     frames = np.concatenate((split_screen(48), panning(11, 120, 160, seed=2) // 2))
     assert used_frames(spans_of(tmp_path, frames)) == set(range(49, 58))
     assert used_frames(spans_of(tmp_path, frames, CUT.changed(**AS_RELEASED))) == set()
@@ -50,7 +52,9 @@ def with_cuts_in_one_pane(resting: tuple[int, ...]) -> np.ndarray:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("resting", [(0,), (1,), (2,), (0, 1, 2)])
-def test_a_seam_that_continues_across_cuts_is_a_split_screen(resting: tuple[int, ...], tmp_path: Path) -> None:
+def test_split_screen_is_detected_across_cuts_even_while_one_pane_is_static(
+    resting: tuple[int, ...], tmp_path: Path
+) -> None:
     ordinary = panning(11, 120, 160, seed=2, pace=(1, 0)) // 3 + 160
     spans = spans_of(tmp_path, np.concatenate((with_cuts_in_one_pane(resting), ordinary)))
     assert used_frames(spans) == set(range(43, 52))
@@ -84,28 +88,35 @@ def test_a_camera_that_slows_to_a_halt_has_no_freeze_frame(tmp_path: Path) -> No
     assert span.scores["freeze"] == 0
 
 
-def test_a_long_shot_is_judged_by_a_few_frames_from_all_over_it() -> None:
+def test_split_screen_detector_keeps_only_a_few_evenly_spread_frames_of_a_long_shot() -> None:
     finder = SplitScreens()
+
     for index in range(3000):
         finder.add(index, np.zeros((1, 1), np.uint8))
         finder.continue_shot(index)
+
     assert len(finder._lumas) < 40
     assert np.diff([*finder._lumas, 3000]).max() < 500
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("later_fps", "count"), [(7.5, 15), (24, 48)])
-def test_each_frame_range_has_its_own_frame_rate(later_fps: float, count: int, tmp_path: Path) -> None:
+def test_clips_follow_a_change_of_the_original_frame_rate_within_a_video(
+    later_fps: float, count: int, tmp_path: Path
+) -> None:
+    """The second part of this 30 fps video has a lower rate, and is filled up with duplicate frames."""
     shown = np.concatenate((np.arange(30), 30 + at_rate(np.arange(count), later_fps, 30)))
     cut = Cut(frames=13, min_frames=13, fps=30, height=48, width=64)
     frames = panning(30 + count, 48, 64)[shown]
+
     first, *_, last = (span for span in spans_of(tmp_path, frames, cut, 30) if not span.reason)
+
     assert (first.fps, last.fps) == (30, pytest.approx(later_fps, rel=0.02))
     assert (np.diff(shown[last.frames]) == 1).all()
     assert spans_of(tmp_path, frames, cut.changed(**AS_RELEASED), 30)[0].fps < 28
 
 
-def test_a_freeze_frame_gets_its_share_of_the_steps_as_a_score(tmp_path: Path) -> None:
+def test_freeze_score_is_the_share_of_frozen_frames(tmp_path: Path) -> None:
     shown = sorted([*range(14), *[7] * 11])
     (span,) = spans_of(tmp_path, panning(14, 48, 64)[shown], Cut(frames=25, fps=24, height=48, width=64))
     assert span.scores["freeze"] == pytest.approx(11 / 24, abs=0.05)
@@ -124,16 +135,19 @@ def test_a_freeze_frame_gets_its_share_of_the_steps_as_a_score(tmp_path: Path) -
         pytest.param([0, 0, 0, 0, 40, 0, 0, 0], 0, id="a light is switched on"),
     ],
 )
-def test_only_a_frame_that_is_held_beside_motion_is_a_freeze(steps: list[float], frozen: int) -> None:
+def test_freeze_detection_requires_a_sudden_standstill_next_to_motion(steps: list[float], frozen: int) -> None:
+    """`steps` are the mean luma changes between frames, and `frozen` is how many of them belong to a freeze frame."""
     assert screen.find_freezes(np.array(steps)).sum() == frozen
 
 
-def test_a_webcam_is_an_overlay_although_its_own_edges_hide_its_side() -> None:
+def test_webcam_inset_is_masked_even_if_an_edge_inside_it_obscures_its_border() -> None:
     frames = panning(21, 240, 368)
     webcam = np.s_[:90, :92]
     frames[:, *webcam] = panning(1, 90, 92, seed=3)
     frames[:, :45, 89] = 255  # the fold of a curtain
+
     mask = overlays.find(frames, 8.0)
+
     assert mask[:, *webcam].all()
     assert mask.mean() < 1.5 * 90 * 92 / (240 * 368)
     assert overlays.find(frames, 8.0, webcams=False) is None

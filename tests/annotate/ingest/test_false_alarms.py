@@ -67,13 +67,15 @@ def test_a_panorama_with_a_plain_sky_is_recognized() -> None:
 
 
 @pytest.mark.parametrize(("interval", "has_motion"), [(2, True), (4, True), (2, False)])
-def test_frames_between_keyframes_are_no_repeats(interval: int, has_motion: bool, tmp_path: Path) -> None:
+def test_frames_between_noisy_keyframes_are_not_dropped_as_duplicates(
+    interval: int, has_motion: bool, tmp_path: Path
+) -> None:
     frames = with_keyframe_noise(fixed_camera(36, has_motion=has_motion), interval)
 
     assert first_clip_frames(tmp_path, frames) == list(range(9))
 
 
-def test_later_motion_is_no_evidence_for_repeats_in_a_calm_beginning(tmp_path: Path) -> None:
+def test_static_beginning_is_not_dropped_as_duplicates_because_of_later_motion(tmp_path: Path) -> None:
     frames = panning(24, pace=(1, 0))[[0] * 16 + list(range(24))]
 
     assert first_clip_frames(tmp_path, with_keyframe_noise(frames, 2)) == list(range(9))
@@ -121,7 +123,7 @@ def test_a_dark_ceiling_with_an_uneven_edge_is_no_black_bar(tmp_path: Path) -> N
     assert span.source_map.crop == (0, 0, 160, 120)
 
 
-def test_without_confirmation_videos_are_cut_as_in_older_dataset_folders(tmp_path: Path) -> None:
+def test_confirm_off_reproduces_the_false_cuts_duplicates_and_bars_of_earlier_releases(tmp_path: Path) -> None:
     cut = CUT.changed(confirm=False)
 
     assert find_cuts(gray_scene_with_keyframes(), cut) == [8, 16]
@@ -157,14 +159,14 @@ def test_sensor_noise_in_the_dark_is_no_subject(tmp_path: Path) -> None:
     assert "luminance" in skip_reason(tmp_path, noise.repeat(3, axis=-1).astype(np.uint8))
 
 
-def test_the_specks_that_an_encoder_leaves_of_dark_noise_are_no_subject(tmp_path: Path) -> None:
+def test_compressed_dark_noise_is_not_mistaken_for_a_moving_subject(tmp_path: Path) -> None:
     noise = np.random.default_rng(0).normal(1, 4, (9, 180, 320, 1)).clip(min=0)
     uri = videos.write(tmp_path / "a.mp4", noise.repeat(3, axis=-1).astype(np.uint8), options={"crf": "23"})
 
     assert "luminance" in screen_and_cut(video.probe(uri), CUT, Screen())[0].reason
 
 
-def test_a_moving_subject_overrides_neither_a_chosen_range_nor_an_older_folder(tmp_path: Path) -> None:
+def test_dark_clip_with_a_moving_subject_is_skipped_with_a_custom_threshold_or_confirm_off(tmp_path: Path) -> None:
     assert "luminance" in skip_reason(tmp_path, small_subject(0), luminance=Range(min=20))
     assert "luminance" in skip_reason(tmp_path, small_subject(0), CUT.changed(confirm=False))
 
@@ -184,7 +186,7 @@ def test_motion_between_irregular_repeats_is_no_cut() -> None:
     assert find_cuts(frames) == []
 
 
-def test_the_block_edges_of_an_encoder_are_no_seams() -> None:
+def test_compression_block_edges_are_not_mistaken_for_split_screen_borders() -> None:
     lumas = list(panning(3, 15, 20)[..., 0].repeat(8, axis=1).repeat(8, axis=2))
 
     assert find_seams(lumas, confirm=False)
@@ -192,7 +194,7 @@ def test_the_block_edges_of_an_encoder_are_no_seams() -> None:
 
 
 @pytest.mark.slow
-def test_confirmed_repeats_are_still_dropped_in_a_calm_passage(tmp_path: Path) -> None:
+def test_duplicate_frames_are_still_dropped_after_the_motion_stops(tmp_path: Path) -> None:
     recorded = panning(36, pace=(2, 0))[np.minimum(np.arange(64), 35)]
     frames = with_keyframe_noise(recorded, 1).repeat(2, axis=0)
 

@@ -41,7 +41,9 @@ def cut_to_labels(film: video.Video, labeled_frames: np.ndarray, start: float = 
     ],
     ids=["a part of the video", "below cut.fps", "with a gap"],
 )
-def test_clips_consist_of_the_labeled_frames(film: video.Video, clips: list[range], fps: int) -> None:
+def test_clips_of_a_partly_labeled_video_contain_exactly_its_labeled_frames(
+    film: video.Video, clips: list[range], fps: int
+) -> None:
     spans = cut_to_labels(film, np.concatenate(clips))
 
     assert [span.frames.tolist() for span in spans] == [list(clip) for clip in clips]

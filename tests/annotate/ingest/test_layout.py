@@ -41,10 +41,12 @@ def layout_of(frames: np.ndarray) -> Layout:
     [((0, 20, 0, 20), 0), ((60, 0, 60, 0), 0), ((0, 10, 0, 34), 0), ((0, 0, 24, 0), 0), ((20, 14, 20, 14), 255)],
     ids=["letterbox", "pillarbox", "off center", "one bar", "white frame"],
 )
-def test_bars_are_cropped(bars: tuple[int, int, int, int], color: int, tmp_path: Path) -> None:
+def test_letterbox_bars_and_borders_are_cropped(bars: tuple[int, int, int, int], color: int, tmp_path: Path) -> None:
     scene = panning(9)
+
     (span,) = spans_of(tmp_path, in_bars(scene, *bars, color))
     clip = load_clip(span, CUT)
+
     assert clip.source_map.crop == (bars[0], bars[1], bars[0] + 160, bars[1] + 120)
     assert clip.overlay is None
     assert span.scores["aspect"] == pytest.approx(4 / 3)
@@ -94,18 +96,19 @@ def test_bars_with_subtitles_are_cropped_but_a_strip_with_a_date_is_not() -> Non
     assert layout_of(disturbances.overlaid(panning(8, 240, 368), disturbances.strip)[0]) == Layout()
 
 
-def test_a_plain_background_a_dark_scene_and_a_tiled_wall_have_no_layout() -> None:
+def test_plain_backgrounds_dark_scenes_and_tiled_walls_are_neither_cropped_nor_skipped() -> None:
     sky = panning(8, pace=(3, 0))
     dark = panning(8) // 6
     sky[:, :40] = 200
     tiles = cv2.resize(panning(1, 12, 24)[0], None, fx=10, fy=10, interpolation=cv2.INTER_NEAREST)
     wall = np.stack([tiles[:, 7 * t :][:, :160] for t in range(8)])
     on_black = panning(8) * (np.hypot(*(np.indices((120, 160)).T - (60, 80)).T) < 50)[..., None]
+
     assert layout_of(on_black) == layout_of(sky) == layout_of(dark) == layout_of(wall) == Layout()
 
 
 @pytest.mark.slow
-def test_the_layout_of_a_long_video_is_not_that_of_its_title(tmp_path: Path) -> None:
+def test_letterbox_crop_of_a_long_video_is_not_misled_by_its_title(tmp_path: Path) -> None:
     title = np.zeros((130, 80, 64, 3), np.uint8)
     title[:, 30:50, 10:54] = 255
     spans = spans_of(tmp_path, np.concatenate((title, in_bars(panning(300, 48, 64, pace=(1, 0)), 0, 16, 0, 16))))
@@ -115,18 +118,24 @@ def test_the_layout_of_a_long_video_is_not_that_of_its_title(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("axis", "squeezed", "crop"), [(2, False, (0, 0, 160, 120)), (2, True, (0, 0, 80, 120)), (1, True, (0, 0, 160, 60))]
 )
-def test_of_stereo_one_eye_is_used(axis: int, squeezed: bool, crop: tuple[int, ...], tmp_path: Path) -> None:
+def test_stereo_video_is_cropped_to_one_view_with_the_right_aspect_ratio(
+    axis: int, squeezed: bool, crop: tuple[int, ...], tmp_path: Path
+) -> None:
     scene = panning(9, width=166)
-    both = np.concatenate((scene[:, :, :160], scene[:, :, 6:]), axis)
+    stereo_frames = np.concatenate((scene[:, :, :160], scene[:, :, 6:]), axis)
     if squeezed:
-        both = np.stack([cv2.resize(frame, (160, 120), interpolation=cv2.INTER_AREA) for frame in both])
-    (span,) = spans_of(tmp_path, both)
+        stereo_frames = np.stack(
+            [cv2.resize(frame, (160, 120), interpolation=cv2.INTER_AREA) for frame in stereo_frames]
+        )
+
+    (span,) = spans_of(tmp_path, stereo_frames)
+
     assert span.source_map.crop == crop
     assert span.scores["aspect"] == pytest.approx(4 / 3)
 
 
 def sphere(count: int) -> np.ndarray:
-    """Equirectangular frames of a camera that rotates within waves."""
+    """Renders equirectangular 360° frames of a camera that rotates inside a sphere with a wavy texture."""
     latitude, longitude = np.meshgrid(np.linspace(-1.56, 1.56, 96), np.arange(192) / 96 * np.pi, indexing="ij")
     waves = np.random.default_rng(0).normal(0, 6, (3, 12, 3))
     frames = []
@@ -137,35 +146,43 @@ def sphere(count: int) -> np.ndarray:
 
 
 @pytest.mark.parametrize("name", ["360° video", "split screen"])
-def test_what_no_pinhole_explains_is_screened_out_by_name(name: str, tmp_path: Path) -> None:
+def test_panoramas_and_split_screens_are_skipped_unless_the_option_is_off(name: str, tmp_path: Path) -> None:
     frames = sphere(9) if name == "360° video" else np.concatenate((panning(9), panning(9, seed=1, pace=(1, 2))), 2)
     # In so small a 360° video, stronger compression hides that the borders meet.
     crf = "18" if name == "360° video" else H264["crf"]
+
     (span,) = spans_of(tmp_path, frames, crf=crf)
     assert span.reason.startswith(f"{name}: ")
+
     (span,) = spans_of(tmp_path, frames, CUT.changed(layout={"screen_unsupported": False}), crf=crf)
     assert span.reason == ""
 
 
 @pytest.mark.parametrize(("fps", "stored_fps", "count"), [(12, 30, 25), (24, 30, 129), (24, 60, 49), (24, 25, 97)])
-def test_repeated_frames_are_dropped(fps: int, stored_fps: int, count: int, tmp_path: Path) -> None:
+def test_duplicate_frames_from_a_rate_conversion_are_dropped(
+    fps: int, stored_fps: int, count: int, tmp_path: Path
+) -> None:
     numbers = at_rate(np.arange(count + 1), fps, stored_fps)
     cut = Cut(frames=count, fps=fps, height=48, width=64)
+
     (span,) = spans_of(tmp_path, panning(count + 1, 48, 64)[numbers], cut, stored_fps)
+
     assert (span.reason, span.fps) == ("", fps)
     assert numbers[span.frames].tolist() == list(range(count))
 
 
-def test_a_pause_and_a_stutter_are_no_change_of_rate() -> None:
+def test_pauses_and_stutters_are_not_mistaken_for_a_rate_conversion() -> None:
     scene = panning(60, 48, 64)
     for repeated in ([20] * 30, [7, 9, 31, 44]):
         assert not repeats.find(lumas(scene[sorted([*range(60), *repeated])])).any()
 
 
-def test_options_turn_it_off_and_a_crop_changes_the_id(tmp_path: Path) -> None:
+def test_cropping_and_deduplication_can_be_disabled_and_a_crop_changes_the_clip_id(tmp_path: Path) -> None:
     frames = in_bars(at_rate(panning(12), 12, 24), 0, 20, 0, 20)
+
     (plain, *_) = spans_of(tmp_path, frames, CUT.changed(layout={"crop": False, "drop_repeats": False}, threshold=99))
     assert (plain.source_map.crop, plain.frames.tolist()) == ((0, 0, 160, 160), list(range(9)))
+
     (cropped, *_) = spans_of(tmp_path, frames, CUT.changed(layout={"drop_repeats": False}, threshold=99))
     assert cropped.frames.tolist() == plain.frames.tolist()
     assert cropped.id != plain.id

@@ -24,7 +24,7 @@ def scene() -> np.ndarray:
 
 
 def found_in(frames: np.ndarray) -> np.ndarray | None:
-    """After compression as a source video has it, whichever settings shards are stored with."""
+    """Compresses frames like a typical source video, and returns the overlay mask of the decoded frames."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "a.mp4")
         videos.write(path, list(frames), fps=8, options={"crf": "23", "preset": "faster"})
@@ -49,7 +49,7 @@ def test_changing_text_is_masked_before_a_static_camera(overlay: Callable, scene
 
 
 @pytest.mark.parametrize("what", ["pan", "tripod", "passing train", "followed subject", "plain sky", "plain floor"])
-def test_the_scene_is_no_overlay(what: str, scene: np.ndarray) -> None:
+def test_static_or_plain_scenery_is_not_masked_as_an_overlay(what: str, scene: np.ndarray) -> None:
     frames = scene.copy()
     other = panning(21, *SIZE, seed=1, pace=(4, 0))
     match what:
@@ -71,22 +71,25 @@ def test_the_scene_is_no_overlay(what: str, scene: np.ndarray) -> None:
             frames = other
             for t, frame in enumerate(frames):
                 frame[190 + t // 7 :] = 40
+
     assert found_in(frames) is None
 
 
-def test_bars_of_one_shot_are_masked(scene: np.ndarray) -> None:
+def test_uncropped_black_bars_are_masked(scene: np.ndarray) -> None:
     mask = found_in(disturbances.in_bars(scene[:9, :, :200], 84, 0, 84, 0))
     assert mask[:, :, :84].all()
     assert not mask[:, :, 90:278].any()
 
 
 @pytest.mark.slow
-def test_a_clip_has_its_overlay_at_its_own_size(tmp_path: Path) -> None:
+def test_loaded_clip_has_a_full_resolution_logo_mask_unless_masking_is_off(tmp_path: Path) -> None:
     frames, covered = overlaid(panning(9, 320, 480, pace=(5, 2)), disturbances.logo)
     cut = Cut(frames=9, height=320, width=480)
     uri = videos.write(tmp_path / "a.mp4", frames, fps=8, options={"preset": "veryfast"})
     (span,) = screen_and_cut(video.probe(uri), cut, Screen())
+
     mask = load_clip(span, cut).overlay
+
     assert mask[covered].all()
     assert mask.mean() < 2 * covered.mean()
     assert load_clip(span, cut.changed(layout={"mask_overlays": False})).overlay is None

@@ -35,7 +35,7 @@ def some_video(tmp_path_factory: pytest.TempPathFactory) -> Video:
 
 
 def vmaf_motion2(luma: list[np.ndarray]) -> float:
-    """libvmaf's fixed-point blur, absolute differences and minimum, in integers, one image row at a time."""
+    """Computes VMAF's `motion2` score with libvmaf's fixed-point arithmetic, as a reference."""
     taps = np.array((3571, 16004, 26386, 16004, 3571), np.int64)
 
     def blur(image: np.ndarray) -> np.ndarray:
@@ -49,28 +49,30 @@ def vmaf_motion2(luma: list[np.ndarray]) -> float:
     return float(np.mean([min(pair) for pair in zip(steps, [*steps[1:], steps[-1]])]))
 
 
-def test_motion2_is_that_of_libvmaf(some_video: Video) -> None:
+def test_motion2_score_matches_libvmaf(some_video: Video) -> None:
     still = texture()
     other = texture(seed=1)
     luma = [np.roll(still, 3 * t * t, axis=1) for t in range(5)] + [other, other, np.roll(other, 5, axis=0)]
-    found = metered(luma).scores(0, len(luma) - 1, some_video)["motion2"]
-    assert found == pytest.approx(vmaf_motion2(luma), abs=0.006)
-    assert found > 2
+
+    score = metered(luma).scores(0, len(luma) - 1, some_video)["motion2"]
+
+    assert score == pytest.approx(vmaf_motion2(luma), abs=0.006)
+    assert score > 2
 
 
-def test_motion_is_pixels_in_half_a_second(some_video: Video) -> None:
+def test_motion_score_is_in_pixels_per_half_second(some_video: Video) -> None:
     wide = texture(width=900)
     drift = [np.ascontiguousarray(wide[:, 4 * t : 4 * t + 640]) for t in range(9)]
     assert metered(drift, fps=4).scores(0, 8, some_video)["motion"] == pytest.approx(8, rel=0.1)
     assert metered(drift, fps=2).scores(0, 8, some_video)["motion"] == pytest.approx(4, rel=0.1)
 
 
-def test_a_clip_between_two_samples_is_not_refused(some_video: Video) -> None:
+def test_short_clip_between_two_sampled_frames_passes_screening(some_video: Video) -> None:
     drift = [np.roll(texture(48, 64), t, axis=1) for t in range(12)]
     assert Screen().reason(metered(drift, fps=30).scores(2, 10, some_video)) == ""
 
 
-def test_scores_of_a_span_know_nothing_of_the_frames_around_it(some_video: Video) -> None:
+def test_clip_scores_do_not_depend_on_frames_outside_the_clip(some_video: Video) -> None:
     inside = [np.roll(texture(), 2 * t, axis=1) for t in range(6)]
     around = [texture(seed=5), *inside, texture(seed=6)]
     alone = metered(inside, fps=2)
@@ -99,42 +101,42 @@ def test_a_still_is_frozen_and_a_slow_drift_is_not(some_video: Video) -> None:
     assert metered(slow).scores(0, 5, some_video)["frozen"] == 0
 
 
-def test_a_cut_inside_a_span_stands_out(some_video: Video) -> None:
+def test_cut_score_is_high_for_a_clip_that_contains_a_cut(some_video: Video) -> None:
     drift = [np.roll(texture(sigma=8), t, axis=1) for t in range(8)]
     assert metered(drift).scores(0, 7, some_video)["cut"] < 1.5
     assert metered([*drift[:4], *(255 - frame for frame in drift[4:])]).scores(0, 7, some_video)["cut"] > 5
 
 
-def test_hashes_of_one_image_are_near_and_of_two_far_apart() -> None:
+def test_perceptual_hash_is_close_for_resized_or_noisy_copies_and_far_for_other_images() -> None:
     first = texture(sigma=30)
     second = texture(sigma=30, seed=1)
     small = cv2.resize(first, (320, 180), interpolation=cv2.INTER_AREA)
     noisy = np.clip(first + np.random.default_rng(1).normal(0, 8, first.shape), 0, 255).astype(np.uint8)
 
-    def bits(a: np.ndarray, b: np.ndarray) -> int:
+    def hamming_distance(a: np.ndarray, b: np.ndarray) -> int:
         return ((screen.phash(a) ^ screen.phash(b)) & (1 << 64) - 1).bit_count()
 
-    assert bits(first, small) <= 4
-    assert bits(first, noisy) <= 6
-    assert bits(first, second) >= 16
+    assert hamming_distance(first, small) <= 4
+    assert hamming_distance(first, noisy) <= 6
+    assert hamming_distance(first, second) >= 16
     assert all(-(1 << 63) <= screen.phash(image) < 1 << 63 for image in (first, second))
 
 
-def test_a_reason_names_score_value_and_limit() -> None:
-    gates = Screen(luminance=Range(min=20, max=140), contrast=None, frozen=None, motion=Range(max=50))
-    assert gates.reason({"luminance": 100.0, "motion": 3.0}) == ""
-    assert gates.reason({"luminance": 3.25, "motion": 60.0}) == "luminance 3.25 is below 20; motion 60 is above 50"
-    assert gates.reason({"luminance": 141.0}) == "luminance 141 is above 140; motion is not known"
+def test_skip_reason_gives_the_score_its_value_and_the_threshold() -> None:
+    thresholds = Screen(luminance=Range(min=20, max=140), contrast=None, frozen=None, motion=Range(max=50))
+    assert thresholds.reason({"luminance": 100.0, "motion": 3.0}) == ""
+    assert thresholds.reason({"luminance": 3.25, "motion": 60.0}) == "luminance 3.25 is below 20; motion 60 is above 50"
+    assert thresholds.reason({"luminance": 141.0}) == "luminance 141 is above 140; motion is not known"
 
 
-def test_every_gate_has_its_score(some_video: Video) -> None:
+def test_every_screening_threshold_has_a_measured_score(some_video: Video) -> None:
     scores = metered([np.roll(texture(), t, axis=1) for t in range(8)]).scores(0, 7, some_video)
-    gates = {name for name, field in Screen.model_fields.items() if name != "sample_seconds"}
+    thresholds = {name for name, field in Screen.model_fields.items() if name != "sample_seconds"}
     del scores["freeze"]  # a clip with a freeze frame is still labeled; `curate` flags it
-    assert gates == {*scores, "upscale", "aspect"}, "these two need the crop and the size of the clip"
+    assert thresholds == {*scores, "upscale", "aspect"}, "these two need the crop and the size of the clip"
 
 
 def test_bitrate_is_bits_for_each_pixel(some_video: Video) -> None:
     size = Path(some_video.uri).stat().st_size
-    found = metered([texture()]).scores(0, 0, some_video)["bitrate"]
-    assert 0.3 * size < found * 8 * 64 * 96 / 8 < size
+    score = metered([texture()]).scores(0, 0, some_video)["bitrate"]
+    assert 0.3 * size < score * 8 * 64 * 96 / 8 < size

@@ -22,40 +22,45 @@ CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)
 
 
 def filmed(path: Path, angle_deg: float, crf: int = 10, times: Sequence[float] = range(13)) -> video.Video:
-    """An equidistant fisheye of this angle that moves and rotates in a textured sphere."""
+    """Renders a video of an equidistant fisheye camera with this field of view, which moves in a textured sphere."""
     focal = WIDTH / np.radians(angle_deg)
     xy = (np.stack(np.meshgrid(np.arange(WIDTH), np.arange(HEIGHT)), -1) + 0.5 - (WIDTH / 2, HEIGHT / 2)) / focal
     off_axis = np.linalg.norm(xy, axis=-1, keepdims=True)
     rays = np.concatenate((xy * np.sinc(off_axis / np.pi), np.cos(off_axis)), -1)
     (texture,) = panning(1, 500, 700)
+
     frames = []
     for t in np.array(times) / focal:
-        turned = rays @ cv2.Rodrigues(t * np.array((1.5, 0, 0)))[0]
+        world_rays = rays @ cv2.Rodrigues(t * np.array((1.5, 0, 0)))[0]
         center = (0, 0.5, -0.2) + t * np.array((2.0, 0, 0))
-        along = turned @ center
-        x, y, z = np.moveaxis(center + turned * (np.sqrt(along**2 + 1 - center @ center) - along)[..., None], -1, 0)
-        at = np.stack((np.arctan2(x, z), np.arcsin(y.clip(-1, 1))), -1) * focal + (350, 250)
-        frames.append(cv2.remap(texture, at.astype(np.float32), None, cv2.INTER_CUBIC))
+        along = world_rays @ center
+        x, y, z = np.moveaxis(center + world_rays * (np.sqrt(along**2 + 1 - center @ center) - along)[..., None], -1, 0)
+        texture_xy = np.stack((np.arctan2(x, z), np.arcsin(y.clip(-1, 1))), -1) * focal + (350, 250)
+        frames.append(cv2.remap(texture, texture_xy.astype(np.float32), None, cv2.INTER_CUBIC))
     return video.probe(videos.write(path / "a.mp4", frames, options={"crf": str(crf)}))
 
 
 @pytest.mark.slow
-def test_a_fisheye_is_undistorted_and_maps_back_to_its_source(tmp_path: Path) -> None:
+def test_fisheye_clip_is_undistorted_and_can_be_reproduced_from_its_stored_mapping(tmp_path: Path) -> None:
     (span,) = screen_and_cut(filmed(tmp_path, 130), CUT, Screen())
+
     clip = load_clip(span, CUT)
     mapping = SourceMap.from_json(asdict(clip.source_map))
+
     assert mapping.intrinsics[0] == pytest.approx(WIDTH / np.radians(130), rel=0.06)
     assert mapping.intrinsics_of_fov(130.0)[0] == pytest.approx(mapping.intrinsics[0], rel=0.2)
     assert clip.known_intrinsics is None
     assert np.array_equal(load_frames(clip, (HEIGHT, WIDTH)), clip.rgb)
     assert clip_id(span.video, span.frames.tolist(), span.fps, CUT, mapping) == clip.id
-    off = CUT.changed(layout={"undistort": False})
-    assert load_clip(span, off).source_map.distortion_model is None
-    assert clip_id(span.video, span.frames.tolist(), span.fps, off) != clip.id
+
+    # Without undistortion, the clip has other pixels and therefore another ID.
+    no_undistortion = CUT.changed(layout={"undistort": False})
+    assert load_clip(span, no_undistortion).source_map.distortion_model is None
+    assert clip_id(span.video, span.frames.tolist(), span.fps, no_undistortion) != clip.id
 
 
 @pytest.mark.slow
-def test_weak_evidence_of_a_fisheye_only_warns_unless_confirmation_is_off(tmp_path: Path) -> None:
+def test_uncertain_fisheye_estimate_warns_instead_of_undistorting_unless_confirm_is_off(tmp_path: Path) -> None:
     (span,) = screen_and_cut(filmed(tmp_path, 130, crf=32), CUT, Screen())
 
     with pytest.warns(UnreadInput, match=r"a\.mp4: may have a fisheye lens"):
@@ -97,7 +102,7 @@ def test_without_whole_shots_each_clip_gets_its_own_lens(stopping_fisheye: video
 
 
 @pytest.mark.slow
-def test_the_lens_of_a_shot_does_not_reach_the_next_shot(stopping_fisheye: video.Video, tmp_path: Path) -> None:
+def test_fisheye_estimate_of_one_shot_is_not_applied_to_the_next(stopping_fisheye: video.Video, tmp_path: Path) -> None:
     frames = [*video.read(stopping_fisheye, np.arange(26)), *panning(13, HEIGHT, WIDTH, seed=3)]
     film = video.probe(videos.write(tmp_path / "two.mp4", frames, options={"crf": "10"}))
 
@@ -117,7 +122,7 @@ def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_lens_that_is_too_wide_is_refused_by_name(tmp_path: Path) -> None:
+def test_fisheye_that_is_too_wide_to_undistort_is_rejected(tmp_path: Path) -> None:
     (span,) = screen_and_cut(filmed(tmp_path, 195), CUT, Screen())
     with pytest.raises(InputError, match=r"a\.mp4: has a fisheye lens of about \d+°"):
         load_clip(span, CUT)

@@ -41,11 +41,11 @@ def images(name: str) -> Tensor:
     return torch.from_numpy(_stored()[name].cumsum(-1, dtype=np.uint8).cumsum(-2, dtype=np.uint8))
 
 
-def error(found: Tensor, name: str, *, relative: bool = False) -> float:
+def error(actual: Tensor, name: str, *, relative: bool = False) -> float:
     """The largest difference from the official output of this name."""
-    assert list(found.shape) == _stored()[f"{name}.shape"].tolist()
+    assert list(actual.shape) == _stored()[f"{name}.shape"].tolist()
     expected = _stored()[name]
-    return float(np.abs((sample(found.numpy()) - expected) / (expected if relative else 1)).max())
+    return float(np.abs((sample(actual.numpy()) - expected) / (expected if relative else 1)).max())
 
 
 def shapes(checkpoint: str) -> dict[str, list[int]]:

@@ -28,8 +28,8 @@ LAYERS = {
 }
 
 
-def relative_error(found: Tensor, expected: Tensor) -> float:
-    return float((found - expected).norm() / expected.norm())
+def relative_error(actual: Tensor, expected: Tensor) -> float:
+    return float((actual - expected).norm() / expected.norm())
 
 
 def with_quantized(layer: nn.Module) -> tuple[nn.Module, nn.Module]:
@@ -43,41 +43,48 @@ def with_quantized(layer: nn.Module) -> tuple[nn.Module, nn.Module]:
 @pytest.mark.parametrize("name", LAYERS)
 @pytest.mark.parametrize("offset", [-1.0, 0.0, 0.4, 1.0])
 @torch.no_grad()
-def test_an_8_bit_layer_is_close_for_small_and_large_inputs_in_one_batch(name: str, offset: float) -> None:
+def test_int8_layer_matches_float32_regardless_of_the_other_inputs_in_its_batch(name: str, offset: float) -> None:
     build, shape = LAYERS[name]
     layer, quantized = with_quantized(build())
     x = filling.noise("x", shape) + offset
     x[0] = 1000 * x[0]
     x[1] = 0
-    for one, found, expected in zip(x, quantized(x), layer(x)):
-        assert (found - expected).norm() <= 0.02 * expected.norm() + 1e-6
-        assert torch.equal(found, quantized(one[None])[0])
+
+    for item, actual, expected in zip(x, quantized(x), layer(x)):
+        assert (actual - expected).norm() <= 0.02 * expected.norm() + 1e-6
+        assert torch.equal(actual, quantized(item[None])[0])
 
 
 @needs_int8
 @pytest.mark.parametrize("name", LAYERS)
 @torch.no_grad()
-def test_the_largest_products_do_not_overflow(name: str) -> None:
+def test_int8_layer_does_not_overflow_with_maximal_weights_and_inputs(name: str) -> None:
     build, shape = LAYERS[name]
     layer = build()
     x = torch.ones(shape)
     nn.init.ones_(layer.weight)
     x[..., 0] = 0
+
     layer, quantized = with_quantized(layer)
+
     assert relative_error(quantized(x), layer(x)) < 1e-4
 
 
 @needs_int8
 @torch.no_grad()
-def test_a_convolution_does_not_repack_its_weights_for_each_frame(capfd: pytest.CaptureFixture[str]) -> None:
+def test_int8_convolution_does_not_repack_its_weights_for_a_known_input_shape(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     _, quantized = with_quantized(nn.Conv2d(512, 2048, 1))
     landscape = torch.ones(1, 512, 13, 20)
     frames = landscape, landscape.transpose(2, 3)
     for frame in frames:
         quantized(frame)
+
     with torch.backends.mkldnn.verbose(torch.backends.mkldnn.VERBOSE_ON):
         for frame in frames:
             quantized(frame)
+
     operations = capfd.readouterr().out
     assert operations.count(",convolution,") == 2
     assert ",reorder," not in operations
@@ -85,18 +92,20 @@ def test_a_convolution_does_not_repack_its_weights_for_each_frame(capfd: pytest.
 
 @torch.no_grad()
 @pytest.mark.slow
-def test_the_tuned_detector_computes_the_same_features() -> None:
+def test_detr_computes_nearly_the_same_features_after_cpu_optimization() -> None:
     with torch.device("meta"):
         net = Detr().eval()
     net.load_checkpoint(filling.state(net.model))
     image = filling.noise("image", (1, 3, 64, 96))
     expected = net.model(image).encoder_last_hidden_state
+
     net.tune_for_cpu()
+
     assert relative_error(net.model(image).encoder_last_hidden_state, expected) < 0.06
 
 
 @pytest.mark.slow
-def test_sam_embeds_a_frame_once_for_two_stages() -> None:
+def test_sam_reuses_the_embedding_of_a_frame_that_is_segmented_twice() -> None:
     with torch.device("meta"):
         net = Sam2("tiny", 64)
     net.load_checkpoint(filling.state(net.model)).tune_for_cpu()
@@ -105,7 +114,9 @@ def test_sam_embeds_a_frame_once_for_two_stages() -> None:
     segment = KeepingLast(Segmenter("filled", net, "cpu"))
     rgb = scene.tiny().rgb
     point = np.float32([(0.5, 0.5)])
+
     first, other, again = (segment(rgb.copy())(t, point).logits for t in (0, 1, 0))
+
     assert len(calls) == 2
     assert np.array_equal(first, again)
     assert not np.array_equal(first, other)
@@ -114,11 +125,14 @@ def test_sam_embeds_a_frame_once_for_two_stages() -> None:
 @pytest.mark.parametrize(
     ("frame", "seen"), [((240, 368), (256, 384)), ((720, 480), (384, 256)), ((176, 512), (192, 544))]
 )
-def test_zoe_depth_sees_the_same_area_of_any_frame(frame: tuple[int, int], seen: tuple[int, int]) -> None:
+def test_zoedepth_input_has_about_the_same_area_for_any_frame_size(
+    frame: tuple[int, int], seen: tuple[int, int]
+) -> None:
     assert zoedepth.small_size(*frame) == seen
 
 
-def test_zoe_depth_keeps_its_pixels_in_place_and_loses_its_bad_border() -> None:
+def test_zoedepth_output_is_aligned_with_the_frame_and_excludes_the_unreliable_border() -> None:
+    """The fake network returns the red channel as depth, with wrong values in its outermost three pixels."""
     from transformers import ZoeDepthImageProcessor
 
     def red_with_bad_border(images: Tensor) -> SimpleNamespace:
@@ -127,11 +141,14 @@ def test_zoe_depth_keeps_its_pixels_in_place_and_loses_its_bad_border() -> None:
 
     rgb = np.zeros((1, 100, 150, 3), np.uint8)
     rgb[..., 0] = np.arange(100)[:, None] + np.arange(150)
-    found = zoedepth.predict_small(red_with_bad_border, ZoeDepthImageProcessor(), rgb).depth
-    assert np.abs(found.numpy() - rgb[..., 0]).max() < 2
+
+    actual = zoedepth.predict_small(red_with_bad_border, ZoeDepthImageProcessor(), rgb).depth
+
+    assert np.abs(actual.numpy() - rgb[..., 0]).max() < 2
 
 
 def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple[Loaded, nn.Module]:
+    """Builds a tiny ZoeDepth with random weights. Returns the depth estimator and the network inside it."""
     from transformers import BeitConfig, ZoeDepthConfig, ZoeDepthForDepthEstimation, ZoeDepthImageProcessor
 
     sizes = {"hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 4, "num_attention_heads": 2}
@@ -146,10 +163,10 @@ def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple
     return Loaded(Transformers(every=1), ZoeDepthImageProcessor(), net), net
 
 
-def test_zoe_depth_uses_one_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_zoedepth_uses_either_its_indoor_or_its_outdoor_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatch) -> None:
     heads = [
-        {"name": name, "n_bins": 4, "min_depth": 0.001, "max_depth": reach}
-        for name, reach in (("indoors", 10.0), ("outdoors", 80.0))
+        {"name": name, "n_bins": 4, "min_depth": 0.001, "max_depth": max_depth}
+        for name, max_depth in (("indoors", 10.0), ("outdoors", 80.0))
     ]
     classifier = {
         "num_patch_transformer_layers": 4,
@@ -157,10 +174,13 @@ def test_zoe_depth_uses_one_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatc
         "patch_transformer_intermediate_size": 16,
         "patch_transformer_num_attention_heads": 2,
     }
+
     model, net = small_zoe_depth(monkeypatch, bin_configurations=heads, **classifier)
     net.metric_head.seed_bin_regressors["outdoors"].conv2.bias.data.fill_(20)
     monkeypatch.setattr(idle_cores, "free_cores", lambda: 1)
     clip = scene.tiny("lateral", frames=6).with_(depth=None)
+
+    # Two outdoor votes among six frames select the outdoor head, but one does not.
     for votes, is_outdoors in (([0, 1, 1, 0, 0, 0], True), ([1, 0, 0, 0, 0, 0], False)):
         logits = itertools.cycle(torch.eye(2)[votes].split(1))
         monkeypatch.setattr(net.metric_head.mlp_classifier, "forward", lambda _, logits=logits: next(logits))
@@ -169,30 +189,33 @@ def test_zoe_depth_uses_one_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
-def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_zoedepth_output_is_identical_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     model, _ = small_zoe_depth(monkeypatch)
     clip = scene.clip("lateral", frames=3, height=56, width=70, focal=70.0).with_(depth=None)
-    found = []
+
+    depths = []
     for cores in (3, 1):
         monkeypatch.setattr(idle_cores, "free_cores", lambda cores=cores: cores)
-        found.append(model(clip, Dis().load()).raw_depth.z)
-    assert found[0].shape == clip.shape
-    assert (found[0] > 0).all()
-    assert np.array_equal(*found)
+        depths.append(model(clip, Dis().load()).raw_depth.z)
+
+    assert depths[0].shape == clip.shape
+    assert (depths[0] > 0).all()
+    assert np.array_equal(*depths)
 
 
 @pytest.mark.parametrize(("running", "free"), [(1, 4), (3, 2), (9, 1), (0, 1), (None, 1)])
-def test_only_cores_that_nothing_else_wants_are_free(
+def test_free_core_count_excludes_cores_that_other_threads_use(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: int | None, free: int
 ) -> None:
     monkeypatch.setattr(idle_cores.limits, "num_cores", lambda: 4)
     monkeypatch.setattr(idle_cores.system, "PROC", tmp_path)
     if running is not None:
         (tmp_path / "loadavg").write_text(f"0.20 0.18 0.12 {running}/80 11206\n")
+
     assert idle_cores.free_cores() == free
 
 
-def test_frames_run_side_by_side_on_a_cpu_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_map_frames_runs_in_parallel_on_a_cpu_and_serially_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle_cores, "free_cores", lambda: 2)
     both_running = threading.Barrier(2, timeout=120)
 
@@ -224,9 +247,12 @@ def test_a_working_winograd_kernel_passes_its_check() -> None:
     ],
     ids=["linear", "convolution", "winograd"],
 )
-def test_a_private_kernel_that_has_changed_is_not_used(monkeypatch, tuning, owner, name, fault) -> None:
+def test_cpu_optimization_is_disabled_if_its_private_torch_kernel_is_missing_or_wrong(
+    monkeypatch, tuning, owner, name, fault
+) -> None:
     kernel = getattr(owner, name)
     monkeypatch.setattr(owner, name, None if fault == "removed" else lambda *arguments: 2 * kernel(*arguments))
     monkeypatch.setattr(torch.backends.cpu, "get_cpu_capability", lambda: "AVX2")
     monkeypatch.setattr(tuning, "_kernels_work", tuning._kernels_work.__wrapped__)
+
     assert not tuning.is_fast()

@@ -31,6 +31,7 @@ def networks() -> gc.Networks:
 
 @cache
 def tiny_networks(in_channels: int) -> gc.Networks:
+    """Builds tiny versions of GeometryCrafter's networks with deterministic weights, for a UNet of `in_channels`."""
     clip = ClipVision(**TINY_CLIP)
     clip.load_checkpoint(filling.state(clip.model) | {clip_vision.OLD_BUFFER: torch.arange(50)[None]})
     loaders = {
@@ -66,14 +67,15 @@ def stand_in(frames: Tensor) -> gc.Points:
         (lambda: ClipVision().model, "svd_xt_image_encoder", None),
     ],
 )
-def test_keys_and_shapes_are_the_official_ones(build, keys, parameters):
+def test_geometry_crafter_keys_and_shapes_match_the_official_checkpoints(build, keys, parameters):
     with torch.device("meta"):
         net = build()
+
     assert official.shapes_of(net) == official.shapes(keys)
     assert parameters in (None, sum(p.numel() for p in net.parameters()))
 
 
-def test_the_svd_encoder_takes_the_whole_vaes_file():
+def test_svd_encoder_loads_from_the_checkpoint_of_the_whole_vae():
     state = {key: torch.empty(shape, device="meta") for key, shape in official.shapes("svd_xt_vae").items()}
     with torch.device("meta"):
         assert SVDEncoder().load_checkpoint(state).quant_conv.weight.is_meta
@@ -82,44 +84,47 @@ def test_the_svd_encoder_takes_the_whole_vaes_file():
 
 
 @pytest.mark.release
-def test_the_full_pointmap_vae_is_the_official_one():
+def test_full_size_pointmap_vae_matches_the_official_outputs():
     vae = PointmapVAE()
     state = filling.state(vae)
     assert filling.checksum(state).startswith("27971b1011235702")
     vae.load_checkpoint(state)
     maps = filling.noise("golden.vae.x", (3, 4, 64, 128))
     svd = filling.noise("golden.vae.latent_params", (3, 8, 8, 16))
+
     with torch.inference_mode():
         assert official.error(vae.encoder(maps), "vae_encoder_out") < 2e-5
         posterior = vae.encode(maps, svd)
         assert official.error(posterior, "vae_posterior_params") < 2e-6
         decoded = vae.decode(3 * filling.noise("golden.vae.z", (3, 4, 8, 16)))
-    for found, (name, tolerance) in zip(decoded, (("imap", 3e-5), ("dmap", 3e-5), ("vmask", 5e-5)), strict=True):
-        assert official.error(found, f"vae_dec_{name}") < tolerance
+    for actual, (name, tolerance) in zip(decoded, (("imap", 3e-5), ("dmap", 3e-5), ("vmask", 5e-5)), strict=True):
+        assert official.error(actual, f"vae_dec_{name}") < tolerance
 
 
 @pytest.mark.release
 @pytest.mark.skipif(os.environ.get("WORLDREEL_SLOW") != "1", reason="6 GB and minutes: set WORLDREEL_SLOW=1")
-def test_the_full_unet_is_the_official_one():
+def test_full_size_unet_matches_the_official_output():
     sample = official.whole("unet_determ_sample")
     time_ids = official.whole("unet_added_time_ids")
     images = filling.noise("golden.unet.encoder_hidden_states", (1, 3, 1024))
     with torch.device("meta"):
         unet = SVDUNet(8)
     unet.load_checkpoint(filling.state(unet))
+
     with torch.inference_mode():
-        found = unet(sample, float(official.whole("unet_determ_timestep")), images, time_ids)
-    assert official.error(found, "unet_determ_out") < 1.5e-5
+        actual = unet(sample, float(official.whole("unet_determ_timestep")), images, time_ids)
+
+    assert official.error(actual, "unet_determ_out") < 1.5e-5
 
 
-def test_tiny_networks_are_filled_as_the_official_ones():
+def test_tiny_networks_have_the_weights_used_for_the_official_outputs():
     unets = [filling.checksum(filling.state(SVDUNet(channels, **TINY_UNET))) for channels in (12, 8)]
     assert [checksum[:16] for checksum in unets] == ["34719e169eba4cff", "3ba20b7ed3a3abfc"]
     assert filling.checksum(filling.state(PointmapVAE(**TINY_VAE))).startswith("94fb4d9fa928b3e5")
     assert filling.checksum(filling.state(ClipVision(**TINY_CLIP).model)).startswith("7daff3d0cd104efd")
 
 
-def test_the_prior_is_the_official_one():
+def test_prior_maps_match_the_official_outputs():
     maps = gc.prior_maps(*stand_in(official.images("pipe_frames").float() / 255))
     assert official.error(maps.disparity[:, 0], "pipe_prior_disp") < 2e-6
     assert official.error(maps.sign[:, 0], "pipe_prior_mask") < 2e-6
@@ -128,34 +133,38 @@ def test_the_prior_is_the_official_one():
 
 
 @pytest.mark.slow
-def test_the_whole_pipeline_is_the_official_one(networks):
+def test_geometry_crafter_pipeline_matches_the_official_outputs_at_each_step(networks):
     frames = official.images("pipe_frames").float() / 255
+
     encoded = gc.encode(networks, frames, (64, 128), frames_at_once=3)
     assert official.error(encoded.images, "pipe_video_embeddings") < 2e-5
     assert official.error(encoded.video, "pipe_video_latents") < 2e-5
     assert official.error(encoded.prior, "pipe_prior_latents") < 5e-6
+
     latents = gc.determ(networks, encoded, window=4, overlap=2)
     assert official.error(latents, "pipe_determ_latents_all") < 1e-4
+
     geometry = gc.decode(networks, latents, (72, 136), chunk=3)
     points = geometry.points()
-    assert (
-        official.error(points[..., 2], "pipe_determ_z", relative=True) < 5e-4
-    )  # other processors add in another order
+    # The tolerance allows for processors that add in another order.
+    assert official.error(points[..., 2], "pipe_determ_z", relative=True) < 5e-4
     assert official.error(points[..., :2] / points[..., 2:], "pipe_determ_rays") < 1e-6
     assert (geometry.valid != official.whole("pipe_determ_mask")).sum() <= 20
 
 
-def test_the_noise_levels_are_the_official_ones():
+def test_noise_levels_match_the_official_scheduler():
     levels = gc.sigmas(5)
     assert np.allclose(levels, official.whole("sched_sigmas"), rtol=1e-6, atol=1e-6)
     assert np.allclose(levels[:-1].log() / 4, official.whole("sched_timesteps"), rtol=1e-6, atol=1e-6)
     assert np.isclose(np.sqrt(float(levels[0]) ** 2 + 1), official.whole("sched_init_noise_sigma"), rtol=1e-6)
 
 
-def test_epsilons_that_outputs_hardly_show():
+def test_unet_and_vae_normalization_layers_have_the_official_epsilons():
+    """A wrong epsilon changes the outputs too little for the other tests to notice."""
     with torch.device("meta"):
         unet = SVDUNet(8)
         vae = PointmapVAE()
+
     for name, norm in unet.named_modules():
         if isinstance(norm, nn.LayerNorm):
             assert norm.eps == 1e-5, name
@@ -168,8 +177,8 @@ def test_epsilons_that_outputs_hardly_show():
 
 
 @pytest.mark.slow
-def test_the_unet_is_diffusers_own_when_frames_share_an_image():
-    """Stock SVD repeats one vector over the frames; with equal vectors ours must be the same network."""
+def test_unet_matches_diffusers_when_all_frames_share_one_clip_embedding():
+    """The UNet of diffusers repeats one embedding for all frames, whereas ours takes one for each frame."""
     from diffusers import UNetSpatioTemporalConditionModel
 
     theirs = UNetSpatioTemporalConditionModel(
@@ -188,37 +197,43 @@ def test_the_unet_is_diffusers_own_when_frames_share_an_image():
     sample = filling.noise("sample", (2, 3, 12, 16, 8))
     image = filling.noise("image", (2, 1, 32))
     time_ids = torch.tensor([[7.0, 127.0, 0.02], [3.0, 10.0, 0.5]])
+
     with torch.inference_mode():
         expected = theirs(sample, -0.7, image, time_ids).sample
-        found = ours(sample, -0.7, image.expand(-1, 3, -1), time_ids)
+        actual = ours(sample, -0.7, image.expand(-1, 3, -1), time_ids)
         other = ours(sample, -0.7, filling.noise("images", (2, 3, 32)), time_ids)
-    assert (found - expected).abs().max() < 2e-5
+
+    assert (actual - expected).abs().max() < 2e-5
     assert (other - expected).abs().max() > 1e-2
 
 
-def test_the_wrong_unet_is_refused():
+def test_unet_rejects_weights_of_the_other_variant():
     determ = SVDUNet(8, **TINY_UNET)
     with pytest.raises(InputError, match="holds a UNet of 12 input channels, expected 8"):
         determ.load_checkpoint(filling.state(SVDUNet(12, **TINY_UNET)))
 
 
-def test_clip_sees_the_whole_frame_blurred_against_aliasing():
+def test_clip_encoder_preprocessing_suppresses_aliasing():
     checker = torch.ones(1, 3, 448, 672)
     checker[..., ::2, ::2] = -1
     checker[..., 1::2, 1::2] = -1
-    seen = clip_vision.pixels(checker) * torch.tensor(clip_vision.STD).view(3, 1, 1) + torch.tensor(
-        clip_vision.MEAN
-    ).view(3, 1, 1)
-    assert seen.shape == (1, 3, 224, 224)
-    assert (seen[..., 8:-8, 8:-8] - 0.5).abs().max() < 0.25
+
+    mean, std = (torch.tensor(values).view(3, 1, 1) for values in (clip_vision.MEAN, clip_vision.STD))
+    resized = clip_vision.pixels(checker) * std + mean
+
+    assert resized.shape == (1, 3, 224, 224)
+    assert (resized[..., 8:-8, 8:-8] - 0.5).abs().max() < 0.25
     assert (F.interpolate(checker, size=(224, 224), mode="bicubic", align_corners=True) / 2).abs().max() > 0.45
+
+
+def test_clip_encoder_preprocessing_does_not_crop_the_frame():
     ramp = torch.linspace(-1, 1, 672).expand(1, 3, 448, 672)
     left_to_right = clip_vision.pixels(ramp)[0, 0, 100]
     assert left_to_right[0] < clip_vision.pixels(torch.full((1, 3, 448, 672), -0.98))[0, 0, 0, 0]
     assert (left_to_right.diff() > 0).all()
 
 
-def test_pixels_against_diffusers_own_resizing():
+def test_clip_encoder_preprocessing_matches_diffusers():
     from diffusers.pipelines.stable_video_diffusion.pipeline_stable_video_diffusion import _resize_with_antialiasing
 
     for size in ((448, 672), (256, 320), (230, 224), (96, 100)):
@@ -229,8 +244,8 @@ def test_pixels_against_diffusers_own_resizing():
 
 
 @pytest.mark.filterwarnings("ignore:__array__ implementation:DeprecationWarning")
-def test_euler_steps_against_diffusers_scheduler():
-    """The same velocities must lead through the same latents."""
+def test_diffusion_sampling_matches_the_euler_scheduler_of_diffusers():
+    """Both samplers get the same fake UNet and the same noise, and must end at the same latents."""
     from diffusers import EulerDiscreteScheduler
 
     scheduler = EulerDiscreteScheduler(
@@ -252,13 +267,16 @@ def test_euler_steps_against_diffusers_scheduler():
         filling.noise("i", (3, 32)), filling.noise("v", (3, 4, 8, 8)), filling.noise("p", (3, 4, 8, 8))
     )
     unet = Velocity()
+
     x = noise * scheduler.init_noise_sigma
     for timestep in scheduler.timesteps:
         scaled = torch.cat((scheduler.scale_model_input(x, timestep), encoded.video, encoded.prior), dim=1)
         v = unet(scaled[None], float(timestep), encoded.images[None], None)[0]
         x = scheduler.step(v, timestep, x, return_dict=False)[0]
-    found = gc.diff(gc.Networks({"unet": lambda: unet}, False), encoded, 110, 25, noise)
-    assert (found * gc.LATENT_SCALE - x).abs().max() < 1e-4 * x.abs().max()
+
+    actual = gc.diff(gc.Networks({"unet": lambda: unet}, False), encoded, 110, 25, noise)
+
+    assert (actual * gc.LATENT_SCALE - x).abs().max() < 1e-4 * x.abs().max()
 
 
 class Velocity(nn.Module):
@@ -273,12 +291,15 @@ class Velocity(nn.Module):
         return torch.tanh(noisy + 0.3 * timestep) + 0.5 * video - 0.25 * prior + images.mean()
 
 
-def test_windows_cover_a_video_and_fade_into_each_other():
+def test_overlapping_windows_cover_the_whole_video():
     assert gc.spans(7, 4, 2) == [(0, 4), (2, 6), (4, 7)]
     assert gc.spans(4, 4, 3) == [(0, 4)]
     assert gc.spans(300, 110, 25) == [(0, 110), (85, 195), (170, 280), (255, 300)]
     with pytest.raises(InputError, match="windows of 4 frames overlap by 4"):
         gc.spans(9, 4, 4)
+
+
+def test_overlapping_windows_are_cross_faded():
     parts = [torch.full((end - start, 4, 1, 1), float(k)) for k, (start, end) in enumerate(gc.spans(7, 4, 2))]
     whole = None
     for part in parts:
@@ -288,31 +309,35 @@ def test_windows_cover_a_video_and_fade_into_each_other():
 
 
 @pytest.mark.parametrize("overlap", [0, 2])
-def test_diff_reuses_its_noise_over_windows(overlap):
-    """The second window's noise is the first's, rolled by the overlap; where the official program fails (no overlap), too."""
+def test_windowed_diffusion_covers_all_frames_and_keeps_the_first_window_outside_the_overlap(overlap):
+    """An overlap of 0 must work too, although the official code fails on it."""
     encoded = gc.Encoded(torch.zeros(7, 32), torch.zeros(7, 4, 8, 8), torch.zeros(7, 4, 8, 8))
     noise = filling.noise("noise", (4, 4, 8, 8))
     networks = gc.Networks({"unet": Velocity}, False)
+
     whole = gc.diff(networks, encoded, 4, overlap, noise)
     assert whole.shape[0] == 7
+
     first = gc.diff(networks, encoded.window(0, 4), 4, overlap, noise)
     assert torch.equal(whole[: 4 - overlap], first[: 4 - overlap])
 
 
 @pytest.mark.slow
-def test_guidance_leads_away_from_the_unconditioned():
+def test_classifier_free_guidance_changes_the_sampled_latents():
     networks = tiny_networks(12)
     encoded = gc.Encoded(
         filling.noise("i", (2, 32)), filling.noise("v", (2, 4, 8, 8)), filling.noise("p", (2, 4, 8, 8))
     )
     noise = filling.noise("noise", (2, 4, 8, 8))
+
     plain, guided = (gc.diff(networks, encoded, 110, 25, noise, guidance=g) for g in (1.0, 2.0))
+
     assert torch.isfinite(guided).all()
     assert (guided - plain).abs().max() > 0.01
 
 
-def test_no_focal_without_grid_and_points_behind_the_camera_do_not_spread():
-    """Odd sizes, empty frames and z below 0 outside the mask: each fails or turns to NaN in the official program."""
+def test_point_map_conversion_stays_finite_for_odd_sizes_empty_frames_and_negative_depth():
+    """Each of these inputs fails or gives NaN in GeometryCrafter's official code."""
     frames = filling.noise("frames", (3, 3, 71, 135)).abs()
     points, valid = stand_in(frames)
     clean = gc.prior_maps(points, valid)
@@ -322,16 +347,19 @@ def test_no_focal_without_grid_and_points_behind_the_camera_do_not_spread():
     valid[:, :5] = False
     valid[0, 10, 10] = False
     valid[2] = False
+
     maps = gc.prior_maps(broken, valid)
+
     assert all(torch.isfinite(part).all() for part in maps)
     assert torch.isfinite(maps.stacked((128, 192))).all()
     assert (maps.sign[2] == -1).all()
     assert torch.allclose(maps.xy[0, :, 10, 10], clean.xy[0, :, 10, 10])
-    nothing = gc.prior_maps(points, torch.zeros_like(valid))
-    assert all(torch.isfinite(part).all() for part in nothing)
+
+    all_invalid = gc.prior_maps(points, torch.zeros_like(valid))
+    assert all(torch.isfinite(part).all() for part in all_invalid)
 
 
-def test_the_fit_to_an_odd_grid_is_the_true_focal_length():
+def test_prior_maps_recover_the_camera_of_an_odd_sized_image():
     x, y = gc.grid(9, 15, torch.zeros(1))
     rays = torch.stack(((0.7 * x + 0.1).expand(9, 15), (0.4 * y - 0.2)[:, None].expand(9, 15), torch.ones(9, 15)), -1)
     maps = gc.prior_maps(rays[None] * 3, torch.ones(1, 9, 15, dtype=torch.bool))
@@ -372,21 +400,22 @@ def test_the_frames_of_a_chunk_are_decoded_together():
     assert (decoded(chunk=5).z - decoded().z).abs().max() > 0.01
 
 
-def test_one_network_at_a_time_is_kept():
-    made: list[str] = []
-    loaders = {name: (lambda name=name: made.append(name) or object()) for name in ("a", "b")}
-    frugal = gc.Networks(loaders, True)
-    roomy = gc.Networks(loaders, False)
-    for shelf, expected in ((frugal, ["a", "b", "a"]), (roomy, ["a", "b"])):
-        made.clear()
-        assert shelf["a"] is shelf["a"]
-        assert shelf["b"] is shelf["b"]
-        assert shelf["a"] is shelf["a"]
-        assert made == expected
+def test_networks_are_reloaded_only_when_one_at_a_time_is_kept_in_memory():
+    loaded_names: list[str] = []
+    loaders = {name: (lambda name=name: loaded_names.append(name) or object()) for name in ("a", "b")}
+    keeps_last = gc.Networks(loaders, True)
+    keeps_all = gc.Networks(loaders, False)
+
+    for lazy_networks, expected in ((keeps_last, ["a", "b", "a"]), (keeps_all, ["a", "b"])):
+        loaded_names.clear()
+        assert lazy_networks["a"] is lazy_networks["a"]
+        assert lazy_networks["b"] is lazy_networks["b"]
+        assert lazy_networks["a"] is lazy_networks["a"]
+        assert loaded_names == expected
 
 
 class SkyAt(nn.Module):
-    """A stand-in for MoGe as the prior, with frames in which nothing is valid."""
+    """A fake MoGe that finds no valid pixel in the frames listed in `empty`, as if they showed only sky."""
 
     def __init__(self, empty: tuple[int, ...]) -> None:
         super().__init__()
@@ -407,18 +436,20 @@ class SkyAt(nn.Module):
         return points, torch.ones_like(z)
 
 
-def test_a_frame_of_sky_borrows_the_nearest_camera():
+def test_moge_prior_uses_a_neighboring_camera_for_a_frame_without_valid_pixels():
     frames = filling.noise("frames", (4, 3, 64, 80)).abs()
+
     points, _ = MoGePrior(SkyAt(empty=(0, 3)))(frames)
-    seen, _ = MoGePrior(SkyAt(empty=()))(frames)
-    assert torch.allclose(points[1], seen[1])
-    assert (points - seen).abs().max() < 0.05
-    lost, _ = MoGePrior(SkyAt(empty=(0, 1, 2, 3)))(frames)
-    assert torch.isfinite(lost).all()
+    expected, _ = MoGePrior(SkyAt(empty=()))(frames)
+    assert torch.allclose(points[1], expected[1])
+    assert (points - expected).abs().max() < 0.05
+
+    all_sky_points, _ = MoGePrior(SkyAt(empty=(0, 1, 2, 3)))(frames)
+    assert torch.isfinite(all_sky_points).all()
 
 
 class NoFlow:
-    """This annotator asks for none."""
+    """A flow model that fails if it is called, because GeometryCrafter needs no flow."""
 
     source = "none"
 
@@ -437,12 +468,14 @@ def clip_of(frames: int, height: int, width: int) -> AnnotatedClip:
 @pytest.mark.parametrize(
     ("variant", "frames", "size"), [("determ", 3, (61, 91)), ("diff", 3, (64, 64)), ("determ", 1, (66, 120))]
 )
-def test_the_annotator_takes_any_size_and_length(variant, frames, size):
+def test_geometry_crafter_estimates_depth_for_any_clip_size_and_length(variant, frames, size):
     config = GeometryCrafter(
         accept_licence=True, gpus=0, variant=variant, window=2, overlap=1, precision="float32", steps=2
     )
     loaded = Loaded(config, tiny_networks(8 if variant == "determ" else 12))
+
     clip = loaded(clip_of(frames, *size), NoFlow())
+
     assert clip.raw_depth.z.shape == (frames, *size)
     assert not clip.raw_depth.metric
     assert clip.raw_depth.source == f"geometry-crafter-{variant}"
@@ -450,7 +483,7 @@ def test_the_annotator_takes_any_size_and_length(variant, frames, size):
 
 
 @pytest.mark.parametrize(("variant", "in_channels"), [("determ", 8), ("diff", 12)])
-def test_the_annotator_gives_the_same_depth_twice(variant, in_channels):
+def test_geometry_crafter_depth_is_reproducible(variant, in_channels):
     config = GeometryCrafter(accept_licence=True, gpus=0, variant=variant, precision="float32", steps=2)
     first, second = (Loaded(config, tiny_networks(in_channels))(clip_of(1, 64, 64), NoFlow()) for _ in range(2))
     assert first.raw_depth.z.any()
@@ -458,10 +491,12 @@ def test_the_annotator_gives_the_same_depth_twice(variant, in_channels):
 
 
 @pytest.mark.slow
-def test_a_clip_without_a_valid_pixel_has_no_focal_length(networks, monkeypatch):
+def test_geometry_crafter_gives_no_depth_or_focal_length_if_no_pixel_is_valid(networks, monkeypatch):
     decode = gc.decode
     monkeypatch.setattr(gc, "decode", lambda *a, **k: nowhere(decode(*a, **k)))
+
     clip = Loaded(GeometryCrafter(gpus=0, precision="float32"), networks)(clip_of(2, 64, 64), NoFlow())
+
     assert not clip.raw_depth.valid.any()
     assert not clip.raw_depth.z.any()
     assert clip.raw_depth.focal_px is None
@@ -479,7 +514,7 @@ def test_the_processing_size_keeps_detail_and_divides_by_64():
     assert processing_size(3, 5, 1024) == (64, 64)
 
 
-def test_nothing_runs_before_the_licence_is_accepted():
+def test_geometry_crafter_refuses_to_load_until_its_licence_is_accepted():
     with pytest.raises(
         InputError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
     ):
@@ -488,14 +523,14 @@ def test_nothing_runs_before_the_licence_is_accepted():
     assert "Stability" in GeometryCrafter.licence
 
 
-def test_windows_that_never_end_are_refused():
+def test_overlap_as_long_as_the_window_is_rejected():
     with pytest.raises(ValidationError, match="windows of 20 frames overlap by 20"):
         GeometryCrafter(window=20, overlap=20)
 
 
 @pytest.mark.slow
-def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, monkeypatch):
-    """Every network from a file in the official layout, one at a time."""
+def test_geometry_crafter_runs_from_half_precision_checkpoints_in_low_memory_mode(tmp_path, monkeypatch):
+    """Tiny versions of all networks are saved in the official file formats, and loaded one at a time."""
     from safetensors.torch import save_file
 
     builds = {
@@ -510,6 +545,7 @@ def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, mon
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
     monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     config = GeometryCrafter(accept_licence=True, gpus=0, precision="float32", low_memory=True)
+
     tiny = []
     for network in config.networks():
         build = next(build for word, build in builds.items() if word in network.name)
@@ -522,5 +558,7 @@ def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, mon
             save_file({key: tensor.half() for key, tensor in state.items()}, network.place)
         tiny.append(annotator.Network(**{**vars(network), "build": build}))
     monkeypatch.setattr(GeometryCrafter, "networks", lambda self: tuple(tiny))
+
     clip = config.load()(clip_of(1, 64, 64), NoFlow())
+
     assert np.isfinite(clip.raw_depth.z).all()

@@ -31,7 +31,7 @@ POINTS = np.random.default_rng(0).random((16, 2), np.float32)
 
 @pytest.fixture(scope="module")
 def clip(tmp_path_factory):
-    """Four frames, and tiny networks to label them."""
+    """Provides a synthetic clip of four frames, and installs tiny networks that can label it."""
     recipe = ANNOTATE["light"].changed(flow=SeaRaft(variant="S"))
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("weights")
@@ -63,16 +63,18 @@ def geometry_crafter(gpus):
     return lambda clip: model(clip, NoFlow()).raw_depth.z
 
 
-def error(found, expected):
-    return np.abs(found - expected).mean() / np.abs(expected).mean()
+def error(actual, expected):
+    return np.abs(actual - expected).mean() / np.abs(expected).mean()
 
 
 @needs_gpu
 @pytest.mark.parametrize("load", [flow, moge2, masks, pytest.param(geometry_crafter, marks=pytest.mark.release)])
-def test_a_network_agrees_with_the_cpu_also_when_memory_is_short(clip, load):
+def test_network_output_on_a_gpu_matches_the_cpu_even_with_little_memory(clip, load):
     expected = load(0)(clip)
     run = load(1)
     assert error(run(clip), expected) < 0.03
+
+    # Run again with less memory than the network needed at its peak.
     if card.IS_SIMULATED and load is not geometry_crafter:
         with card.memory() as memory:
             run(clip)
@@ -82,30 +84,33 @@ def test_a_network_agrees_with_the_cpu_also_when_memory_is_short(clip, load):
 
 
 @needs_gpu
-def test_the_detector_prepares_frames_on_the_gpu_as_its_processor_does(clip):
+def test_detector_preprocessing_on_a_gpu_matches_its_image_processor(clip):
     detect = detector.load(detector.DEFAULT, "cuda")
     expected = detect._processor(images=[clip.rgb[0][:48]], return_tensors="pt").pixel_values.numpy()
     assert error(detect._prepare(clip.rgb[:1, :48])["pixel_values"].cpu().numpy(), expected) < 0.02
 
 
 @needs_gpu
-def test_the_detector_finds_in_a_batch_what_it_finds_in_each_frame(clip, monkeypatch):
+def test_detector_gives_the_same_scores_for_batched_and_single_frames(clip, monkeypatch):
     monkeypatch.setattr(detector, "MIN_SCORE", 0.0)
     detect = detector.load(detector.DEFAULT, "cuda")
     detect._classes = defaultdict(lambda: "person")
     frames = np.stack((clip.rgb[0], 255 - clip.rgb[0]))
-    alone = np.array([[one.score for one in detect(frame[None])[0]] for frame in frames])
-    together = np.array([[one.score for one in found] for found in detect(frames)])
+
+    alone = np.array([[detection.score for detection in detect(frame[None])[0]] for frame in frames])
+    together = np.array([[detection.score for detection in detections] for detections in detect(frames)])
+
     assert error(together, alone) < 0.1 * error(together[::-1], alone)
 
 
 @needs_gpu
-def test_workers_on_one_gpu_embed_each_frame_once_and_leave_nothing_there(clip, monkeypatch):
-    """All workers go through their first stage before any begins its second."""
+def test_workers_that_share_sam_embed_each_frame_once_and_hold_no_gpu_memory(clip, monkeypatch):
+    """The requests are interleaved: every worker segments its first frame before any segments its second."""
     batches = []
     embed = Sam2.embed
     monkeypatch.setattr(Sam2, "embed", lambda net, images: batches.append(len(images)) or embed(net, images))
     monkeypatch.setattr(segmenter, "FRAMES_AT_ONCE", 2)
+
     motion = ANNOTATE["open"].motion
     host = sharing.Host()
     with sharing.loading_through(host):
@@ -119,21 +124,24 @@ def test_workers_on_one_gpu_embed_each_frame_once_and_leave_nothing_there(clip, 
         return worker(np.roll(clip.rgb[:2], shift, axis=2))(k, POINTS[:1]).logits
 
     alone = ask(workers[0], 5, 1)
-    held = torch.cuda.memory_allocated()
+    allocated_before = torch.cuda.memory_allocated()
     batches.clear()
+
     for k in (0, 1):
-        found = [ask(worker, number, k) for number, worker in enumerate(workers)]
+        actual = [ask(worker, number, k) for number, worker in enumerate(workers)]
+
     assert batches == [2] * len(workers)
-    assert torch.cuda.memory_allocated() == held
-    assert np.array_equal(found[5], alone)
-    assert not np.array_equal(found[0], alone)
+    assert torch.cuda.memory_allocated() == allocated_before
+    assert np.array_equal(actual[5], alone)
+    assert not np.array_equal(actual[0], alone)
 
 
 @needs_gpu
-def test_a_decoder_that_runs_out_of_memory_takes_fewer_frames_and_says_so(clip):
+def test_geometry_crafter_decodes_smaller_chunks_when_out_of_memory_and_records_their_size(clip):
     model = GeometryCrafter(gpus=1, accept_licence=True).load()
     with card.memory():
         assert model(clip, NoFlow()).raw_depth.source == "geometry-crafter-determ"
+
     vae = model._networks["pointmap_vae"]
     decode = vae.decode
 
@@ -147,7 +155,7 @@ def test_a_decoder_that_runs_out_of_memory_takes_fewer_frames_and_says_so(clip):
 
 @pytest.fixture
 def annotate(tmp_path):
-    """The arguments that label one small video with `open`."""
+    """Provides the command-line arguments that label one small video with the recipe `open` and tiny networks."""
     rgb = scene.clip("lateral", frames=5, height=64, width=96, focal=90.0).rgb
     (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(rgb, 8.0))
     sizes = [f"--set=cut.{option}" for option in ("frames=5", "min_frames=5", "height=64", "width=96")]
@@ -156,19 +164,22 @@ def annotate(tmp_path):
 
 
 @needs_gpu
-def test_open_labels_a_clip_through_a_network_process(annotate, tmp_path):
+def test_annotate_runs_its_gpu_networks_in_a_shared_process(annotate, tmp_path):
     worldreel(*annotate, "--set=fleet.workers=1", "--set=depth.every=4", "--set=motion.every=4")
+
     (clip,) = shards.read_clips(tmp_path / "out/shards")
     assert (clip.flow.source, clip.caption) == ("sea-raft-s", "word word")
+
+    # The journal records the time of each stage in the shared process.
     events = map(json.loads, (tmp_path / "out/journal.jsonl").read_text().splitlines())
     (shared,) = (event["network_wall"] for event in events if "network_wall" in event)
     assert {"flow", "depth", "instances", "caption"} <= shared.keys()
 
 
 @needs_gpu
-def test_a_recipe_that_cannot_fit_is_refused_before_a_network_is_loaded(annotate):
+def test_annotate_rejects_networks_too_large_for_the_gpu_before_loading_them(annotate):
     with card.memory(free=2**30) as memory:
-        said = refusal(*annotate, "--inline", "--set=depth={kind: geometry_crafter, accept_licence: true}")
+        message = refusal(*annotate, "--inline", "--set=depth={kind: geometry_crafter, accept_licence: true}")
         assert memory.peak <= memory.now + 2**20
-    assert "for the weights of depth" in said
-    assert "set depth.low_memory=true" in said
+    assert "for the weights of depth" in message
+    assert "set depth.low_memory=true" in message

@@ -21,7 +21,10 @@ from worldreel.shared.process.clock import Clock
 
 
 def _through_host(load: Callable[[], Any], in_host: Callable[[], Any] | None = None) -> Any:
-    """What `load` returns in a worker, after `in_host` or the same function has run in its host."""
+    """Calls `load` as a worker would whose models are served by a host process, with all messages pickled.
+
+    The host first loads its models by calling `in_host`, or by default `load`.
+    """
     host = Host()
     with sharing.loading_through(host):
         (in_host or load)()
@@ -33,7 +36,8 @@ def _through_host(load: Callable[[], Any], in_host: Callable[[], Any] | None = N
         return load()
 
 
-def test_a_model_is_loaded_once_for_each_set_of_arguments_that_the_host_knows() -> None:
+def test_worker_gets_a_proxy_for_a_shared_model_and_loads_other_models_itself() -> None:
+    """The host process has loaded the model only with the argument 2, so the worker must load the one with 3."""
     loaded = []
 
     @shareable
@@ -42,30 +46,33 @@ def test_a_model_is_loaded_once_for_each_set_of_arguments_that_the_host_knows() 
         return lambda value: factor * value
 
     double, triple = _through_host(lambda: (load(2), load(3)), lambda: load(2))
+
     assert (double(5), triple(5), loaded) == (10, 15, [2, 3])
     assert [isinstance(model, Remote) for model in (double, triple, load(2))] == [True, False, False]
 
 
-def test_the_host_keeps_a_returned_function_as_long_as_the_worker_does() -> None:
-    made = []
+def test_function_returned_by_a_shared_model_is_freed_when_the_worker_drops_its_proxy() -> None:
+    function_refs = []
 
     def embed(frame: int) -> Callable[[], int]:
         def ask() -> int:
             return frame
 
-        made.append(weakref.ref(ask))
+        function_refs.append(weakref.ref(ask))
         return ask
 
     remote = _through_host(shareable(lambda: embed))
     first = remote(1)
     second = remote(2)
-    assert (first(), second(), first(), len(made)) == (1, 2, 1, 2)
+    assert (first(), second(), first(), len(function_refs)) == (1, 2, 1, 2)
+
     del first
     second()
-    assert [ask() is not None for ask in made] == [False, True]
+    assert [ask() is not None for ask in function_refs] == [False, True]
 
 
-def test_the_arguments_of_a_returned_function_travel_again_only_to_a_new_host() -> None:
+def test_worker_resends_the_frames_for_a_shared_model_only_after_its_host_is_replaced() -> None:
+    """The model takes frames and returns a function, which the host process keeps for later calls."""
     load = shareable(lambda: lambda frames: lambda k: frames[k])
     hosts = [Host(), Host()]
     for host in hosts:
@@ -81,6 +88,7 @@ def test_the_arguments_of_a_returned_function_travel_again_only_to_a_new_host() 
         ask = load()("abcd")
     assert ask(0) + ask(1) == "ab"
     assert sent.count(("abcd",)) == 1
+
     hosts.pop()
     assert ask(2) + ask(3) == "cd"
     assert sent.count(("abcd",)) == 2
@@ -90,44 +98,52 @@ def test_the_arguments_of_a_returned_function_travel_again_only_to_a_new_host() 
     ("error", "kind"),
     [(torch.OutOfMemoryError("too much"), torch.OutOfMemoryError), (ModelError("load", "too much"), ValueError)],
 )
-def test_errors_reach_the_worker_even_if_they_cannot_be_pickled(error: Exception, kind: type[Exception]) -> None:
+def test_errors_of_a_shared_model_reach_the_worker_even_if_they_cannot_be_pickled(
+    error: Exception, kind: type[Exception]
+) -> None:
     def fail() -> None:
         raise error from MemoryError("the root cause")
 
     with pytest.raises(kind) as raised:
         _through_host(shareable(lambda: fail))()
+
     assert str(raised.value) == "too much"
     assert isinstance(raised.value.__cause__, MemoryError)
     assert "in fail" in raised.value.__notes__[0]
 
 
-def test_a_call_that_breaks_the_gpu_ends_the_host_even_if_the_model_hides_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_cuda_error_is_raised_in_the_model_host_even_if_the_call_succeeds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def synchronize() -> None:
         raise SystemError("an illegal memory access")
 
     remote = _through_host(shareable(lambda: lambda: "no caption"))
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
     monkeypatch.setattr(torch.cuda, "synchronize", synchronize)
+
     with pytest.raises(SystemError) as raised:
         remote()
     assert not hasattr(raised.value, "__notes__")  # it was raised in the host, not sent as an answer
 
 
-def test_the_time_of_a_flow_model_is_network_time() -> None:
+def test_cpu_time_of_a_shared_flow_model_is_counted_as_network_inference() -> None:
     def flow() -> int:
         return sum(range(10**6))
 
     vars(flow)["source"] = "some-flow"
     remote = _through_host(shareable(lambda: flow))
     clock = Clock()
+
     remote()
     clock.lap("flow")
+
     assert remote.source == "some-flow"
     assert clock.network_cpu["flow"] > 0
 
 
 @pytest.mark.slow
-def test_a_shared_annotator_that_asks_for_flow_is_told_what_to_do() -> None:
+def test_shared_annotator_that_calls_the_flow_model_fails_with_advice() -> None:
     remote = _through_host(shareable(lambda: lambda clip, flow: flow(clip.rgb, np.array([[0, 1]]))))
     with pytest.raises(RuntimeError, match="mark only the function that loads its network"):
         remote(labeling.bare(scene.clip("follow", frames=2, height=32, width=32)), None)
@@ -139,7 +155,7 @@ def test_all_networks_of_the_recipes_for_gpus_are_shareable(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_networks_of_open_give_the_same_labels_through_a_host(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_labels_are_identical_with_local_and_shared_networks(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     options = [f"{part}.gpus=0" for part in ("flow", "depth", "motion", "caption")] + [
         "flow.variant=S",
         "depth.num_tokens=400",
@@ -148,9 +164,12 @@ def test_the_networks_of_open_give_the_same_labels_through_a_host(tmp_path, monk
     recipe = recipes.annotate_recipe("open", [*options, "motion.detector=null"])
     tiny_networks.install(recipe, tmp_path, monkeypatch)
     clip = labeling.bare(scene.clip("follow", frames=2, height=128, width=128, focal=120.0))
+
+    # The first runner holds the networks, and the second calls them through proxies.
     runners = []
     _through_host(lambda: runners.append(Runner(recipe.plan)))
-    own, remote = (runner(clip) for runner in runners)
+    local, remote = (runner(clip) for runner in runners)
+
     assert remote.caption == "word word"
-    assert remote.scores == own.scores
-    assert shards.encode(remote, recipe.store) == shards.encode(own, recipe.store)
+    assert remote.scores == local.scores
+    assert shards.encode(remote, recipe.store) == shards.encode(local, recipe.store)

@@ -60,8 +60,9 @@ def put(network: weights.Network, state: dict[str, torch.Tensor]) -> Path:
     return network.place
 
 
-def test_a_recipes_networks_are_listed_with_their_terms():
+def test_weights_list_shows_the_source_licence_and_size_of_each_configured_network():
     rows = command.list_rows(Recipe())
+
     assert [(row["option"], row["name"], row["path"]) for row in rows] == [
         ("flow", "SEA-RAFT S", None),
         ("depth", "MoGe-2 S", None),
@@ -69,101 +70,113 @@ def test_a_recipes_networks_are_listed_with_their_terms():
     assert rows[0]["licence"] == "BSD-3-Clause"
     assert rows[0]["source"] == "MemorySlices/Tartan-C-T-TSKH432x960-S"
     assert rows[1]["revision"] == "26b477f41595707c5db6770294c0d1721e8ed4ed"
-    heavy = command.list_rows(Recipe(flow=Dis(), depth=GeometryCrafter()))
-    assert len(heavy) == 5
-    assert 6000 < sum(row["megabytes"] for row in heavy) < 6800
+
+    geometry_crafter_rows = command.list_rows(Recipe(flow=Dis(), depth=GeometryCrafter()))
+    assert len(geometry_crafter_rows) == 5
+    assert 6000 < sum(row["megabytes"] for row in geometry_crafter_rows) < 6800
 
 
 @pytest.mark.slow
-def test_a_file_put_by_hand_is_found_and_runs(tmp_path):
+def test_manually_placed_weights_are_found_and_used(tmp_path):
     annotator = SeaRaft(variant="S")
     path = put(annotator.networks()[0], official_state())
+
     assert path.is_relative_to(tmp_path / "weights" / "MemorySlices")
     assert command.list_rows(Recipe())[0]["path"] == str(path)
     assert [row["path"] for row in command.check(OnlyFlow(), "open")] == [str(path)]
+
     answer = annotator.load()(np.zeros((2, 121, 121, 3), np.uint8), np.array([[0, 1]]))
     assert np.isfinite(answer.flow).all()
 
 
 @pytest.mark.slow
-def test_the_authors_own_file_name_is_found_too():
+def test_sea_raft_weights_are_also_found_under_their_original_file_name():
     network = SeaRaft(variant="S").networks()[0]
     network.place.parent.mkdir(parents=True)
     path = network.place.with_name("Tartan-C-T-TSKH432x960-S.pth")
     torch.save(official_state(), path)
+
     assert weights.find(network) == path
     weights.check(network, path)
 
 
-def test_the_hubs_cache_is_found_without_a_network(tmp_path, monkeypatch, offline):
+def test_weights_in_the_hub_cache_are_found_offline(tmp_path, monkeypatch, offline):
     network = MoGe2().networks()[0]
     snapshot = tmp_path / "hub" / "models--Ruicheng--moge-2-vits-normal" / "snapshots" / str(network.revision)
     snapshot.mkdir(parents=True)
     (snapshot / "model.pt").write_bytes(b"weights")
     monkeypatch.setattr("huggingface_hub.file_download.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
+
     assert weights.get(network) == snapshot / "model.pt"
 
 
-def test_weights_that_were_fetched_by_their_commit_are_found_offline(tmp_path, offline):
+def test_unpinned_weights_are_found_offline_in_the_newest_cached_commit_that_has_them(tmp_path, offline):
     network = weights.Network(name="net", source="owner/net", num_bytes=1, licence="MIT", build=None)
     snapshots = tmp_path / "hub" / "models--owner--net" / "snapshots"
     for age, letter in enumerate("abc"):
         (snapshots / (letter * 40)).mkdir(parents=True)
         (snapshots / (letter * 40) / (network.file if age else "README.md")).touch()
         os.utime(snapshots / (letter * 40), (100 - age, 100 - age))
+
     assert weights.get(network) == snapshots / ("b" * 40) / network.file
     assert weights.find_revision(network) == "b" * 40
     assert weights.find(replace(network, revision="d" * 40)) is None
 
 
-def test_missing_weights_are_reported_with_the_command_and_the_path(offline):
+def test_missing_weights_are_reported_with_the_fetch_command_and_the_expected_path(offline):
     with pytest.raises(InputError, match="SEA-RAFT S: not on this machine") as refused:
         SeaRaft(variant="S").load()
-    sentence = str(refused.value)
-    assert "run `worldreel tools weights fetch`" in sentence
-    assert str(SeaRaft(variant="S").networks()[0].place) in sentence
-    assert "\n" not in sentence
+
+    message = str(refused.value)
+    assert "run `worldreel tools weights fetch`" in message
+    assert str(SeaRaft(variant="S").networks()[0].place) in message
+    assert "\n" not in message
+
     with pytest.raises(
         InputError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel tools weights fetch"
     ):
         command.check(Recipe(), "open")
 
 
-def test_ones_own_file_is_never_looked_for_on_the_hub(offline, tmp_path):
+def test_missing_local_weights_file_is_not_looked_for_on_the_hub(offline, tmp_path):
     annotator = SeaRaft(weights=str(tmp_path / "mine.safetensors"))
     with pytest.raises(InputError, match=r"mine\.safetensors does not exist"):
         annotator.load()
 
 
 @pytest.mark.slow
-def test_check_names_what_differs():
+def test_weights_check_reports_missing_keys_a_wrong_variant_and_a_damaged_file():
     network = SeaRaft(variant="S").networks()[0]
     path = put(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
+
     with pytest.raises(
         InputError, match=r"model\.safetensors: the checkpoint lacks flow_head\.0\.bias, expected exactly the keys"
     ):
         weights.check(network, path)
     with pytest.raises(InputError, match="holds SEA-RAFT S, expected weights of M"):
         weights.check(SeaRaft(variant="M").networks()[0], path)
+
     path.write_bytes(b"torn")
     with pytest.raises(InputError, match=r"model\.safetensors: is not a valid safetensors"):
         weights.check(network, path)
 
 
-def test_fetch_downloads_only_what_is_missing(monkeypatch, tmp_path):
-    asked = []
+def test_fetch_downloads_only_the_missing_weights(monkeypatch, tmp_path):
+    downloads = []
 
     def download(source, file, revision):
-        asked.append((source, file, revision))
+        downloads.append((source, file, revision))
         path = tmp_path / "downloaded"
         path.write_bytes(b"some")
         return str(path)
 
     monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
     path = put(SeaRaft(variant="S").networks()[0], official_state())
+
     rows = command.fetch(Recipe())
+
     assert [row["path"] for row in rows] == [str(path), str(tmp_path / "downloaded")]
-    assert asked == [("Ruicheng/moge-2-vits-normal", "model.pt", "26b477f41595707c5db6770294c0d1721e8ed4ed")]
+    assert downloads == [("Ruicheng/moge-2-vits-normal", "model.pt", "26b477f41595707c5db6770294c0d1721e8ed4ed")]
 
 
 def test_fetch_asks_for_the_licence_before_anything_is_downloaded(offline):
@@ -184,7 +197,7 @@ class Downloads(http.server.BaseHTTPRequestHandler):
         self.wfile.write(b"weights")
 
 
-def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
+def test_weights_download_rejects_html_and_truncated_responses_and_leaves_no_partial_file(tmp_path, monkeypatch):
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
     with http.server.HTTPServer(("127.0.0.1", 0), Downloads) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -198,28 +211,30 @@ def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
             with pytest.raises(InputError, match=f"{words}.* at {tmp_path}/a/a.pth"):
                 get(name)
         assert not list((tmp_path / "a").iterdir())
+
         assert get("a.pth").read_bytes() == b"weights"
         server.shutdown()
 
 
-def test_a_model_of_transformers_is_fetched_in_one_format_and_keeps_its_worker_alive(tmp_path, monkeypatch):
+def test_transformers_download_fetches_one_weight_format_and_sends_heartbeats(tmp_path, monkeypatch):
     offered = ["config.json", "tokenizer.model", "model.safetensors", "pytorch_model.bin", "onnx/model.safetensors"]
-    has_moved = threading.Event()
+    heartbeat_sent = threading.Event()
 
     def download(source, revision, **patterns):
-        assert has_moved.wait(60)
+        assert heartbeat_sent.wait(60)
         for name in filter_repo_objects(offered, **patterns):
             (tmp_path / name).write_bytes(b"some")
         return str(tmp_path)
 
     monkeypatch.setattr("huggingface_hub.snapshot_download", download)
     monkeypatch.setattr(weights, "_PROGRESS_EVERY_S", 0.001)
-    monkeypatch.setattr(weights.heartbeat, "move_on", has_moved.set)
+    monkeypatch.setattr(weights.heartbeat, "move_on", heartbeat_sent.set)
+
     assert weights.get_pretrained("me/model", None) == str(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == set(offered[:3])
 
 
-def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
+def test_requesting_a_gpu_fails_if_none_is_available(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     assert weights.device_of(0.0) == "cpu"
     with pytest.raises(InputError, match=r"asks for 0\.5 GPUs, but this process sees none"):
@@ -227,12 +242,13 @@ def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
 
 
 @pytest.mark.slow
-def test_options_load_without_torch():
-    """A recipe is read and printed by commands that need no network."""
+def test_annotator_configs_can_be_imported_without_torch_or_hugging_face_libraries():
+    """Commands that only read or print a configuration need no neural network."""
     names = (
         "worldreel.annotate.flow.sea_raft, worldreel.annotate.depth.moge2, worldreel.annotate.depth.geometry_crafter, "
     )
     names += "worldreel.pipelines.annotate.weights"
     program = f"import sys, {names}; assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
     root = Path(__file__).resolve().parents[3]
+
     subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})
