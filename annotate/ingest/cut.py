@@ -32,11 +32,14 @@ from .video_options import KnownCamera
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
-"""The duration in seconds after which a shot is cut into clips before its end is known, at a rate that suits it so far."""
+"""The seconds after which a shot is cut into clips before its end is known, at a rate that suits it so far."""
 _LATE_CUT_FRAMES = 3
 """The largest delay, in frames, with which the detectors report a cut, unless the shortest shot is longer."""
 _LATE_END_S = 1.0
-"""The seconds by which a time range may outlast its video. More is reported: the list may count frames, or the file be cut off."""
+"""The seconds by which a time range may outlast its video.
+
+More is reported: the list may count frames, or the file be cut off.
+"""
 _LENS_POSITIONS = (0.5, 0.17, 0.83, 0.0, 0.99)
 """Where in a shot the clips lie from which its lens is estimated, in the order in which they are tried."""
 _NO_LABELS = "no labels: the imported labels cover none of these frames"
@@ -54,7 +57,10 @@ class Span:
     """
 
     id: str
-    """The clip ID in hex digits. It is the same on any machine for the same bytes under the same URI, cut the same way."""
+    """The clip ID in hex digits.
+
+    It is the same on any machine for the same bytes under the same URI, cut the same way.
+    """
     video: Video
     frames: Int64[np.ndarray, " T"]
     """The frame numbers in the source video. If no clip fits into a frame range, these are all frames of the range."""

@@ -1,8 +1,8 @@
 """The list of a video's clips: written while the video is cut, read when its clips are annotated and packed.
 
-Every few clips have a JSON file of their own, so that the first clips of a long film can be annotated while the rest is still
-being cut, and a clip is found without reading all others. The file with the name of the list is written last: it holds the last
-clips, and marks the list as complete.
+Every few clips have a JSON file of their own, so that the first clips of a long film can be annotated while the rest is
+still being cut, and a clip is found without reading all others. The file with the name of the list is written last: it
+holds the last clips, and marks the list as complete.
 """
 
 import json

@@ -16,7 +16,10 @@ _NEIGHBORS = 3
 _MAX_OFFSET, _MAX_DRIFT = 0.75, 0.005
 """A rate has changed if a frame is off it by this share of a step, and by this share of the time to the nearer end."""
 _GAP_RATIO = 2.5
-"""The multiple of the usual time step above which a step is a gap, where the rate varies, unless clips have longer steps."""
+"""At a variable frame rate, a gap is a time step above this multiple of the usual one.
+
+It must also be longer than the time step of a clip.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)

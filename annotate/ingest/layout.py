@@ -1,4 +1,6 @@
-"""The layout of a video: which part of its frames shows the scene. It is found from a few frames, before the video is cut.
+"""The layout of a video: which part of its frames shows the scene.
+
+It is found from a few frames, before the video is cut.
 
 A split screen is an edit of some shots, so `split_screens` applies `find_seams` to each shot.
 """
@@ -23,7 +25,10 @@ Seam = tuple[str, float]
 _BLACK, _FLAT = 32, 4
 """The largest luma of a black bar, and the largest change that encoding makes to a flat color."""
 _MIN_BAR, _MAX_BAR = 0.015, 0.42
-"""The thinnest and widest bar, as shares of a side. Thinner ones are not worth a crop; portrait video in landscape has 0.34."""
+"""The thinnest and widest bar, as shares of a side.
+
+Thinner ones are not worth a crop; portrait video in landscape has 0.34.
+"""
 _RINGING_PX = 8
 """The distance from an edge, in pixels, within which encoding disturbs a flat color."""
 _SOFT_EDGE_PX = 4
@@ -243,7 +248,8 @@ def _padding(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
 def _find_rows_between_soft_bars(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, int] | None:
     """Returns the first row of the scene and the one after its last, if two black bars of the same width enclose it.
 
-    Dark scenery is rarely symmetric, so it is enough that one of the bars ends at a straight edge, which may be blurred.
+    Dark scenery is rarely symmetric, so it is enough that one of the bars ends at a straight edge, which may be
+    blurred.
     """
     height = lumas.shape[1]
     level = np.int16(np.median(lumas[:, 0]))

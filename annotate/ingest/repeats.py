@@ -13,7 +13,10 @@ _MIN_MOTION = 0.25
 _REPEAT, _NOISE = 0.25, 2.0
 """A repeat changes less than this share of the motion before and after it, and less than this much luma."""
 _MAX_OFFSET = 2.0
-"""The steps by which frames of one rate may be off even times: one for the cadence, and one for a repeat that was missed."""
+"""The number of time steps by which frames of one rate may deviate from even spacing.
+
+One allows for the cadence, and one for a missed duplicate.
+"""
 _CELL_PX = 4
 _CLEAR_CHANGE = 24.0
 """The change of a cell's mean luma that shows motion. A keyframe rarely changes a cell by so much."""

@@ -18,14 +18,16 @@ SOURCE, LEFTOVER, GAP, SKIPPED, UNREAD = TIME_SCORES = (
     "skipped_seconds",
     "unread_seconds",
 )
-"""Scores that add up to a video's duration over its rows of the index: the time that a row spans, and the time beside it that is
-too short for another clip, has no frames, is beyond `cut.max_clips_per_shot`, or cannot be decoded.
-Those that are 0 are left out."""
+"""The scores that add up to a video's duration over its rows of the index.
+
+They are the time that a row spans, and the time beside it that is too short for another clip, has no frames, is beyond
+`cut.max_clips_per_shot`, or cannot be decoded. Scores of 0 are left out.
+"""
 UNEVEN = "uneven_steps"
 """The score of a clip whose steps in time differ: the largest difference from their mean, as a share of it."""
 
 _SAME_RATE = 0.02
-"""Rates that differ by less than this share are the same: a source of 23.976 frames/s gives every frame to a clip of 24."""
+"""Frame rates that differ by less than this share count as equal, such as 23.976 and 24."""
 _SAME_STEP = 0.1
 _TOO_SHORT = "too short"
 ROUNDING_SECONDS = 0.002
@@ -203,7 +205,11 @@ class _FramePicker:
         return []
 
     def _extend_to_end(self, full_clips: list[Frames]) -> list[Frames]:
-        """Adds a clip of all leftover frames. If they are too few, it takes the missing ones from the last full clip."""
+        """Appends one clip of all the frames that remain after the full-length clips.
+
+        If they are too few for a clip, it takes the missing ones from the last full clip, provided that this stays long
+        enough.
+        """
         min_frames = self._cut.min_frames
         leftover = self._pick_longest(self._start_after(full_clips), range(self._cut.frames - 1, 0, -1))
         if not leftover or len(leftover[0]) >= min_frames:

@@ -78,7 +78,10 @@ class Screen(Config):
 
 
 PUBLISHED = Screen(luminance=Range(min=20, max=140), motion2=Range(min=2, max=14))
-"""SpatialVID's thresholds. They are for scores at source size: at 640 x 360 a 1080p drone flight scores 2.4 instead of 3.2."""
+"""SpatialVID's thresholds.
+
+They are for scores at source size: at 640 x 360 a 1080p drone flight scores 2.4 instead of 3.2.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -259,11 +262,17 @@ _NOISE_PEAK_RATIO = 15.0
 _MIN_SUBJECT_CONTRAST = 16.0
 """An encoder reduces sensor noise to a few specks, whose blurred luma stands out by less than this."""
 _HELD_CHANGE = 0.2
-"""The largest mean change of luma in a frame that is held. It is above `_NO_CHANGE`, because an encoder refines such a frame."""
+"""The largest mean change of luma in a frame that is held.
+
+It is above `_NO_CHANGE`, because an encoder refines such a frame.
+"""
 _CLEAR_CHANGE = 1.0
 """The least mean change of luma of a motion that cannot come to rest within one frame."""
 _FREEZE_STEPS = 3
-"""The least number of held steps in a freeze frame, and of the moving steps beside it. Fewer are a stutter, or a cut."""
+"""The least number of held steps in a freeze frame, and of the moving steps beside it.
+
+Fewer are a stutter, or a cut.
+"""
 _SLOWING_STEPS, _FULL_SPEED = 24, 0.7
 """A step is at full speed if it has this share of the usual change over so many steps."""
 _BLACK = 24
@@ -306,7 +315,10 @@ def find_freezes(steps: np.ndarray) -> Bool[np.ndarray, " S"]:
 
 
 def _stops_suddenly(steps: np.ndarray) -> bool:
-    """Whether these steps end in clear motion at full speed. A camera or an object that comes to rest slows down first."""
+    """Whether these steps end in clear motion at full speed.
+
+    A camera or an object that comes to rest slows down first.
+    """
     if np.count_nonzero(steps[-_FREEZE_STEPS:] > _CLEAR_CHANGE) < _FREEZE_STEPS:
         return False
     return bool(steps[-1] > _FULL_SPEED * np.quantile(steps[-_SLOWING_STEPS:], 0.75))

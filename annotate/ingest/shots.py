@@ -12,7 +12,10 @@ _NEIGHBORS = 2
 """The number of changes on each side that a change is compared with, as in PySceneDetect's adaptive detector."""
 _SMALL = (64, 36)
 _CONTRAST_PER_CONTENT = 0.04
-"""The factor from `min_content` to a faint cut's least luma change: by default 0.6 of what shuffling the pixels would give."""
+"""Converts `min_content` to the luma threshold of a faint cut.
+
+By default, the threshold is 0.6 of the change that shuffling the pixels would cause.
+"""
 _NOISE = 2.0
 """Mean change of luma that the keyframes of an encoder can cause."""
 _COARSE = (32, 18)
@@ -115,7 +118,10 @@ class _KeyframeFilter:
         self._earliest_cut = 0
 
     def add(self, bgr: UInt8[np.ndarray, "H W 3"], cuts: list[int]) -> list[int]:
-        """Takes the next frame and the cut that the detector reported with it, if any. Returns the cut if it is real."""
+        """Takes the next frame and the cut that the detector reported with it, if any.
+
+        Returns the cut if it is real.
+        """
         self._recent_frames.append(bgr)
         if not cuts or cuts[0] < self._earliest_cut or not self._has_visible_jump():
             return []
@@ -145,8 +151,8 @@ class _KeyframeFilter:
 class CutDetector:
     """Detects hard cuts with PySceneDetect, and supplements its adaptive detector with a test for faint cuts.
 
-    PySceneDetect measures hue, saturation and brightness in absolute levels, so it misses cuts in gray, dim or foggy footage.
-    A faint cut is a change of luma that is large for the contrast of its frames.
+    PySceneDetect measures hue, saturation and brightness in absolute levels, so it misses cuts in gray, dim or foggy
+    footage. A faint cut is a change of luma that is large for the contrast of its frames.
     """
 
     def __init__(self, cut: Cut) -> None:

@@ -1,8 +1,9 @@
 """The barrel distortion of a wide lens, estimated from how points move in the clips of a shot.
 
-The model is an equidistant fisheye, centered in the frame. Its one parameter is the angle that it spans along the long side; at 0
-it is a pinhole. The angle wins at which fundamental matrices fit the tracks best. They take any focal length, so the angle only
-says how strong the distortion is: the focal length of the undistorted frames is left to the camera stage.
+The model is an equidistant fisheye, centered in the frame. Its one parameter is the angle that it spans along the long
+side; at 0 it is a pinhole. The angle wins at which fundamental matrices fit the tracks best. They take any focal
+length, so the angle only says how strong the distortion is: the focal length of the undistorted frames is left to the
+camera stage.
 """
 
 from collections.abc import Iterable
@@ -24,11 +25,14 @@ _MIN_ANGLE = np.radians(90.0)
 """The smallest fisheye angle that is undistorted. Less is mild, and a rolling shutter can look like 80°."""
 _MAX_ANGLE = np.radians(180.0)
 _MAX_COST, _MIN_VOTES = 0.95, 0.7
-"""A fisheye is accepted at this ratio of its cost to a pinhole's or less, if this share of frame pairs shows strong distortion."""
+"""The thresholds for accepting a fisheye.
+
+They are the largest ratio of its cost to a pinhole's, and the least share of frame pairs that show strong distortion.
+"""
 _CONFIRMED_COST = 0.6
 """Above this ratio, a fisheye is uncertain: compression and moving objects can give an ordinary lens a ratio of 0.7."""
 _STARTS, _MAX_STEPS, _CORNERS = 8, 16, 250
-"""The number of frames in which tracks start, a track's largest length in frames, and the number of corners in each start."""
+"""The number of start frames, a track's largest length in frames, and the number of corners per start frame."""
 _MAX_CLIPS = 3
 """The number of clips with a moving camera from which the lens of a shot is estimated."""
 _MIN_PAIRS = 4

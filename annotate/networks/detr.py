@@ -1,7 +1,7 @@
 """DETR with a ResNet-50 (arXiv 2005.12872), by `transformers`.
 
-The published configuration names a backbone of timm, which needs torchvision. The ResNet of `transformers` is the same network
-under other key names, so the weights are renamed here.
+The published configuration names a backbone of timm, which needs torchvision. The ResNet of `transformers` is the same
+network under other key names, so the weights are renamed here.
 """
 
 import re

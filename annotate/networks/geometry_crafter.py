@@ -1,7 +1,7 @@
 """GeometryCrafter (arXiv 2504.01016): temporally consistent point maps of a video, from a per-frame prior.
 
-Conventions of this file, the paper's own: a grid g runs from -1 at the center of the first pixel to 1 at that of the last;
-x/z = fx·g_x, and θ = √(fx² + fy²). Everything outside the networks is float32. A video has one unknown scale.
+Conventions of this file, the paper's own: a grid g runs from -1 at the center of the first pixel to 1 at that of the
+last; x/z = fx·g_x, and θ = √(fx² + fy²). Everything outside the networks is float32. A video has one unknown scale.
 """
 
 import math

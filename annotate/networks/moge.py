@@ -1,7 +1,7 @@
 """MoGe version 1 (arXiv 2410.19115): a point map and its validity from one image, each image in its own unit.
 
-Conventions of this file, MoGe's own: a is the aspect W/H; uv spans ±a/√(1+a²) and ±1/√(1+a²) (half the diagonal is 1) and
-ends half a pixel inside; a focal length is relative to half the diagonal.
+Conventions of this file, MoGe's own: a is the aspect W/H; uv spans ±a/√(1+a²) and ±1/√(1+a²) (half the diagonal is 1)
+and ends half a pixel inside; a focal length is relative to half the diagonal.
 """
 
 import math
@@ -37,7 +37,7 @@ class Inferred(NamedTuple):
     valid: Bool[Tensor, "B H W"]
     focal: Float[Tensor, " B"]
     shift: Float[Tensor, " B"]
-    """Added to z so that the points fit a pinhole camera of this focal length; NaN for an image without two valid pixels."""
+    """The shift of z with which the points fit this pinhole camera; NaN if fewer than two pixels are valid."""
 
 
 class MoGe(nn.Module):
@@ -66,7 +66,10 @@ class MoGe(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe":
-        """Loads the official `model.pt` (configuration and weights), or its weights. Raises InputError naming keys that differ."""
+        """Loads the official `model.pt` (configuration and weights), or its weights.
+
+        Raises InputError naming keys that differ.
+        """
         state, name = read_state_dict(weights)
         return load_strictly(self, state.get("model", state), name)
 

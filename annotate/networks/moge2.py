@@ -1,7 +1,7 @@
 """MoGe version 2 (arXiv 2507.02546): points in meters, normals and validity from one image. Conventions as in `moge`.
 
-DINOv2's features go through a convolutional pyramid of five levels, 1 to 16 pixels a patch (the neck), and from there through one
-more pyramid each for points, normals and validity. The class token gives the metric scale of the points.
+DINOv2's features go through a convolutional pyramid of five levels, 1 to 16 pixels a patch (the neck), and from there
+through one more pyramid each for points, normals and validity. The class token gives the metric scale of the points.
 """
 
 import math
@@ -63,7 +63,10 @@ class MoGe2(nn.Module):
 
     @torch.no_grad()
     def tune_for_cpu(self, *, is_float32: bool = True) -> None:
-        """Speeds the network up for a CPU, in place, without changing its output. In float32 it also saves multiplications."""
+        """Speeds the network up for a CPU, in place, without changing its output.
+
+        In float32 it also saves multiplications.
+        """
         if is_float32:
             self._narrow_last_level()
         if not (is_float32 and winograd.is_fast()):

@@ -58,7 +58,10 @@ class PointmapVAE(nn.Module):
         return torch.cat((mean + OFFSET_SCALE * self.encoder(maps), log_variance), dim=1)
 
     def decode(self, latents: Float[Tensor, "T 4 h w"]) -> PointMaps:
-        """Decodes latents to point maps. The frames of one call attend to each other, so the result depends on the chunking."""
+        """Decodes latents to point maps.
+
+        The frames of one call attend to each other, so the result depends on the chunking.
+        """
         return PointMaps(*self.decoder(latents))
 
 
@@ -72,7 +75,10 @@ class SVDEncoder(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDEncoder":
-        """Loads the encoder from the official safetensors of the whole VAE. Raises InputError naming the keys that differ."""
+        """Loads the encoder from the official safetensors of the whole VAE.
+
+        Raises InputError naming the keys that differ.
+        """
         state, name = read_state_dict(weights)
         return load_strictly(self, {key: t for key, t in state.items() if not key.startswith("decoder.")}, name)
 

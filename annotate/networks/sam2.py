@@ -16,7 +16,7 @@ _BACKBONES = {
     "base-plus": (112, (2, 3, 16, 3), (12, 16, 20), (8, 4, 14, 7), 14),
     "large": (144, (2, 6, 36, 4), (23, 33, 43), (8, 4, 16, 8), 7),
 }
-"""By variant: the first stage's channels, blocks per stage, global attention blocks, window sizes, position grid size."""
+"""By variant: initial channels, blocks per stage, global attention blocks, window sizes, position grid size."""
 _VIDEO_ONLY = (
     "memory_",
     "mask_downsample",
@@ -68,7 +68,10 @@ class Sam2(nn.Module):
         return self
 
     def tune_for_cpu(self) -> None:
-        """Speeds the network up for a CPU, in place. The mask decoder stays float32: its layers are too small to gain."""
+        """Speeds the network up for a CPU, in place.
+
+        The mask decoder stays float32: its layers are too small to gain.
+        """
         positions = self.model.vision_encoder.neck.position_encoding
         positions.forward = functools.cache(positions.forward)  # they depend only on the size of a level
         if int8.is_fast():

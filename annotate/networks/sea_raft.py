@@ -30,7 +30,10 @@ LN_EPS = 1e-6
 
 
 class SeaRAFT(nn.Module):
-    """SEA-RAFT's network. S has 2 blocks in each stage; M and L have 3, 4 and 6. S and M run 4 iterations, and L runs 12."""
+    """SEA-RAFT's network.
+
+    S has 2 blocks in each stage; M and L have 3, 4 and 6. S and M run 4 iterations, and L runs 12.
+    """
 
     def __init__(self, variant: str, *, scale: int = 0, max_volume_mib: int = 4096) -> None:
         """Builds the variant S, M or L, which resizes images by 2^`scale` first (the Spring settings use -1).

@@ -1,7 +1,8 @@
 """Lets several workers use one loaded copy of a network.
 
-A function that loads a network is marked `@shareable`. The network process calls it once and keeps the model in its `Host`. In a
-worker, the same function then returns a `Remote`, which sends each call there. The engine carries the calls, one at a time.
+A function that loads a network is marked `@shareable`. The network process calls it once and keeps the model in its
+`Host`. In a worker, the same function then returns a `Remote`, which sends each call there. The engine carries the
+calls, one at a time.
 
 A worker can repeat the calls that returned a function, so the network process can be replaced between any two calls.
 """
@@ -64,7 +65,10 @@ def loading_through(side: "Host | Client | None") -> Iterator[None]:
 
 
 Calls = tuple[tuple[uuid.UUID, tuple[Any, ...]], ...]
-"""A chain of calls, each with an ID and its arguments. The first is made to the model, each other to the result before it."""
+"""A chain of calls, each with an ID and its arguments.
+
+The first is made to the model, each other to the result before it.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -75,7 +79,10 @@ class Request:
     calls: Calls = ()
     """The calls to make. A request without any only asks whether the host has the model."""
     after: uuid.UUID | None = None
-    """The earlier call whose result takes the place of the model. Its arguments, such as frames, need not travel again."""
+    """The earlier call whose result takes the place of the model.
+
+    Its arguments, such as frames, need not travel again.
+    """
     in_use: frozenset[uuid.UUID] = frozenset()
     """The earlier calls that returned a function which the worker still holds."""
 

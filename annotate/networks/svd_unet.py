@@ -1,4 +1,4 @@
-"""Stable Video Diffusion's UNet with one CLIP embedding for each frame, as GeometryCrafter (arXiv 2504.01016) trains it."""
+"""Stable Video Diffusion's UNet with one CLIP embedding per frame, as in GeometryCrafter (arXiv 2504.01016)."""
 
 from typing import Any
 
@@ -12,7 +12,10 @@ from .loading import Weights, load_strictly, read_state_dict
 
 
 class SVDUNet(UNetSpatioTemporalConditionModel):
-    """The UNet, with 8 input channels for GeometryCrafter's `determ` and 12 for `diff`. Latent sides are multiples of 8."""
+    """The UNet, with 8 input channels for GeometryCrafter's `determ` and 12 for `diff`.
+
+    Latent sides are multiples of 8.
+    """
 
     def __init__(
         self,

@@ -83,7 +83,10 @@ class Network:
     companions: tuple[str, ...] = ()
     """Small files of the same hub repository that are loaded with it."""
     cache: Path | None = None
-    """The only folder in which an external model looks for its weights. For a hub id, it has the layout of the hub's cache."""
+    """The only folder in which an external model looks for its weights.
+
+    For a hub id, it has the layout of the hub's cache.
+    """
     other_file: str | None = None
     """Another official name of the same weights. It is used if it is beside `place`, but never downloaded."""
     revision: str | None = None
@@ -441,7 +444,7 @@ def check(network: Network, path: Path) -> None:
 
 
 def _is_torch_file(path: Path) -> bool:
-    """Whether the file is a complete zip archive, or has the older format of `torch.save`, which begins like a pickle."""
+    """Checks whether the file is a complete zip archive, or begins like the older pickle format of `torch.save`."""
     with path.open("rb") as file:
         return file.read(2) == b"\x80\x02" or zipfile.is_zipfile(file)
 
@@ -463,6 +466,6 @@ def device_of(gpus: float) -> str:
 
 
 def release_gpu_memory() -> None:
-    """Gives back the GPU memory that torch keeps for this process after its tensors are freed, for other processes to use."""
+    """Releases the unused GPU memory that torch has cached, so that other processes can use it."""
     if (torch := sys.modules.get("torch")) and torch.cuda.is_initialized():
         torch.cuda.empty_cache()

@@ -1,6 +1,7 @@
 """Finds the pixels of a clip that do not show the scene: what stays fixed to the frame while the scene around it moves.
 
-If the camera stands still, the background is fixed too, and a logo does no harm. Then only padding and changing text are masked.
+If the camera stands still, the background is fixed too, and a logo does no harm. Then only padding and changing text
+are masked.
 """
 
 import numpy as np

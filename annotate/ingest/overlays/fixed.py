@@ -79,7 +79,10 @@ class _Evidence:
 
         self.fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.9 * len(frames))
         self.mostly_fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.65 * len(frames))
-        """Edges that stay in most frames. Not all are required, because the scene beside an overlay is at times as dark as it."""
+        """Edges that stay in most frames.
+
+        Not all are required, because the scene beside an overlay is at times as dark as it.
+        """
         edge_share = self._cells(edges) / len(frames)
         self._textured = edge_share > 0.05
         self._moving = self._textured & (self._cells(self.fixed) < 0.25 * edge_share)

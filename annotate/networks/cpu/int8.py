@@ -1,7 +1,8 @@
 """Linear layers and convolutions in 8-bit integers, which an x86 CPU multiplies at least twice as fast as float32.
 
-Nothing is calibrated: weights have a scale for each output channel, and inputs get theirs when they arrive, for each token or
-image. So the result for a frame does not depend on the other frames of its batch. Inputs and outputs stay float32.
+Nothing is calibrated: weights have a scale for each output channel, and inputs get theirs when they arrive, for each
+token or image. So the result for a frame does not depend on the other frames of its batch. Inputs and outputs stay
+float32.
 """
 
 from functools import cache, lru_cache
@@ -14,7 +15,10 @@ from torch import Tensor, nn
 from . import self_test
 
 MAX_WEIGHT, MAX_INPUT = 64, 255
-"""The largest quantized weight and input. A CPU without VNNI adds two products in 16 bits, which these cannot overflow."""
+"""The largest quantized weight and input.
+
+A CPU without VNNI adds two products in 16 bits, which these cannot overflow.
+"""
 MIN_CHANNELS = 64
 """A layer with fewer inputs or outputs stays float32: converting them would take longer than multiplying them."""
 PACKED_SHAPES = 4

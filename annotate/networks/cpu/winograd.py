@@ -1,4 +1,4 @@
-"""3x3 convolutions in float32 by Winograd's algorithm (arXiv 1509.09308), from the NNPACK that some releases of torch have."""
+"""Winograd 3x3 convolutions (arXiv 1509.09308) in float32, from the NNPACK in some releases of torch."""
 
 from functools import cache
 
@@ -10,7 +10,10 @@ from torch import Tensor, nn
 from . import self_test
 
 MIN_CHANNELS = 64
-"""The fewest channels of a convolution that is converted. With fewer, transforming the tiles costs more than it saves."""
+"""The fewest channels of a convolution that is converted.
+
+With fewer, transforming the tiles costs more than it saves.
+"""
 
 
 def is_fast() -> bool:

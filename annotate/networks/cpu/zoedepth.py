@@ -15,11 +15,17 @@ from torch.nn.functional import interpolate, pad
 from . import int8
 
 NUM_PIXELS_ON_CPU = 256 * 384
-"""The input area on a CPU, in pixels. It gives depth as good as the processor's size in half the time; less is far worse."""
+"""The input area on a CPU, in pixels.
+
+It gives depth as good as the processor's size in half the time; less is far worse.
+"""
 MARGIN_PX = 16
 """The input has a mirrored margin of one patch: the network's outermost three pixels are off by up to a tenth."""
 MIN_OUTDOOR_SHARE = 0.2
-"""A clip is outdoors if this share of its frames is. The classifier often takes a street for a room, and rarely the reverse."""
+"""A clip is outdoors if this share of its frames is.
+
+The classifier often takes a street for a room, and rarely the reverse.
+"""
 SIDE_MULTIPLE = 32
 """The number that the input's height and width must be multiples of."""
 

@@ -1,8 +1,8 @@
 """What the official programs compute when their weights are filled by the formula of `tests.support.networks.filling`.
 
-`official.npz.xz` holds the keys and shapes of their checkpoints, their inputs, and of each large output a sample of 1000 values.
-They ran on a CPU in float32, with torch 2.13: princeton-vl/SEA-RAFT f41d0a7, TencentARC/GeometryCrafter eb8112b, and
-microsoft/MoGe dd158c05 (version 1) and 0744441 (version 2). The input images are synthetic textures.
+`official.npz.xz` holds the keys and shapes of their checkpoints, their inputs, and of each large output a sample of
+1000 values. They ran on a CPU in float32, with torch 2.13: princeton-vl/SEA-RAFT f41d0a7, TencentARC/GeometryCrafter
+eb8112b, and microsoft/MoGe dd158c05 (version 1) and 0744441 (version 2). The input images are synthetic textures.
 """
 
 import functools

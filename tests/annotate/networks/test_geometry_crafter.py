@@ -1,4 +1,4 @@
-"""GeometryCrafter against the official program's numbers: the networks, and the tiny pipeline that is the daily test."""
+"""Compares GeometryCrafter's networks, and a tiny version of its pipeline, with the official outputs."""
 
 import os
 from functools import cache

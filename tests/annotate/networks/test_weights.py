@@ -1,4 +1,4 @@
-"""Weights are found where they lie, checked without being read, and asked for in one sentence where they are missing."""
+"""Tests how network weights are found, checked and downloaded, and how missing ones are reported."""
 
 import http.server
 import os
