@@ -30,11 +30,16 @@ MAX_REL_SIGMA = 0.1
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
-    """Returns the clip's `depth`, which is invalid under overlays, and the `unit` that it shares with the cameras."""
+    """Brings the clip's raw depth and its cameras to one scale, and corrects a network's depth by triangulation.
+
+    Returns the labels `depth`, which is invalid under overlays such as logos, and `unit`, the scale factor for the
+    cameras.
+    """
     raw = clip.raw_depth
     cameras = clip.cameras
     assert raw is not None
     assert cameras is not None
+
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
     unit = Unit(scale=1.0, metric=cameras.metric)
     has_scale_of_cameras = raw.in_unit_of_cameras
@@ -44,26 +49,37 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     needs_confidence = is_estimate and raw.confidence is None
 
     if raw.in_unit_of_cameras and needs_confidence and can_triangulate and not raw.inverse:
-        depth, more = _add_confidence(clip, raw, flow)
-        scores |= more
+        depth, new_scores = _add_confidence(clip, raw, flow)
+        scores |= new_scores
     elif raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
         pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
-        found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
+        triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
         if raw.metric and cameras.metric:
-            found = _defer_to_meters(clip, raw, found)
-        depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
-        has_scale_of_cameras = bool(found.precision.any()) if raw.from_network else "depth_scale" in more
+            triangulation = _defer_to_meters(clip, raw, triangulation)
+
+        if raw.from_network:
+            depth, log_unit, new_scores = _corrected(clip, raw, triangulation)
+            has_scale_of_cameras = bool(triangulation.precision.any())
+        else:
+            depth, log_unit, new_scores = _rescaled(clip, raw, triangulation)
+            has_scale_of_cameras = "depth_scale" in new_scores
+
+        # Cameras without a metric scale take it from the depth.
         if depth.metric and not cameras.metric:
             unit = Unit(scale=float(np.exp(log_unit)), metric=True)
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
-        scores |= more
+        scores |= new_scores
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
-            scores |= depth_scores.compare_order(raw, found, certain(clip, found))
+            scores |= depth_scores.compare_order(raw, triangulation, certain(clip, triangulation))
+
     if raw.in_unit_of_cameras and is_estimate and clip.motion is not None and clip.motion.sky is not None:
         depth = _masked(depth, clip.motion.sky)  # clouds can be triangulated
-    depth = _down_weight_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
+    if clip.overlay is not None:
+        depth = _masked(depth, clip.overlay)
+    depth = _down_weight_unknown(depth, clip)
+
     has_imported_meters = IMPORTED in clip.scores and cameras.metric
     if not flags.FLAT.isdisjoint(cameras.flags) and not has_imported_meters:
         depth = replace(depth, metric=False)
@@ -83,7 +99,10 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
 
 
 def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tuple[Depth, dict[str, float]]:
-    """Gives a confidence and scores to depth that was estimated together with the cameras. Only the sky is cleared."""
+    """Adds a per-pixel confidence to depth that was estimated together with the cameras, for example by ViPE.
+
+    Returns the depth and its quality scores. The depth keeps its values, except that the sky becomes invalid.
+    """
     assert clip.cameras is not None
     assert clip.motion is not None
     depth = raw.plain() if clip.motion.sky is None else _masked(raw.plain(), clip.motion.sky)
@@ -104,87 +123,125 @@ def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
 
 
 def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
-    """Lowers the confidence of unknown pixels. They got the depth of the static scene, but may show a limb in front of it."""
-    if depth.confidence is None or clip.motion is None or (unknown := clip.motion.unknown) is None:
+    """Lowers the depth confidence of the pixels that could not be classified as static or dynamic.
+
+    They got the depth of the static scene, but may show a limb in front of it.
+    """
+    if depth.confidence is None or clip.motion is None or clip.motion.unknown is None:
         return depth
-    low = np.float32(1 / (1 + depth_scores.MAX_ERROR / MAX_REL_SIGMA))
-    return replace(depth, confidence=np.minimum(depth.confidence, low, out=depth.confidence.copy(), where=unknown))
+
+    max_confidence = np.float32(1 / (1 + depth_scores.MAX_ERROR / MAX_REL_SIGMA))
+    capped = np.minimum(depth.confidence, max_confidence, out=depth.confidence.copy(), where=clip.motion.unknown)
+    return replace(depth, confidence=capped)
 
 
-def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = MAX_REL_SIGMA) -> Bool[np.ndarray, "T h w"]:
-    """True at the static inliers whose triangulated inverse depth has a relative standard deviation below `rel_sigma`."""
-    is_sharp = found.inverse_depth * np.sqrt(found.precision) > 1 / rel_sigma
-    return is_sharp & ~found.is_outlier & _static(clip, found)
+def certain(
+    clip: AnnotatedClip, triangulation: Triangulation, rel_sigma: float = MAX_REL_SIGMA
+) -> Bool[np.ndarray, "T h w"]:
+    """Marks the triangulated points that are static, are inliers, and have a relative uncertainty below `rel_sigma`."""
+    is_precise = triangulation.inverse_depth * np.sqrt(triangulation.precision) > 1 / rel_sigma
+    return is_precise & ~triangulation.is_outlier & _static(clip, triangulation)
 
 
 def confidence(
     rel_sigma: Float32[np.ndarray, "T h w"], valid: Bool[np.ndarray, "T H W"]
 ) -> Float32[np.ndarray, "T H W"]:
-    """The confidence of depth, 1 / (1 + σ / 0.1), at the size of the clip. It has 16 levels, so that it is cheap to store."""
+    """Converts the relative standard deviation σ of depth to the confidence 1 / (1 + σ / 0.1), at full resolution.
+
+    The confidence is quantized in steps of 1/16, so that it is cheap to store.
+    """
     levels = np.round(16 / (1 + rel_sigma / MAX_REL_SIGMA)).astype(np.float32) / 16
     enlarged = warping.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT)
     return np.multiply(enlarged, valid, out=enlarged)
 
 
-def _static(clip: AnnotatedClip, found: Triangulation) -> Bool[np.ndarray, "T h w"]:
-    """Grid points that have no dynamic pixel and no overlay in their cell or beside it."""
+def _static(clip: AnnotatedClip, triangulation: Triangulation) -> Bool[np.ndarray, "T h w"]:
+    """Marks the triangulation's grid points that have no dynamic pixel and no overlay in or beside their cell."""
     assert clip.motion is not None
     excluded = clip.motion.dynamic if clip.overlay is None else clip.motion.dynamic | clip.overlay
-    cells = warping.resized(excluded[found.frames].view(np.uint8) * np.uint8(255), found.precision.shape[1:])
-    return np.stack([cv2.dilate(one, np.ones((3, 3), np.uint8)) == 0 for one in cells])
+    cells = warping.resized(
+        excluded[triangulation.frames].view(np.uint8) * np.uint8(255), triangulation.precision.shape[1:]
+    )
+    return np.stack([cv2.dilate(frame, np.ones((3, 3), np.uint8)) == 0 for frame in cells])
 
 
-def _log_ratios(raw: RawDepth, found: Triangulation, usable: Bool[np.ndarray, "K h w"]) -> Float32[np.ndarray, " N"]:
-    """ln of the raw depth over the triangulated depth, at the usable grid points."""
-    z = warping.resized(raw.z[found.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
-    return np.log((z * found.inverse_depth)[usable & (z > 0)])
+def _log_ratios(
+    raw: RawDepth, triangulation: Triangulation, usable: Bool[np.ndarray, "K h w"]
+) -> Float32[np.ndarray, " N"]:
+    """Returns the logarithm of raw depth / triangulated depth at the `usable` grid points."""
+    z = warping.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    return np.log((z * triangulation.inverse_depth)[usable & (z > 0)])
 
 
-def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> Triangulation:
-    """Keeps the errors of flow from rescaling depth that is in meters, as the cameras are.
+def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
+    """Adjusts the triangulation, so that flow errors cannot rescale depth when both it and the cameras are metric.
 
-    These errors are shared by all points and do not average out, so the scale is no more certain than a typical point.
+    All points share these errors, so the triangulated scale is no more certain than a typical point. If it differs from
+    the depth's scale by less than that, the triangulation is rescaled to the depth. If too few points are reliable, the
+    triangulation gets zero precision.
     """
-    usable = certain(clip, found)
-    if usable.mean() < 0.1 or not len(log_ratios := _log_ratios(raw, found, usable)):
-        return replace(found, precision=np.zeros_like(found.precision))
+    usable = certain(clip, triangulation)
+    log_ratios = _log_ratios(raw, triangulation, usable) if usable.mean() >= 0.1 else np.empty(0)
+    if not len(log_ratios):
+        return replace(triangulation, precision=np.zeros_like(triangulation.precision))
+
     # Noise makes the points that it brings nearer seem more certain, so the network's depth chooses them again.
-    z = warping.resized(raw.z[found.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    z = warping.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     expected = np.exp(np.median(log_ratios)) * (z > 0) / (z + 1e-9)
-    ratio = np.median((z * found.inverse_depth)[certain(clip, replace(found, inverse_depth=expected))])
-    if abs(ratio - 1) * np.median((found.inverse_depth * np.sqrt(found.precision))[usable]) > 1:
-        return found
-    return replace(found, inverse_depth=found.inverse_depth / ratio, precision=found.precision * ratio**2)
+    ratio = np.median((z * triangulation.inverse_depth)[certain(clip, replace(triangulation, inverse_depth=expected))])
+
+    signal_to_noise = np.median((triangulation.inverse_depth * np.sqrt(triangulation.precision))[usable])
+    if abs(ratio - 1) * signal_to_noise > 1:
+        return triangulation
+    return replace(
+        triangulation, inverse_depth=triangulation.inverse_depth / ratio, precision=triangulation.precision * ratio**2
+    )
 
 
-def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
-    """Scales depth that needs no correction, such as a dataset's, by its median ratio to triangulation."""
-    ratios = _log_ratios(raw, found, certain(clip, found))
-    if len(ratios) < MIN_POINTS:
+def _rescaled(
+    clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation
+) -> tuple[Depth, float, dict[str, float]]:
+    """Scales depth that needs no correction, such as a dataset's, by its median ratio to the triangulated depth.
+
+    Returns the scaled depth, the logarithm of that ratio, and the scores of the fit.
+    """
+    log_ratios = _log_ratios(raw, triangulation, certain(clip, triangulation))
+    if len(log_ratios) < MIN_POINTS:
         return raw.plain(), 0.0, {}
-    log_unit = float(np.median(ratios))
+
+    log_unit = float(np.median(log_ratios))
     scores = {
         "depth_scale": float(np.exp(log_unit)),
-        "depth_scale_residual": float(np.median(np.abs(ratios - log_unit))),
+        "depth_scale_residual": float(np.median(np.abs(log_ratios - log_unit))),
     }
     return replace(raw.plain(), z=raw.z / np.float32(np.exp(log_unit))), log_unit, scores
 
 
-def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
-    """Corrects a network's depth by triangulation, layer by layer, and extends it to all frames."""
-    seen = raw.z[found.frames]
+def _corrected(
+    clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation
+) -> tuple[Depth, float, dict[str, float]]:
+    """Corrects a network's depth by triangulation, and propagates it to the frames that the network skipped.
+
+    Returns the depth at the cameras' scale, the logarithm of the factor back to the network's scale, and quality
+    scores.
+    """
+    network_z = raw.z[triangulation.frames]
     if raw.inverse:
-        seen = _from_relative(seen, found.inverse_depth, certain(clip, found))
-    if not seen.any():
+        network_z = _from_relative(network_z, triangulation.inverse_depth, certain(clip, triangulation))
+    if not network_z.any():
         return _masked(raw.plain(), raw.valid), 0.0, {}
-    layered = assemble.build(clip, seen, found)
+
+    layered = assemble.build(clip, network_z, triangulation)
     valid = layered.z > 0
+
+    # Regions that may be sky keep their depth, but get a low confidence.
     assert clip.motion is not None
     may_be_sky = warping.resized_mask(sky.find_uncertain(clip, raw) & ~clip.motion.dynamic, layered.sigma.shape[1:])
     sigma = np.maximum(layered.sigma, may_be_sky * np.float32(depth_scores.MAX_ERROR))
-    facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, valid)}
-    scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(seen) - 1, 1)}
-    return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, scores
+
+    fields = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, valid)}
+    scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(network_z) - 1, 1)}
+    return Depth(z=layered.z, valid=valid, from_network=True, **fields), layered.log_unit, scores
 
 
 def _from_relative(
@@ -192,7 +249,10 @@ def _from_relative(
     triangulated: Float32[np.ndarray, "K h w"],
     usable: Bool[np.ndarray, "K h w"],
 ) -> Float32[np.ndarray, "K H W"]:
-    """z from inverse depth of unknown scale and shift, 0 where not valid. Frames with few points take the others' mean fit."""
+    """Converts affine-invariant inverse depth to depth, by fitting each frame's scale and shift to triangulation.
+
+    Frames with too few `usable` points take the mean fit of the others. Invalid pixels get the depth 0.
+    """
     coarse = warping.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     fits = {}
     for k in np.flatnonzero(usable.sum((1, 2)) >= MIN_POINTS):
@@ -203,8 +263,9 @@ def _from_relative(
             fits[k] = float(scale), float(shift)
     if not fits:
         return np.zeros_like(relative)
-    mean = np.mean(list(fits.values()), axis=0)
-    scales, shifts = np.array([fits.get(k, mean) for k in range(len(relative))], np.float32).T[..., None, None]
+
+    mean_fit = np.mean(list(fits.values()), axis=0)
+    scales, shifts = np.array([fits.get(k, mean_fit) for k in range(len(relative))], np.float32).T[..., None, None]
     inverse = relative * scales + shifts
-    least = np.median(inverse) / 1000
-    return np.where(inverse > least, 1 / np.maximum(inverse, least), 0).astype(np.float32)
+    min_inverse = np.median(inverse) / 1000
+    return np.where(inverse > min_inverse, 1 / np.maximum(inverse, min_inverse), 0).astype(np.float32)

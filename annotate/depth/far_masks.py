@@ -1,4 +1,4 @@
-"""Carries the mask of something infinitely far from a few frames to others, by the cameras' rotation and by its colors."""
+"""Propagates the mask of something infinitely far, such as the sky, by the cameras' rotation and by its colors."""
 
 from collections.abc import Iterable
 
@@ -19,54 +19,62 @@ COLOR_BINS = 16
 def carry(
     rgb: UInt8[np.ndarray, "T H W 3"],
     views: PosedFrames,
-    keys: list[int],
+    keyframes: list[int],
     masks: Bool[np.ndarray, "K h w"],
     frames: Iterable[int],
 ) -> Bool[np.ndarray, "T H W"]:
-    """The masks of `frames` at full size, from the `masks` of the frames `keys` at the size of `views`. Other frames are empty."""
+    """Propagates sky masks from `keyframes` to `frames`, using the cameras' rotation and the sky's colors.
+
+    The input `masks` have the resolution of `views`. The result has that of `rgb`, and is empty outside `frames`.
+    """
     carried = np.zeros(rgb.shape[:3], bool)
     if masks.any():
-        odds = _color_odds(views.rgb[keys], masks)
+        odds = _color_odds(views.rgb[keyframes], masks)
         for t in frames:
-            carried[t] = _refine(_vote(views, t, keys, masks), rgb[t], odds)
+            carried[t] = _refine(_vote(views, t, keyframes, masks), rgb[t], odds)
     return carried
 
 
 def rotate(views: PosedFrames, t: int, other: int) -> tuple[warping.Coordinates, Bool[np.ndarray, "h w"]]:
-    """Where another frame shows what is infinitely far behind the pixels of frame t, and whether that is inside it."""
+    """Projects frame t's pixels into frame `other` at infinite depth. Returns the coordinates and an in-bounds mask."""
     at, log_z = views.project(np.full(views.size, np.inf, np.float32), t, other)
     return at, ~np.isnan(log_z)
 
 
-def _vote(views: PosedFrames, t: int, keys: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
-    """The share of the `keys` frames that call each pixel of frame t sky. A frame votes where it shows the same color."""
+def _vote(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
+    """Returns, for each pixel of frame t, the share of the keyframes whose masks label it as sky.
+
+    A keyframe's vote counts only as far as it shows the same color in that viewing direction.
+    """
     votes = np.zeros(views.size, np.float32)
-    total = np.full(views.size, 0.1, np.float32)
-    for key, mask in zip(keys, masks):
+    total_weight = np.full(views.size, 0.1, np.float32)
+    for key, mask in zip(keyframes, masks):
         at, is_inside = rotate(views, t, key)
         weight = is_inside * cauchy_weight(views.compare_colors(t, key, at) ** 2, COLOR_NOISE)
         votes += weight * warping.nearest_values(mask.view(np.uint8), at)
-        total += weight
-    return votes / total
+        total_weight += weight
+    return votes / total_weight
 
 
-def _refine(share: Map, rgb: UInt8[np.ndarray, "H W 3"], odds: Float32[np.ndarray, " B"]) -> Bool[np.ndarray, "H W"]:
-    """The sky at full size from a coarse estimate of it, 0 to 1. Near its boundary the color decides."""
-    near = cv2.resize(cv2.GaussianBlur(share, (0, 0), 2.5), rgb.shape[1::-1])
-    likely = np.zeros(near.shape, bool)
-    box = box_of(near > 0)
-    likely[box] = near[box] * odds[color_bins(rgb[box])] > 1 - near[box]
-    return cv2.medianBlur(likely.view(np.uint8), 3).view(bool)
+def _refine(
+    probability: Map, rgb: UInt8[np.ndarray, "H W 3"], color_odds: Float32[np.ndarray, " B"]
+) -> Bool[np.ndarray, "H W"]:
+    """Upsamples a coarse sky probability to a full-resolution mask. Near the boundary, each pixel's color decides."""
+    prior = cv2.resize(cv2.GaussianBlur(probability, (0, 0), 2.5), rgb.shape[1::-1])
+    is_sky = np.zeros(prior.shape, bool)
+    box = box_of(prior > 0)
+    is_sky[box] = prior[box] * color_odds[color_bins(rgb[box])] > 1 - prior[box]
+    return cv2.medianBlur(is_sky.view(np.uint8), 3).view(bool)
 
 
 def _color_odds(rgb: UInt8[np.ndarray, "K h w 3"], sky: Bool[np.ndarray, "K h w"]) -> Float32[np.ndarray, " B"]:
-    """For each bin of colors, how many times more frequent it is in the sky than elsewhere."""
+    """Returns, for each bin of a color histogram, how many times more frequent it is in the sky than elsewhere."""
     bins = color_bins(rgb)
     inside, outside = (np.bincount(bins[mask], minlength=COLOR_BINS**3) / max(mask.sum(), 1) for mask in (sky, ~sky))
     return ((inside + 1e-5) / (outside + 1e-4)).clip(0.02, 20).astype(np.float32)
 
 
 def color_bins(rgb: UInt8[np.ndarray, "*batch 3"]) -> np.ndarray:
-    """The index of each color in a histogram of `COLOR_BINS`³ bins."""
+    """Returns the index of each color in a histogram of `COLOR_BINS`³ bins."""
     red, green, blue = np.moveaxis((rgb // (256 // COLOR_BINS)).astype(np.uint16), -1, 0)
     return (red * COLOR_BINS + green) * COLOR_BINS + blue

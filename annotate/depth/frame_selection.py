@@ -1,4 +1,4 @@
-"""Chooses the frames that a depth network sees."""
+"""Chooses the frames on which a depth network runs."""
 
 from itertools import pairwise
 
@@ -9,25 +9,34 @@ from ..flow import warping
 from ..flow.warping import MIN_TRUST
 
 EVERY_ON_CPU = 16
-"""The default stride of a depth network on a CPU, in frames. A small network takes 4 to 10 seconds a frame on one core."""
+"""The default stride of a depth network on a CPU, in frames.
+
+A small network takes 4 to 10 seconds a frame on one core.
+"""
 MIN_COVERED, MIN_GAP = 0.8, 4
-"""A gap between seen frames is halved if flow tracks less than `MIN_COVERED` of its middle frame, down to `MIN_GAP` frames."""
+"""A gap of over `MIN_GAP` frames is halved if flow tracks less than the share `MIN_COVERED` of its middle frame."""
 
 
 def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
-    """Evenly spaced frames, at most `every` apart. None: all on a GPU; on a CPU 16 apart, closer where the view changes fast."""
+    """Chooses the frames on which the depth network runs: evenly spaced, and at most `every` frames apart.
+
+    If `every` is None, a GPU takes all frames. A CPU takes every 16th, and more where the view changes fast.
+    """
     frames = warping.evenly_spaced(len(clip.rgb), every or (1 if gpus else EVERY_ON_CPU))
-    while not every and clip.flow is not None:
+    if every or clip.flow is None:
+        return frames
+
+    # Halve each gap until optical flow can bridge it.
+    while True:
         gaps = [(first, last) for first, last in pairwise(frames) if last - first > MIN_GAP]
-        more = [(first + last) // 2 for first, last in gaps if _covered(clip.flow, first, last) < MIN_COVERED]
-        if not more:
-            break
-        frames = sorted(frames + more)
-    return frames
+        midpoints = [(first + last) // 2 for first, last in gaps if _covered(clip.flow, first, last) < MIN_COVERED]
+        if not midpoints:
+            return frames
+        frames = sorted(frames + midpoints)
 
 
 def _covered(flow: Flow, first: int, last: int) -> float:
-    """The share of the frame in the middle that flow can follow to the first frame or to the last."""
+    """Returns the share of the pixels, in the frame midway between two frames, that flow can track to either one."""
     middle = (first + last) // 2
     covered = np.zeros(1, bool)
     for end, sign in ((first, -1), (last, 1)):

@@ -1,4 +1,4 @@
-"""GeometryCrafter on a clip: depth that is consistent in time, with MoGe's as a prior. Opt-in: its terms are academic."""
+"""Estimates temporally consistent depth with GeometryCrafter. It is opt-in, because its licence is academic."""
 
 import functools
 import math
@@ -102,10 +102,11 @@ class GeometryCrafter(Annotator):
         return self
 
     def label_options(self) -> dict[str, Any]:
-        """`refine` is left out while it is on, so that the cache keys of earlier releases stay valid."""
+        """Returns the options for the cache key. `refine=true` is left out, so that older releases' keys stay valid."""
         return {name: value for name, value in super().label_options().items() if (name, value) != ("refine", True)}
 
     def networks(self) -> tuple[Network, ...]:
+        """Lists the five checkpoints that GeometryCrafter needs: its UNet and VAE, SVD's VAE and CLIP, and MoGe."""
         return (
             Network(
                 name=f"GeometryCrafter UNet {self.variant}",
@@ -156,7 +157,7 @@ class GeometryCrafter(Annotator):
 
     @shareable
     def load(self) -> Annotate:
-        """Raises InputError if the licence is not accepted, or weights cannot be had."""
+        """Fetches the weights and returns the model. Raises InputError without them, or without `accept_licence`."""
         self.check()
         for network in self.networks():
             get(network)
@@ -164,7 +165,8 @@ class GeometryCrafter(Annotator):
 
 
 def _build(name: str) -> Loadable:
-    """An empty network. Their files import torch, so they are imported only here."""
+    """Builds one of GeometryCrafter's networks by name, without loading its weights."""
+    # These modules import torch, so they are imported only here.
     from ..networks.clip_vision import ClipVision
     from ..networks.moge import MoGe
     from ..networks.pointmap_vae import PointmapVAE, SVDEncoder
@@ -182,7 +184,7 @@ def _build(name: str) -> Loadable:
 
 
 class Loaded:
-    """Gives `raw_depth`, which a later stage aligns with the cameras."""
+    """Runs GeometryCrafter on a clip to predict its raw depth, which a later stage aligns with the cameras."""
 
     def __init__(self, config: GeometryCrafter, networks: "geometry_crafter.Networks | None" = None) -> None:
         self._config = config
@@ -190,16 +192,18 @@ class Loaded:
         self._networks = networks or _official_networks(config, self._device)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """The clip's raw depth, in an arbitrary unit that is the same for all frames."""
+        """Predicts the clip's raw depth, at an arbitrary scale that is the same for all frames."""
         import torch
 
         frames = torch.tensor(clip.rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
         geometry = self._run(frames)
         was_halved = geometry.chunk < min(self._config.decode_chunk, len(frames))
+
         valid = geometry.valid.cpu().numpy()
         z = np.where(valid, geometry.z.float().cpu().numpy(), 0).astype(np.float32)
         focal = geometry.focal_x.median().item()  # 0 where nothing is valid
         focal_px = (clip.shape[2] - 1) / (2 * focal) if focal > 0 else None
+
         source = f"geometry-crafter-{self._config.variant}" + (f"(decode_chunk={geometry.chunk})" if was_halved else "")
         depth = RawDepth(
             z=z, valid=valid, metric=False, source=source, focal_px=focal_px, from_network=self._config.refine
@@ -208,6 +212,7 @@ class Loaded:
 
     @in_network()
     def _run(self, frames: "Tensor") -> "geometry_crafter.Geometry":
+        """Encodes the frames, runs the UNet (in one pass or by diffusion), and decodes its latents to geometry."""
         import torch
 
         from ..networks import geometry_crafter as gc
@@ -216,6 +221,7 @@ class Loaded:
         networks = self._networks
         size = (frames.shape[2], frames.shape[3])
         encoded = gc.encode(networks, frames, processing_size(*size, config.max_side_px), config.frames_at_once)
+
         windows = config.window, config.overlap
         if config.variant == "determ":
             latents = gc.determ(networks, encoded, *windows)
@@ -223,24 +229,25 @@ class Loaded:
             shape = (min(config.window, len(frames)), *encoded.video.shape[1:])
             noise = torch.randn(shape, generator=torch.Generator().manual_seed(config.seed)).to(frames.device)
             latents = gc.diff(networks, encoded, *windows, noise, steps=config.steps, guidance=config.guidance)
+
         return gc.decode(networks, latents, size, config.decode_chunk, fixed_focal=config.fixed_focal)
 
 
 def processing_size(height: int, width: int, max_side_px: int) -> tuple[int, int]:
-    """Height and width in multiples of 64, not below those of the clip unless they exceed `max_side_px`."""
+    """Returns the network's input height and width: scaled down to `max_side_px`, and rounded up to multiples of 64."""
     factor = min(1.0, max_side_px / max(height, width))
     rows, columns = (max(1, math.ceil(side * factor / 64)) * 64 for side in (height, width))
     return rows, columns
 
 
 def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafter.Networks":
-    """The networks, each to be loaded from its file when it is first used."""
+    """Returns GeometryCrafter's networks, each of which is loaded from its checkpoint when it is first used."""
     import torch
 
     from ..networks.geometry_crafter import Networks
 
     def load(network: Network, dtype: torch.dtype) -> Any:
-        """Builds a network on the meta device, fills it from its file and moves it, so that it is never in memory twice."""
+        """Builds a network on the meta device and then loads its weights, so that it is never in memory twice."""
         assert network.build is not None
         with torch.device("meta"):
             net: Any = network.build()
@@ -260,7 +267,10 @@ def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafte
 
 
 class MoGePrior:
-    """Points of each frame on its own. Where no pixel is valid, the camera is that of the nearest frame with valid pixels."""
+    """Predicts a pointmap for each frame with MoGe, which GeometryCrafter takes as its prior.
+
+    A frame without valid pixels borrows the focal length and the depth shift of the nearest frame that has some.
+    """
 
     def __init__(self, net: "moge.MoGe") -> None:
         self._net = net
@@ -272,6 +282,7 @@ class MoGePrior:
 
         size = (frames.shape[2], frames.shape[3])
         maps = [self._net.infer(frame[None]) for frame in frames]
+
         solved = [t for t, frame in enumerate(maps) if frame.focal.isfinite()]
         for t in range(len(frames)):
             if t in solved or not solved:

@@ -1,4 +1,4 @@
-"""Tests a depth network's meters against people and cars, whose heights are known."""
+"""Checks a depth network's metric scale against people and cars, whose usual heights are known."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ import numpy as np
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Depth
 
 MAX_FACTOR = 1.5
-"""The largest plausible ratio of apparent to usual height: an adult may stoop, a person may be a child, and a car may be a van."""
+"""The largest plausible ratio of apparent to usual height. A person may stoop or be a child, and a car may be a van."""
 MIN_HEIGHT_PX = 16
 MIN_FRAMES = 3
 MARGIN_PX = 2
@@ -18,6 +18,8 @@ MARGIN_PX = 2
 
 @dataclass(frozen=True, kw_only=True)
 class KnownSize:
+    """The usual height and proportions of a class of objects."""
+
     height_m: float
     aspects: tuple[float, float]
     """The range of height over width of an instance that is upright and fully visible."""
@@ -30,35 +32,50 @@ KNOWN_SIZES = {
 
 
 def size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
-    """The apparent height of people and cars over their usual height: 0.5 if everything is half as far as it should be."""
-    if not (witnesses := sorted(_measure_instances(clip, depth))):
+    """Returns how tall the depth makes people and cars, relative to their usual height, or None if there are none.
+
+    For example, 0.5 means that everything is half as far as it should be. It is a weighted median over the instances.
+    """
+    measurements = sorted(_measure_instances(clip, depth))
+    if not measurements:
         return None
-    ratios, weights = np.array(witnesses).T
+    ratios, weights = np.array(measurements).T
     return float(ratios[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
 
 
 def is_plausible(ratio: float) -> bool:
-    """Whether depth with this `size_ratio` may be in meters."""
+    """Returns whether depth may be in meters, given the ratio of apparent to usual heights."""
     return 1 / MAX_FACTOR <= ratio <= MAX_FACTOR
 
 
 def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[float, float]]:
-    """Yields the ratio of each instance of known size, and as its weight the sum of its heights in pixels."""
+    """Yields (measured height / usual height, weight) for each person and car, to check the depth's metric scale.
+
+    Only frames that show the instance upright and in full count. The weight is the sum of its heights in pixels.
+    """
     if clip.motion is None or clip.motion.instances is None:
         return
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
+
     for instance, name in enumerate(clip.motion.classes, 1):
-        if (known := KNOWN_SIZES.get(name)) is None:
+        usual = KNOWN_SIZES.get(name)
+        if usual is None:
             continue
+
         heights_m = []
         weight = 0.0
         for t in range(0, num_frames, KEY_STRIDE):
             mask = (clip.motion.instances[t] == instance) & depth.valid[t]
-            left, top, across, down = cv2.boundingRect(mask.view(np.uint8))
-            is_inside = min(left, top, width - left - across, height - top - down) >= MARGIN_PX
-            if is_inside and down >= MIN_HEIGHT_PX and known.aspects[0] <= down / across <= known.aspects[1]:
-                heights_m.append(down * np.median(depth.z[t][mask]) / clip.cameras.intrinsics[t, 1])
-                weight += down
+            left, top, width_px, height_px = cv2.boundingRect(mask.view(np.uint8))
+            is_inside = min(left, top, width - left - width_px, height - top - height_px) >= MARGIN_PX
+            if (
+                is_inside
+                and height_px >= MIN_HEIGHT_PX
+                and usual.aspects[0] <= height_px / width_px <= usual.aspects[1]
+            ):
+                heights_m.append(height_px * np.median(depth.z[t][mask]) / clip.cameras.intrinsics[t, 1])
+                weight += height_px
+
         if len(heights_m) >= MIN_FRAMES:
-            yield float(np.median(heights_m)) / known.height_m, weight
+            yield float(np.median(heights_m)) / usual.height_m, weight

@@ -1,6 +1,6 @@
-"""MoGe-2 on a clip: metric depth of each frame on its own, with one focal length for the clip. It needs no parallax.
+"""Estimates each frame's metric depth with MoGe-2, using one focal length for the whole clip. It needs no parallax.
 
-The scale of the frames agrees only as well as the network does; `annotate.depth.stage` makes one world of them.
+The scale may vary between frames. `annotate.depth.align` makes it consistent.
 """
 
 from collections.abc import Callable
@@ -77,6 +77,7 @@ class MoGe2(Annotator):
         return self.weights_licence if self.weights else self.licence
 
     def networks(self) -> tuple[Network, ...]:
+        """Describes the MoGe-2 checkpoint to load: the user's own weights, or else the published ones."""
         source, revision, num_bytes = PUBLISHED[self.variant]
         return (
             Network(
@@ -96,7 +97,7 @@ class MoGe2(Annotator):
         return moge2.MoGe2(self.variant)
 
     def load(self) -> Annotate:
-        """Raises InputError if the weights cannot be had or are not of this variant."""
+        """Loads MoGe-2. Raises InputError if the weights are unavailable, or belong to another variant."""
         return Loaded(self, self._load_network())
 
     @shareable
@@ -111,7 +112,11 @@ Predict = Callable[[UInt8[np.ndarray, "K H W 3"]], "list[FrameMaps]"]
 
 
 class Loaded:
-    """Gives `raw_depth`. It solves for the focal length in the worker, so that a shared network need not wait for that."""
+    """Runs MoGe-2 on a clip to predict its metric depth and one focal length.
+
+    The focal length is solved outside the network call, so that a network shared by several workers need not wait for
+    it.
+    """
 
     def __init__(self, config: MoGe2, net: "moge2.MoGe2 | Predict") -> None:
         from torch import nn
@@ -120,7 +125,7 @@ class Loaded:
         self._predict = Predictor(config, net) if isinstance(net, nn.Module) else net
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """The clip's raw depth in meters. Frames without a valid pixel have none."""
+        """Predicts the clip's raw depth in meters. Frames without a valid pixel get no depth."""
         from ..networks.moge import focal_px
         from .frame_selection import seen_frames
 
@@ -128,6 +133,7 @@ class Loaded:
         num_frames = len(clip.rgb)
         frames = seen_frames(clip, config.every, config.gpus)
         z, focal = _depth_with_one_focal(self._predict(clip.rgb[frames]))
+
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
         return Labels(
@@ -138,7 +144,7 @@ class Loaded:
 
 
 class Predictor:
-    """MoGe-2 on its device: it gives each frame's maps, before the focal length is known."""
+    """Runs the MoGe-2 network on batches of frames, and returns its outputs before the focal length is solved."""
 
     def __init__(self, config: MoGe2, net: Any) -> None:
         import torch
@@ -149,20 +155,20 @@ class Predictor:
 
     @in_network()
     def __call__(self, rgb: UInt8[np.ndarray, "K H W 3"]) -> "list[FrameMaps]":
-        """All frames go to the GPU at once, and their maps come back after the last, so that it has work in between."""
+        """Predicts all frames. They are copied to the GPU and back only once, so that it stays busy in between."""
         import torch
 
         frames = torch.tensor(rgb, device=self._device)
-        size = self._config.frames_at_once
+        batch_size = self._config.frames_at_once
 
         def run(part: "Tensor") -> "list[tuple[Tensor, Tensor, Tensor]]":
-            return in_batches(lambda some: self._run(part[some]), len(part), size)
+            return in_batches(lambda batch: self._run(part[batch]), len(part), batch_size)
 
         parts = map_frames(run, frames.split(len(rgb) if self._config.gpus else 1), on_cpu=not self._config.gpus)
         return [FrameMaps.of(*maps) for part in parts for batch in part for maps in zip(*batch)]
 
     def _run(self, rgb: "Tensor") -> "tuple[Tensor, Tensor, Tensor]":
-        """Points, their validity and the metric scale of each frame."""
+        """Runs the network on one batch. Returns each frame's pointmap, validity mask and metric scale."""
         import torch
 
         from ..networks import moge2
@@ -176,7 +182,10 @@ class Predictor:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class FrameMaps:
-    """What is kept of a frame until the clip's focal length is known: z has yet to be shifted, then scaled."""
+    """MoGe-2's output for one frame, kept until the clip's focal length is known.
+
+    The metric depth is `(z + shift) * scale`, where the shift is solved from `samples` and the focal length.
+    """
 
     samples: "moge.Samples"
     z: Float32[np.ndarray, "H W"]
@@ -193,13 +202,17 @@ class FrameMaps:
 
 
 def _depth_with_one_focal(frames: list[FrameMaps]) -> tuple[Float32[np.ndarray, "K H W"], float | None]:
-    """z in meters, 0 where not valid, and the focal length: the median of those that fit each frame on its own."""
+    """Converts MoGe-2's per-frame predictions to metric depth, with one focal length for all frames.
+
+    Returns the depth (0 where invalid) and that focal length: the median of the per-frame fits, or None if all failed.
+    """
     from ..networks.moge import solve_samples
 
     focals = np.array([float(solve_samples(frame.samples)[0]) for frame in frames])
     z = np.zeros((len(frames), *frames[0].z.shape), np.float32)
     if not (focals > 0).any():
         return z, None
+
     focal = float(np.median(focals[focals > 0]))
     for k in np.flatnonzero(np.isfinite(focals)):
         frame = frames[k]

@@ -1,4 +1,4 @@
-"""Depth of static pixels by triangulation alone. What moves, or was not seen from two positions, gets none."""
+"""Estimates depth by triangulation alone. Pixels that move, or were not seen from two positions, get no depth."""
 
 from functools import partial
 from typing import Annotated, ClassVar, Literal
@@ -35,6 +35,10 @@ class Multiview(Annotator):
 
 
 def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    """Triangulates the depth of a clip's static pixels from its optical flow and cameras.
+
+    If the cameras have no parallax or are unreliable, all depth is invalid.
+    """
     import cv2
 
     from ..cameras import triangulate
@@ -46,18 +50,26 @@ def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labe
     size = clip.shape[1:]
     assert cameras is not None
     assert clip.motion is not None
+
     z = np.zeros(clip.shape, np.float32)
     confidence = np.zeros(clip.shape, np.float32)
     scores = {}
     if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.UNRELIABLE).isdisjoint(cameras.flags):
-        found = triangulate.triangulate(with_keyframes(clip.rgb, flow, config.long_side_px), cameras, size, 2)
-        good = align.certain(clip, found, config.max_rel_sigma)
-        least = found.inverse_depth[good].min(initial=np.inf)  # the median beside invalid points may be near 0
-        d = np.stack([cv2.medianBlur(one, 3) for one in found.inverse_depth]).clip(min=least)
-        share, total = (warping.resized(np.where(good, one, np.float32(0)), size, cv2.INTER_LINEAR) for one in (1, d))
+        triangulation = triangulate.triangulate(with_keyframes(clip.rgb, flow, config.long_side_px), cameras, size, 2)
+        is_reliable = align.certain(clip, triangulation, config.max_rel_sigma)
+
+        # Denoise the inverse depth. Beside invalid points the median may be near 0, so it is clipped.
+        min_d = triangulation.inverse_depth[is_reliable].min(initial=np.inf)
+        d = np.stack([cv2.medianBlur(frame, 3) for frame in triangulation.inverse_depth]).clip(min=min_d)
+
+        # Upsample from the reliable points alone.
+        share, total = (
+            warping.resized(np.where(is_reliable, values, np.float32(0)), size, cv2.INTER_LINEAR) for values in (1, d)
+        )
         np.divide(share, total, out=z, where=(share > 0.5) & ~clip.motion.dynamic)
-        confidence = align.confidence(1 / (d * np.sqrt(found.precision + 1e-30)), z > 0)
-        scores["depth_residual_px"] = found.residual_px
-    known = {"metric": cameras.metric, "source": f"multiview({flow.source})", "confidence": confidence}
+        confidence = align.confidence(1 / (d * np.sqrt(triangulation.precision + 1e-30)), z > 0)
+        scores["depth_residual_px"] = triangulation.residual_px
+
+    fields = {"metric": cameras.metric, "source": f"multiview({flow.source})", "confidence": confidence}
     scores |= {"depth_valid": float(np.mean(z > 0)), "depth_dynamic": float(clip.motion.dynamic.mean())}
-    return Labels(raw_depth=RawDepth(z=z, valid=z > 0, in_unit_of_cameras=True, **known), scores=scores)
+    return Labels(raw_depth=RawDepth(z=z, valid=z > 0, in_unit_of_cameras=True, **fields), scores=scores)

@@ -15,7 +15,7 @@ SCORE = "is_scale_guessed"
 
 
 def mark_labels(labels: Labels, stage: Stage) -> Labels:
-    """Sets the `scale_source` of the raw depth and the cameras that a stage has returned, for the later stages."""
+    """Records on a labeling stage's raw depth and cameras whether their scale was measured, or guessed by a network."""
     source = "measured" if stage.measures_scale else "network"
     if labels.raw_depth is not None:
         labels = replace(labels, raw_depth=labels.raw_depth.with_scale_source(source))
@@ -36,7 +36,10 @@ def is_measured(raw: RawDepth, cameras: Cameras, *, has_scale_of_cameras: bool) 
 
 
 def score_unaligned_depth(labels: Labels, outputs: Mapping[Stage, Labels]) -> Labels:
-    """Adds the score to a clip's labels if a plug-in has provided their final depth, in place of the alignment."""
+    """Adds the score `is_scale_guessed` to a clip whose final metric depth came from a plug-in.
+
+    Normally the depth alignment stage writes this score, but such a plug-in replaces that stage.
+    """
     if SCORE in labels.scores:
         return labels
 

@@ -1,5 +1,6 @@
-"""Measures a network's depth against evidence that it did not use. The results are scores, by which `curate` decides."""
+"""Scores a network's depth against evidence that the network did not use. `curate` decides by these scores."""
 
+import math
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -16,7 +17,7 @@ from .views import Map, PosedFrames
 MIN_POINTS = 100
 """The fewest points from which a scale is fitted, or a score is measured."""
 MIN_RELIEF = 0.1
-"""The standard deviation of the network's ln z below which a frame shows a flat scene, whose order in depth is noise."""
+"""The standard deviation of log depth below which a frame shows a flat scene, whose depth order is noise."""
 MAX_FRAMES = 12
 HELD_OUT_FRAMES = 5
 MAX_ERROR = 0.5
@@ -25,58 +26,72 @@ CONTRADICTION = 0.3
 """The difference of ln z between two frames (a factor of 1.35) above which a region is wrong in one of them."""
 
 
-def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
-    """The mean rank correlation of the network's depth and triangulated depth; absent without parallax, or in a flat scene.
+def compare_order(
+    raw: RawDepth, triangulation: Triangulation, is_reliable: Bool[np.ndarray, "K h w"]
+) -> dict[str, float]:
+    """Computes the score `network_agreement`: the mean rank correlation of predicted and triangulated depth.
 
-    The network's depth was a prior of the cameras, but each point is triangulated from its own flow alone.
+    The score is absent without parallax, or in a flat scene. The predicted depth was a prior of the cameras, but each
+    point is triangulated from its own flow alone.
     """
     correlations = []
-    for k, t in list(enumerate(found.frames))[:: -(-len(found.frames) // MAX_FRAMES)]:
-        (network,) = warping.resized(raw.z[t : t + 1], certain.shape[1:], cv2.INTER_NEAREST_EXACT)
-        known = certain[k] & (network > 0)
-        if known.sum() >= MIN_POINTS and np.log(network[known]).std() >= MIN_RELIEF:
-            nearness = network[known] if raw.inverse else -network[known]
-            correlations.append(np.corrcoef(_ranks(nearness), _ranks(found.inverse_depth[k][known]))[0, 1])
+    stride = math.ceil(len(triangulation.frames) / MAX_FRAMES)
+    for k, t in list(enumerate(triangulation.frames))[::stride]:
+        (network_z,) = warping.resized(raw.z[t : t + 1], is_reliable.shape[1:], cv2.INTER_NEAREST_EXACT)
+        is_usable = is_reliable[k] & (network_z > 0)
+        if is_usable.sum() >= MIN_POINTS and np.log(network_z[is_usable]).std() >= MIN_RELIEF:
+            nearness = network_z[is_usable] if raw.inverse else -network_z[is_usable]
+            correlations.append(np.corrcoef(_ranks(nearness), _ranks(triangulation.inverse_depth[k][is_usable]))[0, 1])
     return {"network_agreement": float(np.mean(correlations))} if correlations else {}
 
 
 def compare_views(
     log_z: static.Maps, frames: Sequence[int], views: PosedFrames
 ) -> tuple[dict[str, float], static.Maps]:
-    """Compares the seen frames before they are merged: each with a few others, which the cameras carry to it.
+    """Measures how well the log depth maps of different frames agree, by warping a few of them into the other frames.
 
-    Returns the score `depth_held_out`, and the error of ln z in the regions that another frame contradicts, 0 elsewhere. Such a
-    region, as a window may be, loses its own confidence and is left out of the score.
+    Returns the score `depth_held_out` (the mean error), and maps of the error in the regions that another frame
+    contradicts, with 0 elsewhere. Such a region, for example a window, is left out of the score and loses confidence
+    instead.
     """
-    anchors = static.choose_anchors(len(frames), HELD_OUT_FRAMES)
+    references = static.choose_anchors(len(frames), HELD_OUT_FRAMES)
     errors = []
-    regional = np.zeros_like(log_z)
-    for first, last in pairwise(anchors):
-        between = [(end, k) for end in (first, last) for k in range(first, last + 1) if k != end]
-        for source, k in between:
+    contradictions = np.zeros_like(log_z)
+    for first, last in pairwise(references):
+        pairs = [(end, k) for end in (first, last) for k in range(first, last + 1) if k != end]
+        for source, k in pairs:
             difference = views.warp(log_z[source], frames[source], frames[k]) - log_z[k]
             contradiction = _find_contradiction(difference)
-            regional[k] = np.maximum(regional[k], contradiction)
-            if (source, k) == (first, last) and (known := np.isfinite(difference)).sum() >= MIN_POINTS:
-                errors.append(_mean_error(np.abs(difference[known]).clip(max=MAX_ERROR), contradiction[known] == 0))
-    return {"depth_held_out": float(np.mean(errors))} if errors else {}, regional
+            contradictions[k] = np.maximum(contradictions[k], contradiction)
+            if (source, k) != (first, last):
+                continue
+
+            is_valid = np.isfinite(difference)
+            if is_valid.sum() >= MIN_POINTS:
+                errors.append(
+                    _mean_error(np.abs(difference[is_valid]).clip(max=MAX_ERROR), contradiction[is_valid] == 0)
+                )
+
+    scores = {"depth_held_out": float(np.mean(errors))} if errors else {}
+    return scores, contradictions
 
 
 def _find_contradiction(difference: Map) -> Map:
-    """The size of a difference of ln z where it is large over a whole region, and 0 elsewhere. The median ignores depth edges."""
+    """Returns the absolute log depth difference where it is large over a region, not just at an edge; 0 elsewhere."""
     size = np.abs(cv2.medianBlur(np.nan_to_num(difference).astype(np.float32), 5))
     return size * (size > CONTRADICTION)
 
 
 def _mean_error(errors: Float32[np.ndarray, " N"], is_counted: Bool[np.ndarray, " N"]) -> float:
-    """The mean of the counted errors, but at least the mean of an exponential distribution with the median of all.
+    """Averages the errors where `is_counted`, with a lower bound that is derived from the median of all errors.
 
-    So leaving out regions helps only where the rest is clearly better, and does not help depth that is poor everywhere.
+    The bound is the mean of an exponential distribution with that median. So leaving out regions helps only where the
+    rest is clearly better, and does not help depth that is poor everywhere.
     """
-    counted = errors.sum(where=is_counted) / max(is_counted.sum(), 1)
-    return float(min(max(counted, np.median(errors) / np.log(2)), errors.mean()))
+    counted_mean = errors.sum(where=is_counted) / max(is_counted.sum(), 1)
+    return float(min(max(counted_mean, np.median(errors) / np.log(2)), errors.mean()))
 
 
 def _ranks(values: Float32[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:
-    """The rank of each value. Equal values get the same rank."""
+    """Returns the rank of each value. Equal values get the same rank."""
     return np.searchsorted(np.sort(values), values)

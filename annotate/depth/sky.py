@@ -1,8 +1,9 @@
 """Finds the sky of a clip: it has no parallax, and it follows the cameras' rotation.
 
-MoGe-2 marks the sky itself. Other networks give it a finite depth, often that of a ceiling. For them, smooth regions of its colors
-at the top of the frames are candidates, and those with parallax are surfaces. The others are sky only with evidence from both depth
-and color: the network puts them beyond any room, and they are blue or outshine the scene. With less, they are uncertain.
+MoGe-2 marks the sky itself. Other networks give it a finite depth, often that of a ceiling. For them, smooth regions of
+its colors at the top of the frames are candidates, and those with parallax are surfaces. The others are sky only with
+evidence from both depth and color: the network puts them beyond any room, and they are blue or outshine the scene. With
+less, they are uncertain.
 """
 
 from dataclasses import dataclass
@@ -26,15 +27,23 @@ MIN_BLUE, BLUE_RATIO = 120, 1.35
 MAX_GRADIENT = 14
 """The largest gradient of the sky, in gray levels across three grid points. The grid is that of `warping.reduced`."""
 MIN_PARALLAX_PX, MIN_FLOW_GAIN = 2.0, 0.5
-"""The least residual of a region with parallax under rotation, in grid points, and the least gain of its flow, in gray levels."""
+"""The least residual of a region with parallax under rotation, in grid points, and the least gain of its flow, in gray
+levels."""
 OUTDOORS_M, OUTDOORS_RATIO = 8.0, 3.0
-"""The depth beyond which no ceiling or wall lies: in meters, and for a network without meters in units of `_Candidates.z`."""
+"""The depth beyond which no ceiling or wall lies: in meters, and for a network without meters in units of
+`_Candidates.z`."""
 OUTSHONE_SHARE = 0.9
 """A white sky is at least as bright as this share of the scene that it lights. Hazy hills are not."""
 MIN_DEPTH_SHARE, MIN_BRIGHTNESS_SHARE = 0.5, 0.8
-"""The least depth and blue level of a sky pixel, relative to the sky's usual ones. Snow and sea are nearer, hazy hills darker."""
+"""The least depth and blue level of a sky pixel, relative to the sky's usual ones.
+
+Snow and sea are nearer, hazy hills darker.
+"""
 MAX_OCCLUDER_PX = 8
-"""A white sky continues behind wires and branches up to this width, in grid points. Its color is too common for more."""
+"""A white sky continues behind wires and branches up to this width, in grid points.
+
+Its color is too common for more.
+"""
 
 Mask = Bool[np.ndarray, "h w"]
 Verdict = Literal["sky", "uncertain", "surface"]
@@ -50,64 +59,77 @@ class _Candidates:
     at_top: Mask
     """The regions that touch the top of the frame."""
     z: Map
-    """The network's depth in units of the rest of the frame."""
+    """The network's depth, divided by `unit`."""
     unit: float
-    """The network's median depth of the rest of the frame."""
+    """The network's median depth outside `at_top`."""
 
 
 def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
-    """The sky of all frames. None if it came with none, and no depth network has seen the clip."""
+    """Returns the sky mask of each frame: the one that came with the instances, or else one from depth and color.
+
+    Returns None if no mask was provided and the clip lacks network depth, flow or cameras.
+    """
     raw = clip.raw_depth
     instances = clip.instances
     if instances is not None and instances.sky is not None:
         return instances.sky
     if raw is None or not raw.from_network or clip.flow is None or clip.cameras is None:
         return None
+
     sky = _carry_marked(clip, raw) if raw.marks_sky else _find_regions(clip, raw, "sky")
     return sky if instances is None else sky & (instances.ids == 0)  # a white shirt has the colors of a cloud
 
 
 def find_uncertain(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
-    """The regions that may be sky or a surface, in a clip without a sky. They keep the network's depth."""
+    """Marks the regions that may be either sky or a surface, in a clip where no sky was found.
+
+    They keep their depth.
+    """
     has_sky = clip.motion is not None and clip.motion.sky is not None and clip.motion.sky.any()
     return np.zeros(clip.shape, bool) if has_sky or raw.marks_sky else _find_regions(clip, raw, "uncertain")
 
 
 def _reduce(clip: AnnotatedClip, raw: RawDepth) -> tuple[Flow, PosedFrames, list[int]]:
-    """The flow and the frames on a coarse grid, and the seen frames in which the sky is sought."""
+    """Returns the flow and the posed frames at a low resolution, and the numbers of the frames to search for sky."""
     assert clip.flow is not None
     flow = warping.reduced(clip.flow)
-    seen = raw.frames or range(len(clip.rgb))
+    depth_frames = raw.frames or range(len(clip.rgb))
     views = PosedFrames.of(clip).resize((flow.forward.shape[1], flow.forward.shape[2]))
-    return flow, views, [seen[k] for k in choose_anchors(len(seen))]
+    return flow, views, [depth_frames[k] for k in choose_anchors(len(depth_frames))]
 
 
 def _carry_marked(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
-    seen = list(raw.frames or range(len(clip.rgb)))
-    if len(seen) == len(clip.rgb):
+    """Propagates the sky, which the depth network marked as invalid pixels, to the frames that the network skipped."""
+    depth_frames = list(raw.frames or range(len(clip.rgb)))
+    if len(depth_frames) == len(clip.rgb):
         return ~raw.valid
-    _, views, keys = _reduce(clip, raw)
-    masks = warping.resized_mask(~raw.valid[keys], views.size)
-    sky = far_masks.carry(clip.rgb, views, keys, masks, set(range(len(clip.rgb))).difference(seen))
-    sky[seen] = ~raw.valid[seen]
+
+    _, views, keyframes = _reduce(clip, raw)
+    masks = warping.resized_mask(~raw.valid[keyframes], views.size)
+    sky = far_masks.carry(clip.rgb, views, keyframes, masks, set(range(len(clip.rgb))).difference(depth_frames))
+    sky[depth_frames] = ~raw.valid[depth_frames]
     return sky
 
 
 def _find_regions(clip: AnnotatedClip, raw: RawDepth, wanted: Verdict) -> Bool[np.ndarray, "T H W"]:
-    """The grown candidates of all frames if they have the wanted verdict, and otherwise nothing."""
+    """Segments the sky-like regions at the top of the frames, and classifies them as sky, uncertain or a surface.
+
+    Returns their masks in all frames if the class is `wanted`, and otherwise empty masks.
+    """
     assert clip.cameras is not None
-    flow, views, keys = _reduce(clip, raw)
+    flow, views, keyframes = _reduce(clip, raw)
     has_parallax = WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags)
-    frames = [_find_candidates(raw, views, flow if has_parallax else None, t) for t in keys]
-    if _judge(frames, raw) != wanted:
+    candidates = [_find_candidates(raw, views, flow if has_parallax else None, t) for t in keyframes]
+    if _judge(candidates, raw) != wanted:
         return np.zeros(clip.shape, bool)
-    blue = np.concatenate([frame.rgb[frame.at_top, 2] for frame in frames])
-    masks = np.stack([_grow(frame, MIN_BRIGHTNESS_SHARE * float(np.median(blue))) for frame in frames])
-    return far_masks.carry(clip.rgb, views, keys, masks, range(len(clip.rgb)))
+
+    blue = np.concatenate([frame.rgb[frame.at_top, 2] for frame in candidates])
+    masks = np.stack([_grow(frame, MIN_BRIGHTNESS_SHARE * float(np.median(blue))) for frame in candidates])
+    return far_masks.carry(clip.rgb, views, keyframes, masks, range(len(clip.rgb)))
 
 
 def _has_sky_colors(rgb: UInt8[np.ndarray, "h w 3"]) -> Mask:
-    """True for bright colors from white to blue."""
+    """Marks the bright colors from white to blue."""
     red, green, blue = np.moveaxis(rgb.astype(np.int16), -1, 0)
     return (blue > MIN_BLUE) & (blue > green - COLOR_NOISE) & (np.minimum(green, blue) > red - COLOR_NOISE)
 
@@ -122,19 +144,25 @@ def _is_plain_sky(rgb: UInt8[np.ndarray, "h w 3"]) -> Mask:
 
 
 def _find_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: int) -> _Candidates:
-    """The regions of one frame that may be sky. Without `flow`, parallax is not tested."""
+    """Finds the regions of frame t that may be sky: they are smooth, white or blue, and have no parallax.
+
+    Without `flow`, parallax is not tested.
+    """
     regions = cv2.connectedComponents(_is_plain_sky(views.rgb[t]).view(np.uint8), connectivity=4)[1].astype(np.int32)
-    for other in {max(t - KEY_STRIDE, 0), min(t + KEY_STRIDE, len(views.rgb) - 1)} - {t}:
-        if flow is not None:
+    if flow is not None:
+        for other in {max(t - KEY_STRIDE, 0), min(t + KEY_STRIDE, len(views.rgb) - 1)} - {t}:
             regions *= ~_has_parallax(regions, views, flow, t, other)
+
     is_blue = _is_blue(views.rgb[t])
     at_top, at_bottom = (np.isin(regions, rows[rows > 0]) for rows in (regions[:2], regions[-1]))
     at_top &= is_blue | ~at_bottom  # white from top to bottom is a wall, fog or snow
+
+    # Express the depth relative to the rest of the frame.
     (z,) = warping.resized(raw.z[t : t + 1], views.size)
     rest = z if at_top.all() else z[~at_top]
     if raw.inverse:  # its shift is unknown, so what is farthest is put one unit beyond any room
-        least = float(z.min())
-        z = 1 / ((z - least).clip(min=0) / max(float(rest.mean()) - least, 1e-9) + 1 / (OUTDOORS_RATIO + 1))
+        farthest = float(z.min())
+        z = 1 / ((z - farthest).clip(min=0) / max(float(rest.mean()) - farthest, 1e-9) + 1 / (OUTDOORS_RATIO + 1))
         unit = 1.0
     else:
         unit = float(np.median(rest)) + 1e-9
@@ -142,9 +170,9 @@ def _find_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: in
 
 
 def _has_parallax(regions: Int32[np.ndarray, "h w"], views: PosedFrames, flow: Flow, t: int, other: int) -> Mask:
-    """True on the regions whose shading follows the flow to another frame, and not the cameras' rotation.
+    """Marks the regions with parallax, for which optical flow explains frame `other` better than pure rotation does.
 
-    Flow alone does not tell: on a plain sky it is that of whatever stands before it.
+    The photometric error decides. Flow alone would not tell, because a plain sky takes on the flow of the foreground.
     """
     by_flow = warping.trace(flow, other, t).coordinates
     by_rotation, is_inside = far_masks.rotate(views, t, other)
@@ -154,52 +182,69 @@ def _has_parallax(regions: Int32[np.ndarray, "h w"], views: PosedFrames, flow: F
     )
     sizes = np.bincount(regions[is_seen], minlength=regions.max() + 1).clip(1)
 
-    def average(values: np.ndarray) -> np.ndarray:
+    def region_mean(values: np.ndarray) -> np.ndarray:
         return (np.bincount(regions[is_seen], values[is_seen], len(sizes)) / sizes)[regions]
 
-    here, there = (views.rgb[one].mean(-1, dtype=np.float32) for one in (t, other))
-    changes = (here - read(there, *at) for at in (by_rotation, by_flow))
-    of_rotation, of_flow = (average(np.abs(change - average(change))) for change in changes)  # the exposure may change
-    parallax_px = average(np.hypot(*np.subtract(by_flow, by_rotation)))
-    return (parallax_px > MIN_PARALLAX_PX) & (of_rotation > of_flow + MIN_FLOW_GAIN)
+    # Each region's mean change in brightness is subtracted, because the exposure may change.
+    gray, other_gray = (views.rgb[frame].mean(-1, dtype=np.float32) for frame in (t, other))
+    changes = (gray - read(other_gray, *at) for at in (by_rotation, by_flow))
+    rotation_error, flow_error = (region_mean(np.abs(change - region_mean(change))) for change in changes)
+    parallax_px = region_mean(np.hypot(*np.subtract(by_flow, by_rotation)))
+    return (parallax_px > MIN_PARALLAX_PX) & (rotation_error > flow_error + MIN_FLOW_GAIN)
 
 
 def _judge(frames: list[_Candidates], raw: RawDepth) -> Verdict:
-    """What the candidates at the top are. It is decided for all frames together, because a network's scale jumps between them."""
+    """Classifies the sky-like regions at the top of the frames as sky, uncertain or a surface, by depth and color.
+
+    All frames are classified together, because a depth network's scale jumps between them.
+    """
     at_top = np.stack([frame.at_top for frame in frames])
     if not at_top.any():
         return "surface"
+
     z = np.median(np.stack([frame.z for frame in frames])[at_top])
     rgb = np.stack([frame.rgb for frame in frames])
     is_blue = np.median(_is_blue(rgb[at_top])) > 0
-    room = OUTDOORS_M / np.median([frame.unit for frame in frames]) if raw.metric else OUTDOORS_RATIO
-    if z <= room:
+
+    # What lies within the depth of a room may be a wall or a ceiling.
+    max_indoor_z = OUTDOORS_M / np.median([frame.unit for frame in frames]) if raw.metric else OUTDOORS_RATIO
+    if z <= max_indoor_z:
         is_behind_scene = z > 1
         return "uncertain" if is_blue and is_behind_scene else "surface"
+
+    # A white sky is brighter than the scene that it lights.
     blue = rgb[..., 2]
     is_outshone = blue[~at_top] <= np.median(blue[at_top]) + COLOR_NOISE
     return "sky" if is_blue or is_outshone.sum() >= OUTSHONE_SHARE * is_outshone.size else "uncertain"
 
 
 def _grow(frame: _Candidates, min_blue: float) -> Mask:
-    """The sky mask of a frame, grown from the candidates at its top: across occluders by color, and over enclosed clouds."""
+    """Grows a frame's sky mask from the regions at its top, across occluders such as wires and over enclosed clouds.
+
+    Pixels whose blue channel is below `min_blue` are never sky.
+    """
     if not frame.at_top.any():
         return frame.at_top
+
     is_far = frame.z >= MIN_DEPTH_SHARE * np.quantile(frame.z[:2][frame.at_top[:2]], 0.75)
     may_be_sky = is_far & (frame.rgb[..., 2] >= min_blue)
+
+    # Add whole regions as long as they continue the sky's color.
     regions = frame.regions * may_be_sky
     sky = added = frame.at_top & may_be_sky
     while added.any():
         added = np.isin(regions, regions[_continue_colors(frame.rgb, sky, regions > 0)])
         sky = sky | added
     sky |= _continue_colors(frame.rgb, sky, may_be_sky & ~_is_plain_sky(frame.rgb))  # boundaries and narrow gaps
+
+    # Fill the sky-colored holes that do not reach the bottom of the frame.
     holes = cv2.connectedComponents((~sky).view(np.uint8), connectivity=4)[1].astype(np.intp)
     other_colors = np.bincount(holes.ravel(), ~_has_sky_colors(frame.rgb).ravel()) / np.bincount(holes.ravel()).clip(1)
     return sky | (may_be_sky & (other_colors < 0.1)[holes] & ~np.isin(holes, holes[-1]))
 
 
 def _continue_colors(rgb: UInt8[np.ndarray, "h w 3"], sky: Mask, wanted: Mask) -> Mask:
-    """True at the wanted pixels outside the sky that have the color of the nearest pixel of the sky."""
+    """Marks the `wanted` pixels outside the sky mask that have the same color as the nearest sky pixel."""
     beyond, source = nearest(sky, wanted & ~sky)
     is_near = _is_blue(rgb[beyond]) | (np.hypot(*np.subtract(beyond, source)) < MAX_OCCLUDER_PX)
     continues = np.zeros_like(sky)

@@ -1,4 +1,4 @@
-"""Any depth model of the transformers library, by its hub id: Depth Anything, Depth Pro, ZoeDepth, DPT and what comes next."""
+"""Estimates depth with any model of the transformers library, such as Depth Anything, Depth Pro, ZoeDepth or DPT."""
 
 from dataclasses import replace
 from typing import Annotated, Any, ClassVar, Literal, NamedTuple
@@ -57,7 +57,7 @@ class Transformers(Annotator):
 
     @shareable
     def load(self) -> Annotate:
-        """Raises InputError if the model cannot be loaded, or does not estimate depth."""
+        """Loads the depth model and its image processor. Raises InputError if that fails, or it is no depth model."""
         from transformers import AutoImageProcessor, AutoModelForDepthEstimation
 
         folder = get_pretrained(self.model, self.revision)
@@ -70,7 +70,7 @@ class Transformers(Annotator):
 
 
 class _Batch(NamedTuple):
-    """What the network gives for the frames of one call."""
+    """The depth network's output for one batch of frames."""
 
     z: Float[np.ndarray, "B H W"]
     """Depth, or relative inverse depth, at the size of the frames."""
@@ -81,7 +81,7 @@ class _Batch(NamedTuple):
 
 
 class Loaded:
-    """Gives `raw_depth` by a loaded model of transformers."""
+    """Runs a depth model of the transformers library on a clip to predict its raw depth."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
         from ..networks.cpu import int8, zoedepth
@@ -90,11 +90,13 @@ class Loaded:
         self._processor = processor
         self._device = device_of(config.gpus)
         self._net = net.float().to(self._device).eval()  # transformers keeps the precision of the file
+
         self._name = f"{config.model}@{config.revision} {config.version}"
         self._is_tuned = net.config.model_type == "zoedepth" and self._device == "cpu"
         if self._is_tuned:
             zoedepth.tune_for_cpu(self._net)
             self._name += f" {zoedepth.NUM_PIXELS_ON_CPU} {zoedepth.MARGIN_PX} {int8.precision_on(self._device)}"
+
         kind = getattr(net.config, "depth_estimation_type", "relative" if _is_midas(net.config) else "metric")
         self._relative = kind == "relative" if config.relative is None else config.relative
 
@@ -104,43 +106,53 @@ class Loaded:
         config = self._config
         num_frames = len(clip.rgb)
         frames = seen_frames(clip, config.every, config.gpus)
-        size = config.frames_at_once
-        parts = [clip.rgb[frames[start : start + size]] for start in range(0, len(frames), size)]
-        found = map_frames(self._run, parts, on_cpu=self._device == "cpu")
-        batches = [batch for part in self._with_one_head(parts, found) for batch in part]
+
+        batch_size = config.frames_at_once
+        chunks = [clip.rgb[frames[start : start + batch_size]] for start in range(0, len(frames), batch_size)]
+        predictions = map_frames(self._run, chunks, on_cpu=self._device == "cpu")
+        batches = [batch for chunk in self._with_one_head(chunks, predictions) for batch in chunk]
+
         z = np.concatenate([batch.z for batch in batches])
         focals = np.concatenate([batch.focals_px for batch in batches])
-        known: dict[str, Any] = {
+        fields: dict[str, Any] = {
             "source": f"transformers({config.model})",
             "focal_px": float(np.median(focals)) if len(focals) else None,
         }
         return Labels(
             raw_depth=RawDepth.of_frames(
-                z, frames, num_frames, metric=not self._relative, inverse=self._relative, **known
+                z, frames, num_frames, metric=not self._relative, inverse=self._relative, **fields
             )
         )
 
-    def _with_one_head(self, parts: list[np.ndarray], found: list[list[_Batch]]) -> list[list[_Batch]]:
-        """Repeats the parts for which ZoeDepth chose another head than the clip's. Its heads can differ by a factor of six."""
+    def _with_one_head(self, chunks: list[np.ndarray], predictions: list[list[_Batch]]) -> list[list[_Batch]]:
+        """Makes all frames of a clip use the same metric head of ZoeDepth, by rerunning the chunks that chose another.
+
+        The depths of its indoor and outdoor heads can differ by a factor of six.
+        """
         from ..networks.cpu import zoedepth
 
-        votes = [int(batch.head_logits.argmax()) for part in found for batch in part]
+        votes = [int(batch.head_logits.argmax()) for chunk in predictions for batch in chunk]
         if len(set(votes)) == 1:
-            return found
+            return predictions
+
         head = zoedepth.choose_head(self._net, votes)
-        others = [n for n, part in enumerate(found) if any(batch.head_logits.argmax() != head for batch in part)]
+        to_rerun = [
+            n for n, chunk in enumerate(predictions) if any(batch.head_logits.argmax() != head for batch in chunk)
+        ]
         with zoedepth.use_head(self._net, head):
-            again = map_frames(lambda n: self._run(parts[n], f" head {head}"), others, on_cpu=self._device == "cpu")
-        replaced = dict(zip(others, again))
-        return [replaced.get(n, part) for n, part in enumerate(found)]
+            reruns = map_frames(lambda n: self._run(chunks[n], f" head {head}"), to_rerun, on_cpu=self._device == "cpu")
+
+        replaced = dict(zip(to_rerun, reruns))
+        return [replaced.get(n, chunk) for n, chunk in enumerate(predictions)]
 
     def _run(self, rgb: UInt8[np.ndarray, "B H W 3"], cache_suffix: str = "") -> list[_Batch]:
-        def run(some: slice) -> _Batch:
-            return _Batch(*cached(self._name + cache_suffix, [rgb[some]], lambda: self._predict(rgb[some])))
+        def run(batch: slice) -> _Batch:
+            return _Batch(*cached(self._name + cache_suffix, [rgb[batch]], lambda: self._predict(rgb[batch])))
 
         return in_batches(run, len(rgb), len(rgb))
 
     def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> _Batch:
+        """Runs the depth model on one batch of frames, and returns its prediction at the frames' resolution."""
         import torch
 
         from ..networks.cpu import zoedepth
@@ -158,6 +170,7 @@ class Loaded:
                 resized = self._processor.post_process_depth_estimation(outputs, target_sizes=[size] * len(rgb))
                 depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
                 focals = [float(output["focal_length"]) for output in resized if output.get("focal_length") is not None]
+
         return _Batch(
             z=np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0),
             focals_px=np.array(focals),
@@ -166,6 +179,9 @@ class Loaded:
 
 
 def _is_midas(config: Any) -> bool:
-    """DPT networks estimate relative inverse depth, as MiDaS does; those on DINOv2 estimate meters."""
+    """Returns whether a model is a MiDaS-style DPT, which predicts relative inverse depth.
+
+    Those on DINOv2 are metric.
+    """
     backbone = getattr(config, "backbone_config", None)
     return config.model_type == "dpt" and getattr(backbone, "model_type", None) != "dinov2"

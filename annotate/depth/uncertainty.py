@@ -26,7 +26,9 @@ _MAX_RATIO = 3.0
 def estimate_sigma(
     clip: AnnotatedClip, depth: Depth, triangulation: Triangulation, is_static: Bool[np.ndarray, "T h w"]
 ) -> tuple[Float32[np.ndarray, "T h w"], dict[str, float]]:
-    """Returns the standard deviation of ln z on the grid of the triangulation, and the score `depth_held_out`.
+    """Estimates the uncertainty of a clip's depth, by comparing it with triangulation and with the other frames.
+
+    Returns the standard deviation of log depth on the grid of the triangulation, and the score `depth_held_out`.
 
     Args:
         clip: The frames and their cameras.
@@ -48,7 +50,11 @@ def estimate_sigma(
 
 
 def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map, prior_sigma: Map) -> Map:
-    """Updates the standard deviation of one frame's `log_z` by triangulation. `log_z` is NaN outside the static scene."""
+    """Returns the standard deviation of a frame's log depth, from a prior and from its difference to triangulation.
+
+    `inverse_depth` and `precision` are triangulated. `log_z` is NaN outside the static scene, which keeps
+    `prior_sigma`.
+    """
     is_known = np.isfinite(log_z)
     log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     ratio = inverse_depth * np.exp(log_z)

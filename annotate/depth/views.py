@@ -26,7 +26,7 @@ Map = Float32[np.ndarray, "h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class PosedFrames:
-    """The frames and cameras of a clip at one size."""
+    """The frames of a clip with their cameras, at one resolution. It projects pixels and warps depth between frames."""
 
     rgb: UInt8[np.ndarray, "T h w 3"]
     world_from_cam: Float64[np.ndarray, "T 4 4"]
@@ -47,7 +47,7 @@ class PosedFrames:
         return np.stack((u, v, np.ones_like(u))).reshape(3, -1)
 
     def _homographies(self, t: int, other: int) -> Float32[np.ndarray, "2 3 3"]:
-        """The plane homographies from frame t to another frame."""
+        """Returns (A, B), such that A + d B maps the pixels of frame t at inverse depth d into frame `other`."""
         intrinsics = self.intrinsics[[t, other]] - (0, 0, camera.CENTER, camera.CENTER)
         other_from_t = camera.invert(self.world_from_cam[[other]]) @ self.world_from_cam[t]
         return camera.plane_homographies(other_from_t, intrinsics[0], intrinsics[1:])[0].astype(np.float32)
@@ -59,38 +59,45 @@ class PosedFrames:
         )
 
     def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
-        """Projects the pixels of frame t into another frame. Returns their coordinates and their ln z there, NaN outside it."""
+        """Projects the pixels of frame t, whose log depth is `log_z`, into frame `other`.
+
+        Returns their coordinates and their log depth in that camera. The log depth is NaN for points that are out of
+        view.
+        """
         far, by_depth = self._homographies(t, other)
-        x, y, growth = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)
-        growth = np.where(growth > NEAR_Z, growth, np.float32(np.nan))
-        u, v = x / growth, y / growth
+        x, y, z_ratio = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)
+        z_ratio = np.where(z_ratio > NEAR_Z, z_ratio, np.float32(np.nan))
+        u, v = x / z_ratio, y / z_ratio
         inside = (u > -0.5) & (u < self.size[1] - 0.5) & (v > -0.5) & (v < self.size[0] - 0.5)
-        return (np.where(inside, u, 0), np.where(inside, v, 0)), np.where(inside, log_z + np.log(growth), np.nan)
+        return (np.where(inside, u, 0), np.where(inside, v, 0)), np.where(inside, log_z + np.log(z_ratio), np.nan)
 
     def warp(self, log_z: Map, t: int, other: int) -> Map:
-        """Warps the depth map of frame t into another camera."""
-        (u, v), there = self.project(log_z, t, other)
+        """Forward-warps the log depth map of frame t into the camera of frame `other`, with a z-buffer."""
+        (u, v), projected_log_z = self.project(log_z, t, other)
         inverse = np.zeros(self.size, np.float32)
         index = np.rint(v).astype(np.intp) * self.size[1] + np.rint(u).astype(np.intp)
-        np.maximum.at(inverse.ravel(), index.ravel(), np.fmax(np.exp(-there), 0).ravel())
+        np.maximum.at(inverse.ravel(), index.ravel(), np.fmax(np.exp(-projected_log_z), 0).ravel())
+
+        # Close the cracks between the splatted pixels.
         closed = cv2.morphologyEx(inverse, cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8))
         warped = -to_log(np.where(closed > CRACK_RATIO * inverse, closed, inverse))
+
         at, back = self.project(warped, other, t)
         # Each point went to the nearest pixel, which leaves steps on slanted surfaces.
         rounding = read(log_z, *at) - back
         return warped + np.where(np.abs(rounding) < np.log(CRACK_RATIO), rounding, 0)
 
     def compare_colors(self, t: int, other: int, at: warping.Coordinates) -> Map:
-        """The photometric error, in gray levels, between each pixel of frame t and the coordinates `at` of another frame."""
+        """Returns the photometric error, in gray levels, between frame t and frame `other` sampled at `at`."""
         difference = cv2.absdiff(self.rgb[t], read(self.rgb[other], *at))
         return cv2.cvtColor(difference, cv2.COLOR_RGB2GRAY).astype(np.float32)
 
 
 def resize_depth(log_z: Map, size: tuple[int, int]) -> Float32[np.ndarray, "H W"]:
-    """Interpolates within surfaces, and takes the nearest pixel at their edges."""
+    """Resizes a log depth map without blurring its edges: bilinearly within surfaces, by the nearest pixel at edges."""
     if log_z.shape == size:
         return log_z
     linear, nearest = (
-        cv2.resize(log_z, size[::-1], interpolation=how) for how in (cv2.INTER_LINEAR, cv2.INTER_NEAREST_EXACT)
+        cv2.resize(log_z, size[::-1], interpolation=mode) for mode in (cv2.INTER_LINEAR, cv2.INTER_NEAREST_EXACT)
     )
     return np.where(np.abs(linear - nearest) < np.log(CRACK_RATIO) / 2, linear, nearest)

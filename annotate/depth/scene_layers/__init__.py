@@ -1,1 +1,1 @@
-"""A clip as layers: the sky, one static scene, and the bodies that move. `assemble` puts them together."""
+"""Models a clip's depth as layers: the sky, one static scene, and moving objects. `assemble` puts them together."""

@@ -1,6 +1,9 @@
-"""Fuses a network's depth with triangulation. Each counts by its precision, and both precisions are measured on the clip.
+"""Fuses a network's depth with triangulation.
 
-Everything is ln z on the grid of the triangulation, for the frames that the network saw. It is NaN outside the static scene.
+Each counts by its precision, and both precisions are measured on the clip.
+
+Everything is ln z on the grid of the triangulation, for the frames that the network saw. It is NaN outside the static
+scene.
 """
 
 from collections.abc import Sequence
@@ -19,25 +22,37 @@ from . import static
 NETWORK_SIGMA = 0.15
 """The standard deviation of a network's ln z, once its scale is known, unless parallax measures it."""
 SCALE_SIGMA, ANCHOR_SIGMA, LINK_SIGMA = 0.15, 0.06, 0.04
-"""Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another frame."""
+"""Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another
+frame."""
 FLOW_BIAS = 2.0
-"""The factor from the flow's residual to its true error. Neighbors share the errors of flow and poses, which do not average out."""
+"""The factor from the flow's residual to its true error.
+
+Neighbors share the errors of flow and poses, which do not average out.
+"""
 MIN_TEXTURE = 2.0
 """The least Shi-Tomasi corner response of a triangulated point. On a plain road, flow is consistent but invented."""
 RADII = (0.2, 0.04, 0.012)
 """The radii over which the correction is smoothed, from coarse to fine, as shares of the long side."""
 LOG_Z_BIN = 0.4
-"""The bin width of the bilateral grid, in ln z. Points share a correction if their depths differ by less than about this."""
+"""The bin width of the bilateral grid, in ln z.
+
+Points share a correction if their depths differ by less than about this.
+"""
 GAPS = (1, 4)
 """The distances in frames to the earlier and later frames on which a correction is tested."""
 CLEAR_GAIN = 0.06
 """The relative drop in photometric error at which a correction is applied in full."""
 POOR_NETWORK = 0.2
-"""The measured error of a network from which a correction needs no such drop. Every network errs as much in some regions."""
+"""The measured error of a network from which a correction needs no such drop.
+
+Every network errs as much in some regions.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Corrected:
+    """A network's log depth of the static scene, after its correction by triangulation."""
+
     log_z: Float32[np.ndarray, "K h w"]
     """The corrected ln z, in the unit of the cameras."""
     sigma: Float32[np.ndarray, "K h w"]
@@ -46,25 +61,31 @@ class Corrected:
     """The offset of ln z that brings each frame to the unit of the cameras."""
 
 
-def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: PosedFrames) -> Corrected:
-    """Corrects the scale and the shape of each frame's ln z. `views` need twice the grid's resolution."""
-    precision = find_usable_precision(log_z, found, views)
-    anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
-    scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
+def correct(log_z: static.Maps, frames: Sequence[int], triangulation: Triangulation, views: PosedFrames) -> Corrected:
+    """Corrects a network's log depth maps by triangulation: first the scale of each frame, then local errors.
+
+    `views` must have twice the resolution of `log_z`.
+    """
+    precision = find_usable_precision(log_z, triangulation, views)
+    triangulated_scales, certainty = _triangulate_scales(log_z, triangulation.inverse_depth, precision)
+    scales = _solve_scales(log_z, frames, triangulated_scales, certainty, views.resize(log_z.shape[1:]))
     corrected = log_z + scales[:, None, None]
+
     sigma = np.full(log_z.shape, NETWORK_SIGMA, np.float32)
-    error = _measure_network(corrected, found.inverse_depth, precision)
+    network_error = _measure_network(corrected, triangulation.inverse_depth, precision)
     # Flow has systematic errors too. So the better the network is, the more the frames must confirm a change.
-    credit = 2 * error / POOR_NETWORK - 1
+    credit = 2 * network_error / POOR_NETWORK - 1
     for k in np.flatnonzero(certainty).tolist():
-        change, sigma[k] = _fuse(corrected[k], found.inverse_depth[k], precision[k], max(error, POOR_NETWORK))
+        change, sigma[k] = _fuse(
+            corrected[k], triangulation.inverse_depth[k], precision[k], max(network_error, POOR_NETWORK)
+        )
         gain = _photometric_gain(corrected[k], change, frames[k], views)
         corrected[k] += change * (credit + gain / CLEAR_GAIN).clip(0, 1)
     return Corrected(log_z=corrected, sigma=sigma, scales=scales)
 
 
 def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, views: PosedFrames) -> static.Maps:
-    """Returns the realistic precision of the triangulated points. It is 0 at outliers, and without texture or depth."""
+    """Returns the triangulated points' realistic precision, which is 0 at outliers and without texture or depth."""
     grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in triangulation.frames)
     texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
     is_usable = np.isfinite(log_z) & ~triangulation.is_outlier & (texture > MIN_TEXTURE)
@@ -74,44 +95,69 @@ def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, view
 def _triangulate_scales(
     log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps
 ) -> tuple[Float32[np.ndarray, " K"], Float32[np.ndarray, " K"]]:
-    """The offset of each frame's ln z that aligns it with triangulation, and its confidence from 0 to 1."""
+    """Fits the scale of each log depth map to the triangulated inverse depth, by a weighted median.
+
+    Returns the offset to add to each frame's log depth, and the confidence of that offset from 0 to 1.
+    """
     z = np.exp(np.nan_to_num(log_z))
     ratios = inverse_depth * z
     certainty = 1 - cauchy_weight(precision * inverse_depth**2, 1 / NETWORK_SIGMA)
-    overall = weighted_median(ratios[:, ::2, ::2], certainty[:, ::2, ::2])
-    if not overall > 0:
+    clip_ratio = weighted_median(ratios[:, ::2, ::2], certainty[:, ::2, ::2])
+    if not clip_ratio > 0:
         return np.zeros(len(z), np.float32), np.zeros(len(z), np.float32)
-    weights = 1 - cauchy_weight(precision * (overall / z) ** 2, 1 / NETWORK_SIGMA)
-    of_frames = [max(weighted_median(ratio, weight), overall / 10) for ratio, weight in zip(ratios, weights)]
-    return -np.log(of_frames, dtype=np.float32), weights.mean((1, 2), dtype=np.float32)
+
+    weights = 1 - cauchy_weight(precision * (clip_ratio / z) ** 2, 1 / NETWORK_SIGMA)
+    frame_ratios = [max(weighted_median(ratio, weight), clip_ratio / 10) for ratio, weight in zip(ratios, weights)]
+    return -np.log(frame_ratios, dtype=np.float32), weights.mean((1, 2), dtype=np.float32)
 
 
 def _solve_scales(
-    log_z: static.Maps, frames: Sequence[int], anchors: np.ndarray, certainty: np.ndarray, views: PosedFrames
+    log_z: static.Maps,
+    frames: Sequence[int],
+    triangulated_scales: np.ndarray,
+    certainty: np.ndarray,
+    views: PosedFrames,
 ) -> Float32[np.ndarray, " K"]:
-    """One scale a frame, from triangulation, from the frames that show the same points, and from the network's own steadiness."""
+    """Solves for one log scale per depth map by robust least squares, so that the maps fit the cameras and each other.
+
+    There are three terms: each frame's triangulated scale (weighted by `certainty`), the depth ratio between
+    overlapping frames, and a prior that the network's scale is the same throughout the clip.
+    """
     count = len(frames)
-    overall = weighted_median(anchors, certainty)
-    links = np.zeros((count, count))
-    steps = np.zeros((count, count))
-    for k, other, pair in static.compare_pairs(log_z + np.float32(overall), frames, views):
-        if (overlap := pair.agreement.mean()) > 0.02:
-            steps[k, other] = weighted_median(pair.offset[::2, ::2], pair.agreement[::2, ::2])
+    clip_scale = weighted_median(triangulated_scales, certainty)
+
+    # Measure the relative scale of each pair of overlapping frames.
+    pair_weights = np.zeros((count, count))
+    pair_offsets = np.zeros((count, count))
+    for k, other, pair in static.compare_pairs(log_z + np.float32(clip_scale), frames, views):
+        overlap = pair.agreement.mean()
+        if overlap > 0.02:
+            pair_offsets[k, other] = weighted_median(pair.offset[::2, ::2], pair.agreement[::2, ::2])
             growth = np.average(np.abs(pair.growth), weights=pair.agreement)
-            links[k, other] = overlap / (LINK_SIGMA + growth / 2) ** 2
-    pulls = links * steps
-    both_ways = links + links.T
+            pair_weights[k, other] = overlap / (LINK_SIGMA + growth / 2) ** 2
+
+    # Solve by iteratively reweighted least squares.
+    pulls = pair_weights * pair_offsets
+    both_ways = pair_weights + pair_weights.T
     share = min(1.0, static.MAX_ANCHORS / count)  # the errors of frames that are close together are not independent
     scales = np.zeros(count)
     for _ in range(4):
-        trust = share * certainty / ANCHOR_SIGMA**2 * cauchy_weight((overall + scales - anchors) ** 2, NETWORK_SIGMA)
-        hessian = np.diag(trust + share / SCALE_SIGMA**2 + both_ways.sum(1)) - both_ways
-        scales = np.linalg.solve(hessian, trust * (anchors - overall) + pulls.sum(1) - pulls.sum(0))
-    return (overall + scales).astype(np.float32)
+        weights = (
+            share
+            * certainty
+            / ANCHOR_SIGMA**2
+            * cauchy_weight((clip_scale + scales - triangulated_scales) ** 2, NETWORK_SIGMA)
+        )
+        hessian = np.diag(weights + share / SCALE_SIGMA**2 + both_ways.sum(1)) - both_ways
+        scales = np.linalg.solve(hessian, weights * (triangulated_scales - clip_scale) + pulls.sum(1) - pulls.sum(0))
+    return (clip_scale + scales).astype(np.float32)
 
 
 def _measure_network(log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps) -> float:
-    """The network's mean relative error where triangulation is precise. It tends to `NETWORK_SIGMA` without parallax."""
+    """Returns the depth network's mean relative error where triangulation is precise.
+
+    Without parallax, the result tends to `NETWORK_SIGMA`.
+    """
     z = np.exp(np.nan_to_num(log_z))
     weight = precision / (z**2 + ERROR_SHARE**2 * precision)
     error = np.abs(inverse_depth * z - 1).clip(max=1)
@@ -119,47 +165,62 @@ def _measure_network(log_z: static.Maps, inverse_depth: static.Maps, precision: 
 
 
 def _fuse(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
-    """The change that fuses triangulation into one frame's ln z, and the standard deviation after it.
+    """Fuses triangulated inverse depth into a network's log depth map, from coarse to fine.
 
-    The measurement is the ratio of the inverse depths, whose noise is symmetric even without parallax. Its local mean is weighed
-    against no correction.
+    Returns the change to add to `log_z`, and the standard deviation after it. The measurement is the ratio of the two
+    inverse depths, whose noise is symmetric even without parallax. Its local mean is weighed against a prior of no
+    change.
     """
     fused = log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     for radius in RADII:
         z = np.exp(fused)
         excess = inverse_depth * z - 1
         variance = z**2 / (precision + 1e-12)
+
         # Half the depth is as unlikely as twice the depth. Reflections, and flow that fails, seem infinitely far.
         expected = variance + network_sigma**2 * (1 + excess).clip(min=0)
         weight = cauchy_weight(excess**2 / expected, 1.5) / (variance + ERROR_SHARE**2)
         total, support = blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
         fused = fused - np.log1p((total / (support + network_sigma**-2)).clip(min=-0.8))
+
     unexplained = np.minimum((inverse_depth * np.exp(fused) - 1) ** 2, 1) * weight / (weight + NETWORK_SIGMA**-2)
     return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
 
 
 def _photometric_gain(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
-    """The share by which a change of frame t's depth lowers the photometric error in the neighboring frames."""
-    fine = [cv2.resize(one, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT) for one in (log_z, log_z + change)]
+    """Returns, per pixel, the relative drop in photometric error from adding `change` to the log depth of frame t.
+
+    The error is measured by reprojection into the neighboring frames.
+    """
+    candidates = [
+        cv2.resize(candidate, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
+        for candidate in (log_z, log_z + change)
+    ]
     costs = np.zeros((2, *views.size), np.float32)
     for other in (t + sign * gap for gap in GAPS for sign in (-1, 1)):
         if 0 <= other < len(views.rgb):
-            (before, z_before), (after, z_after) = (views.project(one, t, other) for one in fine)
+            (before, z_before), (after, z_after) = (views.project(candidate, t, other) for candidate in candidates)
             differences = np.stack([views.compare_colors(t, other, at) for at in (before, after)])
             costs += np.minimum(differences, 2 * static.COLOR_NOISE) * np.isfinite(z_before + z_after)
+
     coarse = tuple(cv2.resize(cost, log_z.shape[::-1], interpolation=cv2.INTER_AREA) for cost in costs)
-    without, with_change = blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
-    return (without - with_change) / (without + 1)
+    without_change, with_change = blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
+    return (without_change - with_change) / (without_change + 1)
 
 
 def blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) -> Float32[np.ndarray, "N h w"]:
-    """The mean of each map over the neighbors at a similar depth: a bilateral grid with linear weights."""
+    """Blurs each map in `values` without crossing depth edges, using a bilateral grid that is guided by `log_z`.
+
+    `radius` is a share of the long side.
+    """
     side = 2 * round(radius * max(log_z.shape)) + 1
     low, high = np.percentile(log_z[::2, ::2], (1, 99))
     level = (log_z.clip(low, high) - low) / LOG_Z_BIN
-    out = np.zeros((len(values) + 1, *log_z.shape), np.float32)
+
+    # The extra, last channel sums the weights.
+    totals = np.zeros((len(values) + 1, *log_z.shape), np.float32)
     for layer in range(int(level.max()) + 2):
         share = np.maximum(1 - np.abs(level - layer), 0).astype(np.float32)
-        for total, one in zip(out, (*values, 1)):
-            total += share * cv2.blur(cv2.blur(one * share, (side, side)), (side, side))
-    return out[:-1] / out[-1].clip(min=1e-9)
+        for total, channel in zip(totals, (*values, 1)):
+            total += share * cv2.blur(cv2.blur(channel * share, (side, side)), (side, side))
+    return totals[:-1] / totals[-1].clip(min=1e-9)

@@ -1,8 +1,8 @@
-"""The distance of one body in every frame, by robust least squares on ln z.
+"""Solves the distance of one moving object (a "body") in every frame, by robust least squares on log depth.
 
-The network measures it, and so does the ground below the body. Each errs for a while in the same direction, so frames that are
-close together count as one measurement. Flow measures how fast the body grows (see `steps`). Beyond that, a body accelerates little
-along the line of sight.
+The network measures it, and so does the ground below the body. Each errs for a while in the same direction, so frames
+that are close together count as one measurement. Flow measures how fast the body grows (see `steps`). Beyond that, a
+body accelerates little along the line of sight.
 """
 
 from collections.abc import Mapping
@@ -24,9 +24,15 @@ CORRELATED_S = 0.4
 CONTACT_SIGMA = 0.15
 """The standard deviation of ln z between a body and the ground on which it stands."""
 ACCELERATION_SIGMA = 1.5
-"""The standard deviation of a body's acceleration in depth, in its sizes per second squared. A person's size is about 0.8 m."""
+"""The standard deviation of a body's acceleration in depth, in its sizes per second squared.
+
+A person's size is about 0.8 m.
+"""
 SPEED_SIGMA = 8.0
-"""The standard deviation of a body's speed in depth, in its sizes per second. It only matters if one frame gives the distance."""
+"""The standard deviation of a body's speed in depth, in its sizes per second.
+
+It only matters if one frame gives the distance.
+"""
 ITERATIONS = 5
 
 Vector = Float64[np.ndarray, " F"]
@@ -34,7 +40,10 @@ Vector = Float64[np.ndarray, " F"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sighting:
-    """The measurements of one body in one frame. Depth is ln z in the unit of the cameras, NaN where it is not known."""
+    """The cues to one moving object's distance from the camera, as measured in one frame.
+
+    All depths are log depths (ln z) at the scale of the cameras, and NaN where they are not known.
+    """
 
     center: Float64[np.ndarray, " 2"]
     size_px: float
@@ -44,6 +53,7 @@ class Sighting:
     touches: int = 0
     """The ID of the body that touches this one most, if it may occlude it."""
     network: float
+    """The body's ln z according to the depth network."""
     ground: float
     """ln z of the static scene right below the body."""
     ground_slope: float
@@ -57,7 +67,10 @@ class Sighting:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Rows:
-    """Measurements `matrix @ unknowns = target`. The unknowns are ln z of each frame, then the offset of the ground."""
+    """A block of weighted equations `matrix @ unknowns = target` in the least-squares fit of an object's distance.
+
+    The unknowns are the object's log depth in each frame, followed by the offset of the ground below it.
+    """
 
     matrix: Float64[np.ndarray, "N U"]
     target: Float64[np.ndarray, " N"]
@@ -65,42 +78,66 @@ class _Rows:
     weight: Float64[np.ndarray, " N"] | float = 1.0
 
 
-def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: float) -> dict[int, float]:
-    """ln z of a body in the frames that show it. It is NaN if nothing tells how far the body is."""
-    frames = np.arange(min(seen), max(seen) + 1)
-    at = np.array(list(seen)) - frames[0]
-    eye = np.eye(len(frames) + 1)
-    of = {name: np.array([getattr(one, name) for one in seen.values()]) for name in Sighting.__annotations__}
-    anchor = of["network"]
-    sigma = flicker
-    if np.isnan(anchor).all():  # no frame that the network saw shows the body
-        anchor = np.fmin(of["ground"], of["behind"])
-        sigma = 3 * MAX_FLICKER
-    if not (known := np.isfinite(anchor)).any():
-        return dict.fromkeys(seen, np.nan)
-    start = np.interp(np.arange(len(frames)), at[known], anchor[known])
-    size = of["size_px"] / cameras.intrinsics[at + frames[0], 0]
+def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: float) -> dict[int, float]:
+    """Solves a moving object's log distance in each frame that shows it. The result is NaN if there is no cue at all.
 
-    def measure(
+    It combines the depth network (whose noise is `flicker`), contact with the ground, the object's growth in the
+    optical flow, and a prior of smooth motion.
+    """
+    frames = np.arange(min(sightings), max(sightings) + 1)
+    indices = np.array(list(sightings)) - frames[0]
+    eye = np.eye(len(frames) + 1)
+    cues = {
+        name: np.array([getattr(sighting, name) for sighting in sightings.values()])
+        for name in Sighting.__annotations__
+    }
+
+    initial = cues["network"]
+    sigma = flicker
+    if np.isnan(initial).all():  # no frame that the network saw shows the body
+        initial = np.fmin(cues["ground"], cues["behind"])
+        sigma = 3 * MAX_FLICKER
+    has_depth = np.isfinite(initial)
+    if not has_depth.any():
+        return dict.fromkeys(sightings, np.nan)
+    start = np.interp(np.arange(len(frames)), indices[has_depth], initial[has_depth])
+    size = cues["size_px"] / cameras.intrinsics[indices + frames[0], 0]
+
+    def constrain(
         where: np.ndarray, offset: np.ndarray | float, target: Vector, sigma: Vector | float, weight: float = 1
     ) -> _Rows:
-        neighbors = (np.abs(at[where, None] - at[where]) < CORRELATED_S * fps / 2).sum(1)
+        neighbors = (np.abs(indices[where, None] - indices[where]) < CORRELATED_S * fps / 2).sum(1)
         sigmas = np.broadcast_to(sigma, where.shape)[where]
-        return _Rows(matrix=eye[at[where]] + offset, target=target[where], sigma=sigmas, weight=weight / neighbors)
+        return _Rows(matrix=eye[indices[where]] + offset, target=target[where], sigma=sigmas, weight=weight / neighbors)
 
-    is_ground = (of["ground_slope"] > 0) & of["is_whole"]
-    compared = is_ground & known if (is_ground & known).any() else is_ground
-    gap = np.median((of["ground"] - start[at])[compared]) if compared.any() else np.inf
+    # The ground counts only as far as the object seems to stand on it.
+    is_ground = (cues["ground_slope"] > 0) & cues["is_whole"]
+    compared = is_ground & has_depth if (is_ground & has_depth).any() else is_ground
+    gap = np.median((cues["ground"] - start[indices])[compared]) if compared.any() else np.inf
     contact = cauchy_weight(np.array([gap**2]), CONTACT_SIGMA).item() ** 2
-    steps = np.isfinite(of["step"])
+
+    has_step = np.isfinite(cues["step"])
     measured = [
-        measure(known, 0, anchor, sigma),
-        measure(is_ground, eye[-1], of["ground"], np.hypot(GROUND_SIGMA * size, 2 * of["ground_slope"]), contact),
+        constrain(has_depth, 0, initial, sigma),
+        constrain(is_ground, eye[-1], cues["ground"], np.hypot(GROUND_SIGMA * size, 2 * cues["ground_slope"]), contact),
         _Rows(matrix=eye[-1:], target=np.zeros(1), sigma=CONTACT_SIGMA),
-        _Rows(matrix=eye[at[steps] + 1] - eye[at[steps]], target=of["step"][steps], sigma=of["step_sigma"][steps]),
+        _Rows(
+            matrix=eye[indices[has_step] + 1] - eye[indices[has_step]],
+            target=cues["step"][has_step],
+            sigma=cues["step_sigma"][has_step],
+        ),
     ]
-    motion = _MotionPrior(frames, at, of["center"], cameras, fps, size=float(np.median(size * np.exp(start[at]))))
-    unknowns = np.append(start, 0)
+
+    motion = _MotionPrior(
+        frames, indices, cues["center"], cameras, fps, size=float(np.median(size * np.exp(start[indices])))
+    )
+    unknowns = _minimize(np.append(start, 0), measured, motion)
+    return dict(zip(sightings, unknowns[indices].tolist()))
+
+
+def _minimize(unknowns: np.ndarray, measured: list[_Rows], motion: "_MotionPrior") -> np.ndarray:
+    """Refines an object's log distances by robust Gauss-Newton, to fit the measurements and the motion prior."""
+    eye = np.eye(len(unknowns))
     for iteration in range(ITERATIONS):
         hessian = 1e-9 * eye
         gradient = np.zeros(len(eye))
@@ -112,11 +149,11 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: f
             hessian = hessian + weighted / rows.sigma @ rows.matrix
             gradient = gradient + weighted @ residual
         unknowns = unknowns + np.linalg.solve(hessian, gradient).clip(-0.5, 0.5)
-    return dict(zip(seen, unknowns[at].tolist()))
+    return unknowns
 
 
 class _MotionPrior:
-    """The prior that a body accelerates little along the line of sight, even if the camera shakes."""
+    """The prior that a moving object accelerates little along the line of sight, even if the camera shakes."""
 
     def __init__(
         self, frames: np.ndarray, at: np.ndarray, centers: np.ndarray, cameras: Cameras, fps: float, size: float
@@ -128,6 +165,7 @@ class _MotionPrior:
         rays = gaussian_filter1d(
             np.stack([np.interp(steps, at, axis) for axis in rays.T], 1), 2, axis=0, mode="nearest"
         )
+
         self._sight = rays / np.linalg.norm(rays, axis=1, keepdims=True)
         self._rays = self._sight / np.sum(self._sight * poses[:, :3, 2], 1, keepdims=True).clip(0.2)
         self._origins = poses[:, :3, 3]
@@ -135,6 +173,7 @@ class _MotionPrior:
         self._fps = fps
 
     def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, ...]:
+        """Returns the penalties on the object's acceleration and speed, linearized at the log distances `unknowns`."""
         # White noise: the steps of one correlated frame range add up to the variance of one.
         acceleration = ACCELERATION_SIGMA * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
         return (
@@ -143,10 +182,10 @@ class _MotionPrior:
         )
 
     def _difference(self, unknowns: np.ndarray, order: int, sigma: float, weight: float) -> _Rows:
-        """The rows that pull a finite difference of the body's positions along the line of sight to 0: speed or acceleration."""
-        arms = np.exp(unknowns[:-1, None]) * self._rays
-        difference = np.diff(np.eye(len(arms)), order, axis=0)
+        """Returns linear equations that pull the object's speed (order 1) or acceleration (order 2) in depth to 0."""
+        offsets = np.exp(unknowns[:-1, None]) * self._rays
+        difference = np.diff(np.eye(len(offsets)), order, axis=0)
         sight = self._sight[order // 2 :][: len(difference)]
-        matrix = np.pad(difference * (sight @ arms.T), ((0, 0), (0, 1)))
-        found = np.sum(sight * (difference @ (self._origins + arms)), 1)
-        return _Rows(matrix=matrix, target=matrix @ unknowns - found, sigma=sigma * self._size, weight=weight)
+        matrix = np.pad(difference * (sight @ offsets.T), ((0, 0), (0, 1)))
+        derivative = np.sum(sight * (difference @ (self._origins + offsets)), 1)
+        return _Rows(matrix=matrix, target=matrix @ unknowns - derivative, sigma=sigma * self._size, weight=weight)

@@ -1,7 +1,8 @@
-"""The shapes of all bodies in all frames: a Kalman smoother along the flow, for each pixel.
+"""Smooths the shapes of moving objects over time, with a Kalman smoother along the flow of each pixel.
 
-A shape is ln z around the body's distance. It drifts as parts move, and a network measures it with some noise. So a steady network
-keeps its limbs, one that flickers is averaged over many frames, and frames that it did not see are interpolated.
+A shape is the log depth relative to the object's distance. It drifts as parts move, and a network measures it with some
+noise. So a steady network keeps its limbs, one that flickers is averaged over many frames, and skipped frames are
+interpolated.
 """
 
 from collections.abc import Mapping
@@ -16,7 +17,8 @@ from ...flow import warping
 from ...flow.fields import read
 
 OUTLIER_SIGMAS = 8.0
-"""The Cauchy scale, in standard deviations, beyond which a carried shape is dropped because another part now shows there."""
+"""The Cauchy scale, in standard deviations, beyond which a carried shape is dropped because another part now shows
+there."""
 
 Estimate = Float32[np.ndarray, "_ 2"]
 """For the pixels of a frame's bodies, row by row: the shape and its precision, which is 0 where nothing is known."""
@@ -29,71 +31,94 @@ def smooth(
     ids: Int32[np.ndarray, "T H W"],
     flow: Flow,
 ) -> tuple[list[Float32[np.ndarray, " _"]], Float32[np.ndarray, "T I"]]:
-    """Returns the smoothed shape at each frame's body pixels, row by row, and the offsets to add to the distances by frame and ID.
+    """Kalman-smooths the shapes of moving objects (their log depth minus its median) along the optical flow.
 
-    `drift` is the shape's variance over one step. A body's median jumps with its pose and its mask, so each measured shape is first
-    shifted onto the one that flow has carried there. The distance then refers to the same points in all frames.
+    Args:
+        measured: The depth network's shape maps, by frame number.
+        noise: The standard deviation of these maps.
+        drift: The variance that a shape gains from one frame to the next, by frame and object ID.
+
+    Returns:
+        For each frame, the smoothed shape at the pixels `ids > 0`; and the offsets to add to the objects' distances,
+        by frame and ID.
     """
     shifts = np.zeros_like(drift)
-    own = [np.zeros((np.count_nonzero(one), 2), np.float32) for one in ids]
+    observed = [np.zeros((np.count_nonzero(frame_ids), 2), np.float32) for frame_ids in ids]
     for t, shape in measured.items():
         values = shape[ids[t] > 0]
-        own[t][:, 0] = np.nan_to_num(values)
-        own[t][:, 1] = np.isfinite(values) / noise**2
-    totals = list(own)
+        observed[t][:, 0] = np.nan_to_num(values)
+        observed[t][:, 1] = np.isfinite(values) / noise**2
+
+    # Filter forwards, and then backwards.
+    smoothed = list(observed)
     for sign in (1, -1):
-        filtered = own[::sign][0]
+        filtered = observed[::sign][0]
         for t in range(len(ids))[::sign][1:]:
-            carried = _carry(filtered, ids, flow, t, sign)
-            owner = ids[t][ids[t] > 0]
-            carried[:, 1] /= 1 + carried[:, 1] * drift[t][owner]
+            predicted = _carry(filtered, ids, flow, t, sign)
+            pixel_ids = ids[t][ids[t] > 0]
+            predicted[:, 1] /= 1 + predicted[:, 1] * drift[t][pixel_ids]
+
+            # An object's median jumps with its pose and its mask, so shift each measured shape onto the predicted one.
+            # The distance then refers to the same points in all frames.
             if sign > 0:
-                in_both = own[t][:, 1] * carried[:, 1] > 0
-                for number in np.unique(owner[in_both]):
-                    shifts[t, number] = np.median((own[t][:, 0] - carried[:, 0])[in_both & (owner == number)])
-                own[t][:, 0] -= shifts[t][owner]
-            variance = noise**2 + 1 / (carried[:, 1] + 1e-6)
-            surprise = (own[t][:, 1] > 0) * (carried[:, 0] - own[t][:, 0]) ** 2 / variance
-            carried[:, 1] *= cauchy_weight(surprise, OUTLIER_SIGMAS) ** 2
-            filtered = _fuse(own[t], carried)
-            totals[t] = _fuse(totals[t], carried)
-    return [total[:, 0] for total in totals], shifts
+                in_both = observed[t][:, 1] * predicted[:, 1] > 0
+                for object_id in np.unique(pixel_ids[in_both]):
+                    shifts[t, object_id] = np.median(
+                        (observed[t][:, 0] - predicted[:, 0])[in_both & (pixel_ids == object_id)]
+                    )
+                observed[t][:, 0] -= shifts[t][pixel_ids]
+
+            # Drop a prediction that the measurement clearly contradicts.
+            variance = noise**2 + 1 / (predicted[:, 1] + 1e-6)
+            surprise = (observed[t][:, 1] > 0) * (predicted[:, 0] - observed[t][:, 0]) ** 2 / variance
+            predicted[:, 1] *= cauchy_weight(surprise, OUTLIER_SIGMAS) ** 2
+            filtered = _fuse(observed[t], predicted)
+            smoothed[t] = _fuse(smoothed[t], predicted)
+    return [estimate[:, 0] for estimate in smoothed], shifts
 
 
 def _fuse(first: Estimate, second: Estimate) -> Estimate:
+    """Returns the precision-weighted mean of two estimates, with its precision."""
     precision = first[:, 1] + second[:, 1]
     return np.stack((first[:, 0] + (second[:, 0] - first[:, 0]) * second[:, 1] / (precision + 1e-9), precision), -1)
 
 
-def _carry(before: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
-    """The estimate of frame t from that of frame t - sign. A pixel that leaves its body follows the nearest that stays."""
-    here = ids[t] > 0
-    if not len(before) or not here.any():
-        return np.zeros((np.count_nonzero(here), 2), np.float32)
-    box = box_of(here | (ids[t - sign] > 0))
-    # there is no body outside the box
-    here = here[box]
-    now = ids[t][box]
-    then = np.pad(ids[t - sign][box], 1)
-    rows, columns = np.nonzero(here)
+def _carry(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
+    """Warps the (value, precision) estimates of the object pixels from frame `t - sign` to frame t, along the flow.
+
+    A pixel whose flow leaves its object copies the nearest pixel whose flow stays on it.
+    """
+    is_body = ids[t] > 0
+    if not len(previous) or not is_body.any():
+        return np.zeros((np.count_nonzero(is_body), 2), np.float32)
+
+    # Crop to the box that holds all objects.
+    box = box_of(is_body | (ids[t - sign] > 0))
+    is_body = is_body[box]
+    current_ids = ids[t][box]
+    previous_ids = np.pad(ids[t - sign][box], 1)
+
+    rows, columns = np.nonzero(is_body)
     step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[box]
-    u = columns.astype(np.float32) + (step[..., 0][here] + 1)
-    v = rows.astype(np.float32) + (step[..., 1][here] + 1)
+    u = columns.astype(np.float32) + (step[..., 0][is_body] + 1)
+    v = rows.astype(np.float32) + (step[..., 1][is_body] + 1)
     at = u[None], v[None]
-    was_body = then > 0
+
+    was_body = previous_ids > 0
     # a channel at a time, because masks index a plain image several times as fast
-    channels = before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])
+    channels = previous[:, 0] * previous[:, 1], previous[:, 1], np.ones_like(previous[:, 1])
     total, precision, cover = (read(_to_image(values, was_body), *at)[0] for values in channels)
-    stays = warping.nearest_values(then, at)[0] == now[here]
-    carried = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays), -1)
-    lost, source = nearest(_to_image(stays, here), _to_image(~stays, here))
-    index = _to_image(np.arange(len(carried), dtype=np.int32), here)
-    carried[index[lost]] = carried[index[source]] * (now[lost] == now[source])[:, None]
-    return carried
+    stays = warping.nearest_values(previous_ids, at)[0] == current_ids[is_body]
+    warped = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays), -1)
+
+    lost, source = nearest(_to_image(stays, is_body), _to_image(~stays, is_body))
+    index = _to_image(np.arange(len(warped), dtype=np.int32), is_body)
+    warped[index[lost]] = warped[index[source]] * (current_ids[lost] == current_ids[source])[:, None]
+    return warped
 
 
 def _to_image(values: np.ndarray, mask: np.ndarray) -> np.ndarray:
-    """An image with these values in the mask, row by row, and 0 elsewhere."""
+    """Scatters `values` into the pixels of `mask`, row by row. The other pixels are 0."""
     image = np.zeros(mask.shape, values.dtype)
     image[mask] = values
     return image

@@ -1,7 +1,7 @@
-"""The static layer: one surface from a network's depth in some frames, which the cameras carry to all frames.
+"""Fuses a network's depth of the static scene in some frames into one surface, and warps it into all frames.
 
-Depth is ln z, NaN where it is not known. The surface is fitted on a coarse grid, as a change to the network's depth, so that it
-keeps the network's detail.
+Depth is ln z, NaN where it is not known. The surface is fitted on a coarse grid, as a change to the network's depth, so
+that it keeps the network's detail.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,9 +20,12 @@ from ..views import Map, PosedFrames, resize_depth
 from .trust import MAX_FLICKER, deviation
 
 MAX_ANCHORS = 13
-"""The most anchors: seen frames from which the surface is fused. Every seen frame is compared with each anchor."""
+"""The largest number of reference frames, from which the surface is fused. Each depth map is compared with them all."""
 SAME_SURFACE = 0.2
-"""The difference of ln z above which two estimates belong to different surfaces. It is doubled where their colors agree."""
+"""The difference of ln z above which two estimates belong to different surfaces.
+
+It is doubled where their colors agree.
+"""
 OUTLIER_SIGMAS = 8.0
 """The outlier threshold for merging depth maps, in standard deviations of the network's flicker."""
 WINDOW_PX = 9
@@ -32,7 +35,7 @@ FADE_SHARE = 0.06
 COLOR_NOISE = 10.0
 """The expected photometric error of a point between two frames, in gray levels."""
 MAX_SOURCES = 6
-"""The most seen frames that are searched for the depth of an occluded pixel."""
+"""The largest number of depth maps that are searched for the depth of an occluded pixel."""
 NUM_PIXELS = 240 * 384
 """The approximate number of pixels of the grid on which depth is carried. Warping blurs finer detail."""
 
@@ -41,7 +44,10 @@ Maps = Float32[np.ndarray, "K h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Pair:
-    """The points of one seen frame, projected into another. All maps are 0 where the other frame does not show them."""
+    """The depth and color differences that result from projecting one frame's points into another frame.
+
+    All maps are 0 where the other frame does not show the points.
+    """
 
     growth: Map
     """The points' ln z in the other camera, minus that in their own."""
@@ -52,12 +58,15 @@ class Pair:
 
 
 def choose_anchors(count: int, most: int = MAX_ANCHORS) -> list[int]:
-    """At most `most` evenly spaced indices below `count`."""
+    """Returns up to `most` evenly spaced indices below `count`."""
     return pick_evenly(list(range(count)), most)
 
 
 def compare_pairs(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Iterator[tuple[int, int, Pair]]:
-    """Yields (frame index, anchor index, `Pair`) for each seen frame and each other anchor."""
+    """Projects each log depth map into a few evenly spaced reference frames, and compares depth and color there.
+
+    Yields (index of the map, index of the reference, differences). Both indices refer to `frames`.
+    """
     for k, other in product(range(len(frames)), choose_anchors(len(frames))):
         if k != other:
             at, expected = views.project(log_z[k], frames[k], frames[other])
@@ -68,14 +77,16 @@ def compare_pairs(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Ite
 
 
 def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps, float]:
-    """Averages each seen frame's depth with that of the anchors. Also returns the standard deviation of the network's flicker.
+    """Removes flicker from the static scene's log depth maps, by averaging each with those of a few reference frames.
 
-    An estimate that is off by far more than the flicker is of another surface, such as a hand outside its mask, and is ignored.
+    Returns the averaged maps, and the standard deviation of the flicker. A depth that differs by far more than the
+    flicker belongs to another surface, such as a hand outside its mask, and is ignored.
     """
     pairs = list(compare_pairs(log_z, frames, views))
     offsets = np.concatenate([[], *(pair.offset[pair.agreement > 0.5][::7] for *_, pair in pairs)])
     flicker = deviation(offsets / np.sqrt(2)) if len(offsets) else MAX_FLICKER
     tolerance = min(OUTLIER_SIGMAS * flicker, 2 * SAME_SURFACE)
+
     total = np.zeros_like(log_z)
     weights = np.full_like(log_z, 0.01)
     weights[choose_anchors(len(frames))] = 1
@@ -90,59 +101,71 @@ def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps,
 def carry(
     log_z: Float32[np.ndarray, "K H W"], frames: Sequence[int], views: PosedFrames, wanted: Bool[np.ndarray, "T H W"]
 ) -> Iterator[Map]:
-    """Warps the depth of `frames` into every frame, at least at the `wanted` pixels.
+    """Yields the static scene's log depth in every frame of the clip, by warping the depth maps of `frames`.
 
-    A frame takes it from the seen frames before and after it. What they do not show, because an instance covers it or it is out of
-    view, comes from other seen frames, and last from the nearest pixel that is known.
+    A frame is interpolated from the maps before and after it. `wanted` pixels that are occluded or out of view in both
+    are filled from other maps, and finally from the nearest known pixel.
     """
     size = views.size
     small = warping.divided(views.size, NUM_PIXELS)
     views = views.resize(small)
-    reduced = np.stack([resize_depth(one, small) for one in log_z])
+    reduced = np.stack([resize_depth(depth_map, small) for depth_map in log_z])
+
     for t, needed in enumerate(warping.resized_mask(wanted, small)):
         after = int(np.searchsorted(frames, t))
-        if is_seen := t in frames:
+        has_own_map = t in frames
+        if has_own_map:
             sides = [after]
-            found = reduced[after]
+            warped = reduced[after]
         elif 0 < after < len(frames):
             sides = [after - 1, after]
-            found = _interpolate(reduced[sides], frames[after - 1 :], t, views)
+            warped = _interpolate(reduced[sides], frames[after - 1 :], t, views)
         else:  # a plug-in's network need not see the first and the last frame
             sides = [min(after, len(frames) - 1)]
-            found = views.warp(reduced[sides[0]], frames[sides[0]], t)
+            warped = views.warp(reduced[sides[0]], frames[sides[0]], t)
+
+        # Fill the holes from other maps, the nearest in time first.
         others = (k for k in choose_anchors(len(frames), MAX_SOURCES) if k not in sides)
         for k in sorted(others, key=lambda k: abs(frames[k] - t)):
-            if np.mean(np.isnan(found) & needed) > 0.002:
-                found = np.where(np.isnan(found), views.warp(reduced[k], frames[k], t), found)
-        found = resize_depth(found, size)
-        found = np.where(np.isnan(log_z[after]), found, log_z[after]) if is_seen else found
-        missing, source = nearest(np.isfinite(found), np.isnan(found) & wanted[t])
-        found[missing] = found[source]
-        yield found
+            if np.mean(np.isnan(warped) & needed) > 0.002:
+                warped = np.where(np.isnan(warped), views.warp(reduced[k], frames[k], t), warped)
+
+        warped = resize_depth(warped, size)
+        if has_own_map:
+            warped = np.where(np.isnan(log_z[after]), warped, log_z[after])
+        missing, source = nearest(np.isfinite(warped), np.isnan(warped) & wanted[t])
+        warped[missing] = warped[source]
+        yield warped
 
 
 def _interpolate(log_z: Float32[np.ndarray, "2 H W"], frames: Sequence[int], t: int, views: PosedFrames) -> Map:
-    """The depth of frame t from the seen frames on both sides. Where they show different surfaces, the colors choose one."""
-    first, last = (views.warp(one, seen, t) for one, seen in zip(log_z, frames))
-    odds = np.full(views.size, np.log((t - frames[0]) / (frames[1] - t)), np.float32)
+    """Interpolates the log depth of frame t, by warping and blending the maps of an earlier and a later frame.
+
+    Where the two show different surfaces, photometric consistency chooses between them.
+    """
+    first, last = (views.warp(depth_map, source, t) for depth_map, source in zip(log_z, frames))
+    logits = np.full(views.size, np.log((t - frames[0]) / (frames[1] - t)), np.float32)
+
     conflict = np.nan_to_num((last - first) / SAME_SURFACE) ** 2
     if (conflict > 1).any():
         early, late = (
-            _agreement(views, t, seen, views.project(one, t, seen)[0]) for one, seen in zip((first, last), frames)
+            _agreement(views, t, source, views.project(depth_map, t, source)[0])
+            for depth_map, source in zip((first, last), frames)
         )
-        odds += conflict / (1 + conflict) * cv2.blur(np.log(late / early), (WINDOW_PX, WINDOW_PX))
-    odds = odds * (1 + conflict) + _log_cover(last) - _log_cover(first)
-    share = (1 + np.tanh(odds / 2)) / 2
+        logits += conflict / (1 + conflict) * cv2.blur(np.log(late / early), (WINDOW_PX, WINDOW_PX))
+
+    logits = logits * (1 + conflict) + _log_cover(last) - _log_cover(first)
+    share = (1 + np.tanh(logits / 2)) / 2
     mixed = first + share * (last - first)
     return np.fmax(first, last, out=mixed, where=np.isnan(mixed))
 
 
 def _log_cover(log_z: Map) -> Map:
-    """The ln of a weight that fades towards the holes and the border of a warped map, so that they leave no seam."""
+    """Returns the log of a blending weight that fades towards the holes of a warped map, so that they leave no seam."""
     side = 2 * round(FADE_SHARE * max(log_z.shape)) + 1
     return np.log((2 * cv2.blur(np.isfinite(log_z).astype(np.float32), (side, side)) - 1).clip(0.01))
 
 
 def _agreement(views: PosedFrames, t: int, other: int, at: warping.Coordinates) -> Map:
-    """The photometric consistency, from 0 to 1, between the window around each pixel of frame t and its match in another frame."""
+    """Returns how well the window around each pixel of frame t matches frame `other` at `at`, from 0 to 1."""
     return cauchy_weight(cv2.blur(views.compare_colors(t, other, at), (3, 3)) ** 2, COLOR_NOISE)

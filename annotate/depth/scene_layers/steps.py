@@ -1,4 +1,4 @@
-"""Measures a body's change of distance between adjacent frames, by fitting a rigid motion to its flow.
+"""Measures a moving object's change of distance between adjacent frames, by fitting a rigid motion to its flow.
 
 Its image grows as it approaches. Flow shows that far more precisely than a network's depth does.
 """
@@ -16,30 +16,45 @@ from .trust import sample_pixels
 MARGIN = 0.2
 """The share of a mask's radius along its boundary in which flow mixes the body with the background."""
 INDEPENDENT_POINTS = 16
-"""The number of independent measurements that a body's flow counts as, because neighboring vectors share their errors."""
+"""The number of independent measurements that a body's flow counts as, because neighboring vectors share their
+errors."""
 MIN_NOISE_PX = 0.02
 RIGID_SHARE = 0.95
-"""The quantile of the residuals that is taken as the noise. It is high, so that a partly rigid body gets a large noise."""
+"""The quantile of the residuals that is taken as the noise.
+
+It is high, so that a partly rigid body gets a large noise.
+"""
 ROTATION_SIGMA = 0.05
-"""The standard deviation of a body's rotation in one step, in radians. It decides where a rotation and a translation look alike."""
+"""The standard deviation of a body's rotation in one step, in radians.
+
+It decides where a rotation and a translation look alike.
+"""
 RELIEF_BIAS = 7.0
-"""The relative error of a step per unit of spread in the body's ln z, if the frame's border cuts the body. Parts of it then enter
-and leave the view, so its median does not follow its points."""
+"""The relative error of a step per unit of spread in the body's ln z, if the frame's border cuts the body.
+
+Parts of it then enter and leave the view, so its median does not follow its points.
+"""
 
 
 def measure_step(
-    clip: AnnotatedClip, ids: Int32[np.ndarray, "T H W"], t: int, number: int, shape: Float32[np.ndarray, "H W"]
+    clip: AnnotatedClip, ids: Int32[np.ndarray, "T H W"], t: int, object_id: int, shape: Float32[np.ndarray, "H W"]
 ) -> tuple[float, float]:
-    """The change of a body's ln z from frame t to the next, and its standard deviation. NaN if flow has lost the body."""
+    """Measures how an object's log distance changes from frame t to t + 1, by fitting a rigid motion to its flow.
+
+    `shape` is the object's log depth relative to its distance. Returns the change and its standard deviation, or NaN
+    for both if flow has lost the object.
+    """
     assert clip.flow is not None
     assert clip.cameras is not None
-    mask = ids[t] == number
+    mask = ids[t] == object_id
     start = _sample_interior(mask)
     is_cut = np.count_nonzero(mask[2:-2, 2:-2]) < np.count_nonzero(mask)
+
     end, trust = warping.followed(clip.flow, t, 1, start)
-    is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == number)
+    is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == object_id)
     if is_followed.sum() < INDEPENDENT_POINTS:
         return np.nan, np.nan
+
     before, after = (
         camera.rays(np.stack(at, -1)[is_followed].astype(float) + camera.CENTER, intrinsics)
         for at, intrinsics in zip((start, end), clip.cameras.intrinsics[t:])
@@ -51,6 +66,7 @@ def measure_step(
 
 
 def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
+    """Samples pixel coordinates within a mask, away from its boundary."""
     left, top, width, height = cv2.boundingRect(mask.view(np.uint8))
     padded = np.pad(mask[top : top + height, left : left + width], 1)
     inside = cv2.distanceTransform(padded.view(np.uint8), cv2.DIST_L2, 3)
@@ -61,23 +77,28 @@ def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
 def _fit_motion(
     points: Float64[np.ndarray, "N 3"], target: Float64[np.ndarray, "N 2"], focal_px: float
 ) -> tuple[Float64[np.ndarray, "N 3"], float]:
-    """Fits a rigid motion of the points to the target rays by robust Gauss-Newton. Also returns the standard deviation of ln z."""
+    """Fits a rigid motion by robust Gauss-Newton, so that 3-D points project to the normalized coordinates `target`.
+
+    Returns the moved points, and the standard deviation of their change in log depth.
+    """
     prior = np.diag([ROTATION_SIGMA**-2] * 3 + [1e-6] * 3)
-    total = np.zeros(6)
+    total_update = np.zeros(6)
     hessian = prior
     for iteration in range(4):
-        arms = points - points.mean(0)
+        centered = points - points.mean(0)
         projected = points[:, :2] / points[:, 2:]
         residual = target - projected
         squared = np.sum(residual**2, 1)
         noise = np.sqrt(np.quantile(squared, RIGID_SHARE)) + MIN_NOISE_PX / focal_px
         weight = cauchy_weight(squared, noise if iteration else np.inf)
+
         by_translation = (np.eye(2, 3) - projected[..., None] * (0, 0, 1)) / points[:, 2:, None]
-        jacobian = np.concatenate((np.cross(arms[:, None], by_translation), by_translation), -1)
+        jacobian = np.concatenate((np.cross(centered[:, None], by_translation), by_translation), -1)
         weighted = (jacobian * (INDEPENDENT_POINTS / noise**2 * weight / weight.sum())[:, None, None]).reshape(-1, 6).T
         hessian = weighted @ jacobian.reshape(-1, 6) + prior
-        update = np.linalg.solve(hessian, weighted @ residual.ravel() - prior @ total)
-        points = points + np.cross(update[:3], arms) + update[3:]
-        total = total + update
+        update = np.linalg.solve(hessian, weighted @ residual.ravel() - prior @ total_update)
+
+        points = points + np.cross(update[:3], centered) + update[3:]
+        total_update = total_update + update
         points[:, 2] = points[:, 2].clip(min=1e-3)
     return points, float(np.sqrt(np.linalg.inv(hessian)[5, 5]) / points[:, 2].mean())

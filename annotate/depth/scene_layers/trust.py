@@ -20,12 +20,16 @@ EDGE_STEP = 0.1
 HALO_SHARE = 0.012
 """The share of the long side over which the weakest networks smear an edge."""
 BLURRED, SHARP = 0.75, 0.85
-"""The shares of a depth step within two pixels at which edges count as blurred, and as sharp. ZoeDepth reaches at most 0.77."""
+"""The shares of a depth step within two pixels at which edges count as blurred, and as sharp.
+
+ZoeDepth reaches at most 0.77.
+"""
 MAX_FLICKER = 0.06
 """The upper bound of the flicker, as a standard deviation of a body's ln z. It is that of the weakest networks."""
 MIN_FLICKER = 1e-4
 BODY_OVER_SCENE = 5.0
-"""The largest ratio of a network's flicker on bodies to that on the static scene, which looks nearly the same in each frame."""
+"""The largest ratio of a network's flicker on bodies to that on the static scene, which looks nearly the same in each
+frame."""
 NUM_POINTS = 500
 _HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
 """The fifth difference passes white noise at its own strength, and little even of a limb that swings in five frames."""
@@ -33,7 +37,7 @@ _HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
 
 @dataclass(frozen=True, kw_only=True)
 class Flicker:
-    """The standard deviations of a network's temporal noise in ln z."""
+    """A depth network's frame-to-frame noise on moving objects, as standard deviations of log depth."""
 
     distance: float
     """The flicker of a body's ln z as a whole."""
@@ -42,27 +46,35 @@ class Flicker:
 
 
 def deviation(errors: np.ndarray) -> float:
-    """The standard deviation of normal noise among these errors. It is read from the smallest third; the rest may be signal."""
+    """Estimates the standard deviation of Gaussian noise from the smallest third of `errors`.
+
+    The rest may be signal.
+    """
     return max(float(np.quantile(np.abs(errors), 1 / 3)) / 0.43, MIN_FLICKER)
 
 
 def sample_pixels(mask: Bool[np.ndarray, "h w"]) -> warping.Coordinates:
-    """Up to `NUM_POINTS` pixels of a mask, as one row."""
+    """Returns the coordinates (u, v) of up to `NUM_POINTS` evenly spaced pixels of a mask, each of shape (1, N)."""
     index = np.flatnonzero(mask)
     rows, columns = np.divmod(index[None, :: len(index) // NUM_POINTS + 1], mask.shape[1])
     return columns.astype(np.float32), rows.astype(np.float32)
 
 
 def measure_blur(log_z: Float32[np.ndarray, "K H W"], ids: Int32[np.ndarray, "K H W"]) -> float:
-    """The blur of the depth edges around the bodies: 0 if they are steps, 1 if they are ramps."""
-    near = np.ones((3, 3), np.uint8)
-    far = np.ones((2 * max(round(HALO_SHARE * max(ids.shape[1:])), 2) + 1,) * 2, np.uint8)
+    """Measures how blurred the depth edges around the objects `ids` are: 0 for sharp steps, and 1 for ramps."""
+    narrow = np.ones((3, 3), np.uint8)
+    wide = np.ones((2 * max(round(HALO_SHARE * max(ids.shape[1:])), 2) + 1,) * 2, np.uint8)
+
+    # Find the share of each edge's depth step that occurs within two pixels.
     shares = []
-    for one, bodies in zip(log_z, ids > 0):
-        steepest, whole = (cv2.morphologyEx(np.nan_to_num(one), cv2.MORPH_GRADIENT, kernel) for kernel in (near, far))
-        is_edge = (cv2.morphologyEx(bodies.view(np.uint8), cv2.MORPH_GRADIENT, near) > 0) & (whole > 2 * EDGE_STEP)
-        is_edge &= cv2.erode(np.isfinite(one).view(np.uint8), far) > 0
-        shares.append(cv2.dilate(steepest, far)[is_edge] / whole[is_edge])
+    for depth_map, bodies in zip(log_z, ids > 0):
+        steepest, whole = (
+            cv2.morphologyEx(np.nan_to_num(depth_map), cv2.MORPH_GRADIENT, kernel) for kernel in (narrow, wide)
+        )
+        is_edge = (cv2.morphologyEx(bodies.view(np.uint8), cv2.MORPH_GRADIENT, narrow) > 0) & (whole > 2 * EDGE_STEP)
+        is_edge &= cv2.erode(np.isfinite(depth_map).view(np.uint8), wide) > 0
+        shares.append(cv2.dilate(steepest, wide)[is_edge] / whole[is_edge])
+
     shares = np.concatenate(shares)
     return float(np.interp(np.median(shares), (BLURRED, SHARP), (1, 0))) if len(shares) else 0.0
 
@@ -72,16 +84,19 @@ def measure_flicker(
     frames: Sequence[int],
     ids: Int32[np.ndarray, "T H W"],
     clip: AnnotatedClip,
-    of_scene: float,
+    scene_flicker: float,
 ) -> Flicker:
-    """Measures the flicker along the flow of the bodies, whose depth in these frames is `log_z`.
+    """Measures a depth network's frame-to-frame noise on moving objects, by tracking their points along the flow.
 
-    Unless the network saw adjacent frames, flicker cannot be told from motion there, and that of the static scene stands in.
+    `log_z` is the objects' log depth in `frames`. Unless these are consecutive, noise cannot be told from motion, and
+    the result is derived from the noise on the static scene, `scene_flicker`.
     """
     windows = (slice(k, k + len(_HIGH_PASS)) for k in range(len(frames) - len(_HIGH_PASS) + 1))
     noises = [noise for window in windows for noise in _follow(log_z[window], frames[window], ids, clip)]
     if not noises:
-        return Flicker(**dict.fromkeys(("distance", "shape"), min(BODY_OVER_SCENE * of_scene, MAX_FLICKER)))
+        assumed = min(BODY_OVER_SCENE * scene_flicker, MAX_FLICKER)
+        return Flicker(distance=assumed, shape=assumed)
+
     shape = deviation(np.concatenate([noise - np.median(noise) for noise in noises]))
     return Flicker(distance=min(deviation(np.concatenate(noises)), MAX_FLICKER), shape=min(shape, MAX_FLICKER))
 
@@ -89,21 +104,28 @@ def measure_flicker(
 def _follow(
     log_z: Float32[np.ndarray, "N H W"], frames: Sequence[int], ids: Int32[np.ndarray, "T H W"], clip: AnnotatedClip
 ) -> Iterator[np.ndarray]:
-    """For each body, the high-pass filtered position of some of its points along the line of sight, relative to their depth."""
+    """Yields, for each moving object, the relative depth noise of some of its points over consecutive `frames`.
+
+    The points are tracked by flow, and their position along the line of sight is high-pass filtered to remove true
+    motion. Nothing is yielded if `frames` has gaps.
+    """
     assert clip.flow is not None
     assert clip.cameras is not None
     if frames[-1] - frames[0] >= len(frames) or np.isnan(log_z[0]).all():
         return
+
     at = sample_pixels(np.isfinite(log_z[0]))
-    owner = warping.nearest_values(ids[frames[0]], at)
+    point_ids = warping.nearest_values(ids[frames[0]], at)
     points = []
     poses = clip.cameras.world_from_cam
-    for t, one in zip(frames, log_z):
-        at = at if t == frames[0] else warping.moved(clip.flow, t - 1, 1, at)
-        z = np.where(warping.nearest_values(ids[t], at) == owner, np.exp(read(one, *at)), np.nan)
+    for t, depth_map in zip(frames, log_z):
+        if t != frames[0]:
+            at = warping.moved(clip.flow, t - 1, 1, at)
+        z = np.where(warping.nearest_values(ids[t], at) == point_ids, np.exp(read(depth_map, *at)), np.nan)
         rays = camera.rays(np.stack(at, -1).astype(float) + camera.CENTER, clip.cameras.intrinsics[t])
         points.append(camera.transform(poses[t], rays * z[..., None]))
+
     sight = points[0] - poses[frames[0], :3, 3]
     noise = np.sum(np.tensordot(_HIGH_PASS, points, 1) * sight, -1) / np.sum(sight**2, -1)
-    for number in np.unique(owner[np.isfinite(noise)]):
-        yield noise[np.isfinite(noise) & (owner == number)]
+    for object_id in np.unique(point_ids[np.isfinite(noise)]):
+        yield noise[np.isfinite(noise) & (point_ids == object_id)]
