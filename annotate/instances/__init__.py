@@ -1,1 +1,1 @@
-"""Objects that can move, each with a mask, a class and one instance ID through the clip."""
+"""Finds the objects that can move, and gives each a mask, a class and one instance ID throughout the clip."""

@@ -19,7 +19,7 @@ SURE_SCORE = 0.9
 
 @dataclass(frozen=True, kw_only=True)
 class DetectInstances:
-    """Finds instances by prompting SAM with the detector's boxes in every n-th frame."""
+    """Segments and tracks the objects of a clip, by prompting SAM with a detector's boxes in every n-th frame."""
 
     detect: Detect
     segment: Segment
@@ -30,22 +30,21 @@ class DetectInstances:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         tracker = Tracker(clip, refined_flow(clip, flow, self.long_side_px), self.segment, self.every)
-        nothing = np.zeros(tracker.size, bool)
+        empty_mask = np.zeros(tracker.size, bool)
         detections = dict(zip(tracker.keyframes, self.detect(clip.rgb[tracker.keyframes])))
 
         def propose(t: int) -> list[Proposal]:
-            """The masks of frame t's detections, without duplicates and parts of other objects, such as the driver of a car."""
-            found = detections[t]
-            boxes = np.array([one.box for one in found], np.float32).reshape(-1, 4)
+            """Segments frame t's detections, and drops duplicates and parts of objects, such as a car's driver."""
+            boxes = np.array([detection.box for detection in detections[t]], np.float32).reshape(-1, 4)
             proposals = []
-            taken = nothing
-            for one, (logits, quality) in zip(found, tracker.masks(t, boxes)):
-                if quality > MIN_QUALITY and is_mostly_free(logits > 0, taken):
-                    proposals.append(Proposal(logits=logits, name=one.name, is_sure=one.score > SURE_SCORE))
-                    taken = taken | (logits > 0)
+            occupied = empty_mask
+            for detection, (logits, quality) in zip(detections[t], tracker.masks(t, boxes)):
+                if quality > MIN_QUALITY and is_mostly_free(logits > 0, occupied):
+                    proposals.append(Proposal(logits=logits, name=detection.name, is_sure=detection.score > SURE_SCORE))
+                    occupied = occupied | (logits > 0)
             return proposals
 
         proposed = dict(zip(tracker.keyframes, map_frames(propose, tracker.keyframes, on_cpu=self.on_cpu)))
-        tracks = tracker.track(proposed.__getitem__, lambda t: nothing)
-        classes = tuple(one.name for one in tracks)
+        tracks = tracker.track(proposed.__getitem__, lambda t: empty_mask)
+        classes = tuple(track.name for track in tracks)
         return Labels(instances=Instances(ids=tracker.ids(tracks, clip.shape[1:]), classes=classes, source=self.source))

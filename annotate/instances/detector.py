@@ -1,4 +1,4 @@
-"""Boxes and classes of the objects that can move, from any detection model of the transformers library."""
+"""Detects the objects that can move, with any detection model of the transformers library."""
 
 import functools
 from collections.abc import Callable
@@ -22,12 +22,17 @@ if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
 
 DEFAULT = "facebook/detr-resnet-50"
 SHORT_SIDE_PX, SHORT_SIDE_ON_CPU_PX = 800, 400
-"""The short side of the default model's input. The smaller one takes a quarter of the time, and misses only small objects."""
+"""The short side of the default model's input.
+
+The smaller one takes a quarter of the time, and misses only small objects.
+"""
 MIN_SCORE = 0.5
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Detection:
+    """A detected object: its box, class name and confidence."""
+
     box: Float32[np.ndarray, " 4"]
     """Left, top, right and bottom, as shares of the frame's width and height."""
     name: str
@@ -39,6 +44,7 @@ Detect = Callable[[Frames], list[list[Detection]]]
 
 
 def default_weights() -> Network:
+    """Describes the checkpoint of the default object detector, so that it can be downloaded and loaded."""
     return Network(
         name="DETR ResNet-50",
         source=DEFAULT,
@@ -51,7 +57,10 @@ def default_weights() -> Network:
 
 @shareable
 def load(model: str, device: str) -> Detect:
-    """Loads a detector by hub id or folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
+    """Loads an object detector from a Hugging Face ID or a folder.
+
+    Raises InputError if it cannot be loaded, or has no class that can move, such as person or car.
+    """
     from transformers import AutoImageProcessor, AutoModelForObjectDetection
 
     from ..networks.cpu import int8
@@ -68,12 +77,13 @@ def load(model: str, device: str) -> Detect:
             f"motion.detector={model}: cannot be loaded ({reason}). To run without an object detector, set "
             "motion.detector=null."
         ) from None
+
     precision = int8.precision_on(device) if model == DEFAULT else "float32"
     return _Detector(f"{model} {processor.size} {precision}", processor, net, device)
 
 
 def _load_default(device: str) -> tuple[Any, Any]:
-    """The processor and the network."""
+    """Loads the default detector, DETR, and returns its image processor and network. A CPU gets smaller inputs."""
     from transformers import DetrImageProcessor
 
     from ..networks.loading import load_tuned
@@ -90,6 +100,8 @@ def _build() -> "Detr":
 
 
 class _Detector:
+    """Runs a detection model of the transformers library on frames, and keeps the classes that can move."""
+
     def __init__(self, name: str, processor: Any, net: Any, device: str) -> None:
         self._name = name
         self._processor = processor
@@ -107,36 +119,43 @@ class _Detector:
         if self._device == "cpu":
             batches = map_frames(self._detect, np.split(rgb, len(rgb)), on_cpu=True)
         else:
-            batches = in_batches(lambda some: self._detect(rgb[some]), len(rgb), FRAMES_AT_ONCE)
-        return [of_frame for batch in batches for of_frame in batch]
+            batches = in_batches(lambda batch: self._detect(rgb[batch]), len(rgb), FRAMES_AT_ONCE)
+        return [detections for batch in batches for detections in batch]
 
     def _detect(self, rgb: Frames) -> list[list[Detection]]:
         arrays = cached(self._name, list(rgb), lambda: self._predict(rgb))
         return [self._find_movable(*arrays[k :: len(rgb)]) for k in range(len(rgb))]
 
     def _find_movable(self, boxes: np.ndarray, labels: np.ndarray, scores: np.ndarray) -> list[Detection]:
-        found = (
+        detections = (
             Detection(box=boxes[k].clip(0, 1), name=self._classes[int(labels[k])], score=float(scores[k]))
             for k in np.argsort(-scores, kind="stable")
         )
-        return [one for one in found if one.name in MOVABLE]
+        return [detection for detection in detections if detection.name in MOVABLE]
 
     def _predict(self, rgb: Frames) -> list[np.ndarray]:
-        """The boxes of each frame, then the labels of each, then the scores of each."""
+        """Runs the detector. Returns a flat list of arrays: each frame's boxes, then the class IDs, then the scores."""
         import torch
 
         with torch.inference_mode():
             outputs = self._net(**self._prepare(rgb))
-            found = self._processor.post_process_object_detection(outputs, MIN_SCORE, target_sizes=[(1, 1)] * len(rgb))
-        return [of_frame[name].cpu().numpy() for name in ("boxes", "labels", "scores") for of_frame in found]
+            results = self._processor.post_process_object_detection(
+                outputs, MIN_SCORE, target_sizes=[(1, 1)] * len(rgb)
+            )
+        return [result[name].cpu().numpy() for name in ("boxes", "labels", "scores") for result in results]
 
     def _prepare(self, rgb: Frames) -> Any:
-        """The network's input. For DETR, a GPU resizes and normalizes it: the processor would keep it waiting for 80 ms."""
+        """Resizes and normalizes frames into the detector's input.
+
+        For DETR on a GPU, torch does this on the device, because the image processor would keep the GPU waiting for 80
+        ms.
+        """
         import torch
 
         processor = self._processor
         if self._device == "cpu" or self._net.config.model_type != "detr":
             return processor(images=list(rgb), return_tensors="pt").to(self._device)
+
         image = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
         image = torch.nn.functional.interpolate(image, self._input_size(rgb[0].shape), mode="bilinear", antialias=True)
         mean, std = (image.new_tensor(values)[:, None, None] for values in (processor.image_mean, processor.image_std))

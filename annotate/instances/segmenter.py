@@ -1,4 +1,4 @@
-"""Masks of the objects at points or in boxes, by Segment Anything 2.1."""
+"""Segments the objects at point or box prompts with Segment Anything 2.1."""
 
 import functools
 from collections.abc import Callable
@@ -28,8 +28,11 @@ PUBLISHED = {
 }
 """Revision and bytes of `facebook/sam2.1-hiera-VARIANT`."""
 SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
-"""Frames are resized to a square of this side. The smaller one takes an eighth of the time and gives masks as good: the network's
-windows fill it exactly, while those of 512 px need padding."""
+"""Frames are resized to a square of this side.
+
+The smaller one takes an eighth of the time and gives masks as good: the network's windows fill it exactly, while those
+of 512 px need padding.
+"""
 PROMPTS_AT_ONCE = 64
 FRAMES_AT_ONCE = 4
 """The batch size of SAM's encoder and of the detector on a GPU. A CPU takes one frame, which fits its cache."""
@@ -37,7 +40,7 @@ FRAMES_AT_ONCE = 4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Masks:
-    """SAM's answer: one mask for each box, or three for each point (a part, a larger part, the whole object)."""
+    """SAM's output: one mask for each box prompt, or three for each point (a part, a larger part, the whole object)."""
 
     logits: Float32[np.ndarray, "N M h w"]
     """Mask logits at the network's own size; positive inside the mask."""
@@ -51,10 +54,14 @@ Prompts = Float32[np.ndarray, "N C"]
 Ask = Callable[[int, Prompts], Masks]
 """Gives the masks for some prompts in the k-th frame."""
 Segment = Callable[[Frames], Ask]
-"""Gives the `Ask` function of some frames of one clip. That function holds their embeddings, and encodes no frame twice."""
+"""Gives the `Ask` function of some frames of one clip.
+
+That function holds their embeddings, and encodes no frame twice.
+"""
 
 
 def weights_of(variant: Variant) -> Network:
+    """Describes the published SAM 2.1 checkpoint of one model size, so that it can be downloaded and loaded."""
     revision, num_bytes = PUBLISHED[variant]
     return Network(
         name=f"SAM 2.1 {variant}",
@@ -68,7 +75,7 @@ def weights_of(variant: Variant) -> Network:
 
 @shareable
 def load(variant: Variant, device: str) -> Segment:
-    """SAM 2.1. Raises InputError if its weights cannot be had."""
+    """Loads SAM 2.1 on a device, with a smaller input on a CPU. Raises InputError if its weights are unavailable."""
     from ..networks.cpu import int8
     from ..networks.loading import load_tuned
 
@@ -76,6 +83,7 @@ def load(variant: Variant, device: str) -> Segment:
         path = get(weights_of(variant))
     except InputError as error:
         raise InputError(f"{error}. To run without SAM, set motion.objects=none.") from None
+
     net = load_tuned(lambda: _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX), path, device)
     return Segmenter(f"SAM 2.1 {variant} {net.size_px} {int8.precision_on(device)}", net, device)
 
@@ -87,7 +95,7 @@ def _build(variant: Variant, size_px: int) -> "Sam2":
 
 
 class KeepingLast:
-    """`Segment` for one worker. It keeps the embeddings of the last frames, because two stages ask about the same ones."""
+    """Caches SAM's image embeddings of the latest frames, because two labeling stages prompt the same frames."""
 
     def __init__(self, segment: Segment) -> None:
         self._segment = segment
@@ -100,9 +108,10 @@ class KeepingLast:
 
 
 class Segmenter:
-    """`Segment` by a loaded network. `name` identifies its weights and size.
+    """Runs SAM 2.1. Called with frames, it returns a function that segments prompts in any one of them.
 
-    Embeddings take up to 16 MiB a frame. They wait on the host, so that the clips of other workers take none of a GPU's memory.
+    `name` identifies the weights and the input size. Embeddings take up to 16 MiB a frame. They wait on the host, so
+    that the clips of other workers take none of a GPU's memory.
     """
 
     def __init__(self, name: str, net: "Sam2", device: str) -> None:
@@ -118,28 +127,28 @@ class Segmenter:
     def __call__(self, rgb: Frames) -> Ask:
         import torch
 
-        size = self._frames_at_once
+        batch_size = self._frames_at_once
 
         @functools.cache
         def embed_batch(number: int) -> "list[list[torch.Tensor]]":
-            frames = rgb[number * size : (number + 1) * size]
-            parts = in_batches(lambda some: self._embed(frames[some]), len(frames), size)
+            frames = rgb[number * batch_size : (number + 1) * batch_size]
+            parts = in_batches(lambda batch: self._embed(frames[batch]), len(frames), batch_size)
             return [list(levels) for part in parts for levels in zip(*part)]
 
         def predict(k: int, prompts: Prompts) -> list[np.ndarray]:
             with torch.inference_mode(), self._precision():
-                levels = [level[None].to(self._device) for level in embed_batch(k // size)[k % size]]
-                found = in_batches(lambda some: self._decode(levels, prompts[some]), len(prompts), PROMPTS_AT_ONCE)
-            return [np.concatenate(parts) for parts in zip(*found)]
+                levels = [level[None].to(self._device) for level in embed_batch(k // batch_size)[k % batch_size]]
+                outputs = in_batches(lambda batch: self._decode(levels, prompts[batch]), len(prompts), PROMPTS_AT_ONCE)
+            return [np.concatenate(parts) for parts in zip(*outputs)]
 
-        def ask(k: int, prompts: Prompts) -> Masks:
+        def predict_masks(k: int, prompts: Prompts) -> Masks:
             logits, quality = cached(self._name, [rgb[k], prompts], lambda: predict(k, prompts))
             return Masks(logits=logits, quality=quality)
 
-        return ask
+        return predict_masks
 
     def _embed(self, rgb: Frames) -> "list[torch.Tensor]":
-        """The levels of these frames' embeddings, on the host."""
+        """Runs SAM's image encoder on frames, and returns the levels of the feature pyramid in CPU memory."""
         import torch
 
         images = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
@@ -151,5 +160,5 @@ class Segmenter:
     def _decode(self, levels: "list[torch.Tensor]", prompts: Prompts) -> list[np.ndarray]:
         import torch
 
-        found = self._net(levels, torch.tensor(prompts, device=self._device))
-        return [one.float().cpu().numpy() for one in found]
+        outputs = self._net(levels, torch.tensor(prompts, device=self._device))
+        return [output.float().cpu().numpy() for output in outputs]

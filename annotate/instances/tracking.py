@@ -1,8 +1,8 @@
-"""Instances through a clip, from masks in some of its frames.
+"""Tracks object instances through a clip, from masks in some of its frames.
 
-SAM segments the keyframes. Flow carries a mask to the next keyframe, where it is matched with a mask that was found there, or else
-prompts SAM with its box. The frames between take their masks from the keyframes on both sides. The video memory of SAM 2.1
-is not used, because it costs a pass for each instance.
+SAM segments the keyframes. Flow carries a mask to the next keyframe, where it is matched with a mask that was found
+there, or else prompts SAM with its box. The frames between take their masks from the keyframes on both sides. The video
+memory of SAM 2.1 is not used, because it costs a pass for each instance.
 """
 
 from collections import Counter
@@ -30,9 +30,11 @@ MIN_PIXELS = 20
 MIN_QUALITY = 0.6
 """The least predicted IoU of a mask from SAM."""
 MATCH_IOU, EXTEND_IOU = 0.2, 0.5
-"""The least IoU with a track's warped mask that continues the track: for a detected mask, and for one that its box prompted."""
+"""The least IoU with a track's warped mask that continues the track: for a detected mask, and for one that its box
+prompted."""
 MIN_SIMILARITY = 0.7
-"""The least similarity that re-identifies a lost track: the colors' Bhattacharyya coefficient less the distance in frame widths."""
+"""The least similarity that re-identifies a lost track: the colors' Bhattacharyya coefficient less the distance in
+frame widths."""
 STEADY_FRAMES = 2
 """The radius, in frames, within which other keyframes vote on a keyframe's masks."""
 COLOR_NOISE = 8.0
@@ -44,7 +46,7 @@ Mask = Bool[np.ndarray, "h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Proposal:
-    """A mask in one keyframe."""
+    """A candidate object mask in one keyframe, which the tracker may assign to a track."""
 
     logits: Logits
     name: str = ""
@@ -55,7 +57,7 @@ class Proposal:
 
 @dataclass(eq=False)
 class Track:
-    """The masks and class names of one instance in the keyframes."""
+    """One tracked object: its mask in each keyframe that shows it, and the class names that the detector gave it."""
 
     logits: dict[int, Logits] = field(default_factory=dict)
     """The logits of the instance's mask, by the frame number of the keyframe."""
@@ -78,70 +80,87 @@ class Tracker:
         self._ask = segment(clip.rgb[self.keyframes])
 
     def masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
-        """SAM's masks in a keyframe for points or boxes, with the IoU that it expects of each."""
+        """Prompts SAM with points or boxes in keyframe t. Returns each mask's logits and predicted IoU."""
         if not len(prompts):
             return []
-        found = self._ask(self.keyframes.index(t), prompts)
-        logits = found.logits.reshape(-1, *found.logits.shape[2:]).clip(-MAX_LOGIT, MAX_LOGIT)
-        return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), found.quality.ravel().tolist()))
+        output = self._ask(self.keyframes.index(t), prompts)
+        logits = output.logits.reshape(-1, *output.logits.shape[2:]).clip(-MAX_LOGIT, MAX_LOGIT)
+        return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), output.quality.ravel().tolist()))
 
-    def track(self, propose: Callable[[int], Sequence[Proposal]], taken: Callable[[int], Mask]) -> list[Track]:
-        """Tracks of the masks that are proposed in each keyframe. They do not grow into what is `taken` there."""
+    def track(self, propose: Callable[[int], Sequence[Proposal]], occupied: Callable[[int], Mask]) -> list[Track]:
+        """Links the candidate masks of all keyframes into object tracks, by their overlap after warping along the flow.
+
+        Args:
+            propose: Returns the candidate masks of a keyframe.
+            occupied: Returns the pixels of a keyframe into which no track may be extended.
+        """
         tracks: list[Track] = []
         for before, t in pairwise([-1, *self.keyframes]):
-            expected = self._carried([one for one in tracks if before in one.logits], before, t)
-            for proposal, track in _matched([one for one in propose(t) if _is_large(one.logits > 0)], expected):
+            expected = self._carried([track for track in tracks if before in track.logits], before, t)
+            proposals = [proposal for proposal in propose(t) if _is_large(proposal.logits > 0)]
+            for proposal, track in _matched(proposals, expected):
                 if track is None and proposal.is_sure:
                     track = self._lost(tracks, expected, proposal, t)
                     if track not in tracks:
                         tracks.append(track)
                 if track is not None:
                     track.logits[t] = proposal.logits
-                    track.names.update(filter(None, [proposal.name]))
-            self._extend(tracks, expected, t, taken(t))
+                    if proposal.name:
+                        track.names[proposal.name] += 1
+            self._extend(tracks, expected, t, occupied(t))
+
+        # Extend the tracks backwards, to the keyframes in which they were missed.
         for after, t in pairwise(reversed(self.keyframes)):
-            missing = [one for one in tracks if after in one.logits and t not in one.logits]
-            self._extend(tracks, self._carried(missing, after, t), t, taken(t))
+            missing = [track for track in tracks if after in track.logits and t not in track.logits]
+            self._extend(tracks, self._carried(missing, after, t), t, occupied(t))
         return tracks
 
     def ids(self, tracks: Sequence[Track], size: Sequence[int]) -> Int32[np.ndarray, "T H W"]:
-        """The ID of every pixel of every frame at this size: 1 for the first track, and so on; 0 for none."""
+        """Renders the tracks as an instance ID map for every frame. IDs count from 1, and 0 is the background."""
         ids = np.zeros((len(self._rgb), *size), np.int32)
         if not tracks:
             return ids
+
         for t in self.keyframes:
             ids[t] = _strongest(self._steady(tracks, t), size)
+
+        # The other frames blend the warped logits of the keyframes before and after them.
         for t, sides in warping.from_both_sides(self._flow, self.keyframes, self.size):
             weights = [share * self._agreement(t, key, at) for key, share, at, _ in sides]
-            early = weights[0] / (weights[0] + weights[1])
+            earlier_weight = weights[0] / (weights[0] + weights[1])
             blended = dict[int, Logits]()
-            for k, one in enumerate(tracks, 1):
-                if any(key in one.logits for key, *_ in sides):
-                    logits = [read(one.logits[key], *at) if key in one.logits else -1 for key, _, at, _ in sides]
-                    blended[k] = logits[1] + early * (logits[0] - logits[1])
+            for k, track in enumerate(tracks, 1):
+                if any(key in track.logits for key, *_ in sides):
+                    logits = [read(track.logits[key], *at) if key in track.logits else -1 for key, _, at, _ in sides]
+                    blended[k] = logits[1] + earlier_weight * (logits[0] - logits[1])
             ids[t] = _strongest(blended, size)
         return ids
 
     def _steady(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
-        """The masks of a keyframe by ID, after a majority vote of nearby keyframes against lost parts and flicker."""
+        """Returns the mask logits of keyframe t by instance ID, after a majority vote among the nearby keyframes.
+
+        The vote restores parts that a mask has lost, and drops masks that appear only for a moment.
+        """
         origins = {t: warping.pixel_grid(self.size)}
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
                 at = warping.trace(self._flow, other, t).coordinates
                 origins[other] = warping.enlarged(at, self.size)
         if len(origins) < 3:
-            return {k: one.logits[t] for k, one in enumerate(tracks, 1) if t in one.logits}
-        steady = {}
+            return {k: track.logits[t] for k, track in enumerate(tracks, 1) if t in track.logits}
+
+        stabilized = {}
         majority = len(origins) // 2 + 1
-        for k, one in enumerate(tracks, 1):
-            if len(seen := [key for key in origins if key in one.logits]) >= majority:
-                votes = sum((read(one.logits[key], *origins[key]) > 0).view(np.uint8) for key in seen)
-                own = one.logits.get(t, np.float32(-MAX_LOGIT))
-                steady[k] = np.where(votes >= majority, np.maximum(own, 1), own)
-        return steady
+        for k, track in enumerate(tracks, 1):
+            voters = [key for key in origins if key in track.logits]
+            if len(voters) >= majority:
+                votes = sum((read(track.logits[key], *origins[key]) > 0).view(np.uint8) for key in voters)
+                logits = track.logits.get(t, np.float32(-MAX_LOGIT))
+                stabilized[k] = np.where(votes >= majority, np.maximum(logits, 1), logits)
+        return stabilized
 
     def _agreement(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
-        """The photometric consistency, from 0 to 1, of the pixels of frame t with their origins in a keyframe."""
+        """Returns how well each pixel of frame t matches its origin `at` in a keyframe, from 0 to 1."""
         difference = cv2.cvtColor(cv2.absdiff(self._rgb[t], read(self._rgb[key], *at)), cv2.COLOR_RGB2GRAY)
         return cauchy_weight(cv2.blur(difference.astype(np.float32), (3, 3)) ** 2, COLOR_NOISE)
 
@@ -151,33 +170,37 @@ class Tracker:
             return {}
         at = warping.trace(self._flow, start, t).coordinates
         at = warping.enlarged(at, self.size)
-        return {one: read(one.logits[start], *at) > 0 for one in tracks}
+        return {track: read(track.logits[start], *at) > 0 for track in tracks}
 
-    def _extend(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, taken: Mask) -> None:
-        """Gives the expected tracks that have no mask in keyframe t the one that SAM finds in their box."""
-        for one in tracks:
-            taken = taken | (one.logits[t] > 0) if t in one.logits else taken
-        asked = [one for one, mask in expected.items() if t not in one.logits and is_mostly_free(mask, taken)]
-        boxes = np.array([_box(expected[one]) for one in asked], np.float32).reshape(-1, 4)
-        for one, (logits, quality) in zip(asked, self.masks(t, boxes)):
+    def _extend(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:
+        """Continues the tracks without a mask in keyframe t, by prompting SAM with their `expected` mask's box."""
+        for track in tracks:
+            if t in track.logits:
+                occupied = occupied | (track.logits[t] > 0)
+
+        missing = [
+            track for track, mask in expected.items() if t not in track.logits and is_mostly_free(mask, occupied)
+        ]
+        boxes = np.array([_box(expected[track]) for track in missing], np.float32).reshape(-1, 4)
+        for track, (logits, quality) in zip(missing, self.masks(t, boxes)):
             mask = logits > 0
-            if quality > MIN_QUALITY and iou(mask, expected[one]) > EXTEND_IOU and is_mostly_free(mask, taken):
-                one.logits[t] = logits
-                taken = taken | mask
+            if quality > MIN_QUALITY and iou(mask, expected[track]) > EXTEND_IOU and is_mostly_free(mask, occupied):
+                track.logits[t] = logits
+                occupied = occupied | mask
 
     def _lost(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
-        """Re-identifies a mask with a track that was occluded or that flow lost; returns a new track if none is similar."""
+        """Matches a new mask to a lost track by class, color and position. Returns a new track if none matches."""
         mask = proposal.logits > 0
         colors = _histogram(self._rgb[t], mask)
         center = _center(mask)
 
-        def likeness(one: Track) -> float:
-            last = max(one.logits)
-            before = one.logits[last] > 0
-            shared = np.sqrt(colors * _histogram(self._rgb[last], before)).sum()
-            return float(shared - np.linalg.norm(center - _center(before)))
+        def similarity(track: Track) -> float:
+            last = max(track.logits)
+            last_mask = track.logits[last] > 0
+            color_overlap = np.sqrt(colors * _histogram(self._rgb[last], last_mask)).sum()
+            return float(color_overlap - np.linalg.norm(center - _center(last_mask)))
 
-        scores = {one: likeness(one) for one in tracks if t not in one.logits and one.name == proposal.name}
+        scores = {track: similarity(track) for track in tracks if t not in track.logits and track.name == proposal.name}
         best = max(scores, key=scores.__getitem__, default=None)
         return best if best is not None and scores[best] > MIN_SIMILARITY else Track()
 
@@ -186,9 +209,9 @@ def iou(a: np.ndarray, b: np.ndarray) -> float:
     return float(np.count_nonzero(a & b) / max(np.count_nonzero(a | b), 1))
 
 
-def is_mostly_free(mask: Mask, taken: Mask) -> bool:
-    """Whether a mask is large enough, and most of it is not taken by others."""
-    return _is_large(mask) and bool(2 * np.count_nonzero(mask & taken) < np.count_nonzero(mask))
+def is_mostly_free(mask: Mask, occupied: Mask) -> bool:
+    """Returns whether a mask is large enough, and less than half of it is `occupied`."""
+    return _is_large(mask) and bool(2 * np.count_nonzero(mask & occupied) < np.count_nonzero(mask))
 
 
 def _is_large(mask: Mask) -> bool:
@@ -196,18 +219,28 @@ def _is_large(mask: Mask) -> bool:
 
 
 def _matched(proposals: Sequence[Proposal], expected: dict[Track, Mask]) -> list[tuple[Proposal, Track | None]]:
-    """Each proposal with the track whose expected mask it overlaps, the best pairs first; those without a track last."""
-    masks = {one: one.logits > 0 for one in proposals}
-    overlaps = {(one, track): iou(masks[one], mask) for one in proposals for track, mask in expected.items()}
+    """Greedily matches candidate masks to tracks, by their IoU with each track's `expected` mask.
+
+    Returns (candidate, track) pairs, the best first. Unmatched candidates come last, with None as their track.
+    """
+    masks = {proposal: proposal.logits > 0 for proposal in proposals}
+    overlaps = {
+        (proposal, track): iou(masks[proposal], mask) for proposal in proposals for track, mask in expected.items()
+    }
     matches: dict[Proposal, Track | None] = {}
-    for one, track in sorted(overlaps, key=overlaps.__getitem__, reverse=True):
-        if overlaps[one, track] > MATCH_IOU and one not in matches and track not in matches.values():
-            matches[one] = track
-    return [*matches.items(), *((one, None) for one in proposals if one not in matches)]
+    for proposal, track in sorted(overlaps, key=overlaps.__getitem__, reverse=True):
+        if overlaps[proposal, track] > MATCH_IOU and proposal not in matches and track not in matches.values():
+            matches[proposal] = track
+
+    unmatched = [(proposal, None) for proposal in proposals if proposal not in matches]
+    return [*matches.items(), *unmatched]
 
 
 def _strongest(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarray, "H W"]:
-    """The ID with the highest positive logit. Logits are enlarged before they are compared, so that boundaries are smooth."""
+    """Gives each pixel the ID of the instance with the highest positive mask logit, or 0 if there is none.
+
+    The logits are upsampled to `size` before they are compared, so that boundaries are smooth.
+    """
     ids = np.zeros(size, np.int32)
     best = np.zeros(size, np.float32)
     for k, values in logits.items():
@@ -219,7 +252,7 @@ def _strongest(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarr
 
 
 def _box(mask: Mask) -> Float32[np.ndarray, " 4"]:
-    """The bounding box of a mask without its stray pixels, as shares of width and height."""
+    """Returns the bounding box of a mask without its stray pixels, normalized to 0..1."""
     rows, columns = np.nonzero(mask)
     (left, right), (top, bottom) = (np.percentile(indices, (0.5, 99.5)) for indices in (columns, rows))
     return (np.array((left, top, right + 1, bottom + 1)) / np.tile(mask.shape[::-1], 2)).astype(np.float32)
