@@ -1,1 +1,1 @@
-"""Which pixels are dynamic, and their scene flow."""
+"""Finds the dynamic pixels of a clip, and computes their scene flow."""

@@ -1,8 +1,8 @@
-"""The inputs of the motion network: how far the flow and the frames around a frame are from those of a static scene.
+"""Computes the motion network's inputs ("cues"): how far the flow and the colors are from those of a static scene.
 
-No single depth is reliable: flow is led astray by repeated texture, and a plain object fits at some depth. So three are tried:
-that of the flow, the one at which the frames agree best, and that of the surroundings. Whoever changes a cue must train the network
-again. Everything is on a small grid, on the network's device, and batched as in `neighbors`.
+No single depth is reliable: flow is led astray by repeated texture, and a plain object fits at some depth. So three are
+tried: that of the flow, the one at which the frames agree best, and that of the surroundings. Whoever changes a cue
+must train the network again. Everything is on a small grid, on the network's device, and batched as in `neighbors`.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,10 @@ from .neighbors import Coordinates, Maps, Neighbors, Tracks, inside, length
 GAPS = (1, 3, 8)
 """The distances in frames to the earlier and later frames with which a frame is compared."""
 FRAME_CHANNELS, SIDE_CHANNELS = 9, 2 + 6 * len(GAPS)
-"""The number of cues of the frame itself (its colors first), and of each side in time. They are stacked in that order."""
+"""The number of cues of the frame itself (its colors first), and of each side in time.
+
+They are stacked in that order.
+"""
 NUM_CHANNELS = FRAME_CHANNELS + 2 * SIDE_CHANNELS
 INT8_SCALE = 32
 """The int8 value that stands for a cue of 1."""
@@ -39,7 +42,10 @@ OfNeighbors = Float32[Tensor, "B S G h w"]
 
 
 class Cues:
-    """Computes the cues of a clip of two frames or more, on the grid of its flow."""
+    """Computes the input features of the motion segmentation network, at the resolution of the optical flow.
+
+    The clip must have two frames or more.
+    """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow, device: str = "cpu") -> None:
         frames = warping.resized(rgb, flow.forward.shape[1:3])
@@ -47,51 +53,71 @@ class Cues:
         smooth[..., :3] = frames
         for t in range(len(smooth)):
             smooth[t] = cv2.GaussianBlur(smooth[t], (0, 0), 0.6)
+
         self._frames = torch.tensor(frames, device=device)
         self._smooth = torch.from_numpy(smooth).to(device)
         self._tracks = Tracks(flow, cameras, rgb.shape[1:3], device)
         self._num_planes = NUM_PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1
 
     def of(self, frames: Sequence[int]) -> Int8[Tensor, "B C h w"]:
-        others = self._tracks.neighbors(frames, GAPS)
-        here = self._smooth[list(frames)]
-        comparison = _Comparison(self._smooth, here, others)
-        by_flow = others[:-1].triangulated()
-        most, nearly_all = (by_flow[:, ::3, ::3].flatten(1).quantile(share, 1) for share in (0.7, 0.97))
-        near = torch.minimum(2.5 * most, 1.2 * nearly_all).clamp(min=1e-9)[:, None, None]
-        parallax = length(others[1:2].project(near) - others[1:2].project(0 * near)).mean((1, 2))
-        by_color, least, least_of_sides = _plane_sweep(comparison, near, self._num_planes)
+        """Computes the motion segmentation network's int8 input channels for a batch of frames.
+
+        They hold each frame's colors and estimates of its inverse depth, followed by the flow and color residuals that
+        a static scene leaves in the earlier and in the later frames.
+        """
+        neighbors = self._tracks.neighbors(frames, GAPS)
+        colors = self._smooth[list(frames)]
+        comparison = _Comparison(self._smooth, colors, neighbors)
+
+        # Estimate the inverse depth in three ways: from flow, by a plane sweep, and from the surroundings.
+        by_flow = neighbors[:-1].triangulated()
+        q70, q97 = (by_flow[:, ::3, ::3].flatten(1).quantile(share, 1) for share in (0.7, 0.97))
+        near = torch.minimum(2.5 * q70, 1.2 * q97).clamp(min=1e-9)[:, None, None]
+        parallax = length(neighbors[1:2].project(near) - neighbors[1:2].project(0 * near)).mean((1, 2))
+        by_color, min_cost, min_side_costs = _plane_sweep(comparison, near, self._num_planes)
         levels = (by_flow / near).clamp(0, 1).mul(255).round().to(torch.uint8)
-        around = filters.median(levels, SURROUNDINGS) * near / 255
-        edges = _gray(filters.spread(here))
-        of_frame = [*(self._frames[list(frames)] / 64 - 2).unbind(-1), _log(edges, 4.0), _log(parallax, 1.0)]
-        of_frame += [2 * by_flow / near, 4 * (by_flow - around) / near, 2 * by_color / near, _log(least, 3.0)]
-        of_sides = [_log(least_of_sides, 1.5), _log(self._tracks.cycle_error(frames, others), 0.1)]
-        of_neighbors = _unexplained(comparison, by_flow.clamp(min=0), by_color, around)
-        sides = torch.cat((_bytes(of_sides), _bytes(of_neighbors).flatten(2, 3)), 2)
-        return torch.cat((_bytes(of_frame), sides.flatten(1, 2)), 1)
+        by_surroundings = filters.median(levels, SURROUNDINGS) * near / 255
+
+        edges = _gray(filters.spread(colors))
+        frame_cues = [*(self._frames[list(frames)] / 64 - 2).unbind(-1), _log(edges, 4.0), _log(parallax, 1.0)]
+        frame_cues += [
+            2 * by_flow / near,
+            4 * (by_flow - by_surroundings) / near,
+            2 * by_color / near,
+            _log(min_cost, 3.0),
+        ]
+
+        side_cues = [_log(min_side_costs, 1.5), _log(self._tracks.cycle_error(frames, neighbors), 0.1)]
+        residual_cues = _unexplained(comparison, by_flow.clamp(min=0), by_color, by_surroundings)
+        sides = torch.cat((_bytes(side_cues), _bytes(residual_cues).flatten(2, 3)), 2)
+        return torch.cat((_bytes(frame_cues), sides.flatten(1, 2)), 1)
 
 
 class _Comparison:
-    """A batch of frames with their neighbors, whose exposure is matched to theirs."""
+    """Measures photometric errors between a batch of frames and their temporal neighbors, after matching exposure."""
 
-    def __init__(self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], others: Neighbors) -> None:
+    def __init__(
+        self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], neighbors: Neighbors
+    ) -> None:
         self.here = here[:, None, None]
-        self.others = others
-        seen = filters.sample(images, others.frames, others.ends[..., ::6, ::6])
-        gain = ((self.here[..., ::6, ::6, :3] + 1) / (seen[..., :3] + 1)).flatten(3).median(-1).values
-        self._images = images[torch.from_numpy(others.frames.ravel())].mul_(gain.view(-1, 1, 1, 1))
-        self._which = np.arange(others.frames.size).reshape(others.frames.shape)
+        self.others = neighbors
+        matched_colors = filters.sample(images, neighbors.frames, neighbors.ends[..., ::6, ::6])
+        gain = ((self.here[..., ::6, ::6, :3] + 1) / (matched_colors[..., :3] + 1)).flatten(3).median(-1).values
+        self._images = images[torch.from_numpy(neighbors.frames.ravel())].mul_(gain.view(-1, 1, 1, 1))
+        self._which = np.arange(neighbors.frames.size).reshape(neighbors.frames.shape)
 
     def colors(self, uv: Coordinates) -> Colors:
         return filters.sample(self._images, self._which, uv)
 
     def difference(self, uv: Coordinates) -> OfNeighbors:
-        """The absolute color difference of each pixel from these coordinates of the neighbors, in gray levels."""
+        """Returns each pixel's absolute color difference to the neighbors at the coordinates `uv`, in gray levels."""
         return _gray(self.colors(uv).sub_(self.here).abs_())
 
     def cost(self, d: Float32[Tensor, "B 1 1"]) -> Float32[Tensor, "B S h w"]:
-        """The photometric cost at each pixel for a plane at inverse depth d, without the adjacent frames (too little parallax)."""
+        """Returns each pixel's photometric cost for a plane at inverse depth d.
+
+        The adjacent frames are left out, because they have too little parallax.
+        """
         far, by_depth = self.others.homographies[:, :, 1:].unbind(3)
         colors = filters.warped(self._images, self._which[:, :, 1:], far + d[:, None, None] * by_depth)
         return filters.mean(_gray(colors.sub_(self.here).abs_()).clamp_(max=MAX_DIFFERENCE).mean(2), WINDOW)
@@ -100,35 +126,47 @@ class _Comparison:
 def _plane_sweep(
     comparison: _Comparison, near: Float32[Tensor, "B 1 1"], num_planes: int
 ) -> tuple[Maps, Maps, Float32[Tensor, "B S h w"]]:
-    """Sweeps inverse depths from 0 to `near`. Returns each pixel's best one, its cost in gray levels, and each side's least
-    cost."""
-    planes = [near * share for share in np.linspace(0, 1, num_planes).tolist()]
-    of_sides = torch.stack([comparison.cost(d) for d in planes])
-    both = of_sides.sum(2)
-    least = both.amin(0)
-    # the first plane with the least cost; `argmin` takes five times as long
-    by_color = near - ((least - both).sign_().add_(1) * (near - torch.stack(planes))).amax(0)
-    return by_color, least, of_sides.amin(0)
+    """Runs plane-sweep stereo over inverse depths from 0 to `near`.
 
-
-def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, around: Maps) -> list[OfNeighbors]:
-    """The residual cues: the flow's distance from rigid flow, and the photometric errors along the flow and at each depth.
-
-    At the surrounding depth, brightness and hue are separate cues, because a shadow changes only the brightness.
+    Returns each pixel's best inverse depth, its photometric cost in gray levels, and the lowest costs against the
+    earlier and the later frames separately.
     """
-    others = comparison.others
-    static = others.project(by_flow)
-    behind = others.project(around)
-    by_ends = inside(others.ends)
-    found = [_log(length(others.ends - static), 0.15).where(by_ends, UNSEEN)]
-    found += [_log(comparison.difference(others.ends), 2.0).where(by_ends, UNSEEN)]
-    for uv in (static, others.project(by_color)):
-        found.append(_log(comparison.difference(uv), 2.0).where(inside(uv), UNSEEN))
+    planes = [near * share for share in np.linspace(0, 1, num_planes).tolist()]
+    side_costs = torch.stack([comparison.cost(d) for d in planes])
+    costs = side_costs.sum(2)
+    min_cost = costs.amin(0)
+
+    # Take the first plane with the lowest cost. `argmin` takes five times as long.
+    best_d = near - ((min_cost - costs).sign_().add_(1) * (near - torch.stack(planes))).amax(0)
+    return best_d, min_cost, side_costs.amin(0)
+
+
+def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, by_surroundings: Maps) -> list[OfNeighbors]:
+    """Computes the flow and color residuals that a static scene leaves in neighboring frames, as evidence of motion.
+
+    The three maps are alternative estimates of inverse depth. The results are the distance between optical and rigid
+    flow, and the photometric errors along the optical flow and at each of the three depths.
+    """
+    neighbors = comparison.others
+    static = neighbors.project(by_flow)
+    behind = neighbors.project(by_surroundings)
+
+    flow_in_view = inside(neighbors.ends)
+    cues = [_log(length(neighbors.ends - static), 0.15).where(flow_in_view, UNSEEN)]
+    cues += [_log(comparison.difference(neighbors.ends), 2.0).where(flow_in_view, UNSEEN)]
+    for uv in (static, neighbors.project(by_color)):
+        cues.append(_log(comparison.difference(uv), 2.0).where(inside(uv), UNSEEN))
+
+    # Brightness and hue are separate cues here, because a shadow changes only the brightness.
     ratio = comparison.colors(behind).add_(8).div_(comparison.here + 8).log_()
     brighter = _gray(ratio)
-    seen = inside(behind)
+    in_view = inside(behind)
     hue = _gray(ratio.sub_(brighter[..., None]).abs_())
-    return [*found, _log(brighter.abs(), 0.04).copysign_(brighter).mul_(seen), _log(hue, 0.015).where(seen, UNSEEN)]
+    return [
+        *cues,
+        _log(brighter.abs(), 0.04).copysign_(brighter).mul_(in_view),
+        _log(hue, 0.015).where(in_view, UNSEEN),
+    ]
 
 
 def _gray(colors: Float32[Tensor, "*batch 4"]) -> Float32[Tensor, " *batch"]:
@@ -140,4 +178,4 @@ def _log(values: Tensor, noise: float) -> Tensor:
 
 
 def _bytes(cues: list[Float32[Tensor, "*batch h w"]]) -> Int8[Tensor, "*batch C h w"]:
-    return torch.stack([(one * INT8_SCALE).clamp_(-127, 127).round_().to(torch.int8) for one in cues], -3)
+    return torch.stack([(cue * INT8_SCALE).clamp_(-127, 127).round_().to(torch.int8) for cue in cues], -3)

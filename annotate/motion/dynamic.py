@@ -1,12 +1,11 @@
 """The stage that decides which pixels are dynamic, which are static, and which are unknown.
 
-A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the evidence within
-it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on roads and plain walls.
-A pixel that is not dynamic is static only where the evidence says so.
+A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the
+evidence within it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on
+roads and plain walls. A pixel that is not dynamic is static only where the evidence says so.
 """
 
 from dataclasses import dataclass, replace
-from functools import reduce
 from itertools import compress
 
 import cv2
@@ -36,7 +35,10 @@ Masks = Bool[np.ndarray, "T H W"]
 
 @dataclass(frozen=True, kw_only=True)
 class FindDynamic:
-    """The loaded stage that finds the motion masks. `annotate.motion.options` explains its options."""
+    """The labeling stage that classifies each pixel of a clip as dynamic, static or unknown.
+
+    `annotate.motion.options` explains its options.
+    """
 
     weigh: Weigh
     segment: Segment | None
@@ -47,77 +49,96 @@ class FindDynamic:
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
         sky = find_sky(clip)
         if len(clip.rgb) < 2:
-            nothing = np.zeros(clip.shape, bool)
-            return Labels(dynamic=_label(nothing, None, clip.instances, sky, f"motion_unet({flow.source})"))
+            empty_masks = np.zeros(clip.shape, bool)
+            return Labels(dynamic=_label(empty_masks, None, clip.instances, sky, f"motion_unet({flow.source})"))
+
         assert clip.cameras is not None
-        hidden = reduce(
-            np.logical_or, (one for one in (clip.overlay, sky) if one is not None), np.zeros(clip.shape, bool)
-        )
+        excluded = np.zeros(clip.shape, bool)
+        for mask in (clip.overlay, sky):
+            if mask is not None:
+                excluded = np.logical_or(excluded, mask)
+
         pairs = with_keyframes(clip.rgb, flow, self.long_side_px)
-        adjacent = refined_flow(clip, flow, self.long_side_px)
-        small = warping.reduced(adjacent, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
-        nearness = _find_nearness(clip, small)
-        vote = voting.Vote(clip, pairs, small, nearness * _has_parallax(clip), self.still_px)
-        if is_measured := has_measured_geometry(clip):
-            odds = np.where(measured.not_rigid(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
+        adjacent_flow = refined_flow(clip, flow, self.long_side_px)
+        coarse_flow = warping.reduced(adjacent_flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
+        inverse_depth = _find_nearness(clip, coarse_flow)
+        vote = voting.Vote(clip, pairs, coarse_flow, inverse_depth * _has_parallax(clip), self.still_px)
+
+        # With ground-truth depth and cameras, a rigidity test replaces the motion network.
+        is_measured = has_measured_geometry(clip)
+        if is_measured:
+            logits = np.where(measured.not_rigid(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
         else:
-            odds = self.weigh(clip.rgb, clip.cameras, small)
-            odds = np.where(warping.resized_mask(hidden, odds.shape[1:]), np.float32(-MAX_LOGIT), odds)
+            logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
+            logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
+
         if self.segment is None or is_measured:
-            dynamic = _decide_with_given(clip, odds, vote)
+            dynamic = _decide_with_given(clip, logits, vote)
             instances = clip.instances
         else:
-            tracker = Tracker(clip, adjacent, self.segment, self.every)
-            dynamic, instances = _decide_with_sam(clip, odds, vote, tracker, small)
+            tracker = Tracker(clip, adjacent_flow, self.segment, self.every)
+            dynamic, instances = _decide_with_sam(clip, logits, vote, tracker, coarse_flow)
         if not is_measured:
-            dynamic |= _find_attached(clip, nearness)
-        dynamic &= ~hidden
-        unknown = None if is_measured else _find_unknown(dynamic, instances, odds) & ~hidden
+            dynamic |= _find_attached(clip, inverse_depth)
+        dynamic &= ~excluded
+
+        unknown = None if is_measured else _find_unknown(dynamic, instances, logits) & ~excluded
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
-        return Labels(dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, odds))
+        return Labels(dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, logits))
 
 
-def _decide_with_given(clip: AnnotatedClip, odds: Odds, vote: voting.Vote) -> Masks:
-    """Decides without SAM: each given instance moves or rests as a whole, and every other pixel is judged by itself."""
-    dynamic = _exceed(odds, DYNAMIC_LOGIT, clip.shape[1:])
+def _decide_with_given(clip: AnnotatedClip, logits: Odds, vote: voting.Vote) -> Masks:
+    """Turns per-pixel motion logits into motion masks, without SAM.
+
+    Each instance that the clip already has is dynamic or static as a whole. All other pixels are thresholded.
+    """
+    dynamic = _exceed(logits, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
         return dynamic
+
     ids = clip.instances.ids
     count = clip.instances.count
-    moves = vote(warping.resized_mask(ids, odds.shape[1:]), count, _probability(odds))
+    moves = vote(warping.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
     return np.where(ids > 0, _paint(moves, ids), dynamic)
 
 
 def _decide_with_sam(
-    clip: AnnotatedClip, odds: Odds, vote: voting.Vote, tracker: Tracker, flow: Flow
+    clip: AnnotatedClip, logits: Odds, vote: voting.Vote, tracker: Tracker, flow: Flow
 ) -> tuple[Masks, Instances]:
-    """Decides with SAM: only instances move, both the given ones and those that SAM finds where motion is likely.
+    """Turns per-pixel motion logits into motion masks of whole objects. Returns the masks and the updated instances.
 
-    A part joins its instance only if it moves by itself.
+    Only instances can be dynamic: the detected ones, and those that SAM finds where motion is likely.
     """
-    given = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
-    odds = prompts.without_stuff(odds, warping.resized_mask(given.ids, odds.shape[1:]) > 0)
-    probability = _probability(odds)
-    num_given = given.count
-    instances, owners = prompts.with_prompted(given, tracker, probability)
-    ids = warping.resized_mask(instances.ids, odds.shape[1:])
+    detected = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
+    logits = prompts.without_stuff(logits, warping.resized_mask(detected.ids, logits.shape[1:]) > 0)
+    probability = _probability(logits)
+    num_detected = detected.count
+    instances, parents = prompts.with_prompted(detected, tracker, probability)
+
+    ids = warping.resized_mask(instances.ids, logits.shape[1:])
     moves = vote(ids, len(instances.classes), probability)
-    every_id = np.arange(len(owners))
-    is_part = every_id != owners
-    if (prompted := ids * (_paint(moves, ids) & (ids > num_given))).any():
-        by_flow = (odds > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
+    every_id = np.arange(len(parents))
+    is_part = every_id != parents
+
+    # An instance that only motion suggested may come from failed flow, so verify it.
+    prompted = ids * (_paint(moves, ids) & (ids > num_detected))
+    if prompted.any():
+        by_flow = (logits > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
         moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow)] = False
-    stays = moves.any(0) | (every_id <= num_given)
-    is_whole = stays & ~is_part
-    instances = _renumber(instances, (np.cumsum(is_whole) - 1)[owners] * stays, is_whole)
+
+    # Drop the new instances that never move, and merge moving parts, such as limbs, into their parents.
+    is_kept = moves.any(0) | (every_id <= num_detected)
+    is_whole = is_kept & ~is_part
+    instances = _renumber(instances, (np.cumsum(is_whole) - 1)[parents] * is_kept, is_whole)
+
     dynamic = _paint(moves[:, is_whole], instances.ids)
-    add_limbs(dynamic, instances.ids, clip.rgb, odds)
+    add_limbs(dynamic, instances.ids, clip.rgb, logits)
     return dynamic, instances
 
 
 def _paint(moves: Bool[np.ndarray, "T N"], ids: Int32[np.ndarray, "T H W"]) -> Masks:
-    """The pixels of the instances in the frames in which they move."""
-    return np.stack([of_frame.take(one) for of_frame, one in zip(moves, ids)])
+    """Marks the pixels of each instance in the frames in which it moves."""
+    return np.stack([is_moving.take(frame_ids) for is_moving, frame_ids in zip(moves, ids)])
 
 
 def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Bool[np.ndarray, " N"]) -> Instances:
@@ -127,68 +148,87 @@ def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Boo
     return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
-def _find_unknown(dynamic: Masks, instances: Instances | None, odds: Odds) -> Masks:
-    """The pixels that are not dynamic, and whose flow and colors in the frames around are not those of a static scene either.
+def _find_unknown(dynamic: Masks, instances: Instances | None, logits: Odds) -> Masks:
+    """Marks the pixels outside the motion mask that may be moving, so that they are not treated as static.
 
-    An instance that seems to move over its whole track is static nowhere. Nor is a cell of the evidence's grid beside a dynamic
-    pixel: it mixes the object with what the object covers and uncovers.
+    `logits` is the output of the motion network, on a coarser grid than the masks.
     """
-    grid = odds.shape[1:]
-    unknown = _exceed(odds, 0, dynamic.shape[1:])
+    grid_size = logits.shape[1:]
+    may_move = _exceed(logits, threshold=0, size=dynamic.shape[1:])
+
+    # If enough pixels of an instance seem to move, all of its pixels are uncertain.
     if instances is not None:
-        ids = warping.resized_mask(instances.ids, grid)
-        unknown |= voting.seem_to_move(ids, instances.count, _probability(odds))[instances.ids]
-    cell = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * round(dynamic.shape[1] / grid[0]) + 1,) * 2)
-    return (unknown | np.stack([cv2.dilate(one.view(np.uint8), cell) > 0 for one in dynamic])) & ~dynamic
+        coarse_ids = warping.resized_mask(instances.ids, grid_size)
+        instance_may_move = voting.seem_to_move(coarse_ids, instances.count, _probability(logits))
+        may_move |= instance_may_move[instances.ids]
+
+    # A grid cell at the edge of an object also covers background, so add a margin of one cell.
+    cell_px = round(dynamic.shape[1] / grid_size[0])
+    kernel = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * cell_px + 1, 2 * cell_px + 1))
+    near_dynamic = np.stack([cv2.dilate(mask.view(np.uint8), kernel) > 0 for mask in dynamic])
+    return (may_move | near_dynamic) & ~dynamic
 
 
 def _has_parallax(clip: AnnotatedClip) -> bool:
-    """Whether the cameras translate, and are reliable."""
+    """Returns whether the cameras translate, and are reliable."""
     assert clip.cameras is not None
     return (flags.WITHOUT_PARALLAX | flags.UNRELIABLE | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
 
 
 def _find_nearness(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
-    """A network's inverse depth on the grid of the flow, with a median of 1; 0 where it is not known."""
+    """Returns the network's inverse depth at the flow's resolution, with a median of 1. It is 0 where it is unknown."""
     if clip.raw_depth is None or not clip.raw_depth.valid.any():
         return np.zeros((len(clip.rgb), *flow.forward.shape[1:3]), np.float32)
     return rough_depth.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
 
 
-def _find_attached(clip: Inputs, nearness: voting.Maps) -> Bool[np.ndarray, "#H #W"]:
-    """The mask of regions attached to the camera, such as a hood. By flow they look infinitely far, so it takes a depth network."""
+def _find_attached(clip: Inputs, inverse_depth: voting.Maps) -> Bool[np.ndarray, "#H #W"]:
+    """Returns the mask of the regions that are attached to a moving camera, such as a car's hood.
+
+    By flow alone they look infinitely far, so the depth network must confirm that they are near.
+    """
     assert clip.cameras is not None
-    nothing = np.zeros((1, 1), bool)
-    if not nearness.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
-        return nothing
-    if (found := clip.attached) is None or found.region is None or not found.is_certain:
-        return nothing
+    empty_mask = np.zeros((1, 1), bool)
+    if not inverse_depth.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
+        return empty_mask
+    attached = clip.attached
+    if attached is None or attached.region is None or not attached.is_certain:
+        return empty_mask
+
     size = clip.shape[:0:-1]
-    region = cv2.resize(found.region.astype(np.float32), size) > 0.25
-    typical = cv2.resize(np.median(nearness, 0), size)
-    return region & (typical > np.quantile(typical[~region], 0.75)) if not region.all() else nothing
+    region = cv2.resize(attached.region.astype(np.float32), size) > 0.25
+    if region.all():
+        return empty_mask
+
+    median_inverse_depth = cv2.resize(np.median(inverse_depth, 0), size)
+    is_near = median_inverse_depth > np.quantile(median_inverse_depth[~region], 0.75)
+    return region & is_near
 
 
-def _exceed(odds: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
-    """True where the log odds, enlarged to this size, are above the threshold."""
-    return np.stack([cv2.resize(one, size[::-1]) > threshold for one in odds])
+def _exceed(logits: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
+    return np.stack([cv2.resize(frame, size[::-1]) > threshold for frame in logits])
 
 
 def _label(mask: Masks, unknown: Masks | None, instances: Instances | None, sky: Masks | None, source: str) -> Dynamic:
+    """Bundles the motion masks into a label, and removes the sky from the instance masks."""
     if instances is not None:
         source = f"{source}, {instances.source}"
-        instances = replace(instances, ids=instances.ids * ~sky) if sky is not None and sky.any() else instances
+        if sky is not None and sky.any():
+            instances = replace(instances, ids=instances.ids * ~sky)
     return Dynamic(mask=mask, unknown=unknown, instances=instances, sky=sky, source=source)
 
 
-def _scores(dynamic: Masks, odds: Odds) -> dict[str, float]:
-    """`motion_mask_stability`: the IoU of the mask and the evidence, in which pixels with uncertain evidence count as agreeing."""
-    # so that two empty masks agree
-    dynamic = warping.resized_mask(dynamic, odds.shape[1:])
-    spare = 0.005
-    wrong = np.mean(np.where(dynamic, odds < 0, odds > CONFIDENT_LOGIT))
-    return {"motion_mask_stability": float(1 - wrong / (np.mean(dynamic | (odds > CONFIDENT_LOGIT)) + spare))}
+def _scores(dynamic: Masks, logits: Odds) -> dict[str, float]:
+    """Computes the score `motion_mask_stability`: the IoU of the final motion masks and the thresholded motion logits.
+
+    Pixels with uncertain logits count as agreeing.
+    """
+    dynamic = warping.resized_mask(dynamic, logits.shape[1:])
+    disagreement = np.mean(np.where(dynamic, logits < 0, logits > CONFIDENT_LOGIT))
+    union = np.mean(dynamic | (logits > CONFIDENT_LOGIT))
+    smoothing = 0.005  # so that two empty masks agree
+    return {"motion_mask_stability": float(1 - disagreement / (union + smoothing))}
 
 
-def _probability(odds: Odds) -> Float32[np.ndarray, "T h w"]:
-    return 1 / (1 + np.exp(DYNAMIC_LOGIT - odds))
+def _probability(logits: Odds) -> Float32[np.ndarray, "T h w"]:
+    return 1 / (1 + np.exp(DYNAMIC_LOGIT - logits))

@@ -1,4 +1,4 @@
-"""The log odds that each pixel moves: the motion network's output, averaged over time along the flow."""
+"""Predicts the log odds that each pixel moves: the motion network's output, averaged over time along the flow."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -22,7 +22,10 @@ NUM_PIXELS = 120 * 160
 MAX_LOGIT = 6.0
 """The largest log odds that one frame may give."""
 DYNAMIC_LOGIT = 1.5
-"""The log odds above which a pixel is dynamic. The network learned from synthetic clips, and is overconfident on real ones."""
+"""The log odds above which a pixel is dynamic.
+
+The network learned from synthetic clips, and is overconfident on real ones.
+"""
 DECAY = 0.6
 """The weight of a frame's log odds in the next frame, where flow is consistent."""
 BATCH = 8
@@ -36,47 +39,58 @@ Weigh = Callable[[UInt8[np.ndarray, "T H W 3"], Cameras, Flow], Odds]
 
 @shareable
 def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
-    """Returns a function from a clip to the log odds of some of its frames. The cues are computed on the same device."""
+    """Loads the motion segmentation U-Net, and returns a function that predicts its logits for some frames of a clip.
+
+    The network's input features are computed on the same device.
+    """
     net = MotionUNet().load_checkpoint().to(device)
-    batch = 1 if device == "cpu" else BATCH
+    batch_size = 1 if device == "cpu" else BATCH
 
     @torch.inference_mode()
     def predict(rgb: np.ndarray, cameras: Cameras, flow: Flow, frames: list[int]) -> np.ndarray:
         cues = Cues(rgb, cameras, flow, device)
-        odds = []
-        for start in range(0, len(frames), batch):
-            seen = cues.of(frames[start : start + batch])
+        logits = []
+        for start in range(0, len(frames), batch_size):
+            features = cues.of(frames[start : start + batch_size])
             with in_network():
-                odds.append(net(seen))
-        return torch.cat(odds).clamp(-MAX_LOGIT, MAX_LOGIT).cpu().numpy()
+                logits.append(net(features))
+        return torch.cat(logits).clamp(-MAX_LOGIT, MAX_LOGIT).cpu().numpy()
 
     return predict
 
 
 def load(device: str, every: int = 1) -> Weigh:
-    """Loads the motion network with the weights that ship. The network sees every n-th frame."""
+    """Loads the bundled motion segmentation network, and returns a function from a clip to per-pixel motion logits.
+
+    The network runs on every n-th frame, and optical flow propagates its logits to the others.
+    """
     predict = _load_network(device)
 
-    def weigh(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> Odds:
+    def predict_motion(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> Odds:
         frames = warping.evenly_spaced(len(rgb), every)
         grid = flow.forward.shape[1:3]
         cameras = replace(cameras, intrinsics=camera.resized(cameras.intrinsics, rgb.shape[1:3], grid))
         return steadied(predict(warping.resized(rgb, grid), cameras, flow, frames), frames, flow)
 
-    return weigh
+    return predict_motion
 
 
-def steadied(odds: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> Odds:
-    """Extends the log odds of `frames` to all frames, by an average along the flow whose weights decay with time."""
-    grid = warping.pixel_grid(odds.shape[1:])
-    own = np.zeros((len(flow.forward) + 1, 2, *odds.shape[1:]), np.float32)
-    own[frames, 0] = odds
-    own[frames, 1] = 1
-    total = own.copy()
+def steadied(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> Odds:
+    """Extends the motion logits of `frames` to all frames, by a decaying average along the optical flow."""
+    grid = warping.pixel_grid(logits.shape[1:])
+
+    # The two channels are the weighted logit and its weight.
+    observed = np.zeros((len(flow.forward) + 1, 2, *logits.shape[1:]), np.float32)
+    observed[frames, 0] = logits
+    observed[frames, 1] = 1
+
+    total = observed.copy()
     for sign in (1, -1):
-        brought = np.zeros_like(own[0])
-        for t in range(len(own))[::sign][1:]:
+        propagated = np.zeros_like(observed[0])
+        for t in range(len(observed))[::sign][1:]:
             at, trust = warping.followed(flow, t, -sign, grid)
-            brought = (DECAY * trust + MIN_TRUST) * np.stack([read(one, *at) for one in brought + own[t - sign]])
-            total[t] += brought
+            propagated = (DECAY * trust + MIN_TRUST) * np.stack(
+                [read(channel, *at) for channel in propagated + observed[t - sign]]
+            )
+            total[t] += propagated
     return total[:, 0] / total[:, 1]

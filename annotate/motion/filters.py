@@ -1,4 +1,4 @@
-"""Image operations on a batch of any device. On a CPU, OpenCV does those for which torch takes several times as long."""
+"""Filters batches of images on any device. On a CPU, OpenCV replaces torch where it is several times as fast."""
 
 import cv2
 import numpy as np
@@ -12,41 +12,48 @@ from ...shared.geometry import warp
 
 
 def sample(
-    images: Float32[Tensor, "T H W C"], which: Int64[np.ndarray, " *batch"], uv: Float32[Tensor, "*batch 2 h w"]
+    images: Float32[Tensor, "T H W C"], indices: Int64[np.ndarray, " *batch"], uv: Float32[Tensor, "*batch 2 h w"]
 ) -> Float32[Tensor, "*batch h w C"]:
-    """The images `which`, bilinearly at these array indices. Beyond its border an image continues with its edge."""
+    """Samples `images[indices]` bilinearly at the pixel coordinates `uv`, with the border replicated.
+
+    The first pixel's center is at 0.
+    """
     if not _has_opencv(images):
-        return warp.sample(images[torch.from_numpy(which)], uv.movedim(-3, -1) + camera.CENTER)
-    found = images.new_empty(*which.shape, *uv.shape[-2:], images.shape[-1])
+        return warp.sample(images[torch.from_numpy(indices)], uv.movedim(-3, -1) + camera.CENTER)
+
+    result = images.new_empty(*indices.shape, *uv.shape[-2:], images.shape[-1])
     source = images.numpy()
     at = uv.contiguous().numpy()
-    out = found.numpy()
-    for n, t in np.ndenumerate(which):
+    out = result.numpy()
+    for n, t in np.ndenumerate(indices):
         cv2.remap(source[t], at[n][0], at[n][1], cv2.INTER_LINEAR, out[n], cv2.BORDER_REPLICATE)
-    return found
+    return result
 
 
 def warped(
-    images: Float32[Tensor, "T h w C"], which: Int64[np.ndarray, " *batch"], homographies: Float32[Tensor, "*batch 3 3"]
+    images: Float32[Tensor, "T h w C"],
+    indices: Int64[np.ndarray, " *batch"],
+    homographies: Float32[Tensor, "*batch 3 3"],
 ) -> Float32[Tensor, "*batch h w C"]:
-    """The images `which`, sampled bilinearly where these homographies take the pixels."""
+    """Warps `images[indices]` bilinearly. Each homography maps the output's pixels to those of its source image."""
     size = images.shape[1:3]
     if not _has_opencv(images):
         pixels = F.pad(camera.pixel_centers(*size, like=images) - camera.CENTER, (0, 1), value=1)
         moved = torch.einsum("...ij,hwj->...ihw", homographies, pixels)
-        return sample(images, which, (moved[..., :2, :, :] / moved[..., 2:, :, :]).nan_to_num())
-    found = images.new_empty(*which.shape, *images.shape[1:])
-    how = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+        return sample(images, indices, (moved[..., :2, :, :] / moved[..., 2:, :, :]).nan_to_num())
+
+    result = images.new_empty(*indices.shape, *images.shape[1:])
+    flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
     source = images.numpy()
     matrices = homographies.numpy()
-    out = found.numpy()
-    for n, t in np.ndenumerate(which):
-        cv2.warpPerspective(source[t], matrices[n], size[::-1], out[n], how, cv2.BORDER_REPLICATE)
-    return found
+    out = result.numpy()
+    for n, t in np.ndenumerate(indices):
+        cv2.warpPerspective(source[t], matrices[n], size[::-1], out[n], flags, cv2.BORDER_REPLICATE)
+    return result
 
 
 def spread(images: Float32[Tensor, "B h w C"]) -> Float32[Tensor, "B h w C"]:
-    """The largest value within 3x3 pixels less the smallest."""
+    """Returns the maximum minus the minimum of each 3x3 window, as a measure of edge strength."""
     padded = F.pad(images.movedim(-1, 1), (1,) * 4, "replicate").movedim(1, -1)
     extremes = []
     for pick in (torch.maximum, torch.minimum):
@@ -56,9 +63,10 @@ def spread(images: Float32[Tensor, "B h w C"]) -> Float32[Tensor, "B h w C"]:
 
 
 def median(images: UInt8[Tensor, "B h w"], side: int) -> UInt8[Tensor, "B h w"]:
-    """The median of the square around each pixel. Beyond its border an image continues with its edge."""
+    """Applies a median filter with a window of `side` x `side` pixels, with the border replicated."""
     if _has_opencv(images):
-        return torch.from_numpy(np.stack([cv2.medianBlur(one, side) for one in images.numpy()]))
+        return torch.from_numpy(np.stack([cv2.medianBlur(image, side) for image in images.numpy()]))
+
     is_above = images[:, None] > torch.arange(255, device=images.device)[:, None, None]
     shares = F.pad(is_above.float(), (side // 2,) * 4, "replicate")
     for window in ((1, side), (side, 1)):
@@ -67,10 +75,10 @@ def median(images: UInt8[Tensor, "B h w"], side: int) -> UInt8[Tensor, "B h w"]:
 
 
 def mean(images: Float32[Tensor, "*batch h w"], side: int) -> Float32[Tensor, "*batch h w"]:
-    """The mean of the square around each pixel. Beyond its border an image is mirrored."""
+    """Applies a box filter with a window of `side` x `side` pixels, with the border mirrored."""
     flat = images.reshape(-1, *images.shape[-2:])
     if _has_opencv(images):
-        return torch.from_numpy(np.stack([cv2.blur(one, (side, side)) for one in flat.numpy()])).view(images.shape)
+        return torch.from_numpy(np.stack([cv2.blur(image, (side, side)) for image in flat.numpy()])).view(images.shape)
     return F.avg_pool2d(F.pad(flat, (side // 2,) * 4, "reflect"), side, 1).view(images.shape)
 
 

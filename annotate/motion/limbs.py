@@ -1,4 +1,4 @@
-"""Gives moving instances back the limbs that their masks lose: masks lag behind between keyframes, and SAM drops blurred parts."""
+"""Restores the limbs that instance masks lose: masks lag between keyframes, and SAM drops blurred parts."""
 
 import cv2
 import numpy as np
@@ -14,19 +14,22 @@ MAX_LIMB_DISTANCE = 0.05
 
 
 def add_limbs(
-    dynamic: Bool[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], rgb: UInt8[np.ndarray, "T H W 3"], odds: Odds
+    dynamic: Bool[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], rgb: UInt8[np.ndarray, "T H W 3"], logits: Odds
 ) -> None:
-    """Extends the masks and IDs, in place, by the pixels without an instance that move and are connected to a moving one.
+    """Grows the motion masks and instance IDs, in place, over adjoining moving pixels such as a limb that SAM missed.
 
-    The log odds of motion are coarse. Those of a pixel's color, on the moving instances against their surroundings, are added.
+    The motion logits are coarse, so a color term is added: the log odds that a pixel's color belongs to the moving
+    instances rather than to their surroundings.
     """
-    of_bodies = _log_histogram(color_bins(rgb[dynamic]))
+    object_colors = _log_histogram(color_bins(rgb[dynamic]))
     for t in np.flatnonzero(dynamic.any((1, 2))):
         around, source = nearest(dynamic[t], ids[t] == 0, MAX_LIMB_DISTANCE * max(ids.shape[1:]))
-        by_motion = cv2.resize(odds[t], ids.shape[:0:-1])
+        by_motion = cv2.resize(logits[t], ids.shape[:0:-1])
         bins = color_bins(rgb[t][around])
         by_color = np.zeros_like(by_motion)
-        by_color[around] = (of_bodies - _log_histogram(bins[by_motion[around] < DYNAMIC_LOGIT]))[bins]
+        by_color[around] = (object_colors - _log_histogram(bins[by_motion[around] < DYNAMIC_LOGIT]))[bins]
+
+        # Keep only the moving pixels that are connected to a mask.
         moves = dynamic[t].copy()
         moves[around] = (by_motion + cv2.blur(by_color, (3, 3)))[around] > DYNAMIC_LOGIT
         dynamic[t] = ndimage.binary_propagation(dynamic[t], mask=moves)
@@ -34,6 +37,6 @@ def add_limbs(
 
 
 def _log_histogram(bins: UInt16[np.ndarray, " N"]) -> Float32[np.ndarray, " B"]:
-    """The ln of each color's share, mixed in equal parts with a uniform distribution so that rare colors decide nothing."""
+    """Returns the log frequency of each color bin, plus a uniform prior so that rare colors decide nothing."""
     counts = np.bincount(bins, minlength=COLOR_BINS**3)
     return np.log(counts / max(len(bins), 1) + 1 / len(counts), dtype=np.float32)

@@ -1,4 +1,4 @@
-"""Evidence of motion from depth and cameras that were measured or rendered, which are reliable at every pixel."""
+"""Finds moving pixels from ground-truth depth and cameras, which are reliable at every pixel."""
 
 import cv2
 import numpy as np
@@ -19,31 +19,35 @@ BEHIND_RATIO = 1.02
 
 
 def not_rigid(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray, "T H W"]:
-    """Pixels whose flow is not that of a static point at their depth, and points that vanish."""
+    """Marks the moving pixels of a clip that has ground-truth depth and cameras.
+
+    A pixel moves if its optical flow differs from the rigid flow, or if its 3-D point is gone in a nearby frame.
+    """
     assert clip.depth is not None
     assert clip.cameras is not None
-    flows_otherwise = outliers(pairs, clip.cameras, clip.depth.z).astype(np.float32)
-    return (warping.resized(flows_otherwise, clip.shape[1:], cv2.INTER_LINEAR) > 0.5) & clip.depth.valid | vanished(
-        clip
-    )
+    coarse_outliers = outliers(pairs, clip.cameras, clip.depth.z).astype(np.float32)
+    is_outlier = warping.resized(coarse_outliers, clip.shape[1:], cv2.INTER_LINEAR) > 0.5
+    return (is_outlier & clip.depth.valid) | vanished(clip)
 
 
 def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
-    """Points that are gone in another frame, which shows a surface behind where they were."""
+    """Marks the pixels whose 3-D point must have moved, because a nearby frame sees a surface behind its position."""
     assert clip.depth is not None
     assert clip.cameras is not None
     z = torch.from_numpy(clip.depth.z).double()
-    box = np.ones((3, 3), np.uint8)
-    nearest_z = torch.from_numpy(np.stack([cv2.erode(frame, box) for frame in clip.depth.z]))[..., None].double()
+    kernel = np.ones((3, 3), np.uint8)
+    nearest_z = torch.from_numpy(np.stack([cv2.erode(frame, kernel) for frame in clip.depth.z]))[..., None].double()
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
     intrinsics = torch.from_numpy(clip.cameras.intrinsics)
     uv = camera.pixel_centers(*clip.shape[1:])
+
     gone = np.zeros(clip.shape, bool)
     for t in range(clip.shape[0]):
         p_cam = camera.unproject(uv, z[t], intrinsics[t])
         for other in (t + sign * gap for gap in VANISHED_FRAMES for sign in (-1, 1)):
             if not 0 <= other < clip.shape[0]:
                 continue
+
             p_other = camera.transform(camera.invert(world_from_cam[other]) @ world_from_cam[t], p_cam)
             visible = p_other[..., 2] > 1e-6
             in_front = torch.where(visible[..., None], p_other, torch.ones_like(p_other))
@@ -51,5 +55,5 @@ def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
             visible &= warp.in_bounds(uv_other, *clip.shape[1:])
             surface_z = warp.sample(nearest_z[other], uv_other, mode="nearest")[..., 0]
             gone[t] |= (visible & (surface_z > BEHIND_RATIO * p_other[..., 2])).numpy()
-        gone[t] = cv2.morphologyEx(gone[t].astype(np.uint8), cv2.MORPH_OPEN, box) > 0
+        gone[t] = cv2.morphologyEx(gone[t].astype(np.uint8), cv2.MORPH_OPEN, kernel) > 0
     return gone & clip.depth.valid

@@ -1,7 +1,7 @@
-"""Where the frames before and after a frame show its pixels: by flow, and as static points at some depth.
+"""Locates a frame's pixels in the frames before and after it: by optical flow, and as static points at some depth.
 
-Everything is on the grid of the flow, for a batch of B frames, with S = 2 sides in time and G frames on each side. Coordinates are
-array indices: the first pixel's center is at 0.
+Everything is on the grid of the flow, for a batch of B frames, with S = 2 sides in time and G frames on each side.
+Coordinates are array indices: the first pixel's center is at 0.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,11 @@ Coordinates = Float32[Tensor, "B S G 2 h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Neighbors:
-    """The frames around a frame. They show a static pixel of inverse depth d at `far + d * shift` in their cameras."""
+    """The relative cameras and the flow correspondences from a batch of frames to their earlier and later neighbors.
+
+    The axes are B frames, S = 2 directions in time, and G neighbors in each direction. A static pixel of inverse depth
+    d lies in the direction `far + d * shift` in a neighbor's camera.
+    """
 
     frames: Int64[np.ndarray, "B S G"]
     far: Float32[Tensor, "B S G 3 h w"]
@@ -41,11 +45,12 @@ class Neighbors:
         return Neighbors(**{name: value[:, :, gaps] for name, value in vars(self).items()})
 
     def project(self, d: Float32[Tensor, " B #h #w"]) -> Coordinates:
+        """Projects static pixels of inverse depth d into each neighbor."""
         p_cam = torch.addcmul(self.far, self.shift, d[:, None, None, None])
         return camera.project(p_cam.movedim(-3, -1), self.intrinsics, NEAR_Z).movedim(-1, -3)
 
     def linear(self) -> tuple[Coordinates, Coordinates]:
-        """(a, b) with a * d = b for the inverse depth d that explains the flow, in pixels."""
+        """Returns (a, b) of the equations a * d = b, in pixels, for the inverse depth d that explains the flow."""
         focal, center = self.intrinsics.movedim(-1, -3).split(2, -3)
         offset = self.ends - center
         shift_xy, shift_z = self.shift.split(2, -3)
@@ -53,7 +58,7 @@ class Neighbors:
         return focal * shift_xy - offset * shift_z, offset * far_z - focal * far_xy
 
     def triangulated(self) -> Maps:
-        """The inverse depth that explains the flow best; 0 without parallax."""
+        """Returns the inverse depth that explains the flow best. It is 0 without parallax."""
         a, b = self.linear()
         weight = (inside(self.ends) + 0.05)[:, :, :, None]
         weighted = a * weight
@@ -61,7 +66,10 @@ class Neighbors:
 
 
 class Tracks:
-    """The flow and the cameras of a clip of two frames or more, on a device. `size` is that to which the intrinsics refer."""
+    """Tracks the pixels of a clip into neighboring frames by chaining optical flow, on any device.
+
+    The clip must have two frames or more. `size` is the resolution to which the intrinsics refer.
+    """
 
     def __init__(self, flow: Flow, cameras: Cameras, size: tuple[int, ...], device: str = "cpu") -> None:
         grid = flow.forward.shape[1:3]
@@ -72,7 +80,10 @@ class Tracks:
         self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
 
     def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> Neighbors:
-        """The frames at these distances before and after each frame. At the ends of the clip, one side stands for both."""
+        """Computes flow correspondences and relative cameras from each frame to those `gaps` frames before and after.
+
+        The clip's first and last frame have neighbors in only one direction, which is then used twice.
+        """
         first = np.array(frames)[:, None]
         signs = self._signs(frames)
         at = self.pixels.expand(*signs.shape, -1, -1, -1)
@@ -81,12 +92,14 @@ class Tracks:
             at = self._moved(at, first + gap * signs, signs)
             if gap + 1 in gaps:
                 ends.append(at)
+
         others = (first[..., None] + signs[..., None] * gaps).clip(0, self._last)
         # rounded, so that a camera that stands still has no parallax at all
         poses = (camera.invert(self._world_from_cam[others]) @ self._world_from_cam[first, None]).round(9)
         homographies = camera.plane_homographies(poses, self._intrinsics[first, None], self._intrinsics[others])
         other_from_first = self.pixels.new_tensor(poses)
         rays = camera.rays(self.pixels.flatten(1).T, self.pixels.new_tensor(self._intrinsics[first])).mT
+
         return Neighbors(
             frames=others,
             far=(other_from_first[..., :3, :3] @ rays[:, None, None]).unflatten(-1, self.pixels.shape[1:]),
@@ -97,7 +110,7 @@ class Tracks:
         )
 
     def cycle_error(self, frames: Sequence[int], adjacent: Neighbors) -> Float32[Tensor, "B S h w"]:
-        """The forward-backward error of the flow to the adjacent frames, in pixels."""
+        """Returns the forward-backward error of the flow to the adjacent frames, in pixels."""
         back = self._moved(adjacent.ends[:, :, 0], adjacent.frames[:, :, 0], -self._signs(frames))
         return length(back - self.pixels)
 
@@ -107,7 +120,10 @@ class Tracks:
     def _moved(
         self, at: Float32[Tensor, "B S 2 h w"], frames: Int64[np.ndarray, "B S"], signs: Int64[np.ndarray, "B S"]
     ) -> Float32[Tensor, "B S 2 h w"]:
-        """Where these points are one frame later or earlier. Beyond the ends of the clip they stay."""
+        """Moves the points `at` along the optical flow by one frame, forwards or backwards according to `signs`.
+
+        Beyond the ends of the clip, the points stay where they are.
+        """
         earlier = np.minimum(frames, frames + signs)
         exists = (earlier >= 0) & (earlier < self._last)
         step = filters.sample(self._steps, exists * (earlier + (signs < 0) * self._last), at).movedim(-1, -3)

@@ -14,7 +14,10 @@ from ..networks.weights import Network, device_of
 from ..stage import Stage
 
 EVERY_ON_CPU = 4
-"""The default stride of the detector and SAM 2.1 on a CPU, in frames. Together they take a second a frame on one core."""
+"""The default stride of the detector and SAM 2.1 on a CPU, in frames.
+
+Together they take a second a frame on one core.
+"""
 _TESTS = [
     "in_bounds",
     "cycle",
@@ -75,11 +78,13 @@ class Motion(Annotator):
         return (segmenter.weights_of(self.variant),)
 
     def stages(self, key: str) -> tuple[Stage, ...]:
+        """Returns the labeling stages for object instances (only with a detector), motion masks and scene flow."""
+
         def options(*names: str) -> dict[str, Any]:
             return self.model_dump(mode="json", include=set(names))
 
         load_segment = cache(self._load_segment)  # two stages share one network
-        of_sam = ("objects", "variant", "every", "gpus")
+        sam_options = ("objects", "variant", "every", "gpus")
         instances = Stage(
             name="instances",
             kind="detector+sam2",
@@ -88,13 +93,14 @@ class Motion(Annotator):
             requires=("flow",),
             is_fallback=True,
             version=4,
-            options=options(*of_sam, "detector", "long_side_px"),
+            options=options(*sam_options, "detector", "long_side_px"),
             licence=self.licence if self.detector == detectors.DEFAULT else self.detector_licence,
             gpus=self.gpus,
             is_shareable=True,
             networks=self.networks(),
         )
-        detects = self.objects == "sam2" and self.detector is not None
+
+        has_detector = self.objects == "sam2" and self.detector is not None
         dynamic = Stage(
             name="dynamic",
             kind="motion_unet+sam2" if self.objects == "sam2" else "motion_unet",
@@ -106,11 +112,12 @@ class Motion(Annotator):
             scores=("motion_mask_stability",),
             is_fallback=True,
             version=15,
-            options=options(*of_sam, "long_side_px", "still_instance_px"),
+            options=options(*sam_options, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,
-            networks=() if detects else self.networks(),
+            networks=() if has_detector else self.networks(),
         )
+
         scene_flow = Stage(
             name="scene_flow",
             kind="flow",
@@ -123,7 +130,7 @@ class Motion(Annotator):
             version=4,
             options=options("max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
-        return (instances, dynamic, scene_flow) if detects else (dynamic, scene_flow)
+        return (instances, dynamic, scene_flow) if has_detector else (dynamic, scene_flow)
 
     @property
     def _every(self) -> int:
@@ -135,6 +142,7 @@ class Motion(Annotator):
         return segmenter.KeepingLast(segmenter.load(self.variant, device_of(self.gpus)))
 
     def _load_instances(self, segment: segmenter.Segment | None) -> Annotate:
+        """Loads the object detector, and returns the stage that segments and tracks its detections with SAM."""
         from ..instances.detection import DetectInstances
 
         assert segment is not None
@@ -151,6 +159,10 @@ class Motion(Annotator):
         )
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
+        """Loads the motion network, and returns the stage that computes motion masks.
+
+        The stage uses SAM if `segment` is given, except on clips whose instance masks were imported.
+        """
         from . import evidence
         from .dynamic import FindDynamic
 

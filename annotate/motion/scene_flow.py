@@ -1,4 +1,4 @@
-"""Scene flow by equation 5 of the paper, and the tests that it has to pass.
+"""Computes scene flow by equation 5 of the paper, and tests where it is valid.
 
 scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0;  P: world-frame points.
 """
@@ -33,40 +33,49 @@ class Options(Protocol):
 
 
 def find_scene_flow(clip: Inputs, config: Options) -> Labels:
-    """The scene flow of adjacent frames and of latent frames. What a dataset or a network gave is kept, and its gaps are filled."""
+    """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
+
+    Scene flow that a dataset or a network has provided is kept, and its gaps are filled from optical flow and depth.
+    """
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
     dynamic = clip.motion.dynamic
-    raw = clip.raw_scene_flow and _in_world(clip, clip.raw_scene_flow)
-    from_flow = _FromFlow(clip, config)
+    provided = None if clip.raw_scene_flow is None else _in_world(clip, clip.raw_scene_flow)
+    estimator = _FromFlow(clip, config)
     scores = {"motion_dynamic": float(np.count_nonzero(dynamic) / dynamic.size)}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
-        vectors, valid, shares = from_flow(flow)
+        vectors, valid, shares = estimator(flow)
         scores.update({f"{prefix}{test}": share for test, share in shares.items()})
         return vectors, valid
 
     vectors, valid = estimate(clip.flow, "motion_kept_")
-    if raw is not None:
-        np.copyto(vectors, raw.vectors, where=raw.valid[..., None])
-        valid |= raw.valid
-    if raw is not None and raw.key_vectors is not None:
-        key_vectors = raw.key_vectors
-        key_valid = raw.key_valid
+    if provided is not None:
+        np.copyto(vectors, provided.vectors, where=provided.valid[..., None])
+        valid |= provided.valid
+
+    if provided is not None and provided.key_vectors is not None:
+        key_vectors = provided.key_vectors
+        key_valid = provided.key_valid
     else:
         key_vectors, key_valid = estimate(clip.key_flow, "motion_kept_key_")
-    found = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
-    return Labels(scene_flow=found, scores=scores)
+
+    scene_flow = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
+    return Labels(scene_flow=scene_flow, scores=scores)
 
 
 def _in_world(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
-    """A network's scene flow in the clip's world frame and unit, at the dynamic pixels. A dataset's stays as it is."""
+    """Rotates and scales a network's scene flow into the clip's world frame. It is valid only at dynamic pixels.
+
+    A dataset's scene flow, which has no `z`, is returned unchanged.
+    """
     if raw.z is None:
         return raw
     assert clip.motion is not None
     assert clip.depth is not None
     assert clip.cameras is not None
+
     valid = raw.valid & clip.motion.dynamic[:-1] & clip.depth.valid[:-1]
     scale = np.median(clip.depth.z[:-1][valid] / raw.z[:-1][valid]) if valid.any() else 0
     to_world = (scale * clip.cameras.world_from_cam[:-1, None, :3, :3]).astype(np.float32)
@@ -96,75 +105,85 @@ class _FromFlow:
     def __call__(
         self, flow: Flow
     ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"], dict[str, float]]:
-        """World-frame displacements, their validity, and the share of the dynamic pixels that passes each test.
+        """Returns world-frame displacements, their validity, and the share of dynamic pixels that passes each test.
 
-        Static pixels are exactly 0, and valid where their depth is. Unknown pixels are 0, and never valid.
+        Static pixels are exactly 0, and valid where their depth is. Pixels of unknown motion are 0, and never valid.
         """
         starts = slice(0, len(flow.forward) * flow.stride, flow.stride)
         valid = np.ascontiguousarray(self._has_depth[starts] & ~self._dynamic[starts])
         if self._unknown is not None:
             valid &= ~self._unknown[starts]
         vectors = np.zeros((*valid.shape, 3), np.float32)
+
         passed = Counter[str]()
         pairs = [pair for pair, dynamic in enumerate(self._dynamic[starts]) if dynamic.any()]
-        found = [self._displacements(flow, pair, passed) for pair in pairs]
-        tested = int(np.count_nonzero(self._dynamic[starts]))
-        shares = {test: count / tested for test, count in passed.items()}
-        speeds = [displacements.norm(dim=-1).numpy() for _, displacements in found]
-        if count := sum(map(len, speeds)):
-            fastest = self._config.max_speed_ratio * np.percentile(np.concatenate(speeds), 99.5)
-            for pair, (index, displacements), speed in zip(pairs, found, speeds):
-                slow = speed <= fastest
-                vectors[pair].reshape(-1, 3)[index.numpy()[slow]] = displacements.numpy().compress(slow, 0)
-                passed["all"] += int(slow.sum())
-                self._validate(pair * flow.stride, index.numpy()[slow], vectors[pair], valid[pair])
+        results = [self._displacements(flow, pair, passed) for pair in pairs]
+        num_tested = int(np.count_nonzero(self._dynamic[starts]))
+        shares = {test: count / num_tested for test, count in passed.items()}
+
+        # Discard the outliers in speed, and store the rest.
+        speeds = [displacements.norm(dim=-1).numpy() for _, displacements in results]
+        count = sum(map(len, speeds))
+        if count:
+            max_speed = self._config.max_speed_ratio * np.percentile(np.concatenate(speeds), 99.5)
+            for pair, (index, displacements), speed in zip(pairs, results, speeds):
+                is_inlier = speed <= max_speed
+                vectors[pair].reshape(-1, 3)[index.numpy()[is_inlier]] = displacements.numpy().compress(is_inlier, 0)
+                passed["all"] += int(is_inlier.sum())
+                self._validate(pair * flow.stride, index.numpy()[is_inlier], vectors[pair], valid[pair])
             shares["speed"] = passed["all"] / count
         if pairs:
-            shares["all"] = passed["all"] / tested
+            shares["all"] = passed["all"] / num_tested
         return vectors, valid, shares
 
     def _displacements(
         self, flow: Flow, pair: int, passed: Counter[str]
     ) -> tuple[Int64[Tensor, " N"], Float32[Tensor, "N 3"]]:
-        """The flat indices and displacements of the dynamic pixels that pass every test. Counts those that pass each."""
+        """Lifts the optical flow of one frame pair to 3-D displacements, at the dynamic pixels that pass every test.
+
+        Returns these pixels' flat indices and world-frame displacements. Adds the number that pass each test to
+        `passed`.
+        """
         t = pair * flow.stride
         later = (pair + 1) * flow.stride
         height, width = self._z.shape[1:]
         index = torch.from_numpy(np.flatnonzero(self._dynamic[t]))
 
-        def here(image: np.ndarray) -> Tensor:
+        def at_start(image: np.ndarray) -> Tensor:
             return _tensor(image).flatten(0, 1).index_select(0, index)
 
-        def there(image: np.ndarray, mode: Literal["bilinear", "nearest"] = "bilinear") -> Tensor:
+        def at_end(image: np.ndarray, mode: Literal["bilinear", "nearest"] = "bilinear") -> Tensor:
             return warp.sample(_tensor(image).float().reshape(height, width, -1), ends, mode=mode).squeeze(-1)
 
         # Arithmetic on pairs of numbers is several times faster in column-major order.
         uv = torch.stack((index % width, index // width)).float().T + camera.CENTER
-        forward = here(flow.forward[pair])
+        forward = at_start(flow.forward[pair])
         ends = uv + forward
         tests = {
             "in_bounds": warp.in_bounds(ends, height, width),
             "cycle": warp.cycle(forward[None], _tensor(flow.backward[pair])[None], uv)[1][0],
-            "depth_here": here(self._has_depth[t]),
-            "depth_there": there(self._has_depth[later]) > 0.999,  # at all four pixels around
-            "edge_here": here(self._smooth[t]),
-            "edge_there": there(self._smooth[later]) > 0.999,
-            "moving_there": there(self._dynamic[later], "nearest") > 0,
+            "depth_here": at_start(self._has_depth[t]),
+            "depth_there": at_end(self._has_depth[later]) > 0.999,  # at all four pixels around
+            "edge_here": at_start(self._smooth[t]),
+            "edge_there": at_end(self._smooth[later]) > 0.999,
+            "moving_there": at_end(self._dynamic[later], "nearest") > 0,
         }
         if self._instances is not None:
-            tests["instance"] = there(self._instances[later], "nearest") == here(self._instances[t])
+            tests["instance"] = at_end(self._instances[later], "nearest") == at_start(self._instances[t])
         if flow.uncertainty is not None:
-            tests["uncertainty"] = here(flow.uncertainty[pair]) < self._config.max_uncertainty
+            tests["uncertainty"] = at_start(flow.uncertainty[pair]) < self._config.max_uncertainty
         passed.update({test: int(passes.count_nonzero()) for test, passes in tests.items()})
+
         if self._points is not None:
-            start, end = here(self._points.p_cam[t]), there(self._points.p_cam[later])
+            start, end = at_start(self._points.p_cam[t]), at_end(self._points.p_cam[later])
         else:
             intrinsics = _tensor(self._cameras.intrinsics).float()
-            start = camera.unproject(uv, here(self._z[t]), intrinsics[t])
-            end = camera.unproject(ends, there(self._z[later]), intrinsics[later])
+            start = camera.unproject(uv, at_start(self._z[t]), intrinsics[t])
+            end = camera.unproject(ends, at_end(self._z[later]), intrinsics[later])
         poses = torch.tensor(self._cameras.world_from_cam[[t, later]])
         poses[:, :3, 3] -= poses[0, :3, 3].clone()  # single precision is too coarse far from the origin
         displacements = camera.transform(poses[1].float(), end) - camera.transform(poses[0].float(), start)
+
         kept = reduce(torch.logical_and, tests.values()).nonzero()[:, 0]
         return index.index_select(0, kept), displacements.index_select(0, kept)
 
@@ -175,18 +194,22 @@ class _FromFlow:
         vectors: Float32[np.ndarray, "H W 3"],
         valid: Bool[np.ndarray, "H W"],
     ) -> None:
-        """Marks these pixels valid, and the boundary around them, in place.
+        """Marks the scene flow at the flat pixel indices `index` as valid, and extends it to object boundaries.
 
-        A boundary pixel takes the scene flow of the nearest of them, if that has about its depth and is of the same instance.
+        A boundary pixel copies the nearest valid pixel, if that has about the same depth and belongs to the same
+        instance. `vectors` and `valid` are changed in place.
         """
         passed = np.zeros(valid.shape, np.uint8)
         passed.reshape(-1)[index] = 1
+
+        # Find the boundary pixels, and the nearest valid pixel of each.
         disk = np.hypot(*(np.indices((2 * BOUNDARY_PX + 1,) * 2) - BOUNDARY_PX))
         near = cv2.dilate(passed, (disk <= BOUNDARY_PX).view(np.uint8)) > passed
         v, u = np.divmod(np.flatnonzero(near & self._dynamic[t] & self._has_depth[t]), valid.shape[1])
         dv, du = np.unravel_index(np.argsort(disk, None, kind="stable")[: np.sum(disk <= BOUNDARY_PX)], disk.shape)
         nearest = np.pad(passed, BOUNDARY_PX)[v[:, None] + dv, u[:, None] + du].argmax(1)
         source = v + dv[nearest] - BOUNDARY_PX, u + du[nearest] - BOUNDARY_PX
+
         ratio = self._z[t][v, u] / self._z[t][source]
         same = (ratio < self._config.max_depth_ratio) & (ratio > 1 / self._config.max_depth_ratio)
         if self._instances is not None:
@@ -197,7 +220,10 @@ class _FromFlow:
 
 
 def _off_edges(z: Float32[np.ndarray, "H W"], mask: Bool[np.ndarray, "H W"], ratio: float) -> Bool[np.ndarray, "H W"]:
-    """The pixels of the mask around which its largest depth is below `ratio` times its smallest. Its own boundary is no edge."""
+    """Returns `mask` without the pixels whose 3x3 window spans a depth ratio of `ratio` or more.
+
+    Only depths within the mask are compared, so its own boundary is no edge.
+    """
     smooth = np.zeros(mask.shape, bool)
     if mask.any():
         box = box_of(mask)

@@ -1,6 +1,7 @@
 """A small U-Net that predicts the motion mask of a frame from its motion cues (`annotate/motion/cues.py`).
 
-Its weights are beside this file. `python -m tests.benchmarks.motion_unet.train_motion_unet` trains them, on synthetic scenes only.
+Its weights are beside this file. `python -m tests.benchmarks.motion_unet.train_motion_unet` trains them, on synthetic
+scenes only.
 """
 
 from itertools import pairwise
@@ -20,7 +21,7 @@ WIDTHS = (16, 32, 48, 64, 96)
 
 
 class MotionUNet(nn.Module):
-    """A fully convolutional U-Net for grids of any size."""
+    """A small U-Net that segments moving pixels from flow and color residuals. It takes inputs of any size."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -36,20 +37,22 @@ class MotionUNet(nn.Module):
         load_strictly(self, *read_state_dict(weights))
         return self.float().eval()
 
-    def forward(self, seen: Int8[Tensor, "B C h w"]) -> Float[Tensor, "B h w"]:
-        """Returns, for each grid point, the log odds that it is dynamic."""
-        levels = [self.into(seen.contiguous(memory_format=torch.channels_last) / cues.INT8_SCALE)]
+    def forward(self, features: Int8[Tensor, "B C h w"]) -> Float[Tensor, "B h w"]:
+        """Predicts the logit that each pixel is moving, from the int8 features of a batch of frames."""
+        levels = [self.into(features.contiguous(memory_format=torch.channels_last) / cues.INT8_SCALE)]
         for down in self.down:
             levels.append(down(levels[-1]))
         x = levels.pop()
-        # a residual that is everywhere comes from camera errors
+
+        # Add global context, because a residual that is everywhere comes from camera errors.
         x = F.relu(x + self.whole(x.mean((2, 3), keepdim=True)))
+
         for up, join, fine in zip(reversed(self.up), reversed(self.join), reversed(levels)):
             x = F.interpolate(up(x), scale_factor=2.0)[..., : fine.shape[2], : fine.shape[3]] + fine
             x = x + join(x)
         return self.out(x)[:, 0]
 
 
-def _layer(before: int, after: int, side: int = 3, stride: int = 1) -> nn.Module:
-    convolution = nn.Conv2d(before, after, side, stride, side // 2, bias=False)
-    return nn.Sequential(convolution, nn.BatchNorm2d(after), nn.ReLU(inplace=True))
+def _layer(in_channels: int, out_channels: int, side: int = 3, stride: int = 1) -> nn.Module:
+    convolution = nn.Conv2d(in_channels, out_channels, side, stride, side // 2, bias=False)
+    return nn.Sequential(convolution, nn.BatchNorm2d(out_channels), nn.ReLU(inplace=True))

@@ -1,8 +1,8 @@
 """Tests whether the instances that motion alone suggested could be static after all.
 
-Flow fails on plain surfaces and at near edges, which does not show that something moves. So an instance moves if reliable
-flow says so, or if no static depth explains its colors in the frames around. Colors alone cannot refute reliable flow: they
-miss a motion of less than a pixel.
+Flow fails on plain surfaces and at near edges, which does not show that something moves. So an instance moves if
+reliable flow says so, or if no static depth explains its colors in the frames around. Colors alone cannot refute
+reliable flow: they miss a motion of less than a pixel.
 """
 
 from collections.abc import Sequence
@@ -23,13 +23,19 @@ GAPS = (1, 3)
 PLANES = np.array((0.01, 0.15, 0.3, 0.5, 0.7, 0.9, 1.1, 1.4, 1.8, 2.3, 3))
 """The inverse depths that are tried besides the triangulated one, as multiples of the frame's median."""
 NOISE, NOISE_OF_CONTRAST = 1.5, 0.05
-"""The tolerance on a static instance's photometric error over that of its flow: gray levels, plus a share of the local contrast."""
+"""The tolerance on a static instance's photometric error over that of its flow: gray levels, plus a share of the local
+contrast."""
 MISMATCH, EXPOSURE = 0.3, 6.0
-"""The cap on the photometric error that poor flow can excuse: a share of the local contrast, plus gray levels for exposure."""
+"""The cap on the photometric error that poor flow can excuse: a share of the local contrast, plus gray levels for
+exposure."""
 MAX_FLOW = 0.08
-"""The largest flow to the farther frames, as a share of the long side. Beyond it, appearance changes too much to compare."""
+"""The largest flow to the farther frames, as a share of the long side.
+
+Beyond it, appearance changes too much to compare.
+"""
 MIN_CONTRAST, FLOW_ERROR_PX = 8.0, 0.2
-"""The least contrast (gray levels across three pixels) and the largest forward-backward error (pixels) of reliable flow."""
+"""The least contrast (gray levels across three pixels) and the largest forward-backward error (pixels) of reliable
+flow."""
 MIN_SHARE = 0.25
 """The share of an instance's area, summed over its frames, that must contradict a static instance for it to move."""
 
@@ -41,56 +47,72 @@ def find_static(
     ids: Int32[np.ndarray, "T h w"],
     by_flow: Bool[np.ndarray, "T h w"],
 ) -> list[int]:
-    """The IDs of the instances that may be static. `by_flow` marks the pixels that seem to move."""
+    """Returns the IDs of the instances that seemed to move, but that a static scene explains after all.
+
+    An instance really moves if reliable flow shows it, or if no static depth explains its colors in nearby frames. Only
+    `frames` are tested. `by_flow` marks the pixels that the motion network considers moving.
+    """
     assert clip.cameras is not None
     views = PosedFrames.of(clip).resize(ids.shape[1:])
     tracks = Tracks(flow, clip.cameras, clip.shape[1:])
     count = int(ids.max()) + 1
     has_cameras = UNRELIABLE.isdisjoint(clip.cameras.flags)
-    shown, contradicted = np.zeros((2, count))
-    for t in (t for t in frames if ids[t].any()):
-        others = tracks.neighbors([t], GAPS)
+    total_area, moving_area = np.zeros((2, count))
+
+    for t in frames:
+        if not ids[t].any():
+            continue
+        neighbors = tracks.neighbors([t], GAPS)
         gray = cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
         contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
-        is_plain = has_cameras & by_flow[t] & _rules_out_static(tracks, others, t, contrast)
-        against = is_plain - 0.5, *_excess(views, tracks, others, t, contrast)
-        areas, *sums = (np.bincount(ids[t].ravel(), one, count) for one in (None, *map(np.ravel, against)))
-        shown += areas
-        contradicted += areas * (np.max(sums, 0) > 0)
-    return [k for k in range(1, count) if contradicted[k] < MIN_SHARE * shown[k]]
+
+        # A frame shows motion if any kind of evidence is positive in sum over the instance.
+        flow_shows_motion = has_cameras & by_flow[t] & _rules_out_static(tracks, neighbors, t, contrast)
+        evidence = flow_shows_motion - 0.5, *_excess(views, tracks, neighbors, t, contrast)
+        areas = np.bincount(ids[t].ravel(), minlength=count)
+        sums = [np.bincount(ids[t].ravel(), values.ravel(), count) for values in evidence]
+        total_area += areas
+        moving_area += areas * (np.max(sums, 0) > 0)
+    return [k for k in range(1, count) if moving_area[k] < MIN_SHARE * total_area[k]]
 
 
-def _rules_out_static(tracks: Tracks, others: Neighbors, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
-    """True where flow is reliable, and misses a static point of any depth by more than its error."""
-    cycle_px = tracks.cycle_error([t], others)[0].amax(0).numpy()
-    miss_px = length(others.ends - others.project(others.triangulated().clamp(min=0)))[0].amax((0, 1)).numpy()
-    return (
-        (cv2.blur(contrast, (WINDOW, WINDOW)) > MIN_CONTRAST) & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
-    )
+def _rules_out_static(tracks: Tracks, neighbors: Neighbors, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
+    """Marks the pixels whose optical flow is reliable, and fits no static point at any depth."""
+    cycle_px = tracks.cycle_error([t], neighbors)[0].amax(0).numpy()
+    miss_px = length(neighbors.ends - neighbors.project(neighbors.triangulated().clamp(min=0)))[0].amax((0, 1)).numpy()
+    is_textured = cv2.blur(contrast, (WINDOW, WINDOW)) > MIN_CONTRAST
+    return is_textured & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
 
 
 def _excess(
-    views: PosedFrames, tracks: Tracks, others: Neighbors, t: int, contrast: Map
+    views: PosedFrames, tracks: Tracks, neighbors: Neighbors, t: int, contrast: Map
 ) -> Float32[np.ndarray, "G h w"]:
-    """For each gap, the photometric error of the best static depth beyond that of the flow and the noise, in gray levels."""
-    by_flow = others.triangulated()[0].numpy().clip(1e-6)
-    depths = [by_flow]
+    """Measures how much worse the best static depth explains frame t's colors than the optical flow does.
+
+    Returns one map for each frame distance in `GAPS`, in gray levels beyond the noise. Positive values indicate motion.
+    """
+    by_flow = neighbors.triangulated()[0].numpy().clip(1e-6)
+    inverse_depths = [by_flow]
     if np.ptp(views.world_from_cam[:, :3, 3], axis=0).any():
-        depths += [np.full_like(by_flow, share * np.median(by_flow)) for share in PLANES]
+        inverse_depths += [np.full_like(by_flow, share * np.median(by_flow)) for share in PLANES]
 
     def cost(other: int, at: warping.Coordinates) -> Map:
         return cv2.blur(np.minimum(views.compare_colors(t, other, at), MAX_DIFFERENCE), (WINDOW, WINDOW))
 
     def static_cost(other: int, inverse_depth: Map) -> Map:
-        at, there = views.project(-np.log(inverse_depth), t, other)
-        return np.where(np.isnan(there), MAX_DIFFERENCE, cost(other, at))
+        at, projected_log_z = views.project(-np.log(inverse_depth), t, other)
+        return np.where(np.isnan(projected_log_z), MAX_DIFFERENCE, cost(other, at))
 
     excess = []
-    for frames, ends in zip(others.frames[0].T.tolist(), others.ends[0].numpy().swapaxes(0, 1)):
+    for frames, ends in zip(neighbors.frames[0].T.tolist(), neighbors.ends[0].numpy().swapaxes(0, 1)):
         # The better side counts: what is occluded on one side shows on the other.
-        flowing = np.min([cost(other, (u, v)) for other, (u, v) in zip(frames, ends)], 0)
-        static = np.min([static_cost(other, one) for other in frames for one in depths], 0)
-        allowed = np.minimum(flowing, MISMATCH * cv2.blur(contrast, (WINDOW, WINDOW)) + EXPOSURE)
-        excess.append(np.where(static < MAX_DIFFERENCE, static - allowed - NOISE - NOISE_OF_CONTRAST * contrast, 0))
-    excess[-1] *= length(others.ends[0, :, -1] - tracks.pixels).amax(0).numpy() < MAX_FLOW * max(views.size)
+        flow_error = np.min([cost(other, (u, v)) for other, (u, v) in zip(frames, ends)], 0)
+        static_error = np.min([static_cost(other, d) for other in frames for d in inverse_depths], 0)
+        allowed = np.minimum(flow_error, MISMATCH * cv2.blur(contrast, (WINDOW, WINDOW)) + EXPOSURE)
+        excess.append(
+            np.where(static_error < MAX_DIFFERENCE, static_error - allowed - NOISE - NOISE_OF_CONTRAST * contrast, 0)
+        )
+
+    # Ignore the farthest frames where the flow is so large that the appearance changes.
+    excess[-1] *= length(neighbors.ends[0, :, -1] - tracks.pixels).amax(0).numpy() < MAX_FLOW * max(views.size)
     return np.stack(excess).astype(np.float32)

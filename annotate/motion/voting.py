@@ -1,4 +1,4 @@
-"""Decides over its whole track whether an instance moves: enough of its pixels must seem to, and at some time really travel."""
+"""Decides whether an instance moves: enough of its pixels must seem to, and at some time it must really travel."""
 
 from itertools import pairwise
 
@@ -16,10 +16,16 @@ from ..flow.pairs import PairFlows
 MOVING_SHARE = 0.35
 """The share of an instance's pixels that must seem to move for the instance to move."""
 WINDOW = 8
-"""The radius, in frames, of the window over which an instance is judged. It stays dynamic through a pause twice as long."""
+"""The radius, in frames, of the window over which an instance is judged.
+
+It stays dynamic through a pause twice as long.
+"""
 MAX_DRIFT = 0.25
-"""An instance follows the camera if its offset from it changes by less than this share of its distance and of the camera's travel.
-A static object does so only if it is four times as far as the depth network says."""
+"""An instance follows the camera if its offset from it changes by less than this share of its distance and of the
+camera's travel.
+
+A static object does so only if it is four times as far as the depth network says.
+"""
 NUM_PIXELS = 60 * 80
 """The approximate size of the grid on which speed is measured."""
 
@@ -28,10 +34,11 @@ Maps = Float32[np.ndarray, "T h w"]
 
 
 class Vote:
-    """Decides for the instances of one clip, on the grid of `flow`.
+    """Decides in which frames each instance of a clip moves, by a vote of its pixels at the resolution of `flow`.
 
-    `still_px` is per `KEY_STRIDE` frames, at the size of `pairs`. `nearness` is a network's inverse depth with a median of 1;
-    it is 0 where it is not known, or cannot be compared with the cameras.
+    `still_px` is the speed below which an instance is static, in pixels of `pairs` per `KEY_STRIDE` frames. `nearness`
+    is a network's inverse depth with a median of 1. It is 0 where it is unknown, or cannot be compared with the
+    cameras.
     """
 
     def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, still_px: float) -> None:
@@ -45,61 +52,76 @@ class Vote:
         self._still_px = still_px
 
     def __call__(self, ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, "T N"]:
-        """For each frame and each ID from 0 to `count`, whether that instance moves."""
+        """Returns, for each frame and each ID from 0 to `count`, whether that instance moves."""
         if not count:
             return np.zeros((len(ids), 1), bool)
-        unit = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
-        is_fast = warping.resized_mask(self._speed(unit) > self._still_px, probability.shape[1:])
-        seems, travels = (
+
+        scene_depth = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
+        is_fast = warping.resized_mask(self._speed(scene_depth) > self._still_px, probability.shape[1:])
+        seems_to_move, travels = (
             ndimage.convolve1d(_margins(ids, count, votes), np.ones(2 * WINDOW + 1), 0, mode="constant") > 0
             for votes in (probability, probability * is_fast)
         )
-        moves = seems & travels.any(0)
+        moves = seems_to_move & travels.any(0)
         moves[:, 0] = False
-        for k, of_instance in enumerate(moves.T[1:], 1):
-            of_instance |= self._follows_camera(ids == k, unit)
-            for last, following in pairwise(np.flatnonzero(of_instance)):
-                of_instance[last:following] |= following - last <= 2 * WINDOW
+
+        # Add the instances that travel with the camera, and bridge short pauses.
+        for k, is_moving in enumerate(moves.T[1:], 1):
+            is_moving |= self._follows_camera(ids == k, scene_depth)
+            for last, following in pairwise(np.flatnonzero(is_moving)):
+                is_moving[last:following] |= following - last <= 2 * WINDOW
         return moves
 
-    def _follows_camera(self, masks: Bool[np.ndarray, "T h w"], unit: float) -> bool:
-        """Whether an instance keeps its size and direction while the camera travels. To flow it looks infinitely far."""
-        if not masks.any() or not (nearness := np.median(self._nearness[masks])):
+    def _follows_camera(self, masks: Bool[np.ndarray, "T h w"], scene_depth: float) -> bool:
+        """Returns whether an instance travels along with the camera, as a car ahead does.
+
+        Such an instance keeps its apparent size and direction, so by flow alone it looks static and infinitely far.
+        """
+        if not masks.any():
             return False
+        nearness = np.median(self._nearness[masks])
+        if not nearness:
+            return False
+
         frames = np.flatnonzero(masks.any((1, 2)))
-        distance = unit / nearness
+        distance = scene_depth / nearness
         poses = self._poses[frames]
         intrinsics = self._intrinsics_at(masks.shape[1:])[frames]
         sizes = np.sqrt(masks.sum((1, 2))[frames]) / intrinsics[:, 0]
         centers = np.array([np.argwhere(masks[t]).mean(0)[::-1] for t in frames]) + camera.CENTER
+
+        # The instance's offset from the camera in each frame, relative to its usual distance.
         offsets = np.einsum(
             "fab,fb,f->fa", poses[:, :3, :3], camera.rays(centers, intrinsics), np.median(sizes) / sizes
         )
         drift, travel = (np.linalg.norm(np.ptp(path, axis=0)) for path in (offsets, poses[:, :3, 3] / distance))
         return bool(travel > MAX_DRIFT and drift < MAX_DRIFT * min(travel, 1))
 
-    def _speed(self, unit: float) -> Maps:
-        """The residual flow of each pixel over `WINDOW` frames, in the unit of `still_px`.
+    def _speed(self, scene_depth: float) -> Maps:
+        """Measures how fast each pixel departs from the rigid flow, in pixels per `KEY_STRIDE` frames.
 
-        It is the larger of the residuals at infinity and at the depth `unit`: small only if camera and pixel stay in place.
+        Pixels are tracked over `WINDOW` frames. The result is the larger of the residuals at infinity and at
+        `scene_depth`, so it is small only if both the camera and the point stay in place.
         """
         size = warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS)
         poses = self._poses
         flow = warping.reduced(self._flow, size)
         intrinsics = self._intrinsics_at(size).astype(np.float32)
         grid = warping.pixel_grid(size)
+
         speed = np.zeros((len(poses), *size), np.float32)
         for t in range(len(poses)):
             sign = 1 if 2 * t < len(poses) - 1 else -1
             at = grid
             other = int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
-            for here in range(t, other, sign):
-                at = warping.moved(flow, here, sign, at)
+            for frame in range(t, other, sign):
+                at = warping.moved(flow, frame, sign, at)
+
             other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)
             rotated = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t]) @ other_from_t[:3, :3].T
-            for p_cam in (rotated, rotated + other_from_t[:3, 3] / unit):
-                miss = camera.project(p_cam, intrinsics[other], NEAR_Z) - camera.CENTER - np.dstack(at)
-                speed[t] = np.maximum(speed[t], np.hypot(miss[..., 0], miss[..., 1]) / abs(other - t))
+            for p_cam in (rotated, rotated + other_from_t[:3, 3] / scene_depth):
+                residual = camera.project(p_cam, intrinsics[other], NEAR_Z) - camera.CENTER - np.dstack(at)
+                speed[t] = np.maximum(speed[t], np.hypot(residual[..., 0], residual[..., 1]) / abs(other - t))
         return speed * (KEY_STRIDE * max(self._pairs.size) / max(size))
 
     def _intrinsics_at(self, size: tuple[int, ...]) -> Float64[np.ndarray, "T 4"]:
@@ -107,10 +129,12 @@ class Vote:
 
 
 def seem_to_move(ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, " N"]:
-    """For each ID from 0 to `count`, whether enough pixels of its whole track seem to move, however short the distance."""
+    """Returns, for each ID from 0 to `count`, whether enough pixels of its track seem to move, however little."""
     return np.r_[False, _margins(ids, count, probability).sum(0)[1:] > 0]
 
 
 def _margins(ids: Ids, count: int, votes: Maps) -> Float64[np.ndarray, "T N"]:
-    """By how many pixels the votes of each instance exceed `MOVING_SHARE` of its area, in each frame."""
-    return np.stack([np.bincount(one.ravel(), vote.ravel() - MOVING_SHARE, count + 1) for one, vote in zip(ids, votes)])
+    """Returns, by frame and ID, by how many pixels an instance's votes exceed `MOVING_SHARE` of its area."""
+    return np.stack(
+        [np.bincount(frame_ids.ravel(), vote.ravel() - MOVING_SHARE, count + 1) for frame_ids, vote in zip(ids, votes)]
+    )
