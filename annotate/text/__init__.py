@@ -1,1 +1,1 @@
-"""Captions, and embeddings that can be searched with text. If such a model fails on a clip, the clip only lacks that label."""
+"""Computes captions and searchable embeddings. If such a model fails on a clip, the clip only lacks that label."""

@@ -1,4 +1,4 @@
-"""What captions and embeddings share: a model looks at a few frames, and the clip is kept if it fails on them."""
+"""The common base of caption and embedding models, which see a few frames. A clip is kept even if they fail on it."""
 
 import logging
 from abc import abstractmethod
@@ -37,7 +37,7 @@ LICENCES = {
 
 
 class Off(Annotator):
-    """Turns this step off."""
+    """Turns captions or embeddings off. A recipe selects it with `kind: none`."""
 
     skip_smoke_test: ClassVar[bool] = True
 
@@ -64,7 +64,7 @@ class Describer(Annotator):
 
     @abstractmethod
     def model_name(self) -> str:
-        """The name of the model, as the options give it."""
+        """Returns the name of the model, as the options give it."""
 
     @abstractmethod
     def load_model(self) -> Describe:
@@ -72,25 +72,31 @@ class Describer(Annotator):
 
     @abstractmethod
     def failed(self) -> dict[str, Any]:
-        """The empty labels of a clip on which the model failed."""
+        """Returns the empty labels for a clip on which the model failed."""
 
     def terms(self) -> str:
         return self.weights_licence or LICENCES.get(self.model_name(), "unknown")
 
     def frames_of(self, clip: AnnotatedClip) -> Frames:
-        """The middle frames of equal parts of the clip."""
+        """Divides the clip into `frames` equal parts, and returns the middle frame of each."""
         count = min(self.frames, len(clip.rgb))
         return clip.rgb[(2 * np.arange(count) + 1) * len(clip.rgb) // (2 * count)]
 
     def downloads(self) -> tuple[Network, ...]:
-        """What `load_model` downloads from the hub."""
+        """Lists the weights that `load_model` downloads from the Hugging Face Hub."""
         return ()
 
     def weights_bytes(self) -> int:
-        """The size of the weights that `load_model` loads, from the hub or from a folder; 0 for a server."""
-        for network in self.downloads():
-            return size_at(path) if (path := find(network)) else network.num_bytes or UNKNOWN_BYTES
-        return size_at(folder) if (folder := Path(self.model_name())).is_dir() else 0
+        """Returns the size of the model's weights: an estimate until they are downloaded, and 0 for a server."""
+        downloads = self.downloads()
+        if not downloads:
+            folder = Path(self.model_name())
+            return size_at(folder) if folder.is_dir() else 0
+
+        path = find(downloads[0])
+        if path:
+            return size_at(path)
+        return downloads[0].num_bytes or UNKNOWN_BYTES
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         options = {name: value for name, value in self.label_options().items() if name not in self.incidental}
@@ -98,6 +104,10 @@ class Describer(Annotator):
         return tuple(replace(stage, options=options, networks=self.downloads()) for stage in super().stages(key))
 
     def load(self) -> Annotate:
+        """Loads the caption or embedding model, and returns a function that labels a clip with it.
+
+        If the model fails on a clip, that function logs a warning and returns an empty label.
+        """
         (label,) = self.provides
         try:
             describe = self.load_model()

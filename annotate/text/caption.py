@@ -1,4 +1,4 @@
-"""What all captioners share: the prompt, and how an answer becomes a caption."""
+"""The common base of captioners: the prompt, and the cleanup of a model's answer."""
 
 import re
 from abc import abstractmethod
@@ -15,7 +15,7 @@ Answer = Callable[[Frames], tuple[str, bool]]
 
 
 class Captioner(Describer):
-    """The base class of captioners. They are not called for a clip that has a caption."""
+    """The base class of models that caption a clip from a few frames. Clips that have a caption are skipped."""
 
     provides: ClassVar = ("caption",)
 
@@ -35,6 +35,7 @@ class Captioner(Describer):
         return {"caption": "", "caption_source": ""}
 
     def load_model(self) -> Describe:
+        """Loads the captioner, and returns a function from frames to a cleaned caption and the name of its source."""
         answer = self.load_answer()
 
         def describe(frames: Frames) -> dict[str, Any]:
@@ -49,7 +50,10 @@ class Captioner(Describer):
 
 
 def _as_caption(answer: str, is_cut_off: bool) -> str:
-    """One line of valid Unicode, without the reasoning that some models write first."""
+    """Turns a model's answer into one line of valid Unicode, without the reasoning that some models write first.
+
+    An answer that was cut off ends after its last complete sentence, if it has one.
+    """
     answer = re.sub(r"(?s)^\s*<think>.*?(</think>|$)", "", answer.encode(errors="replace").decode())
     text = " ".join(answer.split())
     sentences = re.match(r".*[.!?](?= |$)", text) if is_cut_off else None

@@ -1,4 +1,4 @@
-"""One embedding for each clip, in a space that it shares with text. It serves search and the detection of duplicates."""
+"""Embeds each clip in a joint image-text space, for search and for the detection of duplicates."""
 
 from typing import Any, ClassVar, Literal
 
@@ -44,7 +44,10 @@ class Embedding(Describer):
 
 
 class Encoder:
-    """The loaded model. Raises InputError if it cannot be loaded, or does not embed both images and text."""
+    """Embeds frames and text in one space, with an image-text model such as SigLIP or CLIP.
+
+    The constructor raises InputError if the model cannot be loaded, or does not embed both images and text.
+    """
 
     def __init__(self, config: Embedding) -> None:
         from transformers import AutoModel, AutoProcessor
@@ -66,18 +69,19 @@ class Encoder:
         return self._embed(self._net.get_image_features, inputs)
 
     def of_text(self, text: str) -> Vector:
-        """The embedding of a text. It is lower-cased and padded to full length, as SigLIP was trained; CLIP ignores both."""
+        """Embeds a text. It is lower-cased and padded to full length, as in SigLIP's training; CLIP ignores both."""
         length = self._net.config.text_config.max_position_embeddings
         padded = {"padding": "max_length", "max_length": length, "truncation": True}
         inputs = self._processor(text=[text.lower()], return_tensors="pt", **padded)
         return self._embed(self._net.get_text_features, inputs)
 
-    def _embed(self, features_of: Any, inputs: Any) -> Vector:
+    def _embed(self, encode: Any, inputs: Any) -> Vector:
+        """Runs the image or text encoder on a batch, and averages the normalized embeddings into one unit vector."""
         import torch
         from torch.nn.functional import normalize
 
         with in_network(), torch.inference_mode():
-            output = features_of(**inputs.to(self._device))
+            output = encode(**inputs.to(self._device))
         features = getattr(output, "pooler_output", output)  # transformers 4 returns the tensor itself
         if not features.isfinite().all():
             raise InputError("the embedding is not finite; try another embedding.model")

@@ -1,4 +1,4 @@
-"""Captions by a server with OpenAI's chat interface, such as vLLM, SGLang, Ollama or a hosted model."""
+"""Gets captions from a server with OpenAI's chat interface, such as vLLM, SGLang, Ollama or a hosted model."""
 
 import base64
 import io
@@ -49,6 +49,7 @@ class ServerCaptioner(Captioner):
     @field_validator("url")
     @classmethod
     def _is_plain_address(cls, url: str) -> str:
+        """Rejects a server URL that is not HTTP(S), or that may hold a secret in its credentials or its query."""
         parts = urllib.parse.urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise InputError("expected an address that begins with http:// or https://")
@@ -77,12 +78,14 @@ class _Unavailable(Exception):
 class _BadRequest(InputError):
     """The server refuses something in the request; `answer` may say what."""
 
-    def __init__(self, sentence: str, answer: str = "") -> None:
-        super().__init__(sentence)
+    def __init__(self, message: str, answer: str = "") -> None:
+        super().__init__(message)
         self.answer = answer
 
 
 class _Client:
+    """Requests captions from an OpenAI-compatible chat completions endpoint, with retries."""
+
     def __init__(self, config: ServerCaptioner) -> None:
         self._config = config
         self._url = f"{config.url.rstrip('/')}/chat/completions"
@@ -91,13 +94,17 @@ class _Client:
             raise InputError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")
         self._sampling: dict[str, Any] = {"max_tokens": config.max_tokens, "temperature": 0}
         self._is_down = False
-        """True once `patience_s` has run out. Each clip then gets one attempt until the server is back, so labeling continues."""
+        """True once `patience_s` has run out.
+
+        Each clip then gets one attempt until the server is back, so labeling continues.
+        """
 
     def __call__(self, frames: Frames) -> tuple[str, bool]:
-        """Asks the server for a caption. Raises InputError, which never quotes the API key, if it gives no answer."""
+        """Returns the server's caption, and whether it was cut off. Errors are InputErrors without the API key."""
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
         data = self._complete({"model": self._config.model, "messages": [message]})
+
         try:
             choice = json.loads(data)["choices"][0]
             return (choice["message"]["content"] or "").strip(), choice.get("finish_reason") == "length"
@@ -105,7 +112,11 @@ class _Client:
             raise InputError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
 
     def _complete(self, body: dict[str, Any]) -> bytes:
-        """Posts the request. If the server refuses a field of sampling, this request and all later ones go without it."""
+        """Requests a chat completion, and returns the response body.
+
+        If the server does not support `max_tokens` or `temperature`, this request and all later ones go without that
+        parameter.
+        """
         while True:
             try:
                 return self._post_patiently(json.dumps(body | self._sampling).encode())
@@ -115,18 +126,24 @@ class _Client:
                 ]
                 if not refused or re.search("too large|exceed|context length", error.answer):
                     raise
+
                 del self._sampling[refused[0]]
                 if refused[0] == "max_tokens":
                     self._sampling["max_completion_tokens"] = self._config.max_tokens + REASONING_TOKENS
 
     def _post_patiently(self, body: bytes) -> bytes:
+        """Posts a request, and retries with exponential backoff for up to `patience_s` while the server is unavailable.
+
+        Once that time has run out, later requests get only one attempt until the server is back.
+        """
         deadline = time.monotonic() + (0 if self._is_down else self._config.patience_s)
         wait_s = FIRST_WAIT_S
         while True:
             try:
                 data = self._post(body)
             except _Unavailable as error:
-                if (left_s := deadline - time.monotonic()) <= 0:
+                left_s = deadline - time.monotonic()
+                if left_s <= 0:
                     self._is_down = True
                     raise InputError(f"{self._url}: {error}; check the server, or raise caption.patience_s") from None
                 time.sleep(min(max(wait_s, error.wait_s), left_s))
@@ -136,9 +153,14 @@ class _Client:
                 return data
 
     def _post(self, body: bytes) -> bytes:
+        """Sends one POST request to the caption server, and returns the response body.
+
+        Raises `_Unavailable` if a retry may succeed, `_BadRequest` for HTTP 400 and 422, and otherwise InputError.
+        """
         request = urllib.request.Request(self._url, body, {"Content-Type": "application/json"})
         if self._key:
             request.add_unredirected_header("Authorization", f"Bearer {self._key}")
+
         try:
             with urllib.request.urlopen(request, timeout=self._config.timeout_s) as response:
                 return response.read(MAX_ANSWER_BYTES)
@@ -147,15 +169,17 @@ class _Client:
                 if error.code in (408, 429) or error.code >= 500:
                     raise _Unavailable(f"answered {error.code}", error.headers.get("Retry-After", "")) from None
                 data = error.read(MAX_ANSWER_BYTES)
+
             advice = KEY_VARIABLE if error.code in (401, 403) else "caption.url, caption.model and caption.frames"
-            sentence = f"{self._url}: answered {error.code} {self._excerpt(data)}; check {advice}"
+            message = f"{self._url}: answered {error.code} {self._excerpt(data)}; check {advice}"
             if error.code in (400, 422):
-                raise _BadRequest(sentence, data.decode(errors="replace")) from None
-            raise InputError(sentence) from None
+                raise _BadRequest(message, data.decode(errors="replace")) from None
+            raise InputError(message) from None
         except (OSError, HTTPException) as error:
             raise _Unavailable(f"does not answer ({getattr(error, 'reason', error)})") from None
 
     def _excerpt(self, data: bytes) -> str:
+        """Quotes the beginning of a response for an error message, with the API key masked."""
         text = data.decode(errors="replace")
         return repr((text.replace(self._key, "***") if self._key else text)[:200])
 

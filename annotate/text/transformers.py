@@ -1,4 +1,4 @@
-"""Captions by any image-text-to-text model of the transformers library."""
+"""Writes captions with any image-text-to-text model of the transformers library."""
 
 from typing import Any, ClassVar, Literal
 
@@ -35,6 +35,10 @@ class TransformersCaptioner(Captioner):
 
     @shareable
     def load_answer(self) -> Answer:
+        """Loads the vision-language model, and returns a function that prompts it with a clip's frames.
+
+        That function returns the generated text, and whether `max_tokens` cut it off.
+        """
         import torch
         from PIL import Image
         from transformers import AutoModelForImageTextToText
@@ -55,6 +59,7 @@ class TransformersCaptioner(Captioner):
             has_bos = text.startswith(processor.tokenizer.bos_token or "\0")
             images = [[Image.fromarray(frame) for frame in frames]]
             inputs = processor(text=[text], images=images, add_special_tokens=not has_bos, return_tensors="pt")
+
             with in_network(), torch.inference_mode():
                 (tokens,) = net.generate(**inputs.to(device, dtype), max_new_tokens=self.max_tokens, do_sample=False)
             if not net.config.is_encoder_decoder:
@@ -65,6 +70,7 @@ class TransformersCaptioner(Captioner):
 
 
 def _load_processor(folder: str) -> Any:
+    """Loads the image and text processor of a vision-language model, without running any remote code."""
     from transformers import AutoConfig, AutoProcessor, Idefics3Processor
 
     config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
