@@ -31,42 +31,51 @@ _GPU_FAILURES = {
 
 
 def serve(load, annotate):
-    """`load()` returns the model; `annotate(model, request)` writes its labels. The process ends when standard input does."""
-    say = _claim_output()
+    """Loads a model, and then answers worldreel's labeling requests from standard input until that is closed.
+
+    Args:
+        load: Returns the model. If it raises an error, `serve` reports that and returns the exit code 2.
+        annotate: Is called as `annotate(model, request)`, and writes the labels into the folder `request["out"]`.
+    """
+    send = _claim_output()
     requests = _read_requests()
     try:
         model = load()
     except Exception as error:
-        say(event="fatal", kind=failure_kind(error) or "load", msg=describe(error), trace=traceback.format_exc())
+        send(event="fatal", kind=failure_kind(error) or "load", msg=describe(error), trace=traceback.format_exc())
         return 2
-    say(event="ready")
+    send(event="ready")
+
     while True:
         request = json.loads(requests.get())
-        began = time.monotonic()
+        start_time = time.monotonic()
         try:
             annotate(model, request)
         except Exception as error:
             kind = failure_kind(error) or type(error).__name__
-            say(event="error", id=request["id"], kind=kind, msg=describe(error), trace=traceback.format_exc())
+            send(event="error", id=request["id"], kind=kind, msg=describe(error), trace=traceback.format_exc())
         else:
             with contextlib.suppress(KeyError, AttributeError):  # not every model uses torch
                 sys.modules["torch"].cuda.empty_cache()  # the next stage needs the memory, and runs in another process
-            say(event="done", id=request["id"], wall_s=time.monotonic() - began)
+            send(event="done", id=request["id"], wall_s=time.monotonic() - start_time)
 
 
 def _claim_output():
-    """A function that writes messages to standard output. Whatever else the process prints goes to standard error."""
+    """Reserves stdout for JSON messages, and returns a function that sends one. All other output goes to stderr."""
     output = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)
 
-    def say(**message):
+    def send(**message):
         print(json.dumps(message), file=output, flush=True)
 
-    return say
+    return send
 
 
 def _read_requests():
-    """A queue that a thread fills. When worldreel dies, standard input ends and this process exits, even within a clip."""
+    """Starts a thread that reads request lines from stdin, and returns the queue that it fills.
+
+    When worldreel dies, stdin ends and the thread exits this process, even in the middle of a clip.
+    """
     requests = queue.Queue()
 
     def read():

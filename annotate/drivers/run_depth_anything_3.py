@@ -1,4 +1,4 @@
-"""Depth and cameras of Depth Anything 3, in an environment that has its package: `python run_depth_anything_3.py [HUB_ID]`."""
+"""Runs Depth Anything 3 in its own environment: `python run_depth_anything_3.py [HUB_ID]`."""
 
 # pyright: reportMissingImports=false
 import pathlib
@@ -17,9 +17,11 @@ def load():
 
 
 def annotate(model, request):
+    """Runs Depth Anything 3 on a request's frames, and saves their depth and any cameras to `labels.npz`."""
     images = sorted(map(str, pathlib.Path(request["image_dir"]).glob("*.png")))
     prediction = model.inference(images)
-    # 1 for the nested models; others give 0, or an empty dictionary
+
+    # `is_metric` is 1 for the nested models. Others give 0, or an empty dictionary.
     labels = {"z": prediction.depth, "metric": bool(getattr(prediction, "is_metric", False))}
     if prediction.extrinsics is not None:  # cam_from_world, 3x4; models for single images have none
         cam_from_world = np.tile(np.eye(4), (len(images), 1, 1))

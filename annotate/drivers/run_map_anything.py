@@ -1,4 +1,4 @@
-"""Metric depth and cameras of MapAnything, in an environment that has its package: `python run_map_anything.py [HUB_ID]`."""
+"""Runs MapAnything in its own environment: `python run_map_anything.py [HUB_ID]`."""
 
 # pyright: reportMissingImports=false
 import pathlib
@@ -17,6 +17,7 @@ def load():
 
 
 def annotate(model, request):
+    """Runs MapAnything on a request's frames, and saves their metric depth and cameras to `labels.npz`."""
     from mapanything.utils.image import load_images
     from PIL import Image
 
@@ -42,7 +43,7 @@ def annotate(model, request):
 
 
 def _crop(frame_size, map_size):
-    """The part of a frame that `load_images` keeps: it resizes the frame to cover the maps, and cuts out the middle."""
+    """Returns the box of a frame that `load_images` keeps, which resizes it to cover the maps and crops the center."""
     resized = np.floor(frame_size * (max(map_size / frame_size) + 1e-8))
     corner = (resized - map_size) // 2
     return np.concatenate((corner, corner + map_size)) * np.tile(frame_size / resized, 2)

@@ -16,6 +16,7 @@ FIXED = (
 
 
 def load():
+    """Builds the ViPE pipeline from the preset and the overrides on the command line, and loads its networks."""
     import torch
     from vipe.config import parse_typed_config
 
@@ -55,6 +56,7 @@ def _fit_buffer(slam, num_frames):
 
 
 def annotate(pipeline, request):
+    """Runs ViPE on a request's folder of frames. ViPE writes its results into the request's output folder."""
     from vipe.streams.base import ProcessedVideoStream
     from vipe.streams.frame_dir_stream import FrameDirStream
 
@@ -66,6 +68,7 @@ def annotate(pipeline, request):
     image_dir = pathlib.Path(request["image_dir"])
     if not any(override.lstrip("+").startswith("pipeline.slam.buffer=") for override in sys.argv[2:]):
         _fit_buffer(pipeline.slam_cfg, len(list(image_dir.glob("*.png"))))
+
     frames = Frames(image_dir, name=request["id"])
     pipeline.run(ProcessedVideoStream(frames, []).cache(desc="frames"))
 

@@ -1,1 +1,1 @@
-"""Runs external models, each in its own Python environment. The scripts that run on their side are in `annotate.drivers`."""
+"""Runs external models, each in its own Python environment. Their scripts are in `annotate.drivers`."""

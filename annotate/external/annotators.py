@@ -44,11 +44,14 @@ _READ_WITH = {
 }
 """The optional arrays. Each is read only if the script also wrote one of the arrays that are listed for it."""
 _SCRIPT_REVISIONS = {"depth_anything_3": 1}
-"""How often the labels of a script that comes with worldreel have changed. It raises the version of only that script's stage."""
+"""How often the labels of a script that comes with worldreel have changed.
+
+It raises the version of only that script's stage.
+"""
 
 
 class _ExternalModel(Annotator):
-    """The options of all external models."""
+    """The base class of annotators whose model runs as a subprocess in its own Python environment."""
 
     scores: ClassVar = ()
     supports_smoke_test: ClassVar[bool] = False
@@ -67,12 +70,12 @@ class _ExternalModel(Annotator):
         return self.weights_licence
 
     def name(self) -> str:
-        """The name of the model's script, which messages and labels show."""
+        """Returns the name of the model's script, which messages and labels show."""
         return Path(next((part for part in self.command if part.endswith(".py")), self.command[0])).stem
 
     @shareable
     def start_model(self) -> _Model:
-        """Raises InputError if the script cannot load its model."""
+        """Starts the script, and returns a function that runs it on a clip. Raises InputError if it cannot load."""
         from .process import ModelProcess
 
         return partial(_run, ModelProcess([drivers.SCRIPTS.get(part, part) for part in self.command], self.name()))
@@ -85,15 +88,18 @@ class External(_ExternalModel):
     provides: ClassVar = tuple(_MAIN_ARRAYS)
 
     def stages(self, key: str) -> tuple[Stage, ...]:
-        chosen = "raw_depth" if key == "depth" else key
-        offers = tuple(label for label in self.provides if label != chosen)
-        load = partial(self.load, _MAIN_ARRAYS[chosen])
+        """Returns a labeling stage that must produce depth or cameras (`key`), and may produce the other labels too."""
+        required_label = "raw_depth" if key == "depth" else key
+        offers = tuple(label for label in self.provides if label != required_label)
+        load = partial(self.load, _MAIN_ARRAYS[required_label])
         version = self.version + _SCRIPT_REVISIONS.get(self.name().removeprefix("run_"), 0)
         stages = super().stages(key)
-        return tuple(replace(stage, load=load, provides=(chosen,), offers=offers, version=version) for stage in stages)
+        return tuple(
+            replace(stage, load=load, provides=(required_label,), offers=offers, version=version) for stage in stages
+        )
 
     def load(self, needed: str | None = None) -> Annotate:
-        """Starts the script, whose answers must all have the array `needed`. Raises InputError if it cannot load its model."""
+        """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
         return _Labeler(self.start_model(), self.name(), self.timeout_s, needed)
 
 
@@ -101,16 +107,19 @@ class ExternalFlow(_ExternalModel):
     """Gets optical flow from a model that runs in its own Python environment."""
 
     def load(self) -> FlowModel:
-        """Raises InputError if the script cannot load its model."""
+        """Starts the script. Raises InputError if it cannot load its model."""
         return _Flow(self.start_model(), self.name(), self.timeout_s)
 
 
-def _run(process: "ModelProcess", clip: Clip, timeout_s: float | None, more: dict[str, Any]) -> Arrays:
-    """Sends a clip to the script, and returns the arrays of its `labels.npz`. Raises the errors of `ModelProcess.run`."""
+def _run(process: "ModelProcess", clip: Clip, timeout_s: float | None, extra_fields: dict[str, Any]) -> Arrays:
+    """Sends a clip to an external model's process, and returns the arrays of the `labels.npz` that it writes.
+
+    Raises InputError if that file cannot be read, and passes on the errors of `ModelProcess.run`.
+    """
     with files.scratch_folder() as folder:
-        out = process.run(clip, Path(folder), timeout_s, **more)
+        output_folder = process.run(clip, Path(folder), timeout_s, **extra_fields)
         try:
-            with np.load(out / "labels.npz", allow_pickle=False) as file:
+            with np.load(output_folder / "labels.npz", allow_pickle=False) as file:
                 return dict(file)
         except (OSError, ValueError, zipfile.BadZipFile) as error:
             raise InputError(f"{clip.id}: {process.name} wrote no labels.npz that can be read ({error})") from None
@@ -118,13 +127,17 @@ def _run(process: "ModelProcess", clip: Clip, timeout_s: float | None, more: dic
 
 def _warn_of_unread(source: str, names: list[str]) -> None:
     if names:
-        found = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
-        report_unread(f"{found}; docs/external-models.md lists the accepted array names and their requirements")
+        problem = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
+        report_unread(f"{problem}; docs/external-models.md lists the accepted array names and their requirements")
 
 
 @dataclass
 class _Labeler:
-    """Turns the arrays of a script into labels. It runs in the worker, also where several workers share the script."""
+    """Runs an external model on a clip, and converts the arrays that it wrote to labels.
+
+    The conversion runs in each worker, even if several workers share the model. `needed` names an array that must be
+    present.
+    """
 
     model: _Model
     source: str
@@ -132,27 +145,30 @@ class _Labeler:
     needed: str | None
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        frames = Clip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
-        arrays = self.model(frames, self.timeout_s, {})
+        unlabeled_clip = Clip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
+        arrays = self.model(unlabeled_clip, self.timeout_s, {})
         if self.needed is not None and self.needed not in arrays:
             raise InputError(f"{clip.id}: {self.source} wrote {', '.join(arrays) or 'nothing'}, expected {self.needed}")
-        read = {*_MAIN_ARRAYS.values(), *(name for name, others in _READ_WITH.items() if arrays.keys() & others)}
-        _warn_of_unread(self.source, [name for name in arrays if name not in read])
-        answer = _Answer(clip, arrays, self.source)
-        raw_depth = answer.depth() if "z" in arrays else None
-        instances = answer.instances() if "instances" in arrays else None
+
+        used_names = set(_MAIN_ARRAYS.values())
+        used_names.update(name for name, others in _READ_WITH.items() if arrays.keys() & others)
+        _warn_of_unread(self.source, [name for name in arrays if name not in used_names])
+
+        output = _Answer(clip, arrays, self.source)
+        raw_depth = output.depth() if "z" in arrays else None
+        instances = output.instances() if "instances" in arrays else None
         return Labels(
             raw_depth=raw_depth,
-            cameras=answer.cameras() if "world_from_cam" in arrays else None,
+            cameras=output.cameras() if "world_from_cam" in arrays else None,
             instances=instances,
-            dynamic=answer.dynamic(instances) if "dynamic" in arrays else None,
-            raw_scene_flow=answer.scene_flow(raw_depth) if "scene_flow" in arrays else None,
+            dynamic=output.dynamic(instances) if "dynamic" in arrays else None,
+            raw_scene_flow=output.scene_flow(raw_depth) if "scene_flow" in arrays else None,
         )
 
 
 @dataclass
 class _Answer:
-    """The arrays of a script as labels of the whole frames. Its methods raise InputError for arrays of a wrong shape."""
+    """Converts an external model's arrays to labels at the clip's resolution. Wrong shapes raise InputError."""
 
     clip: Clip
     arrays: Arrays
@@ -164,11 +180,14 @@ class _Answer:
         return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
 
     def cameras(self) -> Cameras:
+        """Returns the model's cameras, with poses relative to the first one and intrinsics in the clip's pixels."""
         from ...shared.camera import world_from_cam
 
-        frames = len(self.clip.rgb)
-        poses = self._array("world_from_cam", (frames, 4, 4))
-        intrinsics = self._array("intrinsics", (frames, 4))
+        num_frames = len(self.clip.rgb)
+        poses = self._array("world_from_cam", (num_frames, 4, 4))
+        intrinsics = self._array("intrinsics", (num_frames, 4))
+
+        # With depth, the model's intrinsics refer to its depth maps, which may be resized and cropped.
         if "z" in self.arrays:
             corner, size = self._crop()
             intrinsics = intrinsics * np.tile(size / self.arrays["z"].shape[:0:-1], 2) + (0, 0, *corner)
@@ -191,9 +210,11 @@ class _Answer:
         return Dynamic(mask=self._maps("dynamic") > 0, instances=instances, sky=self._sky(), source=self.source)
 
     def scene_flow(self, depth: RawDepth | None) -> RawSceneFlow:
+        """Returns the external model's scene flow in each frame's camera axes, with the depth that gives its scale."""
         if depth is None:
             raise self._wrong("scene_flow without z", "both, because the depth gives the unit")
-        vectors = self._maps("scene_flow", of_steps=True).astype(np.float32)
+
+        vectors = self._maps("scene_flow", is_scene_flow=True).astype(np.float32)
         valid = np.isfinite(vectors).all(-1) & depth.valid[:-1]
         vectors[~valid] = 0
         if "world_from_cam" in self.arrays:
@@ -208,7 +229,7 @@ class _Answer:
         return self._maps("sky") > 0 if "sky" in self.arrays else None
 
     def _crop(self) -> tuple[Float64[np.ndarray, " 2"], Float64[np.ndarray, " 2"]]:
-        """The top left corner and the size of the part of a frame that the maps cover, as x and y in pixels of the frame."""
+        """Returns the top left corner and the size, as (x, y) pixels, of the image region that the model saw."""
         if "crop" not in self.arrays:
             return np.zeros(2), np.array(self.clip.shape[:0:-1], np.float64)
         corner, end = self._array("crop", (4,)).reshape(2, 2)
@@ -216,15 +237,20 @@ class _Answer:
             raise self._wrong(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
         return corner, end - corner
 
-    def _maps(self, name: str, *, of_steps: bool = False) -> np.ndarray:
-        """An array resized to the frames by the nearest pixel; 0 outside the crop. `of_steps`: 3-D vectors to the next frame."""
+    def _maps(self, name: str, *, is_scene_flow: bool = False) -> np.ndarray:
+        """Resizes the model's per-frame array `name` to the clip's resolution, by nearest neighbor.
+
+        Pixels outside the model's crop are 0. With `is_scene_flow`, the array holds 3-D vectors for all frames but the
+        last.
+        """
         maps = self.arrays[name]
         frames, height, width = self.clip.shape
-        count, channels = (frames - 1, (3,)) if of_steps else (frames, ())
+        count, channels = (frames - 1, (3,)) if is_scene_flow else (frames, ())
         if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:
             raise self._wrong(
-                f"{name} of shape {maps.shape}", f"{count} maps of 3-D vectors" if of_steps else f"{count} maps"
+                f"{name} of shape {maps.shape}", f"{count} maps of 3-D vectors" if is_scene_flow else f"{count} maps"
             )
+
         (left, top), (crop_width, crop_height) = self._crop()
         rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)
         columns = np.floor((np.arange(width) + 0.5 - left) * maps.shape[2] / crop_width).astype(int)
@@ -237,12 +263,14 @@ class _Answer:
             raise self._wrong(f"{name} of shape {array.shape}", f"finite numbers of shape {shape}")
         return array
 
-    def _wrong(self, found: str, expected: str) -> InputError:
-        return InputError(f"{self.clip.id}: {self.source} wrote {found}, expected {expected}")
+    def _wrong(self, actual: str, expected: str) -> InputError:
+        return InputError(f"{self.clip.id}: {self.source} wrote {actual}, expected {expected}")
 
 
 @dataclass
 class _Flow:
+    """Computes the optical flow of frame pairs with a model in another process, and checks the shape of its output."""
+
     model: _Model
     source: str
     timeout_s: float | None
@@ -250,6 +278,7 @@ class _Flow:
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
         clip = Clip(id="pairs", rgb=rgb, fps=1.0, source="pairs", frames=np.arange(len(rgb)))
         labels = self.model(clip, self.timeout_s, {"pairs": pairs.tolist()})
+
         expected = (len(pairs), *rgb.shape[1:3], 2)
         if "flow" not in labels or labels["flow"].shape != expected:
             raise InputError(f"{self.source} wrote {', '.join(labels) or 'nothing'}, expected flow of shape {expected}")

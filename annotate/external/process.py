@@ -1,4 +1,4 @@
-"""The process of an external model: start it, send it clips, start it again after a failure, and end it."""
+"""Manages an external model's process: starts it, sends it clips, restarts it after a failure, and ends it."""
 
 import contextlib
 import json
@@ -70,16 +70,17 @@ class ModelProcess:
     """An external model that keeps running between clips. After any failure, the next clip gets a new process."""
 
     def __init__(self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> None:
-        """`environment` is added to the user's own. Raises InputError if the model does not load."""
+        """Starts the model, with `environment` added to the user's own. Raises InputError if it does not load."""
         self.name = name
         self.command = command
         self._environment = environment or {}
         self._start()
 
-    def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
-        """Sends a clip to the script, and returns the folder of its answer. `more` is added to the request.
+    def run(self, clip: Clip, folder: Path, timeout_s: float | None, **extra_fields: Any) -> Path:
+        """Runs the external model on a clip, and returns the folder into which it wrote its labels.
 
-        Raises ModelError if the model cannot label this clip, and an error of `_RETRIED` if another attempt may succeed.
+        The frames are passed as images in `folder`, and `extra_fields` are added to the request. Raises ModelError if
+        the model cannot label this clip, and an error of `_RETRIED` if another attempt may succeed.
         """
         if not self._process.is_running():
             self.close()
@@ -87,31 +88,43 @@ class ModelProcess:
                 self._start()
             except ModelError as error:  # it has loaded before, and the clip is not at fault
                 raise error.convert(RuntimeError) from None
-        images = folder / "frames"
-        out = folder / "out"
-        if not images.exists():
-            _write_frames(clip, images)
-        shutil.rmtree(out, ignore_errors=True)  # of an attempt that failed
-        out.mkdir()
+
+        image_folder = folder / "frames"
+        output_folder = folder / "out"
+        if not image_folder.exists():
+            _write_frames(clip, image_folder)
+        shutil.rmtree(output_folder, ignore_errors=True)  # of an attempt that failed
+        output_folder.mkdir()
+
         self.num_clips += 1
         release_gpu_memory()  # earlier stages may have left most of the GPU reserved for this process
         try:
-            self._process.send({"id": clip.id, "image_dir": str(images), "out": str(out), "fps": clip.fps, **more})
+            self._process.send(
+                {
+                    "id": clip.id,
+                    "image_dir": str(image_folder),
+                    "out": str(output_folder),
+                    "fps": clip.fps,
+                    **extra_fields,
+                }
+            )
             self._process.wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))
         except ModelError as error:
             self.close()  # even an error that it survived may have left CUDA unusable
             raise error.convert(_RETRIED.get(error.kind), f"{clip.id}: ") from None
-        return out
+        return output_folder
 
     def close(self) -> None:
         """Ends the process and its children, and waits until they are gone."""
         self._close()
 
     def _start(self) -> None:
+        """Starts the external model's process, and waits until it has loaded its weights."""
         self.num_clips = 0
         """How many clips the current process was given."""
         self._process = _Process(self.command, self.name, users_environment() | dict(self._environment))
         self._close = weakref.finalize(self, self._process.close)
+
         try:
             self._process.wait_for("ready", START_SECONDS)
         except ModelError as error:
@@ -120,12 +133,12 @@ class ModelProcess:
 
 
 def users_environment() -> dict[str, str]:
-    """The environment of this process, but a script may import what lies beside it, which `worldreel` forbids its own processes."""
+    """Returns this process's environment without PYTHONSAFEPATH, so that a script can import the files beside it."""
     return {name: value for name, value in os.environ.items() if name != "PYTHONSAFEPATH"}
 
 
 class _Process:
-    """One start of a script. Its standard error goes to a temporary file, whose last lines explain a death."""
+    """A subprocess that exchanges JSON lines. Its stderr goes to a temporary file, whose last lines explain a crash."""
 
     def __init__(self, command: Sequence[str], name: str, environment: dict[str, str]) -> None:
         self._name = name
@@ -149,6 +162,7 @@ class _Process:
                     "model's environment."
                 ),
             ) from None
+
         self._lines: queue.Queue[str | None] = queue.Queue()
         """The lines of the script's standard output; None marks its end."""
         threading.Thread(target=self._read_lines, daemon=True).start()
@@ -163,12 +177,14 @@ class _Process:
             raise self._death() from None
 
     def wait_for(self, event: str, timeout_s: float) -> None:
+        """Waits for the subprocess's next JSON message, and raises ModelError unless it reports `event` in time."""
         try:
             line = self._lines.get(timeout=timeout_s)
         except queue.Empty:
             raise ModelError("timeout", f"{self._name} gave no answer within {timeout_s:g} s and was stopped") from None
         if line is None:
             raise self._death()
+
         try:
             answer = dict(json.loads(line))
         except (TypeError, ValueError):
@@ -177,16 +193,19 @@ class _Process:
             raise self._reported_error(answer)
 
     def _reported_error(self, answer: dict[str, Any]) -> ModelError:
+        """Converts an external model's error message to a ModelError, and recognizes GPU failures by their text."""
         trace = str(answer.get("trace") or "")
         # Users keep their own copy of protocol.py, which may not search the chain of causes.
         errors = [line for line in trace.splitlines() if not line.startswith(" ")]
         kind = str(answer.get("kind", "unknown"))
         if kind not in _RETRIED:
             kind = find_gpu_failure(f"{kind} {answer.get('msg')} {errors}") or kind
+
         happened = _WHAT_HAPPENED.get(kind, f"failed: {kind}")
         return ModelError(kind, f"{self._name} {happened}: {answer.get('msg')}", trace)
 
     def close(self) -> None:
+        """Kills the subprocess and its children, and closes its input and its log file."""
         if self.is_running():
             system.kill_group(self._child.pid)
         self._child.wait()
@@ -203,12 +222,13 @@ class _Process:
         self._lines.put(None)
 
     def _death(self) -> ModelError:
+        """Waits for the subprocess to exit, and returns an error with its exit status and its last lines of output."""
         status = self._child.wait()
         log = self._log.fileno()
-        how = f"signal {signal.Signals(-status).name}" if status < 0 else f"status {status}"
-        end = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES)).decode(errors="replace")
-        output = " / ".join(end.strip().splitlines()[-4:]) or "none"
-        return ModelError("died", f"{self._name} ended with {how}; its last output: {output}", end)
+        cause = f"signal {signal.Signals(-status).name}" if status < 0 else f"status {status}"
+        tail = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES)).decode(errors="replace")
+        output = " / ".join(tail.strip().splitlines()[-4:]) or "none"
+        return ModelError("died", f"{self._name} ended with {cause}; its last output: {output}", tail)
 
 
 def _write_frames(clip: Clip, folder: Path) -> None:

@@ -57,7 +57,10 @@ def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:
 
 
 def _read_intrinsics(paths: vipe.VipeFiles, clip: Clip) -> tuple[Float64[np.ndarray, "T 4"], dict[str, float]]:
-    """Returns pinhole intrinsics, and for a wide-angle lens the score that tells how far they are from it."""
+    """Reads ViPE's intrinsics as pinhole intrinsics, and raises InputError for an implausible focal length.
+
+    Also returns scores, which for a wide-angle lens hold the error of the pinhole approximation.
+    """
     num_frames, height, width = clip.shape
     intrinsics, scores = vipe.to_pinhole(vipe.read_intrinsics(paths, np.arange(num_frames)), (height, width))
 

@@ -39,14 +39,19 @@ def check(python: str, settings: Mapping[str, str]) -> None:
     """Raises InputError, with a remedy, if this interpreter cannot import what ViPE needs for these settings."""
     depth_models = {settings[KEYFRAME_DEPTH], *settings[DENSE_DEPTH].split("_")}
     modules = [*_ALWAYS, *(module for model, module in _OF_DEPTH_MODEL.items() if model in depth_models)]
+
     try:
         probe = [python, "-c", _PROBE, *modules]
-        done = subprocess.run(probe, capture_output=True, errors="replace", env=users_environment())
+        result = subprocess.run(probe, capture_output=True, errors="replace", env=users_environment())
     except OSError as error:
         raise _explain(python, "", str(error.strerror)) from None
-    if done.returncode:
-        failed = next((line for line in reversed(done.stdout.splitlines()) if line in modules), "")
-        raise _explain(python, failed, done.stderr.strip().rpartition("\n")[2] or f"status {done.returncode}")
+
+    # The probe prints each module's name before it imports the module.
+    if result.returncode:
+        failed_module = next((line for line in reversed(result.stdout.splitlines()) if line in modules), "")
+        raise _explain(
+            python, failed_module, result.stderr.strip().rpartition("\n")[2] or f"status {result.returncode}"
+        )
 
 
 def _explain(python: str, module: str, problem: str) -> InputError:

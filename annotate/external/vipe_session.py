@@ -1,4 +1,4 @@
-"""A loaded ViPE. A clip that fails for lack of memory, or in the depth alignment, is tried again with a lighter configuration."""
+"""Runs ViPE on clips, and falls back to a lighter configuration if memory runs out or its depth alignment fails."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -18,7 +18,10 @@ HOST_BYTES_PER_PIXEL = 36
 
 
 class Session:
-    """Holds one process of ViPE. Another configuration needs a new one."""
+    """Labels clips with a ViPE process that keeps running, and retries failed clips with lighter presets.
+
+    The process is restarted when the preset changes, and after `clips_per_process` clips.
+    """
 
     def __init__(
         self,
@@ -27,7 +30,7 @@ class Session:
         timeout_s: float | None,
         clips_per_process: int,
     ) -> None:
-        """`attempts`: commands that start ViPE, and their presets. A clip that the first cannot label goes to the next."""
+        """Starts ViPE. `attempts` maps each command to the name of its preset, in the order in which they are tried."""
         self._attempts = attempts
         self._timeout_s = timeout_s
         self._clips_per_process = clips_per_process
@@ -52,12 +55,12 @@ class Session:
         if command != process.command or process.num_clips >= self._clips_per_process:
             process.close()  # it starts again with the next clip
             process.command = command
-        out = process.run(clip, folder, self._timeout_s)
-        return vipe_artifacts.read_labels(clip, out, f"vipe-{self._attempts[command]}")
+        output_folder = process.run(clip, folder, self._timeout_s)
+        return vipe_artifacts.read_labels(clip, output_folder, f"vipe-{self._attempts[command]}")
 
 
 def _check_size(clip: AnnotatedClip) -> None:
-    """Raises InputError for a clip that ViPE can never take, and MemoryError if too little memory is free now."""
+    """Raises InputError if ViPE cannot take the clip's length or resolution, and MemoryError if RAM is short."""
     frames, height, width = clip.shape
     if not 3 <= frames <= MAX_FRAMES:
         raise InputError(
@@ -69,6 +72,7 @@ def _check_size(clip: AnnotatedClip) -> None:
             f"{clip.id}: the clip has {width}x{height} pixels, but ViPE needs even sides. Set cut.width and "
             "cut.height to even numbers."
         )
+
     needed = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL
     free = _free_bytes()
     if needed > free:

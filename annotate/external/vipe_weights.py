@@ -1,4 +1,4 @@
-"""The weights that ViPE 1.2 loads, and where it looks for them: in the caches of torch and of the Hugging Face hub."""
+"""Lists the weights that ViPE 1.2 loads, and their places in the caches of torch and of the Hugging Face Hub."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -34,6 +34,7 @@ _HUB = "https://huggingface.co/{}/resolve/main/{}"
 
 
 def _network(name: str, source: str, file: str, megabytes: int, licence: str, *companions: str) -> Network:
+    """Describes a checkpoint to download for ViPE. `companions` are further files that it needs, such as a config."""
     return Network(
         name=f"ViPE's {name}",
         source=source,
@@ -47,7 +48,7 @@ def _network(name: str, source: str, file: str, megabytes: int, licence: str, *c
 
 
 def _checkpoint(name: str, repository: str, file: str, megabytes: int, licence: str) -> Network:
-    """A file of the hub that ViPE fetches by its URL, into the cache of torch."""
+    """Describes a Hugging Face file that ViPE fetches by its URL, into the cache of torch."""
     return _network(name, _HUB.format(repository, file), f"checkpoints/{file}", megabytes, licence)
 
 
@@ -103,27 +104,31 @@ _DEPTH = {
 
 
 def settings(preset: str, overrides: Sequence[str]) -> dict[str, str]:
-    """The settings of a preset, with overrides of the form `key=value` applied."""
+    """Returns the settings of a ViPE preset, with overrides of the form `key=value` applied."""
     pairs = (override.lstrip("+").partition("=") for override in overrides)
     return PRESETS[preset] | {key: value for key, _, value in pairs}
 
 
-def networks(chosen: Mapping[str, str], weights_dir: str | None) -> tuple[Network, ...]:
-    """The weights of these settings, each with the cache in which ViPE looks for it."""
-    dense = chosen[DENSE_DEPTH]
-    words = [chosen[KEYFRAME_DEPTH], *(dense.split("_") if dense.startswith("adaptive_") else [dense])]
-    needed = [
-        _DROID,
-        _geocalib("pinhole" if chosen[CAMERA] == "pinhole" else "distorted"),
-        *(() if chosen.get(INSTANCES) == "null" else _INSTANCES),
-        *(network for word in dict.fromkeys(words) for network in _DEPTH.get(word, ())),
-    ]
+def networks(vipe_settings: Mapping[str, str], weights_dir: str | None) -> tuple[Network, ...]:
+    """Lists the checkpoints that ViPE loads with these settings, each with the cache folder where it belongs."""
+    dense = vipe_settings[DENSE_DEPTH]
+    dense_models = dense.split("_") if dense.startswith("adaptive_") else [dense]
+
+    needed = [_DROID, _geocalib("pinhole" if vipe_settings[CAMERA] == "pinhole" else "distorted")]
+    if vipe_settings.get(INSTANCES) != "null":
+        needed.extend(_INSTANCES)
+    for depth_model in dict.fromkeys([vipe_settings[KEYFRAME_DEPTH], *dense_models]):
+        needed.extend(_DEPTH.get(depth_model, ()))
+
     torch_home, hub_cache = _caches(weights_dir)
     return tuple(replace(network, cache=torch_home / "hub" if network.is_url else hub_cache) for network in needed)
 
 
 def _caches(weights_dir: str | None) -> tuple[Path, Path]:
-    """ViPE's TORCH_HOME and HF_HUB_CACHE, by the rules of the two libraries, which take seconds to import."""
+    """Returns the folders that ViPE uses as TORCH_HOME and HF_HUB_CACHE.
+
+    The rules of torch and huggingface_hub are repeated here, because these libraries take seconds to import.
+    """
     if weights_dir:
         return Path(weights_dir, "torch"), Path(weights_dir, "hf", "hub")
 
