@@ -1,4 +1,4 @@
-"""Better networks give better labels: rendered people, exact flow, and true depth with a known error."""
+"""Checks that better depth networks give better labels, on synthetic people with exact flow and a known depth error."""
 
 from dataclasses import replace
 from functools import cache
@@ -17,73 +17,82 @@ SEEDS = (20, 21, 22)
 """A person walks, bows and boxes, each before another kind of camera."""
 
 
-def with_error(z: np.ndarray, seed: int, stays: float, flickers: float) -> np.ndarray:
-    """Smooth errors of these standard deviations: one for all frames, and one for each."""
+def with_error(z: np.ndarray, seed: int, bias: float, flicker: float) -> np.ndarray:
+    """Adds smooth random errors to log depth: a constant one of size `bias`, and one of size `flicker` per frame."""
     rng = np.random.default_rng(seed)
     fields = [
         cv2.resize(rng.normal(size=(4, 6)), z.shape[:0:-1], interpolation=cv2.INTER_CUBIC) for _ in range(len(z) + 1)
     ]
-    return (z * np.exp(stays * fields[0] + flickers * np.stack(fields[1:]))).astype(np.float32)
+    return (z * np.exp(bias * fields[0] + flicker * np.stack(fields[1:]))).astype(np.float32)
 
 
-def labeled(scene: jointed.Scene, said: np.ndarray, mask: np.ndarray | None = None) -> AnnotatedClip:
+def labeled(scene: jointed.Scene, predicted: np.ndarray, mask: np.ndarray | None = None) -> AnnotatedClip:
+    """Labels a synthetic scene from the `predicted` depth, with exact flow and cameras, and true or given masks."""
+
     def flow(rgb: np.ndarray, pairs: np.ndarray) -> Any:
         return PairFlow(flow=np.stack([scene.flow(*pair) for pair in pairs.tolist()]).astype(np.float32))
 
     flow.source = "exact"
-    true = scene.clip
-    motion = Motion.of_masks(true.motion.dynamic if mask is None else mask, "given")
-    raw = RawDepth(z=said, valid=said > 0, metric=True, source="network")
-    return label(bare(true, cameras=true.cameras, motion=motion, raw_depth=raw), flow=flow)
+    truth = scene.clip
+    motion = Motion.of_masks(truth.motion.dynamic if mask is None else mask, "given")
+    raw = RawDepth(z=predicted, valid=predicted > 0, metric=True, source="network")
+    return label(bare(truth, cameras=truth.cameras, motion=motion, raw_depth=raw), flow=flow)
 
 
 @cache
-def errors(seed: int, stays: float, flickers: float) -> tuple[np.ndarray, np.ndarray]:
-    """AbsRel of the person and the relative error of scene flow: of what is stored, and of the network with equation 5."""
-    scene = jointed.scene(seed)
-    true = scene.clip
-    said = with_error(scene.clip.depth.z, seed, stays, flickers)
-    person = true.motion.dynamic
-    stored = labeled(scene, said)
-    masks = Motion.of_masks(person, "given")
-    plain = label(
-        true.with_(depth=RawDepth(z=said, valid=said > 0, metric=True, source="network").plain(), motion=masks)
-    )
-    inside = np.stack([cv2.erode(one.view(np.uint8), np.ones((3, 3), np.uint8)) > 0 for one in person[:-1]])
-    inside &= np.stack([scene.visible(t, t + 1) for t in range(len(inside))])
-    where = inside & stored.motion.scene_flow_valid
-    assert where.sum() > 0.85 * inside.sum()
-    where &= plain.motion.scene_flow_valid
+def errors(seed: int, bias: float, flicker: float) -> tuple[np.ndarray, np.ndarray]:
+    """Measures the errors of a synthetic person's labels, for a depth network with this bias and flicker.
 
-    def of(clip: AnnotatedClip) -> np.ndarray:
-        scale = np.median(true.depth.z[~person] / clip.depth.z[~person])
-        off, length = (
-            np.linalg.norm(true.motion.scene_flow[where] - one, axis=1)
-            for one in (scale * clip.motion.scene_flow[where], 0)
+    Returns (depth AbsRel, relative scene flow error) twice: after depth alignment, and with the network's raw depth.
+    """
+    scene = jointed.scene(seed)
+    truth = scene.clip
+    predicted = with_error(scene.clip.depth.z, seed, bias, flicker)
+    person = truth.motion.dynamic
+    aligned = labeled(scene, predicted)
+    masks = Motion.of_masks(person, "given")
+    unaligned = label(
+        truth.with_(
+            depth=RawDepth(z=predicted, valid=predicted > 0, metric=True, source="network").plain(), motion=masks
+        )
+    )
+
+    # Evaluate on the person's interior pixels that stay visible.
+    inside = np.stack([cv2.erode(values.view(np.uint8), np.ones((3, 3), np.uint8)) > 0 for values in person[:-1]])
+    inside &= np.stack([scene.visible(t, t + 1) for t in range(len(inside))])
+    where = inside & aligned.motion.scene_flow_valid
+    assert where.sum() > 0.85 * inside.sum()
+    where &= unaligned.motion.scene_flow_valid
+
+    def measure(clip: AnnotatedClip) -> np.ndarray:
+        scale = np.median(truth.depth.z[~person] / clip.depth.z[~person])
+        error, length = (
+            np.linalg.norm(truth.motion.scene_flow[where] - values, axis=1)
+            for values in (scale * clip.motion.scene_flow[where], 0)
         )
         return np.array(
-            (np.abs(scale * clip.depth.z[person] / true.depth.z[person] - 1).mean(), off.sum() / length.sum())
+            (np.abs(scale * clip.depth.z[person] / truth.depth.z[person] - 1).mean(), error.sum() / length.sum())
         )
 
-    return of(stored), of(plain)
+    return measure(aligned), measure(unaligned)
 
 
 @pytest.mark.slow
-def test_exact_depth_comes_out_exact() -> None:
+def test_exact_input_depth_gives_nearly_exact_depth_and_scene_flow() -> None:
     (abs_rel, scene_flow), _ = np.mean([errors(seed, 0, 0) for seed in SEEDS], 0)
     assert abs_rel < 0.01
     assert scene_flow < 0.08
 
 
 @pytest.mark.slow
-def test_a_steady_network_is_not_made_worse() -> None:
+def test_alignment_does_not_degrade_a_temporally_stable_depth_network() -> None:
     stored, plain = np.mean([errors(seed, 0.04, 0.002) for seed in SEEDS], 0)
     assert stored[0] < 1.05 * plain[0]  # both are the network's own bias, after one scale
     assert stored[1] < plain[1]
 
 
 @pytest.mark.slow
-def test_a_network_that_flickers_is_rescued_and_the_better_network_still_wins() -> None:
+def test_alignment_halves_the_scene_flow_error_of_flickering_depth_and_better_depth_still_wins() -> None:
     exact, steady, (flickering, plain) = (
         np.mean([errors(seed, *error) for seed in SEEDS], 0)[..., 1] for error in ((0, 0), (0.04, 0.002), (0.03, 0.02))
     )
@@ -91,43 +100,51 @@ def test_a_network_that_flickers_is_rescued_and_the_better_network_still_wins() 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("flickers", [0, 0.02])
+@pytest.mark.parametrize("flicker", [0, 0.02])
 @pytest.mark.parametrize("change", [cv2.erode, cv2.dilate], ids=["too small", "too large"])
-def test_a_wrong_mask_does_not_move_a_sharp_edge(change: Any, flickers: float) -> None:
+def test_sharp_depth_edges_stay_in_place_when_the_motion_mask_is_too_small_or_large(
+    change: Any, flicker: float
+) -> None:
     scene = jointed.scene(22)
     person = scene.clip.motion.dynamic
     z = scene.clip.depth.z
-    mask = np.stack([change(one.view(np.uint8), np.ones((5, 5), np.uint8)) > 0 for one in person])
-    found = labeled(scene, with_error(z, 0, 0, flickers), mask).depth.z
-    assert np.mean(np.abs(np.log(found / z))[mask != person] > 0.1) < 0.02
+    mask = np.stack([change(frame.view(np.uint8), np.ones((5, 5), np.uint8)) > 0 for frame in person])
+
+    aligned_z = labeled(scene, with_error(z, 0, 0, flicker), mask).depth.z
+
+    assert np.mean(np.abs(np.log(aligned_z / z))[mask != person] > 0.1) < 0.02
 
 
-def test_flow_tells_how_a_rigid_body_approaches_where_the_network_does_not() -> None:
-    """A box 4 m away comes nearer and goes back between the two frames that the network sees. Its mask is cut off."""
+def test_rigid_object_depth_between_network_frames_is_recovered_from_optical_flow() -> None:
+    """A box that the border cuts off approaches and recedes. The depth network sees only the first and last frame."""
     distance = 4 - 0.8 * np.sin(np.linspace(0, np.pi, 17, dtype=np.float32))
     clip = jointed.scene(0, camera="fixed").clip
     v, u = np.mgrid[:96, :144].astype(np.float32) - np.float32([47.5, 71.5])[:, None, None]
     mask = np.broadcast_to(np.abs(v) < 20, clip.shape)
     growth = (distance[:-1] / distance[1:])[:, None, None, None]
-    forward, backward = ((one - 1) * np.stack((u, v), -1) * mask[1:, ..., None] for one in (growth, 1 / growth))
+    forward, backward = ((factor - 1) * np.stack((u, v), -1) * mask[1:, ..., None] for factor in (growth, 1 / growth))
     raw = RawDepth.of_frames(
         np.where(mask, np.float32(4), np.float32(8))[:2], (0, 16), 17, metric=True, source="network"
     )
     flow = replace(clip.flow, forward=forward, backward=backward)
     motion = Motion.of_masks(mask, "given")
+
     z = label(clip.with_(depth=None, raw_depth=raw, flow=flow, motion=motion), until="alignment").depth.z
+
     np.testing.assert_allclose(z[:, 48, 72], distance, rtol=0.02)
 
 
-def test_a_person_whom_the_network_sees_once_approaches_as_fast_as_the_flow_spreads() -> None:
+def test_depth_of_an_approaching_person_is_extrapolated_from_one_frame_by_flow_expansion() -> None:
     distance = np.linspace(4, 2.8, 17, dtype=np.float32)
     clip = jointed.scene(0, camera="fixed").clip
     v, u = np.mgrid[:96, :144].astype(np.float32) - np.float32([47.5, 71.5])[:, None, None]
     mask = np.hypot(2 * u, v) < 100 / distance[:, None, None]
     growth = (distance[:-1] / distance[1:])[:, None, None, None]
-    forward, backward = ((one - 1) * np.stack((u, v), -1) * mask[1:, ..., None] for one in (growth, 1 / growth))
+    forward, backward = ((factor - 1) * np.stack((u, v), -1) * mask[1:, ..., None] for factor in (growth, 1 / growth))
     raw = RawDepth.of_frames(np.where(mask[:1], np.float32(4), np.float32(8)), (0,), 17, metric=True, source="network")
     flow = replace(clip.flow, forward=forward, backward=backward)
     motion = Motion.of_masks(mask, "given", instances=mask.astype(np.int32), classes=["person"])
+
     z = label(clip.with_(depth=None, raw_depth=raw, flow=flow, motion=motion), until="alignment").depth.z
+
     np.testing.assert_allclose(z[:, 48, 72], distance, rtol=0.03)

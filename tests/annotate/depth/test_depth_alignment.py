@@ -1,4 +1,4 @@
-"""Depth in one world from exact depth with the errors that networks make, before still, rotating and moving cameras."""
+"""Tests depth alignment on exact depth with simulated network errors, for fixed, rotating and moving cameras."""
 
 from dataclasses import replace
 from functools import cache
@@ -19,7 +19,10 @@ FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
 
 @cache
 def labeled(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.ndarray]:
-    """The ground truth, what comes of the network's depth with cameras in another unit, and what the network said."""
+    """Labels a synthetic clip with a simulated depth network, and with cameras at half the true scale.
+
+    Returns the ground truth, the labeled clip, and the network's raw depth.
+    """
     ground_truth = scene.recorded(kind, frames=25, height=120, width=160, focal=150.0)
     world_from_cam = ground_truth.cameras.world_from_cam.copy()
     world_from_cam[:, :3, 3] /= 2
@@ -30,7 +33,7 @@ def labeled(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.nda
 
 
 def joined(ground_truth: AnnotatedClip, z: np.ndarray, inverse: bool = False, **labels: object) -> AnnotatedClip:
-    """The clip with this depth, as a network would give it, in place of the true one."""
+    """Runs depth alignment on the clip, with `z` as a network's prediction in place of the true depth."""
     raw = RawDepth(z=z, valid=ground_truth.depth.valid, metric=not inverse, inverse=inverse, source="network")
     return label(ground_truth.with_(depth=None, raw_depth=raw, **labels), until="alignment")
 
@@ -44,37 +47,39 @@ def abs_rel(z: np.ndarray, ground_truth: np.ndarray, where: np.ndarray) -> float
 @pytest.mark.parametrize(
     ("kind", "every"), [("static", 1), ("static", 6), ("pure_rotation", 1), ("lateral", 1), ("lateral", 6)]
 )
-def test_alignment_about_halves_the_networks_error(kind, every):
-    ground_truth, clip, said = labeled(kind, every)
-    still = ~ground_truth.motion.dynamic & clip.depth.valid
+def test_alignment_about_halves_the_depth_error_and_gives_a_stable_scale_and_accurate_scene_flow(kind, every):
+    ground_truth, clip, predicted = labeled(kind, every)
+
+    is_static = ~ground_truth.motion.dynamic & clip.depth.valid
     z = ground_truth.depth.z
-    assert abs_rel(clip.depth.z, z, still) < 0.55 * abs_rel(said, z, still)
-    assert still.sum() > 0.95 * (~ground_truth.motion.dynamic).sum()
-    scales = [np.median(clip.depth.z[t][still[t]] / z[t][still[t]]) for t in range(len(z))]
+    assert abs_rel(clip.depth.z, z, is_static) < 0.55 * abs_rel(predicted, z, is_static)
+    assert is_static.sum() > 0.95 * (~ground_truth.motion.dynamic).sum()
+
+    scales = [np.median(clip.depth.z[t][is_static[t]] / z[t][is_static[t]]) for t in range(len(z))]
     assert np.std(np.log(scales)) < 0.01
     assert np.median(scales) == pytest.approx(1, abs=0.05)  # meters, the cameras' too
     assert clip.cameras.metric
     assert clip.scores["depth_gap_frames"] == every
 
     dynamic_pixels = ground_truth.motion.dynamic[:-1]
-    kept = dynamic_pixels & clip.motion.scene_flow_valid
-    assert kept.sum() > 0.75 * dynamic_pixels.sum()
-    error = np.linalg.norm(clip.motion.scene_flow - ground_truth.motion.scene_flow, axis=-1)[kept].mean()
+    has_scene_flow = dynamic_pixels & clip.motion.scene_flow_valid
+    assert has_scene_flow.sum() > 0.75 * dynamic_pixels.sum()
+    error = np.linalg.norm(clip.motion.scene_flow - ground_truth.motion.scene_flow, axis=-1)[has_scene_flow].mean()
     path = np.linalg.norm(ground_truth.motion.scene_flow, axis=-1)[dynamic_pixels].mean() * len(dynamic_pixels)
     assert error < 0.05 * path
 
 
 @pytest.mark.slow
-def test_depth_does_not_flicker():
+def test_alignment_removes_depth_flicker_from_the_static_scene():
     def flicker(z: np.ndarray) -> float:
         return float(np.abs(np.diff(np.log(z[:, ~clip.motion.dynamic.any(0)]), axis=0)).mean())
 
-    _, clip, said = labeled("static", 1)
-    assert flicker(clip.depth.z) < flicker(said) / 15
+    _, clip, predicted = labeled("static", 1)
+    assert flicker(clip.depth.z) < flicker(predicted) / 15
 
 
 @pytest.mark.slow
-def test_true_cameras_keep_their_meters():
+def test_network_depth_is_rescaled_to_metric_cameras_which_stay_unchanged():
     ground_truth = scene.recorded("lateral", frames=9, height=120, width=160, focal=150.0)
     clip = joined(ground_truth, ground_truth.depth.z / 2)
     assert np.median(clip.depth.z / ground_truth.depth.z) == pytest.approx(1, abs=0.02)
@@ -82,7 +87,7 @@ def test_true_cameras_keep_their_meters():
 
 
 @pytest.mark.slow
-def test_a_dynamic_object_may_fill_the_frame():
+def test_alignment_keeps_depth_accurate_when_every_pixel_is_dynamic():
     ground_truth = scene.recorded("lateral", frames=3, height=240, width=368, focal=300.0)
     everywhere = replace(ground_truth.motion, dynamic=np.ones_like(ground_truth.motion.dynamic))
     clip = joined(ground_truth, ground_truth.depth.z, motion=everywhere)
@@ -90,30 +95,34 @@ def test_a_dynamic_object_may_fill_the_frame():
 
 
 @pytest.mark.slow
-def test_with_much_parallax_what_the_network_gets_wrong_is_corrected():
+def test_triangulation_corrects_a_wrong_depth_patch_when_parallax_is_large():
     ground_truth = scene.recorded("lateral", frames=25, height=240, width=320, focal=300.0)
     patch = np.s_[:, 140:220, 80:180]
-    said = ground_truth.depth.z.copy()
-    said[patch] *= 1.5
-    clip = joined(ground_truth, said)
+    predicted = ground_truth.depth.z.copy()
+    predicted[patch] *= 1.5
+
+    clip = joined(ground_truth, predicted)
+
     assert clip.depth.valid.all()
     assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)[patch][~ground_truth.motion.dynamic[patch]]) < 0.08
 
 
 @pytest.mark.slow
-def test_wrong_cameras_with_little_parallax_leave_the_networks_depth_alone():
-    """The camera only rotates, but is said to translate a little."""
+def test_small_spurious_camera_translation_does_not_distort_network_depth():
+    """The camera only rotates, but its poses claim a translation of 2 cm."""
     ground_truth = scene.recorded("pure_rotation", frames=13, height=120, width=160, focal=150.0)
     poses = ground_truth.cameras.world_from_cam.copy()
     poses[:, 0, 3] = np.linspace(0, 0.02, len(poses))
+
     clip = joined(ground_truth, ground_truth.depth.z, cameras=replace(ground_truth.cameras, world_from_cam=poses))
+
     assert clip.depth.valid.all()
     assert abs_rel(clip.depth.z, ground_truth.depth.z, clip.depth.valid) < 0.015
     assert np.median(clip.depth.z / ground_truth.depth.z) == pytest.approx(1, abs=0.02)
 
 
 @pytest.mark.slow
-def test_confidence_is_higher_where_parallax_confirms_the_network():
+def test_depth_confidence_is_higher_where_triangulation_confirms_the_network():
     _, moving, _ = labeled("lateral", 6)
     _, still, _ = labeled("static", 6)
     confidence = moving.depth.confidence
@@ -122,12 +131,15 @@ def test_confidence_is_higher_where_parallax_confirms_the_network():
 
 
 @pytest.mark.parametrize(("columns", "is_trusted"), [(16, True), (44, False)], ids=["window", "most"])
-def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_confidence(columns: int, is_trusted: bool):
+def test_temporally_inconsistent_depth_fails_the_clip_only_if_the_region_is_large(columns: int, is_trusted: bool):
+    """A small inconsistent region only gets a low confidence, and the rest of the frame keeps its own."""
     ground_truth = scene.tiny("static", frames=5)
-    said = ground_truth.depth.z.copy()
-    said[::2, :24, :columns] *= 2  # in opposite directions, so that no scale of the frame repairs it
-    said[::2, 24:, :columns] /= 2
-    clip = joined(ground_truth, said)
+    predicted = ground_truth.depth.z.copy()
+    predicted[::2, :24, :columns] *= 2  # in opposite directions, so that no scale of the frame repairs it
+    predicted[::2, 24:, :columns] /= 2
+
+    clip = joined(ground_truth, predicted)
+
     still = ~ground_truth.motion.dynamic
     assert (clip.scores["depth_held_out"] < HeldOut().depth_held_out.flag_above) == is_trusted
     assert clip.depth.valid.all()
@@ -140,14 +152,16 @@ def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_con
 @pytest.mark.parametrize(
     ("kind", "metric", "is_guessed"), [("lateral", True, 0), ("lateral", False, 1), ("static", True, 1)]
 )
-def test_meters_are_a_guess_unless_metric_cameras_measure_them(kind: str, metric: bool, is_guessed: int):
+def test_depth_scale_is_flagged_as_guessed_unless_metric_cameras_have_parallax(
+    kind: str, metric: bool, is_guessed: int
+):
     ground_truth = scene.recorded(kind, frames=9, height=120, width=160, focal=150.0)
     cameras = replace(ground_truth.cameras, metric=metric)
     assert joined(ground_truth, ground_truth.depth.z, cameras=cameras).scores["is_scale_guessed"] == is_guessed
 
 
 @pytest.mark.slow
-def test_an_overlay_has_no_depth():
+def test_depth_is_invalid_exactly_under_overlays():
     ground_truth = scene.tiny()
     overlay = np.zeros((9, 48, 64), bool)
     overlay[:, 40:] = True
@@ -164,24 +178,28 @@ def test_relative_depth_gets_scale_and_shift_from_parallax(kind: str, has_depth:
 
 
 @pytest.mark.slow
-def test_depth_of_a_dataset_keeps_its_shape_and_takes_the_unit_of_metric_cameras():
+def test_dataset_depth_is_only_rescaled_to_match_metric_cameras():
     ground_truth = scene.recorded("orbit", frames=9, height=120, width=160, focal=150.0)
-    other = RawDepth(
+    unscaled = RawDepth(
         z=3 * ground_truth.depth.z, valid=ground_truth.depth.valid, metric=False, from_network=False, source="other"
     )
-    clip = label(ground_truth.with_(depth=None, raw_depth=other), until="alignment")
+
+    clip = label(ground_truth.with_(depth=None, raw_depth=unscaled), until="alignment")
+
     assert clip.depth.metric
     assert clip.scores["depth_scale"] == pytest.approx(3, rel=0.03)
-    np.testing.assert_allclose(clip.depth.z * clip.scores["depth_scale"], other.z, rtol=1e-5)
+    np.testing.assert_allclose(clip.depth.z * clip.scores["depth_scale"], unscaled.z, rtol=1e-5)
 
 
 @pytest.mark.slow
 def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
     ground_truth = scene.recorded("orbit", frames=9, height=120, width=160, focal=150.0)
+
     clip = label(
         bare(ground_truth, depth=ground_truth.depth, known_intrinsics=ground_truth.cameras.intrinsics[0]),
         until="alignment",
     )
+
     assert clip.cameras.metric
     np.testing.assert_allclose(clip.depth.z, ground_truth.depth.z, rtol=1e-5)
     assert clip.cameras.world_from_cam[-1, 0, 3] == pytest.approx(
@@ -190,7 +208,7 @@ def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
 
 
 @pytest.mark.parametrize(("step_px", "frames"), [(1, [0, 16]), (6, [0, 8, 16]), (30, [0, 4, 8, 12, 16])])
-def test_a_network_sees_more_frames_where_the_view_changes_fast(step_px: int, frames: list[int]):
+def test_depth_network_runs_on_more_frames_when_the_camera_pans_fast(step_px: int, frames: list[int]):
     forward = np.broadcast_to(np.float32([step_px, 0]), (16, 48, 64, 2)).copy()
     clip = scene.tiny(frames=17).with_(flow=Flow(forward=forward, backward=-forward, source="pan"))
     assert frame_selection.seen_frames(clip, None) == frames

@@ -1,4 +1,4 @@
-"""People and cars as a witness of meters."""
+"""Tests the check of a depth network's metric scale against the heights of people and cars."""
 
 from dataclasses import replace
 
@@ -11,7 +11,10 @@ from worldreel.shared.clip import AnnotatedClip, RawDepth
 
 
 def with_instance(name: str, rows: slice, columns: slice, z: float) -> AnnotatedClip:
-    """The focal length is 60 pixels, so 34 rows at 3 m are 1.7 m."""
+    """Runs depth alignment on a clip of constant depth `z` that has one rectangular instance of the class `name`.
+
+    The focal length is 60 pixels, so 34 rows at 3 m are 1.7 m.
+    """
     clip = scene.tiny()
     ids = np.zeros(clip.shape, np.int32)
     ids[:, rows, columns] = 1
@@ -23,7 +26,7 @@ def with_instance(name: str, rows: slice, columns: slice, z: float) -> Annotated
 
 
 @pytest.mark.parametrize(("z", "metric"), [(3.0, True), (2.4, True), (1.2, False), (6.0, False)])
-def test_a_person_confirms_or_contradicts_meters(z: float, metric: bool) -> None:
+def test_depth_stays_metric_only_if_it_gives_a_person_a_plausible_height(z: float, metric: bool) -> None:
     clip = with_instance("person", slice(6, 40), slice(20, 30), z)
     assert clip.scores["depth_size_ratio"] == pytest.approx(z / 3)
     assert clip.depth.metric == clip.cameras.metric == shards.index_row(clip)["metric"] == metric
@@ -39,5 +42,7 @@ def test_a_person_confirms_or_contradicts_meters(z: float, metric: bool) -> None
         ("dog", slice(6, 40), slice(20, 30), True),
     ],
 )
-def test_only_whole_instances_of_known_size_are_witnesses(name: str, rows: slice, columns: slice, metric: bool) -> None:
+def test_metric_scale_is_refuted_only_by_upright_fully_visible_people_and_cars(
+    name: str, rows: slice, columns: slice, metric: bool
+) -> None:
     assert with_instance(name, rows, columns, 1.0).depth.metric == metric

@@ -25,7 +25,10 @@ def truth():
 
 
 def label_with_plug_in(clip, is_stated, **labels):
-    """Completes a clip with a plug-in that returns `labels`. Returns the scale source that the index would give."""
+    """Labels a clip with a plug-in annotator that returns `labels`, and returns the clip's recorded scale source.
+
+    `is_stated` is the plug-in's `measures_scale`: whether it declares its metric scale to be a measurement.
+    """
 
     class PlugIn(Annotator):
         provides: ClassVar = tuple(labels)
@@ -47,31 +50,31 @@ def raw_depth(truth, *, metric=True, from_network=False):
 
 @with_and_without_statement
 @pytest.mark.parametrize("has_metric_poses", [False, True])
-def test_accurate_depth_of_a_plug_in_is_measured_only_if_stated(truth, has_metric_poses, is_stated, expected):
+def test_scale_of_plug_in_raw_depth_counts_as_measured_only_if_declared(truth, has_metric_poses, is_stated, expected):
     clip = truth.with_(depth=None, cameras=replace(truth.cameras, metric=has_metric_poses))
 
     assert label_with_plug_in(clip, is_stated, raw_depth=raw_depth(truth)) == expected
 
 
 @with_and_without_statement
-def test_final_depth_of_a_plug_in_is_measured_only_if_stated(truth, is_stated, expected):
+def test_scale_of_plug_in_final_depth_counts_as_measured_only_if_declared(truth, is_stated, expected):
     assert label_with_plug_in(truth.with_(depth=None), is_stated, depth=truth.depth) == expected
 
 
 @with_and_without_statement
-def test_cameras_of_a_plug_in_are_measured_only_if_stated(truth, is_stated, expected):
+def test_scale_of_plug_in_cameras_counts_as_measured_only_if_declared(truth, is_stated, expected):
     clip = truth.with_(depth=None, cameras=None, raw_depth=raw_depth(truth, from_network=True))
 
     assert label_with_plug_in(clip, is_stated, cameras=truth.cameras) == expected
 
 
-def test_metric_poses_of_a_dataset_measure_the_relative_depth_of_a_plug_in(truth):
+def test_scale_counts_as_measured_when_relative_depth_is_fitted_to_metric_dataset_poses(truth):
     relative_depth = raw_depth(truth, metric=False)
 
     assert label_with_plug_in(truth.with_(depth=None), is_stated=False, raw_depth=relative_depth) == "measured"
 
 
-def test_sensor_depth_of_a_dataset_measures_the_relative_cameras_of_a_plug_in(truth):
+def test_scale_counts_as_measured_when_relative_cameras_are_fitted_to_sensor_depth(truth):
     relative_cameras = replace(truth.cameras, metric=False, source="mine")
 
     assert label_with_plug_in(truth.with_(cameras=None), is_stated=False, cameras=relative_cameras) == "measured"

@@ -1,4 +1,4 @@
-"""The sky is far and has no parallax: what only has its colors keeps its depth."""
+"""Tests sky segmentation: the sky is far and has no parallax, so having its colors is not enough."""
 
 import numpy as np
 import pytest
@@ -24,23 +24,27 @@ def painted(color: tuple[int, int, int], noise: float = 0.0) -> np.ndarray:
     return np.add(color, np.random.default_rng(0).uniform(-noise, noise, (HEIGHT, WIDTH, 1)))
 
 
-def skies_of(rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = False, **facts: bool) -> np.ndarray:
-    """The sky of all frames. A network gives `z` in the first, the middle and the last one.
+def skies_of(
+    rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = False, **depth_fields: bool
+) -> np.ndarray:
+    """Builds a clip from frames and a network's depth `z`, and returns the sky masks that are found in it.
 
-    All flow is `step_px` to the left, because the camera pans behind a long lens, or else because it travels.
+    The depth is that of the first, the middle and the last frame. All flow is `step_px` to the left, because the camera
+    `pans` with a long lens, or else because it moves sideways.
     """
     count = len(rgb)
     focal_px = 2000.0
-    inverse = facts.get("inverse", False)
+    inverse = depth_fields.get("inverse", False)
     steps = step_px * np.arange(count)
     zero = np.zeros(count)
     path = poses(steps / 100 * (not pans), zero, zero, yaw_deg=np.degrees(steps / focal_px) * pans)
     intrinsics = np.tile([focal_px, focal_px, WIDTH / 2, HEIGHT / 2], (count, 1))
     forward = np.tile(np.float32([-step_px, 0]), (count - 1, HEIGHT, WIDTH, 1))
-    said = np.broadcast_to(1 / z if inverse else z, (3, HEIGHT, WIDTH)).astype(np.float32)
+
+    predicted = np.broadcast_to(1 / z if inverse else z, (3, HEIGHT, WIDTH)).astype(np.float32)
     labels = {
         "raw_depth": RawDepth.of_frames(
-            said, [0, count // 2, count - 1], count, metric=not inverse, source="net", **facts
+            predicted, [0, count // 2, count - 1], count, metric=not inverse, source="net", **depth_fields
         ),
         "flow": Flow(forward=forward, backward=-forward, source="shift"),
         "cameras": Cameras(world_from_cam=path, intrinsics=intrinsics, metric=False, source="truth"),
@@ -50,14 +54,14 @@ def skies_of(rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = F
 
 
 def sky_of(rgb: np.ndarray, z: np.ndarray, *, inverse: bool = False) -> np.ndarray:
-    """The sky before a still camera."""
+    """Returns the sky mask of one image, as seen by a fixed camera."""
     return skies_of(np.stack([rgb] * 3), z, inverse=inverse)[0]
 
 
 def shaded_blue_over_grass(step_px: int) -> np.ndarray:
-    """Nine frames, in which the shading of the blue moves to the left."""
+    """Returns nine frames of blue over grass, in which the shading of the blue moves to the left."""
     shading = (12 * np.sin((COLUMNS + step_px * t) / 12)[..., None] for t in range(9))
-    return np.stack([np.where(ABOVE[..., None], painted(BLUE) + one, painted(GRASS, 15)) for one in shading])
+    return np.stack([np.where(ABOVE[..., None], painted(BLUE) + shade, painted(GRASS, 15)) for shade in shading])
 
 
 @pytest.mark.parametrize(
@@ -65,14 +69,16 @@ def shaded_blue_over_grass(step_px: int) -> np.ndarray:
     [(3, False, False), (3, True, True), (0, False, True)],
     ids=["wall", "pan", "drive"],
 )
-def test_what_shows_parallax_is_not_sky(shading_px: int, pans: bool, is_sky: bool) -> None:
-    """The network puts the blue far away in all three. On the drive, the flow of the plain sky is wrongly that of the ground."""
+def test_far_blue_region_is_sky_only_if_it_has_no_parallax(shading_px: int, pans: bool, is_sky: bool) -> None:
+    """In `drive`, the flow of the plain sky is wrongly that of the ground, which must not count as parallax."""
     sky = skies_of(shaded_blue_over_grass(shading_px), np.where(ABOVE, SKY_M, GROUND_M), step_px=3, pans=pans)
     assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
 
 
 @pytest.mark.parametrize(("scales", "is_sky"), [((1, 0.1, 1), True), ((0.1, 1, 0.1), False)], ids=["street", "room"])
-def test_one_frame_does_not_decide_whether_the_clip_is_outdoors(scales: tuple[float, ...], is_sky: bool) -> None:
+def test_sky_detection_ignores_a_single_frame_with_an_outlying_depth_scale(
+    scales: tuple[float, ...], is_sky: bool
+) -> None:
     rgb = np.where(ABOVE[..., None], painted(WHITE), painted(GRASS, 15))
     sky = skies_of(np.stack([rgb] * 5), np.multiply.outer(scales, np.where(ABOVE, 15.0, 20.0)))
     assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
@@ -85,27 +91,33 @@ def test_the_sky_continues_behind_rails() -> None:
     assert sky[rails].mean() < 0.05
 
 
-def test_a_sky_that_the_network_marks_is_believed_and_follows_the_rotation() -> None:
-    """It is as green as grass, and a pan moves its boundary from column 100 to column 60."""
-    true = np.stack([ABOVE & (100 - 5 * t > COLUMNS) for t in range(9)])
-    rgb = np.where(true[..., None], painted(GRASS), painted(WHITE))
-    sky = skies_of(rgb, ~true[::4] * 5.0, step_px=5, pans=True, marks_sky=True)
-    assert (sky[::4] == true[::4]).all()
-    assert (sky != true).mean((1, 2)).max() < 0.005
+def test_sky_marked_by_the_depth_network_is_propagated_by_camera_rotation() -> None:
+    """The sky is green, so color rules would miss it. A pan moves its boundary from column 100 to column 60."""
+    true_sky = np.stack([ABOVE & (100 - 5 * t > COLUMNS) for t in range(9)])
+    rgb = np.where(true_sky[..., None], painted(GRASS), painted(WHITE))
+
+    sky = skies_of(rgb, ~true_sky[::4] * 5.0, step_px=5, pans=True, marks_sky=True)
+
+    assert (sky[::4] == true_sky[::4]).all()
+    assert (sky != true_sky).mean((1, 2)).max() < 0.005
 
 
 @pytest.mark.parametrize(("sky_m", "inverse"), [(SKY_M, False), (SKY_M, True), (20.0, False)])
 @pytest.mark.parametrize("ground", [WHITE, (50, 90, 150), (160, 160, 158)], ids=["snow", "sea", "concrete"])
-def test_ground_of_the_colors_of_a_cloud_is_not_sky(ground: tuple[int, int, int], sky_m: float, inverse: bool) -> None:
-    """Not even where the network has the sky nearer than the horizon."""
+def test_sky_mask_excludes_white_blue_and_gray_ground(
+    ground: tuple[int, int, int], sky_m: float, inverse: bool
+) -> None:
+    """This also holds if the network predicts the sky to be nearer than the horizon."""
     rgb = np.where(ABOVE[..., None], painted(BLUE), painted(ground, 15))
+
     sky = sky_of(rgb, np.where(ABOVE, sky_m, GROUND_M), inverse=inverse)
+
     assert sky[ABOVE].mean() > 0.97
     assert not sky[HORIZON + 1 :].any()
 
 
 @pytest.mark.parametrize(("z", "is_sky"), [(SKY_M, True), (30.0, False)], ids=["cloud", "balloon"])
-def test_a_cloud_is_as_far_as_the_sky_around_it(z: float, is_sky: bool) -> None:
+def test_white_disk_in_the_sky_counts_as_sky_only_if_it_is_equally_far(z: float, is_sky: bool) -> None:
     disk = np.hypot(ROWS - 20, COLUMNS - 90) < 12
     rgb = np.select([disk[..., None], ABOVE[..., None]], [painted(WHITE, 15), painted(BLUE)], painted(GRASS, 15))
     sky = sky_of(rgb, np.select([disk, ABOVE], [z, SKY_M], GROUND_M))

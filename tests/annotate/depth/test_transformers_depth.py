@@ -1,4 +1,4 @@
-"""A model of the transformers library by its name: here a tiny one with random weights, saved as the hub would serve it."""
+"""Tests depth models of the transformers library, using tiny ones with random weights."""
 
 from dataclasses import replace
 
@@ -13,6 +13,7 @@ from worldreel.shared.errors import InputError
 
 
 def dinov2():
+    """Returns the configuration of a tiny DINOv2 backbone."""
     from transformers import Dinov2Config
 
     return Dinov2Config(
@@ -29,6 +30,7 @@ def dinov2():
 
 @pytest.fixture(scope="module")
 def saved(tmp_path_factory):
+    """Saves a tiny metric Depth Anything model with random weights, and returns its folder."""
     from transformers import DepthAnythingConfig, DepthAnythingForDepthEstimation
 
     config = DepthAnythingConfig(
@@ -55,16 +57,18 @@ def save(net, folder):
 
 
 @pytest.mark.slow
-def test_a_model_labels_a_clip_by_its_name(saved):
+def test_transformers_model_loaded_from_a_folder_gives_metric_depth(saved):
     ground_truth = scene.clip("lateral", frames=9, height=120, width=160, focal=150.0)
     cameras = replace(ground_truth.cameras, metric=False)
+
     clip = label(bare(ground_truth, cameras=cameras), "depth.kind=transformers", f"depth.model={saved}")
+
     assert clip.depth.source == f"transformers({saved})"
     assert clip.depth.metric
     assert clip.depth.valid.mean() > 0.9
 
 
-def test_a_dpt_network_on_dinov2_gives_meters_also_if_it_was_saved_in_half_precision(tmp_path):
+def test_half_precision_dpt_with_a_dinov2_backbone_gives_metric_depth(tmp_path):
     from transformers import DPTConfig, DPTForDepthEstimation
 
     sizes = {"reassemble_factors": [1, 0.5], "neck_hidden_sizes": [8, 8], "fusion_hidden_size": 8}
@@ -73,27 +77,29 @@ def test_a_dpt_network_on_dinov2_gives_meters_also_if_it_was_saved_in_half_preci
     assert Transformers(model=save(net.half(), tmp_path)).load()(clip, Dis().load()).raw_depth.metric
 
 
-def test_a_model_that_is_none_is_refused(tmp_path):
+def test_loading_rejects_a_folder_without_a_depth_model(tmp_path):
     with pytest.raises(InputError, match=r"depth\.model=.*: transformers cannot load it"):
         Transformers(model=str(tmp_path)).load()
 
 
-def test_a_checkpoint_that_lacks_weights_in_use_is_refused(saved, tmp_path):
+def test_depth_checkpoint_may_lack_unused_weights_but_not_used_ones(saved, tmp_path):
     from transformers import AutoModelForDepthEstimation
 
     net = AutoModelForDepthEstimation.from_pretrained(saved)
     del net.neck.fusion_stage.layers[0].residual_layer1
     Transformers(model=save(net, tmp_path / "unused")).load()
+
     del net.head.conv3
     with pytest.raises(InputError, match=r"lacks weights of DepthAnything.* \(2, such as head\.conv3\.bias"):
         Transformers(model=save(net, tmp_path / "headless")).load()
 
 
-def test_zoe_depth_loses_its_padding():
-    """Its processor pads a frame of 50 x 72 by 15 rows and 18 columns on each side."""
+def test_zoedepth_output_is_cropped_to_remove_the_input_padding():
+    """ZoeDepth's image processor pads a frame of 50 x 72 by 15 rows and 18 columns on each side."""
     import torch
 
     padded = torch.zeros(1, 80, 108)
     padded[:, 15:-15, 18:-18] = 1
+
     assert (without_padding(padded, (50, 72), padded=True) == 1).all()
     assert without_padding(padded, (50, 72), padded=False).mean() < 0.5

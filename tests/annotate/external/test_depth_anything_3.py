@@ -20,17 +20,18 @@ class DepthAnything3:
 
 
 @pytest.mark.parametrize(("is_metric", "expected"), [("1", True), ("{}", False)])
-def test_depth_is_metric_if_the_model_says_so(
+def test_depth_anything_3_depth_is_metric_only_if_its_prediction_says_so(
     is_metric: str, expected: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     (tmp_path / "torch.py").write_text("class cuda:\n    is_available = bool")
     (tmp_path / "depth_anything_3").mkdir()
     (tmp_path / "depth_anything_3" / "api.py").write_text(API.replace("IS_METRIC", is_metric))
+
     annotate = External(command=(sys.executable, "depth_anything_3.py")).load()
     assert annotate(scene.tiny("orbit"), Dis().load()).raw_depth.metric is expected
 
 
-def test_only_the_changed_model_script_is_redone() -> None:
+def test_revised_model_script_raises_the_version_of_only_its_own_stage() -> None:
     changed, other = (External(command=("python", script)) for script in ("depth_anything_3.py", "map_anything.py"))
     assert changed.stages("depth")[0].version > other.stages("depth")[0].version

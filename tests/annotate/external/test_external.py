@@ -1,4 +1,4 @@
-"""A model in a process of its own: labels of any size come back in our conventions, and its failures are sentences."""
+"""Tests models that run in another process: the conversion of their labels, and the handling of their failures."""
 
 import json
 import os
@@ -16,7 +16,7 @@ from tests.support import labeling, scene
 from worldreel.annotate import drivers
 from worldreel.annotate.annotator import CHAINING_VERSION
 from worldreel.annotate.external.annotators import External, ExternalFlow
-from worldreel.annotate.flow import stage as flow_slots
+from worldreel.annotate.flow import stage as flow_stage
 from worldreel.annotate.flow.dis import Dis
 from worldreel.pipelines.engine.tasks import Done, Worker
 from worldreel.pipelines.engine.workers.guard import Guard
@@ -71,7 +71,7 @@ serve(load, annotate)
 
 @pytest.fixture
 def command(tmp_path):
-    """The command of a script that writes the arrays which its arguments name, or all."""
+    """Returns a function that builds the command of a fake model, which writes the named arrays or a default set."""
     (tmp_path / "my_model.py").write_text(SCRIPT)
     shutil.copy(Path(drivers.__file__).with_name("protocol.py"), tmp_path)
     return lambda *arrays: (sys.executable, str(tmp_path / "my_model.py"), *arrays)
@@ -87,14 +87,18 @@ def clip():
     return AnnotatedClip(id="clip", rgb=rgb, fps=8.0, source="made", frames=np.arange(5))
 
 
-def test_depth_cameras_and_masks_come_in_our_conventions(command, clip):
+def test_external_model_output_is_resized_to_the_clip_with_poses_relative_to_the_first(command, clip):
+    """The fake model writes maps at half resolution with infinite depth in the top row, and poses from x = 5 on."""
     labeled = External(command=command()).load()(clip, FLOW)
+
     assert labeled.raw_depth.metric
     assert labeled.raw_depth.source == "my_model"
     assert not labeled.raw_depth.valid[:, :2].any()  # infinity, enlarged
     assert (labeled.raw_depth.z[:, 2:] == 2).all()
+
     np.testing.assert_allclose(labeled.cameras.world_from_cam[:, 0, 3], np.arange(5), atol=1e-9)
     np.testing.assert_allclose(labeled.cameras.intrinsics[0], (60, 60, 32, 24))
+
     assert labeled.instances.classes == ["bird"]
     assert labeled.instances.ids[:, :2].all()
     assert np.array_equal(labeled.dynamic.mask, labeled.instances.ids > 0)
@@ -110,33 +114,37 @@ def test_depth_cameras_and_masks_come_in_our_conventions(command, clip):
         ("cameras", ("world_from_cam", "intrinsics"), {"cameras"}),
     ],
 )
-def test_the_recipe_takes_what_the_model_gives_and_estimates_the_rest(command, key, arrays, from_model):
+def test_labels_that_an_external_model_writes_are_used_and_the_rest_are_estimated(command, key, arrays, from_model):
     bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
+
     labeled = labeling.label(bare, f"{key}={{kind: external, command: {list(command(*arrays))}}}")
-    assert {
-        name for name in ("depth", "cameras", "motion") if "my_model" in getattr(labeled, name).source
-    } == from_model
+
+    sources = {name: getattr(labeled, name).source for name in ("depth", "cameras", "motion")}
+    assert {name for name, source in sources.items() if "my_model" in source} == from_model
 
 
 @pytest.mark.slow
-def test_scene_flow_of_a_model_is_kept_in_the_unit_of_the_stored_depth_and_its_gaps_are_filled(command):
+def test_external_scene_flow_is_rescaled_with_the_depth_and_its_gaps_are_filled(command):
+    """The fake model writes the depth 2 and the scene flow (0.25, 0, 0.5), which is NaN in the first frame."""
     bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
-    arrays = command("z", "world_from_cam", "intrinsics", "all_dynamic", "scene_flow")
-    labeled = labeling.label(bare, f"cameras={{kind: external, command: {list(arrays)}}}")
-    unit = np.median(labeled.depth.z) / 2
+    model_command = command("z", "world_from_cam", "intrinsics", "all_dynamic", "scene_flow")
+
+    labeled = labeling.label(bare, f"cameras={{kind: external, command: {list(model_command)}}}")
+
+    scale = np.median(labeled.depth.z) / 2
     motion = labeled.motion
     assert motion.scene_flow_valid[1:, 4:].all()
-    np.testing.assert_allclose(motion.scene_flow[1:, 4:] / unit - (0.25, 0, 0.5), 0, atol=1e-3)
+    np.testing.assert_allclose(motion.scene_flow[1:, 4:] / scale - (0.25, 0, 0.5), 0, atol=1e-3)
     assert motion.scene_flow_valid[0].any()
     assert motion.key_scene_flow_valid.any()
 
 
-def test_scene_flow_needs_the_models_depth(command, clip):
+def test_external_scene_flow_without_depth_is_rejected(command, clip):
     with pytest.raises(InputError, match="scene_flow without z"):
         External(command=command("scene_flow")).load()(clip, FLOW)
 
 
-def test_a_network_of_the_recipe_wins_over_what_a_model_only_offers(command):
+def test_configured_depth_network_takes_precedence_over_the_depth_of_an_external_camera_model(command):
     plan = annotate_recipe("light", [f"cameras={{kind: external, command: {list(command())}}}"]).plan
     assert [stage.kind for stage in plan.stages if "raw_depth" in plan.outputs(stage)] == ["moge2"]
 
@@ -150,23 +158,23 @@ def test_gpu_memory_that_torch_keeps_is_released_before_an_external_model_runs(c
     assert released == [True]
 
 
-def test_a_model_must_give_what_its_key_names(command, clip):
+def test_external_depth_model_must_write_the_array_z(command, clip):
     with pytest.raises(InputError, match="my_model wrote depth, expected z"):
         labeling.label(clip, f"depth={{kind: external, command: {list(command('depth'))}}}")
 
 
-def test_arrays_that_are_not_read_are_reported(command, clip):
+def test_unused_arrays_of_an_external_model_cause_a_warning(command, clip):
     with pytest.warns(UnreadInput, match="my_model wrote arrays that are not read: classes, confidence, intrinsics;"):
         External(command=command("z", "metric", "confidence", "intrinsics", "classes")).load()(clip, FLOW)
 
 
-def test_the_example_of_the_manual_gives_depth(command, clip, tmp_path):
+def test_example_script_from_the_manual_gives_depth(command, clip, tmp_path):
     shutil.copy(Path(__file__).parents[3] / "examples" / "constant_depth.py", tmp_path / "my_model.py")
     assert (External(command=command()).load()(clip, FLOW).raw_depth.z == 1).all()
 
 
-def test_flow_is_that_of_the_pairs_asked_for(command, clip):
-    filled = flow_slots.compute_flow(clip, ExternalFlow(command=command()).load())
+def test_external_flow_model_receives_the_requested_frame_pairs(command, clip):
+    filled = flow_stage.compute_flow(clip, ExternalFlow(command=command()).load())
     assert filled.flow.forward[2, 0, 0].tolist() == [2, 3]
     assert filled.flow.backward[3, 0, 0].tolist() == [4, 3]
 
@@ -181,10 +189,15 @@ def test_flow_is_that_of_the_pairs_asked_for(command, clip):
         ("offline", files.StorageError, "my_model could not download"),
     ],
 )
-def test_only_the_models_own_refusal_is_final_and_the_next_clip_is_labeled(command, clip, failure, kind, words):
+def test_external_model_failure_raises_the_matching_error_and_the_next_clip_still_works(
+    command, clip, failure, kind, words
+):
+    """The error's class decides on a retry: only the model's own exception (a ValueError here) is final."""
     model = External(command=command(), timeout_s=0.1 if failure == "hangs" else None).load()
+
     with pytest.raises(kind, match=words):
         model(clip.with_(id=failure), FLOW)
+
     model.timeout_s = None
     assert model(clip, FLOW).cameras is not None
 
@@ -215,15 +228,19 @@ serve(fail if sys.argv[3:] else dict, fail)
         ("RuntimeError", "expected a CUDA tensor", InputError),
     ],
 )
-def test_the_root_cause_decides_on_a_retry_and_is_kept(command, clip, tmp_path, name, text, kind, when):
+def test_wrapped_error_of_an_external_model_is_classified_and_reported_by_its_root_cause(
+    command, clip, tmp_path, name, text, kind, when
+):
     (tmp_path / "my_model.py").write_text(WRAPPING_SCRIPT)
+
     with pytest.raises(kind) as raised:
         External(command=command(name, text, *when)).load()(clip, FLOW)
+
     assert text in str(raised.value)
     assert 'my_model.py", line 7, in fail' in "".join(traceback.format_exception(raised.value))
 
 
-def test_a_script_with_an_earlier_protocol_module_is_retried_by_its_traceback(clip):
+def test_out_of_memory_is_recognized_in_the_traceback_from_an_older_protocol_module(clip):
     trace = "Traceback:\n  File\ntorch.OutOfMemoryError: 2 GiB\n\nTraceback:\n  File\nRuntimeError: failed\n"
     answer = json.dumps({"event": "error", "kind": "RuntimeError", "msg": "failed", "trace": trace})
     script = f"""print('{{"event": "ready"}}'); input(); print({answer!r})"""
@@ -232,22 +249,26 @@ def test_a_script_with_an_earlier_protocol_module_is_retried_by_its_traceback(cl
 
 
 @pytest.mark.slow
-def test_a_model_script_that_was_killed_between_clips_costs_no_clip(command, clip, tmp_path):
+def test_external_model_is_restarted_if_it_was_killed_between_clips(command, clip, tmp_path):
     model = External(command=command()).load()
     model(clip, FLOW)
     model(clip, FLOW)
     (start,) = starts(tmp_path)
+
     os.kill(start["pid"], 9)
     os.waitid(os.P_PID, start["pid"], os.WEXITED | os.WNOWAIT)
+
     assert model(clip, FLOW).cameras is not None
 
 
 @pytest.mark.slow
-def test_a_model_script_ends_when_its_owner_is_killed(command, tmp_path):
+def test_external_model_process_exits_when_its_parent_is_killed(command, tmp_path):
     code = f"from worldreel.annotate.external.process import ModelProcess as P; d = P({command()}, 'm'); print(flush=True); input()"
-    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
-        owner.stdout.readline()
-        owner.kill()
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        parent.stdout.readline()
+        parent.kill()
+
+    # The test hangs here if the model's process survives.
     while is_running(starts(tmp_path)[0]["pid"]):
         time.sleep(0.05)
 
@@ -260,7 +281,7 @@ def is_running(pid):
 
 
 @pytest.mark.slow
-def test_the_model_script_of_a_worker_sees_the_users_path_and_not_worldreels(command, tmp_path, monkeypatch):
+def test_external_model_inherits_the_users_pythonpath_without_worldreel_or_ray_entries(command, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(("/of/the/user", "/ray/_ray_pkg_0123/train")))
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
     guard = Guard(
@@ -268,22 +289,29 @@ def test_the_model_script_of_a_worker_sees_the_users_path_and_not_worldreels(com
             factory="worldreel.annotate.external.process:ModelProcess", arguments={"command": command(), "name": "m"}
         )
     )
+
     try:
         assert isinstance(guard.start(), Done)
     finally:
         guard.close()
-    alone = subprocess.check_output([sys.executable, "-I", "-c", "import sys; print(*sys.path)"], text=True).split()
-    assert starts(tmp_path)[0]["path"] == [str(tmp_path), "/of/the/user", *alone]
+
+    default_path = subprocess.check_output(
+        [sys.executable, "-I", "-c", "import sys; print(*sys.path)"], text=True
+    ).split()
+    assert starts(tmp_path)[0]["path"] == [str(tmp_path), "/of/the/user", *default_path]
 
 
-def test_a_model_that_cannot_start_is_reported():
+def test_external_model_with_a_missing_interpreter_raises_a_helpful_error():
     with pytest.raises(InputError, match=r"/nowhere/python: No such file or directory.*the Python of the model's"):
         External(command=("/nowhere/python", "x.py")).load()
 
 
 @pytest.fixture
 def package(tmp_path, monkeypatch):
-    """Writes a module of a model's package, where its script finds it. A stand-in for torch spares the seconds of its import."""
+    """Returns a function that writes a fake module onto PYTHONPATH, for an external model's script to import.
+
+    torch is faked too, because importing it takes seconds.
+    """
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
 
     def write(name, source):
@@ -303,7 +331,7 @@ class DepthAnything3:
 """
 
 
-def test_a_script_does_not_hide_the_package_of_its_model(package, clip):
+def test_bundled_script_does_not_shadow_the_package_of_its_model(package, clip):
     package("depth_anything_3/api.py", DEPTH_ANYTHING)
     depth = External(command=(sys.executable, "depth_anything_3.py")).load()(clip, FLOW).raw_depth
     assert depth.source == "depth_anything_3"
@@ -333,14 +361,16 @@ class MapAnything:
 
 
 @pytest.mark.slow
-def test_the_crop_of_map_anything_is_undone(package):
-    """Its stand-in sees a camera of 600 px, and takes the red channel as depth."""
+def test_map_anything_depth_and_intrinsics_are_mapped_back_to_the_uncropped_frame(package):
+    """The fake MapAnything sees a focal length of 600 px, and returns the red channel as depth."""
     package("mapanything/models.py", MAP_ANYTHING)
     package("mapanything/utils/image.py", "from mapanything.models import load_images")
     rgb = np.full((2, 480, 720, 3), 50, np.uint8)
     rgb[:, 20:460] = 150
     frames = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="made", frames=np.arange(2))
+
     labeled = External(command=(sys.executable, "map_anything.py")).load()(frames, FLOW)
+
     np.testing.assert_allclose(labeled.cameras.intrinsics[0], (600, 600, 360, 240), atol=1e-6)
     z = labeled.raw_depth.z[0, :, 300]
     np.testing.assert_allclose(np.flatnonzero(z > 100)[[0, -1]], (20, 459), atol=1)
@@ -348,7 +378,7 @@ def test_the_crop_of_map_anything_is_undone(package):
 
 
 @pytest.mark.parametrize("option", ["flow.kind=dis", "flow.kind=sea_raft", "flow={kind: external, command: [driver]}"])
-def test_new_code_for_chaining_flow_renews_the_flow_of_every_model(option, monkeypatch):
+def test_new_flow_chaining_version_changes_the_cache_key_of_every_flow_model(option, monkeypatch):
     recipe = annotate_recipe("light", [option])
     before = recipe.plan.keys()
     monkeypatch.setattr("worldreel.annotate.annotator.CHAINING_VERSION", CHAINING_VERSION + 1)

@@ -1,4 +1,4 @@
-"""Instances: where SAM is prompted, which masks are taken, and one ID for each object through the clip."""
+"""Tests instance tracking: where SAM is prompted, which masks are selected, and that each object keeps its ID."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -31,19 +31,20 @@ def detected(clip: AnnotatedClip, masks: TrueMasks, detect: detector.Detect | No
     return stage(clip, Dis().load()).instances
 
 
-def test_dense_keyframes_outvote_a_part_that_one_frame_loses() -> None:
+def test_mask_part_missing_in_one_frame_is_restored_from_neighboring_frames() -> None:
     clip = scene.clip("lateral", frames=7, height=96, width=128, focal=120.0)
-    box = clip.motion.dynamic
-    told = clip.motion.instances.copy()
-    told[3, : int(np.nonzero(box[3])[0].mean())] = 0
-    masks = TrueMasks(clip.with_(motion=replace(clip.motion, instances=told)), {1: "person"})
-    ids = DetectInstances(detect=masks.detect, segment=masks, every=1, long_side_px=384, source="truth")(
-        clip, Dis().load()
-    ).instances.ids
-    assert iou(ids[3] == 1, box[3]) > 0.9
+    object_mask = clip.motion.dynamic
+    sam_ids = clip.motion.instances.copy()
+    sam_ids[3, : int(np.nonzero(object_mask[3])[0].mean())] = 0  # SAM loses the upper half in frame 3
+    masks = TrueMasks(clip.with_(motion=replace(clip.motion, instances=sam_ids)), {1: "person"})
+    stage = DetectInstances(detect=masks.detect, segment=masks, every=1, long_side_px=384, source="truth")
+
+    ids = stage(clip, Dis().load()).instances.ids
+
+    assert iou(ids[3] == 1, object_mask[3]) > 0.9
 
 
-def test_every_region_is_prompted_and_a_large_one_more_than_once() -> None:
+def test_point_prompts_cover_every_region_and_a_large_region_gets_more() -> None:
     small = disk(10, 10, 5)
     large = disk(50, 35, 9)
     points = prompts.points(small | large) * (80, 60)
@@ -52,67 +53,78 @@ def test_every_region_is_prompted_and_a_large_one_more_than_once() -> None:
     assert not len(prompts.points(np.zeros(GRID, bool)))
 
 
-def test_the_mask_of_what_moves_is_taken_whole_and_nothing_else() -> None:
-    """A third of it shows no evidence, and some of the wall beside it does."""
+def test_mask_selection_prefers_the_whole_moving_object_to_a_part_or_the_background() -> None:
+    """The motion probability misses a third of the object, and spills onto the wall beside it."""
     whole = disk(40, 30, 12)
     wall = disk(60, 30, 12) & ~disk(40, 30, 12)
     moves = disk(45, 30, 12).astype(np.float32)
     masks = [(mask, 0.9) for mask in (disk(44, 30, 4), wall, whole)]
+
     assert prompts.chosen(masks, moves, np.zeros_like(whole)) == [2]
     assert prompts.chosen(masks, moves, whole) == []
 
 
-def test_water_is_no_object_but_an_arm_that_reaches_in_is() -> None:
-    odds = np.full((1, *GRID), -3, np.float32)
-    odds[0, 45:] = odds[0, 10:20, :30] = 3
-    left = prompts.without_stuff(odds, np.zeros(odds.shape, bool))[0] > 0
-    assert left[10:20, :30].all()
-    assert not left[45:].any()
+def test_motion_along_the_frame_border_is_suppressed_but_an_arm_reaching_in_is_kept() -> None:
+    logits = np.full((1, *GRID), -3, np.float32)
+    logits[0, 45:] = logits[0, 10:20, :30] = 3
+    is_moving = prompts.without_stuff(logits, np.zeros(logits.shape, bool))[0] > 0
+    assert is_moving[10:20, :30].all()
+    assert not is_moving[45:].any()
 
 
-def test_instances_keep_their_ids_where_flow_loses_them_and_while_they_are_hidden() -> None:
-    """A red disk passes behind a blue one, which hides it in the middle keyframe; a green one is new. Flow says nothing."""
-    true = np.zeros((17, *GRID), np.int32)
-    for t, frame in enumerate(true):
+def test_instances_keep_their_ids_through_occlusion_and_failed_flow() -> None:
+    """A red disk passes behind a blue one, and a green one appears late. The optical flow is zero everywhere."""
+    truth = np.zeros((17, *GRID), np.int32)
+    for t, frame in enumerate(truth):
         frame[disk(22 + 2.25 * t, 30, 5)] = 1
         frame[disk(40, 30, 6)] = 2
-    true[14:, disk(16, 30, 6)] = 3
-    rgb = np.array([(120, 120, 120), (200, 40, 40), (40, 40, 200), (40, 200, 40)], np.uint8)[true]
-    none = np.zeros((16, *GRID, 2), np.float32)
+    truth[14:, disk(16, 30, 6)] = 3
+    rgb = np.array([(120, 120, 120), (200, 40, 40), (40, 40, 200), (40, 200, 40)], np.uint8)[truth]
+    zero_flow = np.zeros((16, *GRID, 2), np.float32)
     labels = {
-        "flow": Flow(forward=none, backward=none, source="lost"),
-        "motion": Motion.of_masks(true > 0, "", instances=true),
+        "flow": Flow(forward=zero_flow, backward=zero_flow, source="lost"),
+        "motion": Motion.of_masks(truth > 0, "", instances=truth),
     }
     clip = AnnotatedClip(id="disks", rgb=rgb, fps=8.0, source="disks", frames=np.arange(17), **labels)
-    found = detected(clip, TrueMasks(clip, {1: "cat", 2: "car", 3: "dog"}))
-    assert found.classes == ("cat", "car", "dog")
-    assert (found.ids[::4] == true[::4]).all()
+
+    instances = detected(clip, TrueMasks(clip, {1: "cat", 2: "car", 3: "dog"}))
+
+    assert instances.classes == ("cat", "car", "dog")
+    assert (instances.ids[::4] == truth[::4]).all()
 
 
-def test_a_detection_that_is_missed_is_bridged_and_an_uncertain_one_begins_nothing() -> None:
+def test_object_detected_in_one_frame_is_tracked_through_the_clip_only_if_its_score_is_high() -> None:
     clip = scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
     masks = TrueMasks(clip, {1: "person"})
 
-    def only_once(rgb: np.ndarray, score: float) -> list[detector.Detection]:
-        (one,) = masks.detect_in(rgb)
-        return [detector.Detection(box=one.box, name=one.name, score=score)] * 2 if (rgb == clip.rgb[4]).all() else []
+    def detect_in_frame_4(rgb: np.ndarray, score: float) -> list[detector.Detection]:
+        (detection,) = masks.detect_in(rgb)
+        return (
+            [detector.Detection(box=detection.box, name=detection.name, score=score)] * 2
+            if (rgb == clip.rgb[4]).all()
+            else []
+        )
 
-    found = detected(clip, masks, lambda frames: [only_once(rgb, 0.99) for rgb in frames])
-    assert found.classes == ("person",)
-    assert min(iou(ids == 1, true) for ids, true in zip(found.ids, clip.motion.dynamic)) > 0.9
-    assert not detected(clip, masks, lambda frames: [only_once(rgb, 0.6) for rgb in frames]).ids.any()
+    instances = detected(clip, masks, lambda frames: [detect_in_frame_4(rgb, 0.99) for rgb in frames])
+    assert instances.classes == ("person",)
+    assert min(iou(ids == 1, truth) for ids, truth in zip(instances.ids, clip.motion.dynamic)) > 0.9
+
+    assert not detected(clip, masks, lambda frames: [detect_in_frame_4(rgb, 0.6) for rgb in frames]).ids.any()
 
 
-def test_missing_weights_are_reported_with_the_way_without_them() -> None:
+def test_missing_sam_weights_error_explains_how_to_turn_sam_off() -> None:
     with pytest.raises(InputError, match=r"SAM 2.1 tiny: not on this machine.*set motion.objects=none"):
         runner("motion.objects=sam2")
+
+
+def test_missing_detector_weights_error_explains_how_to_turn_the_detector_off() -> None:
     with pytest.raises(InputError, match=r"motion.detector=\S+: cannot be loaded .*set motion.detector=null"):
         detector.load(detector.DEFAULT, "cpu")
 
 
-@pytest.mark.parametrize(("names", "found"), [(["Person"], {"person"}), (["chair"], None)])
-def test_any_detection_model_of_transformers_is_loaded_by_name(
-    tmp_path: Path, names: list[str], found: set | None
+@pytest.mark.parametrize(("names", "expected"), [(["Person"], {"person"}), (["chair"], None)])
+def test_custom_transformers_detector_loads_only_if_it_has_a_movable_class(
+    tmp_path: Path, names: list[str], expected: set | None
 ) -> None:
     import torch
     from transformers import YolosConfig, YolosForObjectDetection, YolosImageProcessor
@@ -122,18 +134,20 @@ def test_any_detection_model_of_transformers_is_loaded_by_name(
     net.class_labels_classifier.layers[-1].bias.data = torch.tensor([5.0, 0.0])
     net.save_pretrained(tmp_path)
     YolosImageProcessor(size={"shortest_edge": 32, "longest_edge": 64}).save_pretrained(tmp_path)
-    if found is None:
+
+    if expected is None:
         with pytest.raises(InputError, match="knows no class that can move"):
             detector.load(str(tmp_path), "cpu")
         return
+
     (detections,) = detector.load(str(tmp_path), "cpu")(scene.tiny().rgb[:1])
-    assert {one.name for one in detections} == found
-    assert all(0 <= one.box[0] < one.box[2] <= 1 for one in detections)
+    assert {detection.name for detection in detections} == expected
+    assert all(0 <= detection.box[0] < detection.box[2] <= 1 for detection in detections)
 
 
 @pytest.fixture
 def published(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The published weights from the user's cache of the hub. No test reaches the hub itself."""
+    """Lets a test load the published weights through the user's Hugging Face cache, or skips it if that fails."""
     from huggingface_hub import constants, hf_hub_download
 
     def find(network: weights.Network) -> Path:
@@ -153,16 +167,21 @@ def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[floa
     ball = disk(100, 60, 25, (120, 160))
     rng = np.random.default_rng(0)
     frame = np.where(ball[..., None], (200, 60, 40), (90, 120, 90)) + rng.normal(0, 5, (120, 160, 3))
-    found = segmenter.load("tiny", "cpu")(frame[None].clip(0, 255).astype(np.uint8))(0, np.float32([prompt]))
-    assert max(iou(cv2.resize(logits, (160, 120)) > 0, ball) for logits in found.logits[0]) > 0.95
+
+    masks = segmenter.load("tiny", "cpu")(frame[None].clip(0, 255).astype(np.uint8))(0, np.float32([prompt]))
+
+    assert max(iou(cv2.resize(logits, (160, 120)) > 0, ball) for logits in masks.logits[0]) > 0.95
 
 
 @pytest.mark.release
-def test_the_default_detector_finds_the_traffic_in_the_demos_video(published: None) -> None:
+def test_default_detector_finds_people_cars_and_bicycles_in_the_demo_video(published: None) -> None:
     from worldreel.pipelines.demo.footage import STREET
     from worldreel.shared import video
 
     frames = [rgb for number, rgb in video.frames(video.probe(str(STREET.locate()))) if number in (45, 200)]
     detect = detector.load(detector.DEFAULT, "cpu")
-    names = {one.name for found in detect(np.stack(frames)) for one in found if one.score > 0.9}
+
+    names = {
+        detection.name for detections in detect(np.stack(frames)) for detection in detections if detection.score > 0.9
+    }
     assert {"person", "car", "bicycle"} <= names

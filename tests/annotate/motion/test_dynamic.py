@@ -1,4 +1,4 @@
-"""Which pixels are dynamic: instances move or rest as a whole, and what has no class is found by its motion."""
+"""Tests motion masks: instances are dynamic or static as a whole, and objects without a class are found by motion."""
 
 from dataclasses import replace
 
@@ -19,11 +19,11 @@ SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 
 
 def found(
-    ground_truth: AnnotatedClip, moves: np.ndarray, masks: TrueMasks | None = None, **given: object
+    ground_truth: AnnotatedClip, moves: np.ndarray, masks: TrueMasks | None = None, **labels: object
 ) -> AnnotatedClip:
-    """With true cameras and masks, and evidence that says `moves`."""
+    """Computes motion masks with true cameras and flow, a fake SAM, and a fake motion network that predicts `moves`."""
     clip = bare(
-        ground_truth, cameras=ground_truth.cameras, flow=ground_truth.flow, key_flow=ground_truth.key_flow, **given
+        ground_truth, cameras=ground_truth.cameras, flow=ground_truth.flow, key_flow=ground_truth.key_flow, **labels
     )
     return label(clip, until="dynamic", dynamic=telling(moves, masks or TrueMasks(ground_truth)))
 
@@ -38,13 +38,15 @@ def with_parked_car(ground_truth: AnnotatedClip) -> Instances:
 def test_a_parked_car_is_not_dynamic_and_keeps_its_class() -> None:
     ground_truth = scene.clip("orbit", **SIZE)
     instances = with_parked_car(ground_truth)
+
     motion = label(bare(ground_truth, cameras=ground_truth.cameras, instances=instances), until="dynamic").motion
+
     assert motion.dynamic[instances.ids == 1].all()
     assert not motion.dynamic[instances.ids == 2].any()
     assert motion.classes == ("person", "car")
 
 
-def test_instances_of_a_dataset_are_judged_by_its_depth() -> None:
+def test_dataset_instances_are_classified_as_moving_or_static_by_ground_truth_depth() -> None:
     ground_truth = scene.clip("orbit", **SIZE)
     ids = with_parked_car(ground_truth).ids
     motion = label(ground_truth.with_(motion=None, instances=Instances(ids=ids, source="dataset"))).motion
@@ -54,31 +56,37 @@ def test_instances_of_a_dataset_are_judged_by_its_depth() -> None:
 
 
 @pytest.mark.slow
-def test_an_instance_that_does_not_get_anywhere_rests() -> None:
-    """Leaves that rustle, or a spectator who sways, before a still camera."""
+def test_instance_with_predicted_motion_but_no_displacement_is_unknown_rather_than_dynamic() -> None:
+    """Examples are rustling leaves, or a swaying spectator, in front of a fixed camera."""
     ground_truth = scene.clip("static", **SIZE)
     instances = with_parked_car(ground_truth)
+
     motion = found(ground_truth, (instances.ids > 0) & (np.arange(128) >= 8), instances=instances).motion
+
     assert (motion.dynamic == (instances.ids == 1)).all()
     assert motion.unknown[instances.ids == 2].all()
 
 
 @pytest.mark.slow
-def test_objects_without_a_class_keep_their_ids_where_evidence_is_missing() -> None:
+def test_objects_found_by_motion_keep_their_ids_across_frames_without_predicted_motion() -> None:
     ground_truth = scene.clip("many_moving", **SIZE)
     has_evidence = ~np.isin(np.arange(9), (3, 4))[:, None, None]
+
     motion = found(ground_truth, ground_truth.motion.dynamic & has_evidence).motion
-    true = ground_truth.motion.instances
-    assert motion.classes == ("",) * true.max()
-    for instance in range(1, true.max() + 1):
-        assert len({np.bincount(ids[mask]).argmax() for ids, mask in zip(motion.instances, true == instance)}) == 1
+
+    true_ids = ground_truth.motion.instances
+    assert motion.classes == ("",) * true_ids.max()
+    for instance in range(1, true_ids.max() + 1):
+        assert len({np.bincount(ids[mask]).argmax() for ids, mask in zip(motion.instances, true_ids == instance)}) == 1
     assert iou(motion.dynamic, ground_truth.motion.dynamic) > 0.9
 
 
-def test_nothing_is_segmented_where_nothing_moves() -> None:
+def test_sam_is_not_prompted_and_masks_are_empty_if_no_motion_is_predicted() -> None:
     ground_truth = scene.clip("many_moving", **SIZE)
     masks = TrueMasks(ground_truth)
+
     clip = found(ground_truth, np.zeros(ground_truth.shape, bool), masks)
+
     assert not clip.motion.instances.any()
     assert not clip.motion.dynamic.any()
     assert clip.scores["motion_mask_stability"] == 1
@@ -86,79 +94,90 @@ def test_nothing_is_segmented_where_nothing_moves() -> None:
 
 
 @pytest.mark.slow
-def test_an_object_that_comes_to_rest_keeps_its_id() -> None:
+def test_object_that_stops_moving_becomes_static_but_keeps_its_instance_id() -> None:
     ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
-    box = ground_truth.motion.dynamic
-    motion = found(ground_truth, box & (np.arange(25) < 10)[:, None, None]).motion
+    object_mask = ground_truth.motion.dynamic
+
+    motion = found(ground_truth, object_mask & (np.arange(25) < 10)[:, None, None]).motion
+
     assert motion.dynamic[:8].any((1, 2)).all()
     assert not motion.dynamic[14:].any()
-    assert iou(motion.instances == 1, box) > 0.9
+    assert iou(motion.instances == 1, object_mask) > 0.9
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("region", [np.s_[:, 84:], np.s_[:, 70:85, 5:25]], ids=["road", "plain wall"])
-def test_evidence_without_an_object_is_not_motion(region: tuple[slice, ...]) -> None:
+def test_false_motion_on_a_road_or_wall_is_left_out_of_the_motion_mask(region: tuple[slice, ...]) -> None:
     ground_truth = scene.clip("lateral", **SIZE)
-    failed = np.zeros(ground_truth.shape, bool)
-    failed[region] = True
-    dynamic = found(ground_truth, ground_truth.motion.dynamic | failed).motion.dynamic
+    false_motion = np.zeros(ground_truth.shape, bool)
+    false_motion[region] = True
+
+    dynamic = found(ground_truth, ground_truth.motion.dynamic | false_motion).motion.dynamic
+
     assert iou(dynamic, ground_truth.motion.dynamic) > 0.9
-    assert not dynamic[failed & ~ground_truth.motion.dynamic].any()
+    assert not dynamic[false_motion & ~ground_truth.motion.dynamic].any()
 
 
-def test_a_part_that_the_detector_misses_for_a_moment_joins_its_instance() -> None:
+def test_object_part_that_the_detector_misses_in_one_frame_is_merged_into_its_instance() -> None:
     ground_truth = scene.clip("lateral", **SIZE)
-    box = ground_truth.motion.dynamic
+    object_mask = ground_truth.motion.dynamic
     parts = ground_truth.motion.instances.copy()
-    parts[4, int(np.nonzero(box[4])[0].mean()) :] *= 2
+    parts[4, int(np.nonzero(object_mask[4])[0].mean()) :] *= 2
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=parts)))
     detected = Instances(ids=(parts == 1).astype(np.int32), classes=("person",), source="detector")
-    motion = found(ground_truth, box, masks, instances=detected).motion
+
+    motion = found(ground_truth, object_mask, masks, instances=detected).motion
+
     assert motion.classes == ("person",)
-    assert iou(motion.instances[4] == 1, box[4]) > 0.95
+    assert iou(motion.instances[4] == 1, object_mask[4]) > 0.95
 
 
 @pytest.mark.slow
-def test_an_overlay_is_not_dynamic() -> None:
+def test_motion_mask_excludes_pixels_under_an_overlay() -> None:
     ground_truth = scene.clip("lateral", **SIZE)
     overlay = np.zeros(ground_truth.shape, bool)
     overlay[:, :48] = True
+
     dynamic = label(bare(ground_truth, cameras=ground_truth.cameras, overlay=overlay), until="dynamic").motion.dynamic
+
     assert ground_truth.motion.dynamic[overlay].any()
     assert dynamic.any()
     assert not dynamic[overlay].any()
 
 
 @pytest.mark.slow
-def test_an_object_that_a_static_depth_explains_is_not_dynamic() -> None:
-    """The evidence is wrong about a piece of furniture, and SAM segments it."""
+def test_static_object_with_falsely_predicted_motion_is_not_labeled_dynamic() -> None:
+    """The motion network fires on furniture, and SAM segments it, but a static depth explains its colors."""
     ground_truth = scene.clip("orbit", **SIZE)
-    box = ground_truth.motion.dynamic
+    object_mask = ground_truth.motion.dynamic
     ids = ground_truth.motion.instances.copy()
-    ids[:, 20:45, 8:35] = np.where(box[:, 20:45, 8:35], 1, 2)
+    ids[:, 20:45, 8:35] = np.where(object_mask[:, 20:45, 8:35], 1, 2)
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=ids)))
+
     motion = found(ground_truth, ids > 0, masks).motion
-    assert iou(motion.dynamic, box) > 0.9
+
+    assert iou(motion.dynamic, object_mask) > 0.9
     assert motion.classes == ("",)
 
 
 @pytest.mark.slow
-def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
+def test_instance_stays_dynamic_through_a_gap_in_the_predicted_motion() -> None:
     ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
-    box = ground_truth.motion.dynamic
+    object_mask = ground_truth.motion.dynamic
     person = Instances(ids=ground_truth.motion.instances, source="detector")
     has_evidence = (np.abs(np.arange(25) - 12) > 6)[:, None, None]
-    assert (found(ground_truth, box & has_evidence, instances=person).motion.dynamic == box).all()
+    assert (found(ground_truth, object_mask & has_evidence, instances=person).motion.dynamic == object_mask).all()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: int) -> None:
-    """Its folds change their shade, so that its colors fit its flow hardly better than they fit a static surface."""
+def test_cloth_with_subpixel_motion_is_dynamic_both_with_and_without_sam(seed: int) -> None:
+    """The folds change their shade, so the cloth's colors fit its flow hardly better than they fit a static surface."""
     still = scene.clip("static", **SIZE)
     rng = np.random.default_rng(seed)
     cloth = np.zeros(still.shape, np.int32)
     cloth[:, 10:40, 10:50] = 1
+
     u, v = warping.pixel_grid(still.shape[1:])
     phases = u / 9 + 0.7 * np.arange(9)[:, None, None] + rng.uniform(0, 6)
     shifts = (0.3 * np.sin(phases) * cloth).astype(np.float32)
@@ -171,47 +190,56 @@ def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: in
         motion=replace(still.motion, instances=cloth),
     )
     clip = bare(waving, cameras=waving.cameras, flow=waving.flow, key_flow=waving.key_flow)
+
     for segment in (None, TrueMasks(waving)):
         stage = replace(telling(cloth > 0, segment), still_px=0)
         assert iou(label(clip, until="dynamic", dynamic=stage).motion.dynamic, cloth > 0) > 0.95
 
 
 @pytest.mark.slow
-def test_motion_without_an_instance_is_unknown_and_is_not_labeled_static() -> None:
-    """The evidence points at a region that SAM does not accept as an object, as happens with a blurred arm."""
+def test_moving_region_that_sam_rejects_is_labeled_unknown_rather_than_static() -> None:
+    """Such a region, for example a blurred arm, gets no valid scene flow and a low depth confidence."""
     ground_truth = scene.clip("lateral", **SIZE)
-    box = ground_truth.motion.dynamic
+    object_mask = ground_truth.motion.dynamic
     missed = np.zeros(ground_truth.shape, bool)
     missed[:, 70:85, 5:25] = True
     raw = RawDepth(z=ground_truth.depth.z, valid=ground_truth.depth.valid, metric=True, source="network")
-    given = {name: getattr(ground_truth, name) for name in ("cameras", "flow", "key_flow")}
-    clip = label(bare(ground_truth, raw_depth=raw, **given), dynamic=telling(box | missed, TrueMasks(ground_truth)))
+    labels = {name: getattr(ground_truth, name) for name in ("cameras", "flow", "key_flow")}
+
+    clip = label(
+        bare(ground_truth, raw_depth=raw, **labels), dynamic=telling(object_mask | missed, TrueMasks(ground_truth))
+    )
+
     motion = clip.motion
-    rest = ~missed & ~ndimage.binary_dilation(box, np.ones((1, 11, 11), bool))
+    background = ~missed & ~ndimage.binary_dilation(object_mask, np.ones((1, 11, 11), bool))
     assert motion.unknown[missed].all()
     assert not motion.scene_flow_valid[missed[:-1]].any()
     assert not motion.key_scene_flow_valid[missed[:-1:4]].any()
-    assert clip.depth.confidence[missed].max() < 0.2 < np.median(clip.depth.confidence[rest])
-    assert not motion.unknown[rest].any()
-    assert motion.scene_flow_valid[(rest & clip.depth.valid)[:-1]].all()
+    assert clip.depth.confidence[missed].max() < 0.2 < np.median(clip.depth.confidence[background])
+
+    # The background and the moving object are unaffected.
+    assert not motion.unknown[background].any()
+    assert motion.scene_flow_valid[(background & clip.depth.valid)[:-1]].all()
     assert not motion.unknown[motion.dynamic].any()
 
 
-def test_a_limb_that_the_mask_lost_joins_its_instance() -> None:
+def test_instance_mask_grows_over_an_adjoining_moving_limb() -> None:
     ground_truth = scene.clip("lateral", **SIZE)
-    box = ground_truth.motion.dynamic
-    trunk = box & np.roll(box, 5, axis=2)
+    object_mask = ground_truth.motion.dynamic
+    trunk = object_mask & np.roll(object_mask, 5, axis=2)
     person = Instances(ids=trunk.astype(np.int32), classes=("person",), source="detector")
     nothing_new = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=person.ids)))
-    motion = found(ground_truth, box, nothing_new, instances=person).motion
-    assert (motion.dynamic & (motion.instances == 1))[box & ~trunk].mean() > 0.9
-    assert motion.dynamic[~box].mean() < 0.002
+
+    motion = found(ground_truth, object_mask, nothing_new, instances=person).motion
+
+    assert (motion.dynamic & (motion.instances == 1))[object_mask & ~trunk].mean() > 0.9
+    assert motion.dynamic[~object_mask].mean() < 0.002
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "moves"), [("follow", True), ("lateral", False)])
-def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_moves(kind: str, moves: bool) -> None:
-    """No pixel has evidence of motion. In `lateral` it is a piece of furniture, which parallax carries out of the image."""
+def test_instance_that_travels_with_the_camera_is_dynamic_even_without_predicted_motion(kind: str, moves: bool) -> None:
+    """In `follow` the instance keeps its size and place in the image. In `lateral` it is static furniture."""
     options = SIZE | {"frames": 49, "height": 48, "width": 64, "focal": 60.0}
     ground_truth = scene.clip(kind, **options)
     world = scene.build(kind, seed=0, **options)
@@ -220,16 +248,19 @@ def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_mov
     assert mask.any((1, 2)).sum() > 40
     raw = RawDepth(**vars(ground_truth.depth), in_unit_of_cameras=True)
     instances = Instances(ids=mask.astype(np.int32), classes=("truck",), source="detector")
+
     motion = found(ground_truth, np.zeros(mask.shape, bool), instances=instances, raw_depth=raw).motion
+
     assert (motion.dynamic == (mask & moves)).all()
 
 
 @pytest.mark.slow
-def test_an_object_that_the_depth_network_misplaces_is_static() -> None:
+def test_wrong_network_depth_does_not_make_a_static_object_dynamic() -> None:
     ground_truth = scene.clip("lateral", **SIZE)
     roof = np.zeros(ground_truth.shape, np.int32)
     roof[:, 10:40, 10:45] = 1
     z = ground_truth.depth.z / np.where(roof, np.float32(5), np.float32(1))
     raw = RawDepth(z=z, valid=z > 0, metric=True, source="network")
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=roof)))
+
     assert not found(ground_truth, np.zeros(roof.shape, bool), masks, raw_depth=raw).motion.dynamic.any()

@@ -1,4 +1,4 @@
-"""The network that tells what moves, with the weights that ship, on frames of renderers that it was not trained on."""
+"""Tests the motion segmentation network with its bundled weights, on renderers that it was not trained on."""
 
 from dataclasses import replace
 
@@ -19,81 +19,88 @@ SIZE = {"frames": 7, "height": 120, "width": 160}
 
 
 def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
-    """By its frames and cameras alone."""
+    """Runs the motion network on a clip's frames and cameras, with estimated flow."""
     flow = compute_flow(clip.with_(flow=None), Dis().load()).flow
     return evidence.load("cpu", every)(clip.rgb, clip.cameras, flow) > 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "every"), [("orbit", 1), ("orbit", 2), ("static", 2)])
-def test_it_finds_the_moving_object(kind: str, every: int) -> None:
+def test_motion_network_segments_the_moving_object(kind: str, every: int) -> None:
     clip = scene.clip(kind, focal=150.0, **SIZE)
-    found = moving(clip, every)
-    true = clip.motion.dynamic
-    assert (found & true).sum() > 0.85 * (found | true).sum()
+    predicted = moving(clip, every)
+    truth = clip.motion.dynamic
+    assert (predicted & truth).sum() > 0.85 * (predicted | truth).sum()
 
 
 @pytest.mark.slow
-def test_a_still_room_stays_still() -> None:
+def test_motion_network_finds_no_motion_in_a_static_room() -> None:
     world = scene.build("handheld", focal=150.0, seed=0, **SIZE)
     rgb = scene.render(replace(world, bodies=world.bodies[:-1]), SIZE["height"], SIZE["width"])
     assert moving(scene.clip("handheld", focal=150.0, **SIZE).with_(rgb=rgb)).mean() < 1e-3
 
 
 @pytest.mark.slow
-def test_a_shadow_does_not_move() -> None:
-    """Before a camera that stands still, what changes where the object never comes is its shadow."""
+def test_motion_network_marks_a_moving_object_but_not_its_shadow() -> None:
+    """The camera is fixed, so the pixels that darken outside the object's path are its shadow."""
     captions = ((number, rooms.build(number, **SIZE)[2]) for number in range(200))
     clip = rooms.clip(next(n for n, text in captions if "camera stands still" in text and "bounces to" in text), **SIZE)
-    passed = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
-    shadow = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~passed
-    found = moving(clip)
+    object_path = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
+    shadow = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~object_path
+
+    predicted = moving(clip)
+
     assert shadow.sum() > 500
-    assert found[shadow].mean() < 0.2 < 0.8 < found[clip.motion.dynamic].mean()
+    assert predicted[shadow].mean() < 0.2 < 0.8 < predicted[clip.motion.dynamic].mean()
 
 
 @pytest.mark.parametrize("unit", [1e-3, 1e3])
-def test_cues_of_the_shortest_clip_are_the_same_in_any_unit(unit: float) -> None:
+def test_motion_network_inputs_do_not_depend_on_the_scale_of_the_cameras(unit: float) -> None:
     clip = scene.tiny(frames=2)
-    path = clip.cameras.world_from_cam.copy()
-    path[:, :3, 3] *= unit
-    one, other = (
-        cues.Cues(clip.rgb, one, clip.flow).of([0]).numpy()
-        for one in (clip.cameras, replace(clip.cameras, world_from_cam=path))
-    )
-    assert (np.abs(one.astype(int) - other) > 1).mean() < 0.01
+    poses = clip.cameras.world_from_cam.copy()
+    poses[:, :3, 3] *= unit
+    scaled_cameras = replace(clip.cameras, world_from_cam=poses)
+
+    original = cues.Cues(clip.rgb, clip.cameras, clip.flow).of([0]).numpy()
+    scaled = cues.Cues(clip.rgb, scaled_cameras, clip.flow).of([0]).numpy()
+
+    assert (np.abs(original.astype(int) - scaled) > 1).mean() < 0.01
 
 
 @pytest.mark.slow
-def test_cues_are_the_same_in_a_batch_and_without_opencv(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As a GPU computes them."""
+def test_motion_network_inputs_match_between_batched_torch_and_per_frame_opencv(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A GPU takes the batched path, and a CPU the one through OpenCV."""
     clip = scene.clip("orbit", frames=5, height=48, width=64, focal=60.0)
-    seen = cues.Cues(clip.rgb, clip.cameras, clip.flow)
-    singly = torch.cat([seen.of([t]) for t in (0, 2, 4)])
+    motion_cues = cues.Cues(clip.rgb, clip.cameras, clip.flow)
+    per_frame = torch.cat([motion_cues.of([t]) for t in (0, 2, 4)])
+
     monkeypatch.setattr(filters, "_has_opencv", lambda _: False)
-    differs = (seen.of([0, 2, 4]).int() - singly).abs() > 1
+    differs = (motion_cues.of([0, 2, 4]).int() - per_frame).abs() > 1
+
     assert differs.float().mean((0, 2, 3)).max() < 0.01
 
 
 @pytest.mark.slow
-def test_cues_never_leave_their_device() -> None:
+def test_motion_network_inputs_are_computed_without_leaving_the_device() -> None:
     """Tensors of the meta device have no values to copy, and do not mix with those of the CPU."""
     clip = scene.tiny(frames=3)
-    found = cues.Cues(clip.rgb, clip.cameras, clip.flow, "meta").of([0, 1])
-    assert (found.device.type, found.shape) == ("meta", (2, cues.NUM_CHANNELS, *clip.shape[1:]))
+    features = cues.Cues(clip.rgb, clip.cameras, clip.flow, "meta").of([0, 1])
+    assert (features.device.type, features.shape) == ("meta", (2, cues.NUM_CHANNELS, *clip.shape[1:]))
 
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a GPU")
-def test_a_gpu_finds_what_a_cpu_finds() -> None:
+def test_motion_network_gives_the_same_masks_on_gpu_and_cpu() -> None:
     clip = scene.clip("orbit", focal=150.0, **SIZE | {"frames": 3})
     on_cpu, on_gpu = (evidence.load(device)(clip.rgb, clip.cameras, clip.flow) > 0 for device in ("cpu", "cuda"))
     assert (on_cpu != on_gpu).mean() < 1e-3
 
 
 @pytest.mark.release
-def test_training_learns_a_world() -> None:
+def test_motion_network_training_fits_one_synthetic_scene() -> None:
     world = train_motion_unet.examples(0)
-    found = train_motion_unet.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0
-    true = world[:, -1] > 50
-    assert (found & true).sum() > 0.7 * (found | true).sum()
+    predicted = train_motion_unet.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0
+    truth = world[:, -1] > 50
+    assert (predicted & truth).sum() > 0.7 * (predicted | truth).sum()

@@ -1,4 +1,4 @@
-"""Captions by a server and by transformers. A model that fails costs the caption only."""
+"""Tests captioning with a chat server, and with local models of the transformers library."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,7 +25,7 @@ def server() -> Iterator[ChatServer]:
 
 @pytest.fixture
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The client's clock advances only when it sleeps."""
+    """Gives the caption client a fake clock that advances only in `sleep`, and returns the list of its waits."""
     slept: list[float] = []
     monkeypatch.setattr(client, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
     return slept
@@ -35,26 +35,32 @@ def load(server: ChatServer, *options: str):
     return annotate_recipe("embedded", [*server.options, *options]).caption.load_model()
 
 
-def test_the_server_gets_frames_prompt_and_key(server: ChatServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_caption_request_carries_the_frames_the_prompt_and_the_api_key(
+    server: ChatServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame\n")
-    found = load(server, "caption.prompt=Say it", "caption.weights_licence=MIT")(FRAMES)
-    assert found == {"caption": "2 images of brightness 100.", "caption_source": "seer (licence: MIT)"}
+
+    labels = load(server, "caption.prompt=Say it", "caption.weights_licence=MIT")(FRAMES)
+
+    assert labels == {"caption": "2 images of brightness 100.", "caption_source": "seer (licence: MIT)"}
     (request,) = server.requests
     assert (request["path"], request["model"]) == ("/v1/chat/completions", "seer")
     assert request["authorization"] == "Bearer sesame"
     assert request["messages"][0]["content"][-1] == {"type": "text", "text": "Say it"}
 
 
-def test_a_busy_server_is_waited_for(server: ChatServer, waits: list[float]) -> None:
+def test_caption_client_retries_a_busy_server_with_backoff(server: ChatServer, waits: list[float]) -> None:
     server.script = [(503, ""), (429, ""), (500, "")]
     assert load(server)(FRAMES)["caption"]
     assert waits == [0.5, 3.0, 2.0]
 
 
-def test_fields_that_a_server_refuses_are_replaced_or_left_out(server: ChatServer) -> None:
+def test_caption_client_replaces_or_drops_sampling_parameters_that_the_server_rejects(server: ChatServer) -> None:
     server.script = [(400, "Unsupported parameter: 'max_tokens'"), (400, "'temperature' does not support 0")]
     describe = load(server)
+
     assert describe(FRAMES) == describe(FRAMES)
+
     fields = [
         sorted(name for name in request if "tokens" in name or name == "temperature") for request in server.requests
     ]
@@ -66,12 +72,16 @@ def test_fields_that_a_server_refuses_are_replaced_or_left_out(server: ChatServe
     assert server.requests[-1]["max_completion_tokens"] > 1000, "reasoning needs room"
 
 
-def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: list[float]) -> None:
+def test_caption_client_waits_only_once_for_a_server_that_stays_down_and_then_recovers(
+    server: ChatServer, waits: list[float]
+) -> None:
     describe = load(server, "caption.patience_s=3")
     server.script = [(503, "")] * 6
+
     for _ in range(3):
         with pytest.raises(InputError, match="answered 503"):
             describe(FRAMES)
+
     assert sum(waits) == 3
     assert describe(FRAMES)["caption"]
 
@@ -86,28 +96,29 @@ def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: 
         (completion("<think>Well, ", "length"), "no text"),
     ],
 )
-def test_a_refusal_is_final_and_hides_the_key(
+def test_caption_client_does_not_retry_permanent_errors_and_masks_the_api_key(
     server: ChatServer, monkeypatch: pytest.MonkeyPatch, reply: tuple[int, str], words: str
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame")
     server.script = [reply]
+
     with pytest.raises(InputError, match=words):
         load(server)(FRAMES)
     assert len(server.requests) == 1
 
 
-def test_an_answer_that_was_cut_off_ends_with_its_last_sentence(server: ChatServer) -> None:
+def test_truncated_caption_ends_with_its_last_complete_sentence(server: ChatServer) -> None:
     server.script = [completion("<think>Hm.</think> A dog\n runs. It is 1.5 m", "length")]
     assert load(server)(FRAMES)["caption"] == "A dog runs."
 
 
 @pytest.mark.parametrize("url", ["127.0.0.1/v1", "http://me:word@127.0.0.1/v1"])
-def test_an_address_needs_a_scheme_and_holds_no_password(url: str) -> None:
+def test_caption_url_is_rejected_without_a_scheme_or_with_a_password(url: str) -> None:
     with pytest.raises(InputError, match=r"caption\.url"):
         annotate_recipe("embedded", ["caption.kind=server", "caption.model=seer", f"caption.url={url}"])
 
 
-def test_the_users_caption_wins(server: ChatServer) -> None:
+def test_captioner_runs_only_on_clips_without_a_caption(server: ChatServer) -> None:
     runner = labeling.runner(*server.options)
     clip = scene.tiny()
     assert (runner(clip).caption, server.requests) == (clip.caption, [])
@@ -116,7 +127,7 @@ def test_the_users_caption_wins(server: ChatServer) -> None:
 
 
 @pytest.mark.parametrize("key", ["caption", "embedding"])
-def test_a_model_that_cannot_be_loaded_stops_the_start(tmp_path: Path, key: str) -> None:
+def test_unloadable_caption_or_embedding_model_fails_at_startup(tmp_path: Path, key: str) -> None:
     with pytest.raises(InputError, match=f"transformers cannot load it .*set {key}.kind=none"):
         labeling.runner(f"{key}={{kind: transformers, model: {tmp_path}}}")
     with pytest.raises(InputError, match=r"not on this machine, .* run `worldreel tools weights fetch`"):
@@ -124,9 +135,9 @@ def test_a_model_that_cannot_be_loaded_stops_the_start(tmp_path: Path, key: str)
 
 
 @pytest.mark.parametrize("family", ["smolvlm", "llava"])
-def test_a_model_of_transformers_answers_without_the_prompt(tmp_path: Path, family: str) -> None:
+def test_local_captioner_returns_only_the_generated_text_without_the_prompt(tmp_path: Path, family: str) -> None:
     save_captioner(tmp_path, family)
-    found = TransformersCaptioner(model=str(tmp_path), prompt="a dog " * 9, max_tokens=4).load_model()(FRAMES)
-    assert 1 <= len(found["caption"].split()) <= 4
-    assert set(found["caption"].replace(".", " ").split()) <= set(WORDS)
-    assert found["caption_source"] == f"{tmp_path} (licence: unknown)"
+    labels = TransformersCaptioner(model=str(tmp_path), prompt="a dog " * 9, max_tokens=4).load_model()(FRAMES)
+    assert 1 <= len(labels["caption"].split()) <= 4
+    assert set(labels["caption"].replace(".", " ").split()) <= set(WORDS)
+    assert labels["caption_source"] == f"{tmp_path} (licence: unknown)"
