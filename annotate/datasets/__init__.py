@@ -1,1 +1,4 @@
-"""Labeled datasets: `dataset` is their interface, `readers` and `synthetic` implement it, `importing` makes clips of them."""
+"""Reads and generates labeled datasets.
+
+`dataset` is their interface, `readers` and `synthetic` implement it, and `importing` cuts their scenes into clips.
+"""

@@ -24,7 +24,7 @@ from ...shared.video import Video
 
 @dataclass(frozen=True, kw_only=True)
 class About:
-    """What users need to know before they download a dataset."""
+    """The description of a dataset that `worldreel tools datasets` prints: its download address, size and contents."""
 
     title: str
     where: str
@@ -46,7 +46,7 @@ class Exclusion(Config):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Facts:
-    """Properties of a whole scene."""
+    """The metadata of one scene of a dataset, such as its resolution, its frame rate and its frame numbers."""
 
     uri: str
     licence: str
@@ -60,7 +60,8 @@ class Facts:
     is_scale_guessed: bool = False
     """True if the meters are a network's estimate, as in an export of estimated labels."""
     is_estimated: bool = False
-    """True if cameras and depth are another tool's estimates. They are then judged like our own, not as ground truth."""
+    """True if cameras and depth are another tool's estimates. They are then judged like our own, not as ground
+    truth."""
     refines_depth: bool = False
     """True if triangulation may correct the estimated depth."""
     is_turned: bool = False
@@ -132,7 +133,11 @@ class Tracks:
 
 
 class Scene(ABC):
-    """An open scene. Its tables are in memory and its images are read on demand. Errors are InputErrors that name the file."""
+    """One sequence of a labeled dataset, opened for reading. Each dataset reader has its own subclass.
+
+    Small tables such as the cameras are kept in memory, and images are read on demand. A damaged file causes an
+    InputError that names the file.
+    """
 
     facts: Facts
 
@@ -144,8 +149,10 @@ class Scene(ABC):
         return None
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """Returns each pixel's 3-D displacement from `start` to `end` in the scene's world frame. `frame` is the one at
-        `start`."""
+        """Returns each pixel's 3-D displacement from frame `start` to frame `end`, or None if the dataset has none.
+
+        The vectors are in the scene's world frame. `frame` is the frame `start`, which the caller has already read.
+        """
         return None
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
@@ -156,7 +163,7 @@ class Scene(ABC):
 
 
 class Listed(Protocol):
-    """What labeled datasets and video datasets have in common: options with a `kind`, and a list of scenes."""
+    """The interface for listing and filtering a dataset's scenes, shared by labeled datasets and video datasets."""
 
     about: ClassVar[About]
     licence: ClassVar[str]
@@ -165,12 +172,14 @@ class Listed(Protocol):
     def kind(self) -> str: ...
 
     def takes(self, root: str, uri: str) -> bool:
-        """Whether the options select this scene below the root."""
+        """Returns whether the user's options select the scene `uri` of the dataset in the folder `root`."""
         ...
 
     def scenes(self, root: str) -> Iterator[str]:
-        """Yields the URIs of all scenes below a folder or bucket in a fixed order, without opening them. Videos that failed
-        to download are included."""
+        """Yields the URIs of all scenes below a folder or bucket in a fixed order, without opening them.
+
+        Videos that failed to download are included.
+        """
         ...
 
     def refuse_excluded(self, uri: str, place: str) -> None:
@@ -183,7 +192,7 @@ class Dataset(Listed, Protocol):
     """A dataset whose scenes have labels."""
 
     def open(self, uri: str) -> Scene:
-        """Raises InputError with the reason for a scene that is incomplete or unreliable."""
+        """Opens a scene for reading. Raises InputError with the reason if the scene is incomplete or unreliable."""
         ...
 
 
@@ -197,9 +206,10 @@ class Note:
 
 @runtime_checkable
 class Footage(Listed, Protocol):
-    """A dataset of real videos. They are cut and screened like any video, then the dataset's labels are added to the clips.
+    """The interface of a dataset of real videos, such as SpatialVID or Panda-70M.
 
-    The videos are not cropped, because the labels cover whole frames, unless the class sets `labels_whole_frames = False`.
+    Its videos are cut into clips and filtered like any other video, and the dataset's labels are added afterwards. The
+    videos are not cropped, because the labels cover whole frames, unless the class sets `labels_whole_frames = False`.
     """
 
     def describe(self, uri: str) -> Note:
@@ -212,7 +222,7 @@ class Footage(Listed, Protocol):
 
 
 class Choice(Config):
-    """Options that select scenes of a dataset."""
+    """The base class of dataset readers, with the options that include or exclude scenes."""
 
     only: tuple[str, ...] = ()
     """Use only these folders or scenes, given relative to the dataset's root, such as `train` or `train/a*`. If the
@@ -223,7 +233,7 @@ class Choice(Config):
     """A text file with more scenes to exclude, one `a` or `a/b` per line; # starts a comment."""
 
     def takes(self, root: str, uri: str) -> bool:
-        """Whether the options select this scene below the root."""
+        """Returns whether the option `only` selects the scene `uri` of the dataset in the folder `root`."""
         return not self.only or any(_matches(uri.removeprefix(root), name) for name in self.only)
 
     def refuse_excluded(self, uri: str, place: str) -> None:
@@ -235,13 +245,15 @@ class Choice(Config):
 
 
 def place_below(root: str, uri: str) -> str:
-    """Returns the scene's path below SOURCE, against which exclusions are matched.
+    """Returns a scene's path relative to the source folder `root`, against which exclusion patterns are matched.
 
-    A path of at most one folder is prefixed with the name of SOURCE, because SOURCE may be the scene or its parent. Folders
-    above SOURCE are ignored: scenes below /data/closeup/ are not close-ups.
+    A path of at most one folder is prefixed with the name of `root`, because `root` may be the scene or its parent.
+    Folders above `root` are left out, so that the pattern `closeup` does not exclude all of /data/closeup/bedlam/.
     """
-    below = uri.removeprefix(root.rstrip("/")).strip("/")
-    return below if "/" in below else f"{root.rstrip('/').rpartition('/')[2]}/{below}".rstrip("/")
+    relative_path = uri.removeprefix(root.rstrip("/")).strip("/")
+    return (
+        relative_path if "/" in relative_path else f"{root.rstrip('/').rpartition('/')[2]}/{relative_path}".rstrip("/")
+    )
 
 
 def scene_numbers(kind: str, text: str) -> range:

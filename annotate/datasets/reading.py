@@ -26,7 +26,7 @@ _UNPACKED_BY_MAC = "__MACOSX/"
 
 @contextlib.contextmanager
 def expect(uri: str, content: str) -> Iterator[None]:
-    """Turns errors of parsers into an InputError that names the file and the expected content."""
+    """Converts parsing errors inside the `with` block to an InputError that names the file and its expected content."""
     try:
         yield
     except (KeyError, IndexError, TypeError, ValueError, EOFError, OSError, zlib.error, zipfile.BadZipFile) as error:
@@ -42,7 +42,7 @@ def read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
 
 
 def decode_rgb(data: bytes, name: str) -> UInt8[np.ndarray, "H W 3"]:
-    """Like `read_rgb`, for the bytes of a file; `name` is used in errors."""
+    """Decodes the bytes of a color image as RGB. `name` identifies the file in error messages."""
     import cv2
 
     return _decode(data, name, cv2.IMREAD_COLOR_RGB)
@@ -54,7 +54,10 @@ def pixels(uri: str) -> np.ndarray:
 
 
 def decode_pixels(data: bytes, name: str) -> np.ndarray:
-    """Like `pixels`, for the bytes of a file; `name` is used in errors."""
+    """Decodes the bytes of an image file, keeping its bit depth and its number of channels.
+
+    Colors are in the order RGB or RGBA. `name` identifies the file in error messages.
+    """
     import cv2
 
     image = _decode(data, name, cv2.IMREAD_UNCHANGED)
@@ -64,6 +67,7 @@ def decode_pixels(data: bytes, name: str) -> np.ndarray:
 
 
 def _decode(data: bytes, name: str, mode: int) -> np.ndarray:
+    """Decodes the bytes of an image file with the OpenCV flag `mode`. Raises an InputError that begins with `name`."""
     import cv2
 
     try:
@@ -108,8 +112,10 @@ def colors_as_ids(rgb: UInt8[np.ndarray, "H W 3"]) -> np.ndarray:
 
 
 def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.ndarray, "H W"]:
-    """Decodes a COCO mask: alternating run lengths of False and True in column-major order. A string is the compressed
-    form."""
+    """Decodes a binary mask from COCO's run-length encoding.
+
+    `counts` holds alternating run lengths of False and True in column-major order, as a list or a compressed string.
+    """
     runs = _decompress_runs(counts) if isinstance(counts, str) else np.asarray(counts, np.int64)
     if runs.sum() != height * width or (runs < 0).any():
         raise InputError(
@@ -120,9 +126,10 @@ def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.n
 
 
 def _decompress_runs(text: str) -> np.ndarray:
-    """Each character holds 5 bits of a number, lowest first, and a sixth bit that says whether more follow.
+    """Decodes the compressed string of a COCO mask into its run lengths.
 
-    From the fourth run on, the number is the difference from the run two positions earlier.
+    Each character holds 5 bits of a number, lowest first, and a sixth bit that says whether more follow. From the
+    fourth run on, the number is the difference from the run two positions earlier.
     """
     runs: list[int] = []
     value = shift = 0
@@ -139,7 +146,7 @@ def _decompress_runs(text: str) -> np.ndarray:
 
 
 def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
-    """Reads the first of these channels that an OpenEXR file has, or its only channel."""
+    """Reads the first channel of `names` that an OpenEXR file has. If it has none, its only channel is read."""
     with expect(uri, "an OpenEXR image"):
         channels = exr.read(files.read_bytes(uri))
     by_name = {name.rpartition(".")[2].lower(): values for name, values in channels.items()}
@@ -152,7 +159,10 @@ def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
 
 
 def array(uri: str) -> np.ndarray:
-    """An .npy file; of an .npz the array `depth`, or else its only array of images. Nothing is unpickled."""
+    """Reads one array from an .npy or .npz file, without unpickling anything.
+
+    From an .npz, it takes the array named `depth`, or else the only array that is shaped like images.
+    """
     with expect(uri, "a numpy array"):
         loaded = np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False)
         if isinstance(loaded, np.ndarray):
@@ -179,24 +189,29 @@ def npz_shape(uri: str, name: str) -> tuple[int, ...] | None:
 
 
 def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
-    """Reads rows of an array in an .npz, in any order. Only these rows are held in memory, unless the array is
-    column-major."""
+    """Reads `array[rows]` from the array `name` of an .npz file. The rows may be in any order.
+
+    Only the requested rows are held in memory, unless the array is stored column-major.
+    """
     with expect(uri, f"an array {name} with row {int(rows.max(initial=0))}"), _open_npz_member(uri, name) as stream:
-        shape, by_columns, dtype = _read_npy_header(stream)
+        shape, is_column_major, dtype = _read_npy_header(stream)
         if dtype.hasobject:
             raise InputError(f"{uri}: array {name} holds Python objects, expected numbers")
         if rows.min(initial=0) < 0 or rows.max(initial=-1) >= shape[0]:
             raise InputError(
                 f"{uri}: array {name} has {shape[0]} rows, so the row of frame {int(rows.max())} is missing"
             )
+
         row_bytes = math.prod(shape[1:]) * dtype.itemsize
-        if by_columns:
+        if is_column_major:
             data = read_exactly(stream, shape[0] * row_bytes)
             return np.frombuffer(data, dtype).reshape(shape, order="F")[rows]
-        wanted, indices = np.unique(rows, return_inverse=True)
-        values = np.empty((len(wanted), *shape[1:]), dtype)
+
+        # Read in ascending order, because seeking backward in a zip decompresses it again.
+        sorted_rows, indices = np.unique(rows, return_inverse=True)
+        values = np.empty((len(sorted_rows), *shape[1:]), dtype)
         next_row = 0
-        for i, row in enumerate(wanted.tolist()):
+        for i, row in enumerate(sorted_rows.tolist()):
             stream.seek((row - next_row) * row_bytes, io.SEEK_CUR)
             values[i] = np.frombuffer(read_exactly(stream, row_bytes), dtype).reshape(shape[1:])
             next_row = row + 1
@@ -210,7 +225,7 @@ def _open_npz_member(uri: str, name: str) -> Iterator[Any]:
 
 
 def _read_npy_header(stream: Any) -> tuple[tuple[int, ...], bool, np.dtype]:
-    """Shape, whether the array is stored by columns, and type."""
+    """Reads the header of an .npy stream, and returns the shape, whether the order is column-major, and the dtype."""
     read = {
         (1, 0): np.lib.format.read_array_header_1_0,
         (2, 0): np.lib.format.read_array_header_2_0,
@@ -230,25 +245,27 @@ def gzipped_items(uri: str) -> Iterator[dict[str, Any]]:
     decoder = json.JSONDecoder()
     with expect(uri, "a gzipped JSON list"), files.open_input(uri) as packed, gzip.open(packed, "rt") as stream:
         text = stream.read(_CHUNK)
-        at = 0
+        position = 0
         while True:
-            while at < len(text) and text[at] in " \t\r\n,[":
-                at += 1
-            if at < len(text) and text[at] == "]":
+            while position < len(text) and text[position] in " \t\r\n,[":
+                position += 1
+            if position < len(text) and text[position] == "]":
                 return
+
             try:
-                item, end = decoder.raw_decode(text, at)
-            except json.JSONDecodeError:
-                more = stream.read(_CHUNK)
-                if not more:
+                item, end = decoder.raw_decode(text, position)
+            except json.JSONDecodeError:  # the object may continue in the next chunk
+                chunk = stream.read(_CHUNK)
+                if not chunk:
                     raise
-                text = text[at:] + more
-                at = 0
+                text = text[position:] + chunk
+                position = 0
                 continue
-            if end == len(text) and (more := stream.read(_CHUNK)):
-                text += more
+
+            if end == len(text) and (chunk := stream.read(_CHUNK)):
+                text += chunk
             yield item
-            at = end
+            position = end
 
 
 def folder(uri: str) -> list[str]:
@@ -262,7 +279,10 @@ def folders_in(uri: str) -> list[str]:
 
 
 def scenes_below(root: str, is_scene: Callable[[list[str]], bool], depth: int = 4) -> Iterator[str]:
-    """Yields, in order, the folders whose listing `is_scene` accepts. Nothing below such a folder is listed."""
+    """Searches `depth` levels below `root` for scene folders, and yields their URIs in order.
+
+    `is_scene` recognizes a scene folder by the names of its entries. The search does not descend into a scene.
+    """
     names = files.list_folder(root)
     if is_scene(names):
         yield root.rstrip("/")
@@ -272,13 +292,13 @@ def scenes_below(root: str, is_scene: Callable[[list[str]], bool], depth: int = 
 
 
 def frame_files(uri: str, pattern: str = r".*?(\d+)\.\w+") -> dict[int, str]:
-    """Maps frame number -> URI for the files whose names match a regular expression; its first group is the frame number."""
+    """Lists a folder's frame files by frame number, which is the first group of the regular expression `pattern`."""
     matches = (re.fullmatch(pattern, name, re.IGNORECASE) for name in folder(uri))
     return dict(sorted((int(match[1]), files.join(uri, match[0])) for match in matches if match))
 
 
 def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.ndarray, " N"]:
-    """Returns the frame numbers that all collections share. Raises an InputError that names `parts` if there are none."""
+    """Returns the frame numbers that all collections share. If there are none, raises "no frame has `parts`"."""
     common = sorted(set.intersection(*map(set, frames)))
     if not common:
         raise InputError(f"{uri}: no frame has {parts}")
@@ -291,20 +311,26 @@ def facts(
     images: Mapping[int, str],
     *shots: Int64[np.ndarray, " _"],
     labeled: Collection[int],
-    **more: Any,
+    **fields: Any,
 ) -> Facts:
-    """Describes a scene with one file per image. The size comes from the first image, the rest from `more` or `config`.
+    """Builds the metadata of a scene that has one image file per frame. The resolution is that of the first image.
 
-    `labeled` are the numbers of the frames that have labels, whether or not they have an image.
+    Args:
+        uri: The scene's URI.
+        config: The dataset's options, which give the licence and the default frame rate.
+        images: The image files by frame number.
+        shots: The usable frame numbers of each continuous shot.
+        labeled: The numbers of the frames that have labels, whether or not they have an image.
+        fields: Further fields of `Facts`.
     """
     height, width = read_rgb(images[int(shots[0][0])]).shape[:2]
-    more = {"unused": describe_unused({*images, *labeled}, shots), **more}
-    fps = more.pop("fps") if "fps" in more else config.fps
-    return Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=shots, **more)
+    fields = {"unused": describe_unused({*images, *labeled}, shots), **fields}
+    fps = fields.pop("fps") if "fps" in fields else config.fps
+    return Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=shots, **fields)
 
 
 def describe_unused(numbers: Collection[int], shots: Sequence[Int64[np.ndarray, " _"]]) -> str:
-    """A message about those of a scene's frames that are in no shot; empty if there are none."""
+    """Returns a warning about the frames that are in no shot because they are incomplete, or "" if there are none."""
     unused = np.setdiff1d(list(numbers), np.concatenate(shots))
-    found = f"{len(unused)} of {len(numbers)} frames"
-    return f"{found}, first frame {unused[0]}: an image, a camera or a label is missing" if len(unused) else ""
+    share = f"{len(unused)} of {len(numbers)} frames"
+    return f"{share}, first frame {unused[0]}: an image, a camera or a label is missing" if len(unused) else ""

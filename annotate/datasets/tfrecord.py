@@ -1,8 +1,8 @@
 """Reads TFRecord files and the `tf.train.Example`s in them without TensorFlow.
 
-A record is its length (8 bytes), a checksum of the length, the data, and a checksum of the data, all little-endian. A checksum is a
-CRC-32C, rotated right by 15 bits, plus a constant (TensorFlow, lib/io/record_writer.h). An Example is a protobuf message that maps
-names to lists of bytes, of float32 or of int64 (TensorFlow, core/example/feature.proto).
+A record is its length (8 bytes), a checksum of the length, the data, and a checksum of the data, all little-endian. A
+checksum is a CRC-32C, rotated right by 15 bits, plus a constant (TensorFlow, lib/io/record_writer.h). An Example is a
+protobuf message that maps names to lists of bytes, of float32 or of int64 (TensorFlow, core/example/feature.proto).
 """
 
 import struct
@@ -37,12 +37,13 @@ message_type {name: "Bytes" field {name: "values" number: 1 label: LABEL_REPEATE
 message_type {name: "Floats" field {name: "values" number: 1 label: LABEL_REPEATED type: TYPE_FLOAT}}
 message_type {name: "Integers" field {name: "values" number: 1 label: LABEL_REPEATED type: TYPE_INT64}}
 """
-"""The messages of an Example. A feature stays bytes until it is asked for, because its integers take several times the memory."""
+"""The messages of an Example. A feature stays bytes until it is asked for, because its integers take several times the
+memory."""
 _MESSAGES = message_factory.GetMessages([text_format.Parse(_SCHEMA, descriptor_pb2.FileDescriptorProto())])
 
 
 def count(uri: str) -> int:
-    """Counts the records of a file from their headers. In a damaged file, the first damaged record is the last one counted."""
+    """Counts the records of a TFRecord file from their headers, up to and including the first damaged header."""
     records = 0
     try:
         for _ in _locate_records(uri):
@@ -53,7 +54,7 @@ def count(uri: str) -> int:
 
 
 def record(uri: str, number: int) -> bytes:
-    """Returns the data of one record. Raises InputError if the record is missing, is truncated, or fails its checksum."""
+    """Reads the data of one record of a TFRecord file. Raises InputError if it is missing, truncated or corrupt."""
     for i, (offset, length) in enumerate(_locate_records(uri)):
         if i < number:
             continue
@@ -68,18 +69,18 @@ def record(uri: str, number: int) -> bytes:
 
 
 def _locate_records(uri: str) -> Iterator[tuple[int, int]]:
-    """Yields offset and length of the data of every record."""
-    at = number = 0
-    while head := files.read_up_to(uri, at, _HEAD.size):
-        if len(head) < _HEAD.size:
-            raise InputError(f"{uri}: record {number} is truncated, its header has {len(head)} of {_HEAD.size} bytes")
-        length, checksum = _HEAD.unpack(head)
-        if _masked_crc32c(head[:8]) != checksum:
+    """Yields the byte offset and the length of each record's data in a TFRecord file, reading only the headers."""
+    offset = number = 0
+    while header := files.read_up_to(uri, offset, _HEAD.size):
+        if len(header) < _HEAD.size:
+            raise InputError(f"{uri}: record {number} is truncated, its header has {len(header)} of {_HEAD.size} bytes")
+        length, checksum = _HEAD.unpack(header)
+        if _masked_crc32c(header[:8]) != checksum:
             raise InputError(
                 f"{uri}: the length of record {number} fails its checksum, expected an intact TFRecord file"
             )
-        yield at + _HEAD.size, length
-        at += _HEAD.size + length + 4
+        yield offset + _HEAD.size, length
+        offset += _HEAD.size + length + 4
         number += 1
 
 
@@ -89,7 +90,7 @@ def _masked_crc32c(data: bytes) -> int:
 
 
 class Example:
-    """Features by name. Errors are InputErrors that begin with `source`."""
+    """A parsed `tf.train.Example`, whose features are read by name. Errors are InputErrors that begin with `source`."""
 
     def __init__(self, data: bytes, source: str) -> None:
         self._source = source
@@ -117,14 +118,17 @@ class Example:
         return values.astype(np.uint16)
 
     def _values(self, name: str, expected: str) -> Any:
+        """Returns the values of a feature. Raises InputError if it is missing, empty, or not of the `expected` type."""
         if name not in self:
             raise InputError(f"{self._source}: has no feature {name}")
+
         feature = self._parse("Feature", self._features[name], f"feature {name} is damaged, expected a list")
         kinds = [field.name for field, _ in feature.ListFields()]
         if kinds != [expected]:
             raise InputError(
                 f"{self._source}: feature {name} holds {' and '.join(kinds) or 'no list'}, expected {expected}"
             )
+
         if not (values := getattr(feature, expected).values):
             raise InputError(f"{self._source}: feature {name} holds no values")
         return values

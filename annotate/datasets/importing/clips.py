@@ -26,31 +26,38 @@ Arrays = dict[str, np.ndarray | None]
 
 
 def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
-    """Returns all clips of a scene in order, each with the scene's `scores`. A frame range without a clip yields a rejected
-    span."""
+    """Divides a dataset's scene into clips, and returns the frame range and metadata of each, without its pixels.
+
+    A frame range into which no clip fits is returned too, marked as rejected. `scores` are added to every clip.
+    `known_as` is the URI that the scene had before it was moved, so that its clips keep their IDs.
+    """
     facts = scene.facts
-    found = []
+    clip_spans = []
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
         seconds = numbers / (video.fps * facts.step)
         windows = sampling.windows(seconds, 0, len(numbers), cut)
-        found += spans_of(video, windows, numbers, cut)
+        clip_spans += spans_of(video, windows, numbers, cut)
+
     if scene.facts.is_scale_guessed:
         scores = {**scores, "is_scale_guessed": 1.0}
-    return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in found]
+    return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in clip_spans]
 
 
 def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
-    """Describes the scene as a video. If its frame rate is unknown, it gets `wanted_fps`.
+    """Builds video metadata for a dataset's scene, so that the scene can be cut into clips like a video file.
 
-    `known_as` is the URI that the scene had before it was moved, so that its clips keep their IDs.
+    If the scene's frame rate is unknown, it gets `wanted_fps`. `known_as` is the URI that the scene had before it was
+    moved, so that its clips keep their IDs.
     """
     numbers = np.concatenate(facts.shots)
     fps = facts.fps or wanted_fps
     seconds = numbers / (fps * facts.step)
+
     identity = f"{known_as or facts.uri} {len(numbers)} {facts.height} {facts.width}"
     if facts.is_turned:
         identity += " turned"
+
     return Video(
         uri=facts.uri,
         fps=fps,
@@ -66,7 +73,7 @@ def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
 
 
 def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
-    """The perceptual hash of a clip's middle frame, by which duplicates are found."""
+    """Computes the perceptual hash of a clip's middle frame, for finding duplicates. A rejected clip gets none."""
     if span.reason:
         return {}
     import cv2
@@ -78,9 +85,16 @@ def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
 
 
 def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
-    """Loads the clip with all labels of its dataset. `source` is the dataset's name, which the labels record.
+    """Loads one clip of a dataset's scene, with all labels that the dataset provides or that follow from them.
 
-    Raises an InputError that names the file if anything is unreadable or implausible.
+    Args:
+        scene: The open scene.
+        span: The clip's ID and frame numbers.
+        cut: The options that decide the clip's resolution.
+        source: The dataset's name, which is stored as the origin of each label.
+
+    Raises:
+        InputError: If a file is unreadable or implausible. The message names the file.
     """
     facts = scene.facts
     arrays, flows = _read_frames(scene, span.frames, cut)
@@ -100,6 +114,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
     if z is not None:
         depth = Depth(z=z, valid=z > 0, metric=facts.metric, source=source, from_network=facts.refines_depth)
         clip = clip.with_(depth=depth)
+
     world_from_cam = arrays["world_from_cam"]
     intrinsics = arrays["intrinsics"]
     if world_from_cam is not None and intrinsics is not None:
@@ -110,14 +125,19 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
             clip = estimates.mark_imported(clip, world_from_cam[0])
         if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
             refuse_inverted(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
+
     flows = flows.complete(clip, static=facts.static)
     return _with_motion(flows.store(clip, source), arrays, flows, scene, source)
 
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
-    """Reads all frames of a clip at the clip's resolution. Only one frame at a time is in memory at the native resolution."""
+    """Reads a clip's frames with their labels and flow, and resizes them to the clip's resolution.
+
+    Returns the stacked per-frame arrays by name, and the flow between the frames. Only one frame at a time is in memory
+    at the native resolution.
+    """
     facts = scene.facts
-    known = numbers.tolist()
+    frame_numbers = numbers.tolist()
     height, width = clip_size(facts.height, float(facts.width), cut)
     fit = Fit.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
@@ -125,46 +145,51 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     has_label: dict[str, list[bool]] = {}
 
     def read_flow(frame: Frame, t: int, to: int) -> Field | None:
-        field = scene.flow(known[t], known[to])
+        field = scene.flow(frame_numbers[t], frame_numbers[to])
         return None if field is None else fit.field(field, frame.z, pixels=True)
 
     def read_scene_flow(frame: Frame, t: int, to: int) -> Field | None:
-        field = scene.scene_flow(known[t], known[to], frame)
+        field = scene.scene_flow(frame_numbers[t], frame_numbers[to], frame)
         if field is not None and facts.static:  # only `valid` is used
             valid = fit.nearest(field.valid)
             return Field(values=np.broadcast_to(np.zeros(3, np.float32), (*valid.shape, 3)), valid=valid)
         return None if field is None else fit.field(field, frame.z, pixels=False)
 
-    for t, number in enumerate(known):
+    for t, number in enumerate(frame_numbers):
         frame = scene.frame(number)
         if frame.rgb.shape[:2] != (facts.height, facts.width):
-            found = f"{frame.rgb.shape[1]} x {frame.rgb.shape[0]}"
-            raise InputError(f"{facts.uri}: frame {number} is {found}, expected {facts.width} x {facts.height}")
-        is_key = t % KEY_STRIDE == 0
-        next_key = t + KEY_STRIDE
-        if t + 1 < len(known):
+            description = f"{frame.rgb.shape[1]} x {frame.rgb.shape[0]}"
+            raise InputError(f"{facts.uri}: frame {number} is {description}, expected {facts.width} x {facts.height}")
+
+        is_latent_frame = t % KEY_STRIDE == 0
+        next_latent_frame = t + KEY_STRIDE
+        if t + 1 < len(frame_numbers):
             flows.forward.append(read_flow(frame, t, t + 1))
         if t > 0:
             flows.backward.append(read_flow(frame, t, t - 1))
-        flows.scene_flow.append(read_scene_flow(frame, t, t + 1 if t + 1 < len(known) else max(t - 1, 0)))
-        if is_key and next_key < len(known):
-            flows.key_scene_flow.append(read_scene_flow(frame, t, next_key))
-            flows.key_forward.append(read_flow(frame, t, next_key))
-        if is_key and t > 0:
+        flows.scene_flow.append(read_scene_flow(frame, t, t + 1 if t + 1 < len(frame_numbers) else max(t - 1, 0)))
+        if is_latent_frame and next_latent_frame < len(frame_numbers):
+            flows.key_scene_flow.append(read_scene_flow(frame, t, next_latent_frame))
+            flows.key_forward.append(read_flow(frame, t, next_latent_frame))
+        if is_latent_frame and t > 0:
             flows.key_backward.append(read_flow(frame, t, t - KEY_STRIDE))
-        _store_frame(arrays, _resize(frame, fit), t, len(known))
+
+        _store_frame(arrays, _resize(frame, fit), t, len(frame_numbers))
         for name, value in vars(frame).items():
             has_label.setdefault(name, []).append(value is not None)
+
     if not facts.static:  # static scenes derive missing flow from depth and cameras
         steps = zip(flows.forward, np.diff(numbers))
         has_label["flow"] = [flow is not None for flow, step in steps if step == facts.step]
-    for name in (name for name, has in has_label.items() if any(has) and not all(has)):
-        found = f"{facts.uri}: only some frames have the label `{name}`"
-        report_unread(f"{found}, so a clip that includes any other frame is imported without this label")
+    for name, is_present in has_label.items():
+        if any(is_present) and not all(is_present):
+            description = f"{facts.uri}: only some frames have the label `{name}`"
+            report_unread(f"{description}, so a clip that includes any other frame is imported without this label")
     return arrays, flows
 
 
 def _resize(frame: Frame, fit: Fit) -> Frame:
+    """Resizes a frame's image and labels to the clip's resolution, and adjusts its intrinsics to match."""
     return Frame(
         rgb=fit.rgb(frame.rgb),
         z=None if frame.z is None else fit.depth(frame.z),
@@ -175,21 +200,25 @@ def _resize(frame: Frame, fit: Fit) -> Frame:
     )
 
 
-def _store_frame(arrays: Arrays, frame: Frame, t: int, count: int) -> None:
-    """Writes frame t directly into the arrays of the clip, so that no clip is in memory twice."""
+def _store_frame(arrays: Arrays, frame: Frame, t: int, num_frames: int) -> None:
+    """Copies a frame's image and labels to index `t` of the clip's arrays, which are allocated on first use.
+
+    This avoids stacking, which would hold the clip in memory twice. A label that any frame lacks becomes None.
+    """
     for name, value in vars(frame).items():
         if value is None:
             arrays[name] = None
         elif name not in arrays:
-            arrays[name] = np.empty((count, *value.shape), value.dtype)
+            arrays[name] = np.empty((num_frames, *value.shape), value.dtype)
         if (array := arrays[name]) is not None:
             array[t] = value
 
 
 def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene, source: str) -> AnnotatedClip:
-    """Adds tracks, motion masks, and scene flow where it is exact. Annotators complete the rest.
+    """Returns the clip with the point tracks, motion masks and scene flow that follow from the dataset's labels.
 
-    A pixel is dynamic because it moves, never because of its semantic class.
+    Labels that do not follow exactly are left for the annotators to estimate. A pixel is dynamic because it moves,
+    never because of its semantic class.
     """
     world_from_cam = arrays["world_from_cam"]
     ids = arrays["instances"]
@@ -198,27 +227,33 @@ def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene
     world_from_first = world_from_cam[0]
     static = scene.facts.static
     instances = None if ids is None else _renumber(ids)
+
     tracks = None
     if clip.cameras is not None and (scene_tracks := scene.tracks(clip.frames)) is not None:
         tracks = dynamics.project_tracks(scene_tracks, clip, world_from_first)
         clip = clip.with_(tracks=_select_tracks(tracks, world_from_first, scene.facts.max_tracks, source))
+
     dynamic = dynamics.find_moving(clip, flows, instances, tracks, static=static)
     if dynamic is None:
         return clip
+
     fields = flows.scene_flow
     key_fields = flows.key_scene_flow
     if tracks is not None and clip.depth is not None:
         fields, key_fields = (dynamics.sparse_scene_flow(clip, tracks, instances, s) for s in (1, KEY_STRIDE))
+
     first_from_world = world_from_first[:3, :3].T
-    steps = clip.shape[0] - 1
-    keys = (clip.shape[0] - 1) // KEY_STRIDE
-    scene_flow, valid = _stack_scene_flow(fields, dynamic[:steps], first_from_world, clip, 1, static=static)
+    num_pairs = clip.shape[0] - 1
+    num_latent_pairs = (clip.shape[0] - 1) // KEY_STRIDE
+    scene_flow, valid = _stack_scene_flow(fields, dynamic[:num_pairs], first_from_world, clip, 1, static=static)
+
     key_scene_flow = key_valid = None
-    if static or (keys and tracks is None and all(key_fields)):
-        key_dynamic = dynamic[0 : keys * KEY_STRIDE : KEY_STRIDE]
+    if static or (num_latent_pairs and tracks is None and all(key_fields)):
+        key_dynamic = dynamic[0 : num_latent_pairs * KEY_STRIDE : KEY_STRIDE]
         key_scene_flow, key_valid = _stack_scene_flow(
             key_fields, key_dynamic, first_from_world, clip, KEY_STRIDE, static=static
         )
+
     motion = Motion(
         dynamic=dynamic,
         scene_flow=scene_flow,
@@ -235,11 +270,15 @@ def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene
 def _select_tracks(
     projected: dynamics.ProjectedTracks, world_from_first: Float64[np.ndarray, "4 4"], max_tracks: int, source: str
 ) -> Tracks | None:
-    """Returns the tracks that are visible in the clip, in the frame of its first camera; None if there are none."""
+    """Picks up to `max_tracks` point tracks evenly from those visible in the clip, or returns None if it picks none.
+
+    Their 3-D points are converted to the coordinates of the clip's first camera.
+    """
     visible = np.flatnonzero(projected.visible.any(0))
     kept = visible[np.linspace(0, len(visible), min(max_tracks, len(visible)), endpoint=False).astype(int)]
     if not len(kept):
         return None
+
     valid = projected.tracks.valid[:, kept]
     p_first = poses.transform(poses.inverse(world_from_first), projected.tracks.p_world[:, kept])
     p_first = np.where(valid[..., None], p_first, 0).astype(np.float32)
@@ -255,24 +294,25 @@ def _stack_scene_flow(
     *,
     static: bool,
 ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]:
-    """Returns scene flow along the axes of the clip's first camera, and its validity mask.
+    """Stacks the scene flow of all frame pairs in the axes of the first camera, and returns it with its valid mask.
 
-    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, the fields only say which pixels are
-    valid. Each field is released once it is copied.
+    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, `fields` only say which pixels
+    are valid. To save memory, each entry of `fields` is set to None once it is copied.
     """
     vectors = np.zeros((*dynamic.shape, 3), np.float32)
     valid = ~dynamic
     if clip.depth is not None:
         valid &= clip.depth.valid[0 : len(dynamic) * stride : stride]
-    for p in range(len(dynamic)):
-        field = fields[p]
-        fields[p] = None
+
+    for pair in range(len(dynamic)):
+        field = fields[pair]
+        fields[pair] = None
         if field is not None and static:
-            valid[p] &= field.valid
+            valid[pair] &= field.valid
         elif field is not None:
-            known = dynamic[p] & field.valid
-            vectors[p][known] = field.values[known] @ first_from_world.T
-            valid[p] |= known
+            has_motion = dynamic[pair] & field.valid
+            vectors[pair][has_motion] = field.values[has_motion] @ first_from_world.T
+            valid[pair] |= has_motion
     return vectors, valid
 
 
@@ -282,6 +322,7 @@ def _renumber(ids: Int32[np.ndarray, "T H W"]) -> Int32[np.ndarray, "T H W"]:
     if ids.max() >= 1 << 24:  # too many for a table
         _, indices = np.unique(np.concatenate(([0], ids.ravel())), return_inverse=True)
         return indices[1:].reshape(ids.shape).astype(np.int32)
+
     exists = np.zeros(int(ids.max()) + 1, bool)
     for frame in ids:
         exists[frame] = True

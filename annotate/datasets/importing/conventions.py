@@ -19,7 +19,7 @@ from .dynamics import project_in_front
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Geometry:
-    """Depth and cameras of some frames. Depth is 0 where it is unknown."""
+    """The depth maps and cameras of a few frames, for checking by reprojection that they agree. Unknown depth is 0."""
 
     z: Float[np.ndarray, "T H W"]
     world_from_cam: Float64[np.ndarray, "T 4 4"]
@@ -28,23 +28,30 @@ class Geometry:
     def reproject(
         self, first: int, second: int, pixels: Bool[np.ndarray, "H W"]
     ) -> tuple[Float[Tensor, "N 2"], Float[Tensor, " N"]]:
-        """Pixel coordinates and depth in the second frame of these static pixels of the first; depth 0 behind its camera."""
+        """Reprojects the masked pixels of frame `first` into frame `second`, assuming a static scene.
+
+        Returns their pixel coordinates and their depth in the second camera. The depth is 0 for points behind it.
+        """
         rows, columns = np.nonzero(pixels)
         uv = np.stack((columns, rows), -1) + camera.CENTER
         z = self.z[first, rows, columns].astype(np.float64)
         points = camera.unproject(torch.from_numpy(uv), torch.from_numpy(z), torch.tensor(self.intrinsics[first]))
+
         second_from_first = poses.inverse(self.world_from_cam[second]) @ self.world_from_cam[first]
         points = camera.transform(torch.from_numpy(second_from_first), points)
         uv_second, in_front = project_in_front(points, torch.tensor(self.intrinsics[second]))
         return uv_second, points[:, 2] * in_front
 
     def depth_ratios(self, frame: int, uv: Float[Tensor, "N 2"], z: Float[Tensor, " N"]) -> Float[Tensor, " M"]:
-        """The frame's depth at these pixel coordinates over `z`, for the points that are in view and have depth there."""
-        labeled = torch.tensor(self.z[frame], dtype=torch.float64)
-        in_view = (z > 0) & warp.in_bounds(uv, *labeled.shape)
-        maps = torch.stack((torch.where(labeled > 0, 1 / labeled, 0.0), (labeled > 0).double()), -1)
-        inverse, known = warp.sample(maps, uv[in_view].double()).unbind(-1)  # inverse depth is linear on planes
-        return (1 / inverse / z[in_view])[known > 0.999]
+        """Samples a frame's depth map at the points `uv`, and divides it by their expected depth `z`.
+
+        Points that are out of view or land on unknown depth are left out.
+        """
+        depth_map = torch.tensor(self.z[frame], dtype=torch.float64)
+        in_view = (z > 0) & warp.in_bounds(uv, *depth_map.shape)
+        maps = torch.stack((torch.where(depth_map > 0, 1 / depth_map, 0.0), (depth_map > 0).double()), -1)
+        inverse, valid_weight = warp.sample(maps, uv[in_view].double()).unbind(-1)  # inverse depth is linear on planes
+        return (1 / inverse / z[in_view])[valid_weight > 0.999]
 
 
 Correction = Callable[[Geometry], Geometry]
@@ -74,7 +81,9 @@ def flip_axes(geometry: Geometry) -> Geometry:
 def scale_by_ray_length(geometry: Geometry, power: int) -> Geometry:
     """Converts lengths of rays to depth along the optical axis with the power -1, and back with 1."""
     ones = np.ones(geometry.z.shape[1:], np.float32)
-    lengths = np.stack([np.linalg.norm(poses.unproject(ones, each), axis=-1) for each in geometry.intrinsics])
+    lengths = np.stack(
+        [np.linalg.norm(poses.unproject(ones, intrinsics), axis=-1) for intrinsics in geometry.intrinsics]
+    )
     return scale_depth(geometry, lengths**power)
 
 

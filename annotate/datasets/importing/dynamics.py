@@ -19,9 +19,9 @@ error."""
 MIN_TRACK_MOTION_M, MIN_TRACK_MOTION_OF_Z = 0.010, 0.005
 """The least motion of a track, or of a point with quantized depth: in meters, and as a fraction of depth."""
 MIN_RESIDUAL_PX, MIN_RESIDUAL_OF_FLOW, NOISE_FACTOR = 0.1, 0.01, 15.0
-"""A pixel is dynamic if its flow differs from rigid flow by more than a number of pixels plus a fraction of the flow, and
-by more than a multiple of the noise level. The noise level is the 25th percentile of the residual, because most pixels of a
-close-up move."""
+"""A pixel is dynamic if its flow differs from rigid flow by more than a number of pixels plus a fraction of the flow,
+and by more than a multiple of the noise level. The noise level is the 25th percentile of the residual, because most
+pixels of a close-up move."""
 DEPTH_TOLERANCE = 0.02
 """A track and a pixel show the same surface if their depths differ by less than this fraction."""
 STATIC_FRACTION, STATIC_FRACTION_EXACT = 0.95, 0.55
@@ -36,7 +36,7 @@ _MIN_PIXELS, _MIN_TRACKS = 20, 5
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ProjectedTracks:
-    """Tracks and their projections into the frames of a clip."""
+    """3-D point tracks, with their pixel coordinates, depth and visibility in each frame of a clip."""
 
     tracks: Tracks
     uvz: Float64[np.ndarray, "T N 3"]
@@ -50,13 +50,17 @@ class ProjectedTracks:
 def project_tracks(
     tracks: Tracks, clip: AnnotatedClip, world_from_first: Float64[np.ndarray, "4 4"]
 ) -> ProjectedTracks:
-    """Projects tracks into the clip. `world_from_first` maps the frame of the clip's first camera to the scene's world."""
+    """Projects 3-D point tracks into every frame of a clip.
+
+    The tracks are in the dataset's world frame, and `world_from_first` is the pose of the clip's first camera in it.
+    """
     assert clip.cameras is not None
     _, height, width = clip.shape
     world_from_cam = torch.from_numpy(world_from_first @ clip.cameras.world_from_cam)
     p_world = torch.from_numpy(np.where(tracks.valid[..., None], tracks.p_world, 0))
     p_cam = camera.transform(camera.invert(world_from_cam)[:, None], p_world)
     uv, in_front = project_in_front(p_cam, torch.from_numpy(clip.cameras.intrinsics)[:, None])
+
     inside = (in_front & warp.in_bounds(uv, height, width)).numpy()
     visible = tracks.visible & tracks.valid & inside
     column, row = np.where(visible, uv.numpy().transpose(2, 0, 1), 0).astype(np.int64)
@@ -70,8 +74,10 @@ def project_tracks(
 
 
 def project_in_front(p_cam: torch.Tensor, intrinsics: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-    """Returns pixel coordinates, and whether the points are in front of the camera. Points behind it get arbitrary
-    coordinates."""
+    """Projects camera-space points. Returns pixel coordinates, and whether each point is in front of the camera.
+
+    Points behind the camera get arbitrary coordinates.
+    """
     in_front = p_cam[..., 2] > 1e-6
     return camera.project(torch.where(in_front[..., None], p_cam, torch.ones_like(p_cam)), intrinsics), in_front
 
@@ -84,7 +90,10 @@ def find_moving(
     *,
     static: bool,
 ) -> Bool[np.ndarray, "T H W"] | None:
-    """Returns the motion mask, or None if the labels do not determine it and annotators must estimate it."""
+    """Derives a clip's motion mask from the dataset's labels. Returns None if they do not determine what moves.
+
+    The best available evidence decides: scene flow, else point tracks, else optical flow and depth reprojection.
+    """
     if static:
         return np.zeros(clip.shape, bool)
     if any(flows.scene_flow):
@@ -93,18 +102,22 @@ def find_moving(
         return None
     if instances is None:
         return _by_flow(clip, flows.forward)
-    by_tracks = _by_tracks(instances, tracks) if tracks is not None else {}
-    against_rigid = [
+
+    # Each instance is classified as a whole.
+    moves_by_tracks = _by_tracks(instances, tracks) if tracks is not None else {}
+    nonrigid_masks = [
         None if flow is None else _differs_from_rigid(clip, flow, t) for t, flow in enumerate(flows.forward)
     ]
     moves = np.zeros(int(instances.max(initial=0)) + 1, bool)
-    for number in range(1, len(moves)):
-        if number in by_tracks:
-            moves[number] = by_tracks[number]
+    for instance in range(1, len(moves)):
+        if instance in moves_by_tracks:
+            moves[instance] = moves_by_tracks[instance]
         else:
-            mask = instances == number
+            mask = instances == instance
             others = (instances > 0) & ~mask
-            moves[number] = _flow_moves(mask, against_rigid, flows.forward) or _fails_reprojection(clip, mask, others)
+            moves[instance] = _flow_moves(mask, nonrigid_masks, flows.forward) or _fails_reprojection(
+                clip, mask, others
+            )
     return look_up(moves, instances)
 
 
@@ -117,19 +130,19 @@ def look_up(table: np.ndarray, ids: Int32[np.ndarray, "T H W"]) -> np.ndarray:
 
 
 def _flow_moves(
-    mask: Bool[np.ndarray, "T H W"], against_rigid: list[Bool[np.ndarray, "H W"] | None], forward: Fields
+    mask: Bool[np.ndarray, "T H W"], nonrigid_masks: list[Bool[np.ndarray, "H W"] | None], forward: Fields
 ) -> bool:
-    """Whether, in any frame, most of an instance's flow differs from rigid flow."""
-    for here, moves, flow in zip(mask, against_rigid, forward):
-        if moves is not None and flow is not None:
-            known = here & flow.visible
-            if known.sum() >= _MIN_TRACKS and (moves & known).sum() > 0.5 * known.sum():
+    """Returns whether, in some frame, camera motion fails to explain the flow of most of an instance's pixels."""
+    for frame_mask, is_nonrigid, flow in zip(mask, nonrigid_masks, forward):
+        if is_nonrigid is not None and flow is not None:
+            has_flow = frame_mask & flow.visible
+            if has_flow.sum() >= _MIN_TRACKS and (is_nonrigid & has_flow).sum() > 0.5 * has_flow.sum():
                 return True
     return False
 
 
 def _meter(clip: AnnotatedClip) -> float:
-    """One meter in the clip's unit, for thresholds. If the scale is unknown, a twentieth of the median depth is used."""
+    """Returns one meter in the clip's unit, for thresholds. Without a metric scale, it is 1/20 of the median depth."""
     if clip.depth is None or clip.depth.metric or not clip.depth.valid.any():
         return 1.0
     return float(np.median(clip.depth.z[clip.depth.valid])) / 20
@@ -138,11 +151,11 @@ def _meter(clip: AnnotatedClip) -> float:
 def _by_scene_flow(
     clip: AnnotatedClip, flows: Flows, instances: Int32[np.ndarray, "T H W"] | None
 ) -> Bool[np.ndarray, "T H W"]:
-    """Marks pixels whose scene flow exceeds rounding error. Pixels without scene flow follow the majority of their
-    instance.
+    """Computes a motion mask by marking the pixels whose scene flow exceeds rounding error.
 
-    In latent frames, the scene flow to the next latent frame counts too. If the last frame has no scene flow, its mask is
-    propagated from the previous frame by optical flow.
+    In latent frames (every fourth), the scene flow to the next latent frame counts too. Pixels without scene flow
+    follow the majority of their instance. Without instances, a last frame that has no scene flow gets the previous
+    frame's mask, propagated by optical flow.
     """
     meter = _meter(clip)
     z = clip.depth.z if clip.depth is not None else np.zeros(clip.shape, np.float32)
@@ -152,28 +165,34 @@ def _by_scene_flow(
         if field is not None:
             length = np.linalg.norm(field.values, axis=-1)
             dynamic[t] |= (length > np.maximum(MIN_MOTION_M * meter, MIN_MOTION_OF_Z * z[t])) & field.valid
+
     if instances is None:
         last_flow = flows.forward[-1] if flows.forward else None
         if flows.scene_flow[-1] is None and last_flow is not None and clip.depth is not None:
             dynamic[-1] = _carry_to_last(clip, last_flow, dynamic[-2])
         return dynamic
-    for number in range(1, int(instances.max(initial=0)) + 1):
-        mask = instances == number
-        known = np.stack(
-            [w & field.valid if field is not None else np.zeros_like(w) for w, field in zip(mask, flows.scene_flow)]
+
+    for instance in range(1, int(instances.max(initial=0)) + 1):
+        mask = instances == instance
+        has_scene_flow = np.stack(
+            [
+                frame_mask & field.valid if field is not None else np.zeros_like(frame_mask)
+                for frame_mask, field in zip(mask, flows.scene_flow)
+            ]
         )
-        if known.any() and (dynamic & known).sum() > 0.5 * known.sum():
-            dynamic |= mask & ~known
+        if has_scene_flow.any() and (dynamic & has_scene_flow).sum() > 0.5 * has_scene_flow.sum():
+            dynamic |= mask & ~has_scene_flow
     return dynamic & (instances > 0)
 
 
 def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] | None:
-    """Marks pixels whose flow differs from rigid flow; returns None if a frame has no flow.
+    """Computes a motion mask by marking the pixels whose optical flow is not explained by camera motion.
 
-    The mask of the last frame is propagated from the previous frame by optical flow.
+    The last frame's mask is propagated from the previous frame. Returns None if a pair of frames has no flow.
     """
     if clip.shape[0] < 2 or not all(forward):
         return None
+
     dynamic = np.zeros(clip.shape, bool)
     for t, flow in enumerate(forward):
         assert flow is not None
@@ -184,7 +203,7 @@ def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] 
 
 
 def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    """Propagates the motion mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
+    """Warps the motion mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     assert clip.depth is not None
     starts, ends = follow(flow, clip.depth.z[-2])
     carried = np.zeros(clip.shape[1:], bool)
@@ -196,60 +215,70 @@ def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "
 
 
 def _differs_from_rigid(clip: AnnotatedClip, flow: Field, t: int) -> Bool[np.ndarray, "H W"]:
-    """Marks the pixels of frame t whose forward flow clearly differs from rigid flow (see `MIN_RESIDUAL_PX`)."""
+    """Marks the pixels of frame `t` whose forward flow clearly differs from the flow that camera motion induces."""
     rigid = rigid_flow(clip, t, t + 1)
-    known = rigid.valid & flow.valid
-    if not known.any():
-        return known
+    valid = rigid.valid & flow.valid
+    if not valid.any():
+        return valid
+
     expected = limit_length(rigid.values)
     error = np.linalg.norm(flow.values - expected, axis=-1)
     rounding = MIN_RESIDUAL_PX + MIN_RESIDUAL_OF_FLOW * np.linalg.norm(expected, axis=-1)
-    return known & (error > np.maximum(rounding, NOISE_FACTOR * np.quantile(error[known], 0.25)))
+    return valid & (error > np.maximum(rounding, NOISE_FACTOR * np.quantile(error[valid], 0.25)))
 
 
 def _by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks) -> dict[int, bool]:
-    """Instance -> whether most of its tracks move, for instances with enough tracks."""
+    """Returns, by instance ID, whether most of the 3-D point tracks on that instance move.
+
+    Instances with too few tracks are left out.
+    """
     row = projected.row
     column = projected.column
     visible = projected.visible
     instance = np.where(visible, instances[np.arange(len(row))[:, None], row, column], 0)
     depth = np.where(visible, projected.uvz[..., 2], 0).max(0)
+
+    # A track moves if it ever gets far enough from its first valid position.
     tracks = projected.tracks
     start = tracks.p_world[tracks.valid.argmax(0), np.arange(tracks.valid.shape[1])]
     distance = np.where(tracks.valid, np.linalg.norm(tracks.p_world - start, axis=-1), 0).max(0)
     moves = distance > np.maximum(MIN_TRACK_MOTION_M, MIN_TRACK_MOTION_OF_Z * depth)
+
     by_instance = {}
     for number in np.unique(instance[instance > 0]):
-        on_it = (instance == number).any(0)
-        if on_it.sum() >= _MIN_TRACKS:
-            by_instance[int(number)] = bool(moves[on_it].mean() > 0.5)
+        on_instance = (instance == number).any(0)
+        if on_instance.sum() >= _MIN_TRACKS:
+            by_instance[int(number)] = bool(moves[on_instance].mean() > 0.5)
     return by_instance
 
 
 def sparse_scene_flow(
     clip: AnnotatedClip, projected: ProjectedTracks, instances: Int32[np.ndarray, "T H W"] | None, stride: int
 ) -> Fields:
-    """Returns scene flow from tracks for frames 0, stride, ..., at pixels whose depth agrees with a visible track.
+    """Converts 3-D point tracks to sparse scene flow maps between the frames 0, `stride`, 2 `stride` and so on.
 
-    Pixels on an instance boundary get none, because a track there may belong to the adjacent surface.
+    A pixel gets scene flow if a visible track lands on it and agrees with its depth. Pixels on an instance boundary get
+    none, because a track there may belong to the adjacent surface.
     """
     assert clip.depth is not None
     tracks = projected.tracks
     row = projected.row
     column = projected.column
+
     fields: Fields = []
-    for a in range(0, clip.shape[0] - stride, stride):
-        pixel = row[a], column[a]
-        z = clip.depth.z[a][pixel]
-        good = (
-            projected.visible[a] & tracks.valid[a + stride] & (np.abs(z - projected.uvz[a, :, 2]) < DEPTH_TOLERANCE * z)
+    for t in range(0, clip.shape[0] - stride, stride):
+        pixel = row[t], column[t]
+        z = clip.depth.z[t][pixel]
+        usable = (
+            projected.visible[t] & tracks.valid[t + stride] & (np.abs(z - projected.uvz[t, :, 2]) < DEPTH_TOLERANCE * z)
         )
         if instances is not None:
-            good &= _inside_instance(instances[a])[pixel]
+            usable &= _inside_instance(instances[t])[pixel]
+
         values = np.zeros((*clip.shape[1:], 3), np.float32)
         valid = np.zeros(clip.shape[1:], bool)
-        values[row[a][good], column[a][good]] = (tracks.p_world[a + stride] - tracks.p_world[a])[good]
-        valid[row[a][good], column[a][good]] = True
+        values[row[t][usable], column[t][usable]] = (tracks.p_world[t + stride] - tracks.p_world[t])[usable]
+        valid[row[t][usable], column[t][usable]] = True
         fields.append(Field(values=values, valid=valid))
     return fields
 
@@ -264,11 +293,20 @@ def _inside_instance(ids: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
 def _fails_reprojection(
     clip: AnnotatedClip, mask: Bool[np.ndarray, "T H W"], others: Bool[np.ndarray, "T H W"]
 ) -> bool:
-    """Whether an instance moves: its points, assumed static, do not reproject onto it in some other frame."""
+    """Returns whether an instance moves, judging by depth and cameras alone.
+
+    Its pixels are reprojected into other frames as if they were static. If too few of them land on the instance again,
+    it has moved. `mask` marks the instance, and `others` all other instances.
+    """
     box = np.ones((3, 3), np.uint8)
     inner = np.stack([cv2.erode(frame.astype(np.uint8), box) > 0 for frame in mask])
-    shown = [t for t in range(len(mask)) if inner[t].sum() >= _MIN_PIXELS]
-    pairs = [(shown[0], t) for t in shown[1:]] + [(shown[-1], t) for t in shown[:-1]] if shown else []
+    visible_frames = [t for t in range(len(mask)) if inner[t].sum() >= _MIN_PIXELS]
+    if not visible_frames:
+        return False
+
+    pairs = [(visible_frames[0], t) for t in visible_frames[1:]] + [
+        (visible_frames[-1], t) for t in visible_frames[:-1]
+    ]
     fractions = filter(None, (_reprojected_fraction(clip, mask, others, inner, a, b) for a, b in pairs))
     return any(near < STATIC_FRACTION or exact < STATIC_FRACTION_EXACT for near, exact in fractions)
 
@@ -281,9 +319,9 @@ def _reprojected_fraction(
     a: int,
     b: int,
 ) -> tuple[float, float] | None:
-    """Returns the fraction of the instance's inner pixels in frame a that reproject onto it in frame b: within one pixel,
-    and exactly. Returns None if there are too few pixels.
+    """Measures which fraction of an instance's interior pixels in frame `a` reproject onto the instance in frame `b`.
 
+    Returns the fraction with a tolerance of one pixel and the exact fraction, or None if there are too few pixels.
     Occluded pixels do not count, nor do pixels near unknown depth of this or another instance, which may occlude them.
     Unknown depth elsewhere is sky: if a pixel lands there, the instance has moved.
     """
@@ -293,6 +331,7 @@ def _reprojected_fraction(
     cameras = clip.cameras
     world_from_cam = torch.from_numpy(cameras.world_from_cam)
     intrinsics = torch.from_numpy(cameras.intrinsics)
+
     picked = torch.from_numpy(inner[a] & clip.depth.valid[a])
     uv = camera.pixel_centers(*clip.shape[1:])[picked]
     p_a = camera.unproject(uv, torch.from_numpy(z[a]).double()[picked], intrinsics[a])
@@ -300,23 +339,26 @@ def _reprojected_fraction(
     uv_b, in_front = project_in_front(p_b, intrinsics[b])
     in_view = in_front & warp.in_bounds(uv_b, *clip.shape[1:])
 
-    # nearest and farthest known depth within a pixel, because edges are rounded to pixels; infinity and 0 if none is known
+    # Edges are rounded to pixels, so take the range of known depth in 3 x 3 pixels (infinity and 0 if there is none).
     box = np.ones((3, 3), np.uint8)
     near = cv2.erode(np.where(z[b] > 0, z[b], np.inf).astype(np.float32), box)
     far = cv2.dilate(z[b], box)
-    around = cv2.dilate(mask[b].astype(np.uint8), box)
+    near_instance = cv2.dilate(mask[b].astype(np.uint8), box)
     unknown = (z[b] <= 0) & (cv2.dilate((mask[b] | others[b]).astype(np.uint8), np.ones((5, 5), np.uint8)) > 0)
-    images = np.stack((around, near, far, unknown, mask[b], z[b]), axis=-1).astype(np.float64)
-    around, near, far, unknown, on_it, exact_z = warp.sample(torch.from_numpy(images), uv_b, mode="nearest").unbind(-1)
+    images = np.stack((near_instance, near, far, unknown, mask[b], z[b]), axis=-1).astype(np.float64)
+    near_instance, near, far, unknown, on_instance, exact_z = warp.sample(
+        torch.from_numpy(images), uv_b, mode="nearest"
+    ).unbind(-1)
 
     expected_z = p_b[:, 2]
     slack = torch.clamp(DEPTH_TOLERANCE * expected_z, min=MIN_TRACK_MOTION_M * _meter(clip))
-    found = (around > 0.5) & (near < expected_z + slack) & (far > expected_z - slack)
-    hidden = (around < 0.5) & (near < expected_z - slack)
+    matches = (near_instance > 0.5) & (near < expected_z + slack) & (far > expected_z - slack)
+    hidden = (near_instance < 0.5) & (near < expected_z - slack)
     counted = in_view & ~hidden & (unknown < 0.5)
-    found_exactly = (on_it > 0.5) & ((exact_z - expected_z).abs() < slack)
-    hidden_exactly = (on_it < 0.5) & (exact_z > 0) & (exact_z < expected_z - slack)
+
+    matches_exactly = (on_instance > 0.5) & ((exact_z - expected_z).abs() < slack)
+    hidden_exactly = (on_instance < 0.5) & (exact_z > 0) & (exact_z < expected_z - slack)
     counted_exactly = counted & ~hidden_exactly
     if counted_exactly.sum() < _MIN_PIXELS:
         return None
-    return float(found[counted].double().mean()), float(found_exactly[counted_exactly].double().mean())
+    return float(matches[counted].double().mean()), float(matches_exactly[counted_exactly].double().mean())

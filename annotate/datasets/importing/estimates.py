@@ -26,7 +26,7 @@ def attach(
 
     Args:
         clip: The frames.
-        cameras: A camera for each frame, in the world frame of the label file. The poses are made relative to the first.
+        cameras: One camera per frame, in the label file's world frame. The poses are made relative to the first.
         origin: The label file, which an error names.
         z: The depth in the unit of the poses, with 0 where it is unknown.
         instances: The sky, and the objects that may move. A later stage decides which of them do.

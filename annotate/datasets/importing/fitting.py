@@ -22,7 +22,7 @@ def _resampler(source_size: tuple[int, int], size: tuple[int, int]) -> Callable[
 
 @dataclass(frozen=True)
 class Fit(Resize):
-    """A `Resize` for the frames and labels of a dataset."""
+    """Resizes and center-crops a dataset's images, depth and flow to a clip's size, without blurring depth edges."""
 
     layer: Size | None = None
     """Height and width of the labels, if they cover the same image at another resolution."""
@@ -44,8 +44,11 @@ class Fit(Resize):
         return _resampler(image.shape[:2], self.size)(image)
 
     def depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "h w"]:
-        """Interpolates 1/z bilinearly (exact on planes) where the four source pixels are on one surface; else takes the
-        nearest."""
+        """Resizes a depth map without mixing the depths of different surfaces.
+
+        Where the four source pixels lie on one surface, 1/z is interpolated bilinearly, which is exact on planes.
+        Elsewhere, the nearest pixel is taken.
+        """
         if self._unchanged:
             return z
         inverse = 1 / np.where(z > 0, z, 1)
@@ -53,9 +56,13 @@ class Fit(Resize):
         return np.where(self._one_surface(z), smooth, self.nearest(z)).astype(np.float32)
 
     def field(self, field: Field, z: Float32[np.ndarray, "H W"] | None, *, pixels: bool) -> Field:
-        """Interpolates bilinearly within a surface; else takes the nearest. With `pixels`, the vectors are rescaled too."""
+        """Resizes optical flow or scene flow: bilinearly within a surface, and by nearest neighbor at the edges of `z`.
+
+        Set `pixels` for optical flow, whose vectors must be scaled with the image.
+        """
         if self._unchanged:
             return field
+
         valid = self.nearest(field.valid)
         values = self.nearest(field.values)
         if z is not None:
@@ -81,11 +88,12 @@ class Fit(Resize):
         return cv2.remap(values, map_u, map_v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
 
     def _one_surface(self, z: Float32[np.ndarray, "H W"]) -> Bool[np.ndarray, "h w"]:
+        """Marks the output pixels whose four source pixels have similar depth, so that interpolating them is safe."""
         u, v = self.source_coordinates()
         left, top = np.floor(u - 0.5).astype(int), np.floor(v - 0.5).astype(int)
         columns = np.clip(np.stack((left, left + 1)), 0, self._size[1] - 1)
         rows = np.clip(np.stack((top, top + 1)), 0, self._size[0] - 1)
-        around = np.stack([z[row[:, None], column] for row in rows for column in columns])
-        near = around.min(0)
-        far = around.max(0)
+        neighbor_depths = np.stack([z[row[:, None], column] for row in rows for column in columns])
+        near = neighbor_depths.min(0)
+        far = neighbor_depths.max(0)
         return (near > 0) & (far < _SAME_SURFACE * near)

@@ -1,4 +1,4 @@
-"""Optical flow from a dataset. Missing flow is derived from the available labels, then all of it is stored in the clip."""
+"""Derives the optical flow that a dataset lacks from its other labels, and stores all flow in the clip."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -18,14 +18,14 @@ UNKNOWN_FLOW_PX = 8.0
 """The uncertainty assigned where the dataset has no flow, so that stages that need reliable flow skip those pixels."""
 MAX_RIGID_FLOW_PX = 500.0
 SMOOTH_PX = 0.5
-"""If flow differs by less than this between a pixel and its eight neighbors, they are on one surface and can be interpolated."""
+"""Flow that varies by less than this within 3 x 3 pixels lies on one surface, and can be interpolated."""
 
 Fields = list[Field | None]
 
 
 @dataclass(frozen=True)
 class Flows:
-    """Flow and scene flow between the frames of a clip. An entry is None if the dataset has none for that pair of frames."""
+    """The optical flow and scene flow between a clip's frames. An entry is None if the dataset lacks that pair."""
 
     forward: Fields = field(default_factory=list)
     backward: Fields = field(default_factory=list)
@@ -37,10 +37,10 @@ class Flows:
     key_scene_flow: Fields = field(default_factory=list)
 
     def complete(self, clip: AnnotatedClip, *, static: bool) -> "Flows":
-        """Derives missing flow.
+        """Returns a copy in which the optical flow that the dataset lacks is derived from its other labels.
 
-        In a static scene it follows from depth and cameras. Otherwise, flow between latent frames is chained from the
-        frames between them, and backward flow is the inverse of forward flow.
+        In a static scene, flow follows from depth and cameras. Otherwise, the flow between latent frames (every fourth)
+        is chained from the flow of adjacent frames, and backward flow is the inverse of forward flow.
         """
         if static and clip.depth is not None and clip.cameras is not None:
             return replace(
@@ -50,17 +50,19 @@ class Flows:
                 key_forward=_fill_with_rigid(clip, self.key_forward, KEY_STRIDE, ahead=True),
                 key_backward=_fill_with_rigid(clip, self.key_backward, KEY_STRIDE, ahead=False),
             )
+
         key_forward: Fields = self.key_forward
         key_backward: Fields = self.key_backward
-        ahead = [flow for flow in self.forward if flow is not None]
-        back = [flow for flow in self.backward if flow is not None]
-        if len(ahead) == len(self.forward) and not all(key_forward):
-            chains = _chain(ahead, self.backward)
-            key_forward = [own or chained for own, chained in zip(key_forward, chains)]
-        if len(back) == len(ahead) == len(self.forward) and not all(key_backward):
+        forward = [flow for flow in self.forward if flow is not None]
+        backward = [flow for flow in self.backward if flow is not None]
+        if len(forward) == len(self.forward) and not all(key_forward):
+            chains = _chain(forward, self.backward)
+            key_forward = [provided or chained for provided, chained in zip(key_forward, chains)]
+        if len(backward) == len(forward) == len(self.forward) and not all(key_backward):
             end = len(key_backward) * KEY_STRIDE  # frames after the last latent frame are not needed
-            chains = _chain(back[:end][::-1], ahead[:end][::-1])[::-1]
-            key_backward = [own or chained for own, chained in zip(key_backward, chains)]
+            chains = _chain(backward[:end][::-1], forward[:end][::-1])[::-1]
+            key_backward = [provided or chained for provided, chained in zip(key_backward, chains)]
+
         return replace(
             self,
             backward=_fill_with_reversed(clip, self.backward, self.forward, 1),
@@ -69,8 +71,11 @@ class Flows:
         )
 
     def store(self, clip: AnnotatedClip, source: str) -> AnnotatedClip:
-        """Adds `flow` and `key_flow` to the clip, each only if all its pairs have flow. The fields here become views of
-        them."""
+        """Returns the clip with its optical flow labels, between adjacent frames and between every fourth frame.
+
+        Each of the two labels is added only if all of its frame pairs have flow. To save memory, the fields of this
+        object become views of the clip's arrays.
+        """
         flow = _to_clip_flow(clip, self.forward, self.backward, 1, source)
         key_flow = _to_clip_flow(clip, self.key_forward, self.key_backward, KEY_STRIDE, source)
         return clip.with_(flow=flow or clip.flow, key_flow=key_flow or clip.key_flow)
@@ -82,6 +87,7 @@ def _fill_with_rigid(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: 
 
 
 def _fill_with_reversed(clip: AnnotatedClip, flows: Fields, opposite: Fields, stride: int) -> Fields:
+    """Fills in missing backward flow by inverting the forward flow `opposite` of the same frame pair."""
     z = clip.depth.z if clip.depth is not None else np.ones(clip.shape, np.float32)
     return [
         flow or (reverse(other, z[p * stride]) if other is not None else None)
@@ -90,7 +96,10 @@ def _fill_with_reversed(clip: AnnotatedClip, flows: Fields, opposite: Fields, st
 
 
 def _to_clip_flow(clip: AnnotatedClip, forward: Fields, backward: Fields, stride: int, source: str) -> Flow | None:
-    """Stacks the flow of a clip; None if a pair has none. Pixels without flow get rigid flow and a large uncertainty."""
+    """Builds a clip's optical flow label from the flow of each frame pair. Returns None if a pair has no flow.
+
+    Invalid pixels get the flow that camera motion induces. Invalid and occluded pixels get a large uncertainty.
+    """
     if not forward or not all(forward) or not all(backward):
         return None
     uncertain = np.stack([~flow.visible for flow in forward if flow is not None])
@@ -104,20 +113,23 @@ def _to_clip_flow(clip: AnnotatedClip, forward: Fields, backward: Fields, stride
 
 
 def _stack(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> Float32[np.ndarray, "P H W 2"]:
-    """Stacks the flow into one array. The fields become views of it, so that no flow is in memory twice."""
+    """Stacks the flow of all frame pairs into one array, and fills invalid pixels with camera-induced flow.
+
+    The entries of `flows` become views of that array, so that no flow is in memory twice.
+    """
     stacked = np.zeros((len(flows), *clip.shape[1:], 2), np.float32)
-    for p, flow in enumerate(flows):
+    for pair, flow in enumerate(flows):
         assert flow is not None
-        stacked[p] = limit_length(flow.values)
+        stacked[pair] = limit_length(flow.values)
         if not flow.valid.all():
-            rigid = _rigid_pair(clip, p, stride, ahead=ahead)
-            stacked[p] = np.where(flow.valid[..., None], stacked[p], rigid.values)
-        flows[p] = replace(flow, values=stacked[p])
+            rigid = _rigid_pair(clip, pair, stride, ahead=ahead)
+            stacked[pair] = np.where(flow.valid[..., None], stacked[pair], rigid.values)
+        flows[pair] = replace(flow, values=stacked[pair])
     return stacked
 
 
 def limit_length(flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "H W 2"]:
-    """Clamps flow to the length of the image diagonal. It still leaves the image; near the camera it would be unbounded."""
+    """Clamps flow, which is unbounded near the camera, to the image diagonal. Clamped flow still leaves the image."""
     longest = np.hypot(*flow.shape[:2])
     length = np.linalg.norm(flow, axis=-1, keepdims=True)
     return flow * np.minimum(1, np.float32(longest) / np.maximum(length, np.float32(1)))
@@ -130,15 +142,21 @@ def _rigid_pair(clip: AnnotatedClip, p: int, stride: int, *, ahead: bool) -> Fie
 
 
 def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
-    """Returns the flow that camera motion alone induces between two frames. It is invalid without depth and cameras."""
+    """Computes the optical flow that camera motion alone induces between two frames.
+
+    If the clip lacks depth or cameras, all pixels are marked invalid.
+    """
     if clip.depth is None or clip.cameras is None:
         return Field(values=np.zeros((*clip.shape[1:], 2), np.float32), valid=np.zeros(clip.shape[1:], bool))
+
     z = torch.from_numpy(clip.depth.z[[start]]).double()
     valid = torch.from_numpy(clip.depth.valid[[start]])
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
     intrinsics = torch.from_numpy(clip.cameras.intrinsics)
     end_from_start = camera.invert(world_from_cam[[end]]) @ world_from_cam[[start]]
     flow, z_end = camera.rigid_flow(torch.where(valid, z, 1.0), end_from_start, intrinsics[[start]], intrinsics[[end]])
+
+    # The flow of a point that comes very close to the camera, or passes it, is meaningless.
     valid &= z_end > 0.05 * z
     flow = torch.where(valid[..., None], flow, 0.0)
     valid &= flow.abs().amax(-1) < MAX_RIGID_FLOW_PX
@@ -161,14 +179,16 @@ Pixels = tuple[Int64[np.ndarray, " N"], Int64[np.ndarray, " N"]]
 
 
 def follow(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
-    """Returns source pixels and their flow targets, without the pixels that become occluded or leave the image.
+    """Returns the (rows, columns) of source pixels, and the (rows, columns) to which optical flow moves them.
 
-    They are sorted from far to near, so that near pixels overwrite far ones with the same target.
+    Pixels that become occluded or leave the image are left out. The others are sorted from far to near, so that near
+    pixels overwrite far ones when they are splatted to the same target.
     """
     height, width = z.shape
     row, column = np.nonzero(flow.visible)
     far_first = np.argsort(-z[row, column], kind="stable")
     row, column = row[far_first], column[far_first]
+
     vector = flow.values[row, column]
     to_column = np.floor(column + 0.5 + vector[:, 0])
     to_row = np.floor(row + 0.5 + vector[:, 1])
@@ -177,40 +197,44 @@ def follow(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
     return (row[inside], column[inside]), ends
 
 
-def _chain(steps: Sequence[Field], returns: Sequence[Field | None]) -> list[Field]:
-    """Chains flow from each latent frame to the next. `returns` holds the reverse flow of each of the `steps`."""
+def _chain(steps: Sequence[Field], reverse_steps: Sequence[Field | None]) -> list[Field]:
+    """Chains flow from each latent frame to the next. `reverse_steps` holds the opposite flow of each of `steps`."""
     step_images = [_with_smoothness(flow) for flow in steps]
-    return_images = [None if flow is None else _with_smoothness(flow) for flow in returns]
+    reverse_images = [None if flow is None else _with_smoothness(flow) for flow in reverse_steps]
     starts = range(0, len(steps) - KEY_STRIDE + 1, KEY_STRIDE)
-    return [_chain_steps(steps[s], step_images[s : s + KEY_STRIDE], return_images[s : s + KEY_STRIDE]) for s in starts]
+    return [_chain_steps(steps[s], step_images[s : s + KEY_STRIDE], reverse_images[s : s + KEY_STRIDE]) for s in starts]
 
 
 def _chain_steps(
-    first: Field, steps: Sequence[Float32[Tensor, "H W 3"]], returns: Sequence[Float32[Tensor, "H W 3"] | None]
+    first: Field, steps: Sequence[Float32[Tensor, "H W 3"]], reverse_steps: Sequence[Float32[Tensor, "H W 3"] | None]
 ) -> Field:
-    """Sums several flow steps, sampling each at the position that the previous step reached.
+    """Composes the optical flow of consecutive frame pairs into the flow from the first frame to the last.
 
-    The result is valid if, at every step, the neighbors are on one surface, the point is visible, and the forward-backward
-    check passes (where there is backward flow).
+    `steps` and `reverse_steps` hold each pair's flow in both directions, with a third channel that marks where it is
+    visible and smooth enough to interpolate. A pixel stays valid if it is marked so at every step, stays in view, and
+    passes the forward-backward check (where there is reverse flow). The `first` step needs no interpolation.
     """
     centers = camera.pixel_centers(*first.valid.shape).float()
     uv = centers
     valid = torch.from_numpy(first.visible)
-    for number, (step_image, return_image) in enumerate(zip(steps, returns)):
+
+    for number, (step_image, reverse_image) in enumerate(zip(steps, reverse_steps)):
         step, smooth = _sample(step_image, uv) if number else (torch.from_numpy(first.values), valid)
         ends = uv + step
         valid = valid & smooth & warp.in_bounds(ends, *valid.shape)
-        if return_image is not None:
-            back, known = _sample(return_image, ends)
-            lengths = step.square().sum(-1) + back.square().sum(-1)
-            valid &= ~known | ((step + back).square().sum(-1) < 0.01 * lengths + 0.5)  # as in `warp.cycle`
+        if reverse_image is not None:
+            reverse_step, has_reverse = _sample(reverse_image, ends)
+            lengths = step.square().sum(-1) + reverse_step.square().sum(-1)
+            is_consistent = (step + reverse_step).square().sum(-1) < 0.01 * lengths + 0.5  # as in `warp.cycle`
+            valid &= ~has_reverse | is_consistent
         uv = torch.where(valid[..., None], ends, centers)
+
     values = torch.where(valid[..., None], uv - centers, 0.0)
     return Field(values=values.numpy(), valid=valid.numpy())
 
 
 def _with_smoothness(flow: Field) -> Float32[Tensor, "H W 3"]:
-    """u, v, and 1 where the pixel is visible and its eight neighbors are on the same surface."""
+    """Appends a channel to the flow that is 1 where a pixel and its neighbors are visible and on one surface."""
     box = np.ones((3, 3), np.uint8)
     spread = [cv2.dilate(part, box) - cv2.erode(part, box) for part in cv2.split(flow.values)]
     smooth = (cv2.erode(flow.visible.astype(np.uint8), box) > 0) & (np.maximum(*spread) < SMOOTH_PX)

@@ -1,7 +1,8 @@
 """Detects imported poses that are world-to-camera instead of camera-to-world, or the reverse. It needs no depth.
 
 Corners are tracked between pairs of frames. A pair of poses explains a track if a static point in front of both cameras
-could have made it. The epipolar distance would not do, because a straight path and its inverse share their epipolar lines.
+could have made it. The epipolar distance would not do, because a straight path and its inverse share their epipolar
+lines.
 """
 
 from dataclasses import dataclass
@@ -48,9 +49,10 @@ class _CornerTracks:
 
 
 def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
-    """Raises InputError if the inverses of the poses fit the clip's frames much better than the poses do.
+    """Raises InputError if imported camera poses seem inverted (world-to-camera mixed up with camera-to-world).
 
-    The poses must still be in the world frame of their file `origin`, because their inverses depend on that frame.
+    Tracked corners vote on whether the poses or their inverses explain the frames better. The poses must still be in
+    the world frame of their file `origin`, because their inverses depend on that frame.
     """
     pairs = [_track_corners(clip, cameras, first, second) for first, second in _choose_pairs(len(clip.rgb))]
     pairs = [tracks for tracks in pairs if tracks.shows_camera_motion]
@@ -58,12 +60,12 @@ def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
         return
 
     inverses = poses.inverse(cameras.world_from_cam)
-    given_px = np.concatenate([_measure_errors(tracks, cameras.world_from_cam) for tracks in pairs])
-    inverted_px = np.concatenate([_measure_errors(tracks, inverses) for tracks in pairs])
+    errors_px = np.concatenate([_measure_errors(tracks, cameras.world_from_cam) for tracks in pairs])
+    inverted_errors_px = np.concatenate([_measure_errors(tracks, inverses) for tracks in pairs])
 
-    for_inverse = np.count_nonzero(given_px > _ERROR_RATIO * inverted_px + _ERROR_MARGIN_PX)
-    for_given = np.count_nonzero(inverted_px > _ERROR_RATIO * given_px + _ERROR_MARGIN_PX)
-    if for_inverse >= max(_MIN_VOTES, _MIN_VOTE_SHARE * len(given_px), _MIN_MAJORITY * for_given):
+    for_inverse = np.count_nonzero(errors_px > _ERROR_RATIO * inverted_errors_px + _ERROR_MARGIN_PX)
+    for_given = np.count_nonzero(inverted_errors_px > _ERROR_RATIO * errors_px + _ERROR_MARGIN_PX)
+    if for_inverse >= max(_MIN_VOTES, _MIN_VOTE_SHARE * len(errors_px), _MIN_MAJORITY * for_given):
         raise InputError(
             f"{origin}: the poses seem to be inverted. In frames {clip.frames[0]} to {clip.frames[-1]}, {for_inverse} "
             f"tracked points fit the inverted poses much better, and {for_given} fit the given ones much better. "
@@ -72,7 +74,7 @@ def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
 
 
 def _choose_pairs(num_frames: int) -> list[tuple[int, int]]:
-    """Spreads pairs of frames over the clip. Each gap is used in both halves."""
+    """Chooses frame pairs for tracking, spread over the clip, with short and long gaps in both of its halves."""
     gaps = [gap for gap in _FRAME_GAPS * 2 if gap < num_frames]
     pairs = set[tuple[int, int]]()
     for position, gap in zip(np.linspace(0, 1, len(gaps)), gaps):

@@ -1,7 +1,7 @@
 """Checks that the depth, cameras, tracks and flow of a scene are consistent before any of them is imported.
 
-A few frames are enough to detect depth in another unit, inverted poses, ray lengths instead of z, or swapped flow channels.
-The errors become scores of every clip. A scene that fails is rejected with a message that gives its error.
+A few frames are enough to detect depth in another unit, inverted poses, ray lengths instead of z, or swapped flow
+channels. The errors become scores of every clip. A scene that fails is rejected with a message that gives its error.
 """
 
 from dataclasses import dataclass, replace
@@ -19,7 +19,8 @@ from ..dataset import Field, Frame, Scene
 from .conventions import CORRECTIONS, Correction, Geometry
 
 MAX_REPROJECTION_ERROR = 0.05
-"""Maximum relative depth error of static points reprojected into another frame (the median, if static pixels are known)."""
+"""Maximum relative depth error of static points reprojected into another frame (the median, if static pixels are
+known)."""
 MAX_TRACK_ERROR = 0.02
 """Maximum median relative difference between depth and visible tracks."""
 MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR = 0.1, 0.1
@@ -29,7 +30,8 @@ MIN_STATIC_FRACTION = 0.25
 ALTERNATIVE_RATIO = 2.0
 """A scene is rejected if another interpretation of its data fits this many times better."""
 MAX_ALTERNATIVE_ERROR = 0.01
-"""If some points may move, the other interpretation also needs a median error below this, or it could fit them by chance."""
+"""If some points may move, the other interpretation also needs a median error below this, or it could fit them by
+chance."""
 NUM_SAMPLES = 4
 """Frame pairs are sampled at this many points in a scene."""
 GAP_FRAMES = 8
@@ -39,7 +41,7 @@ _MIN_PIXELS = 60
 
 @dataclass(frozen=True, kw_only=True)
 class Pair:
-    """Sampled pixels of one frame (static ones, if those are known), and another frame that may show them."""
+    """Two frames whose labels are compared by reprojection, with the pixels that were sampled from the first."""
 
     picked: Bool[np.ndarray, "H W"]
     """The mask of the sampled pixels."""
@@ -50,14 +52,20 @@ class Pair:
 
 
 def check(scene: Scene) -> dict[str, float]:
-    """Returns the scene's scores. Raises InputError if its labels are inconsistent."""
+    """Checks on a few frames that a scene's depth, cameras, point tracks and optical flow agree with each other.
+
+    Returns the measured errors by score name. Raises InputError if one of them is too large.
+    """
     uri = scene.facts.uri
     numbers = np.concatenate(scene.facts.shots)
     scores: dict[str, float] = {}
+
     pairs = [pair for a, b in _choose_frames(scene) if (pair := _pair(scene, a, b)) is not None]
     if pairs:
         scores |= _check_reprojection(uri, pairs)
-    error = _track_error(scene, numbers[np.linspace(0, len(numbers) - 1, min(NUM_SAMPLES, len(numbers))).astype(int)])
+
+    sampled_indices = np.linspace(0, len(numbers) - 1, min(NUM_SAMPLES, len(numbers))).astype(int)
+    error = _track_error(scene, numbers[sampled_indices])
     if error is not None:
         scores["selfcheck_tracks"] = error
         if error > MAX_TRACK_ERROR:
@@ -65,6 +73,7 @@ def check(scene: Scene) -> dict[str, float]:
                 f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MAX_TRACK_ERROR:.0%} at "
                 "most. The depth maps and the 3-D point tracks disagree, so the scene is not imported."
             )
+
     error_px = _check_flow(scene)
     if error_px is not None:
         scores["selfcheck_flow_px"] = error_px
@@ -82,29 +91,35 @@ def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
 
 
 def _pair(scene: Scene, a: int, b: int) -> Pair | None:
-    """Samples the pixels of a frame to compare with another frame. None if a label is missing or too few pixels have depth."""
-    here = scene.frame(a)
-    there = scene.frame(b)
+    """Loads the frames `a` and `b` for a reprojection check, and samples a grid of pixels from `a`.
+
+    Objects that may move are left out if the dataset has instance masks. Returns None if depth or a camera is missing,
+    or if too few pixels have depth.
+    """
+    first = scene.frame(a)
+    second = scene.frame(b)
     if (
-        here.z is None
-        or there.z is None
-        or any(f.world_from_cam is None or f.intrinsics is None for f in (here, there))
+        first.z is None
+        or second.z is None
+        or any(frame.world_from_cam is None or frame.intrinsics is None for frame in (first, second))
     ):
         return None
-    can_move = _can_move(here)
-    good = here.z > 0
-    z_there = there.z
+
+    can_move = _can_move(first)
+    usable = first.z > 0
+    second_z = second.z
     if can_move is not None:
-        good &= ~can_move
-        if there.instances is not None:
-            z_there = z_there * (there.instances == 0)
-    picked = good & _grid(good)
+        usable &= ~can_move
+        if second.instances is not None:
+            second_z = second_z * (second.instances == 0)
+    picked = usable & _grid(usable)
     if picked.sum() < _MIN_PIXELS:
         return None
+
     geometry = Geometry(
-        z=np.stack((here.z, z_there)),
-        world_from_cam=np.array((here.world_from_cam, there.world_from_cam), np.float64),
-        intrinsics=np.array((here.intrinsics, there.intrinsics), np.float64),
+        z=np.stack((first.z, second_z)),
+        world_from_cam=np.array((first.world_from_cam, second.world_from_cam), np.float64),
+        intrinsics=np.array((first.intrinsics, second.intrinsics), np.float64),
     )
     return Pair(picked=picked, geometry=geometry, known_static=scene.facts.static or can_move is not None)
 
@@ -126,26 +141,36 @@ def _can_move(frame: Frame) -> Bool[np.ndarray, "H W"] | None:
 
 
 def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
-    """Compares points of one frame with the depth of another, also under other interpretations of the same numbers."""
+    """Checks that depth reprojected from one frame matches the depth of another frame.
+
+    Returns two scores: the relative depth error, and the shift of the principal point (0 or ±0.5 px) that fits best.
+    Raises InputError if the error is too large, or if another convention, such as inverted poses, fits much better.
+    """
     quantile = _quantile(pairs)
     errors = _all_errors(pairs)
     if errors is None:
         return {}
-    others = {description: _all_errors(pairs, correct) for (_, description), correct in CORRECTIONS.items()}
+
+    corrected_errors = {description: _all_errors(pairs, correct) for (_, description), correct in CORRECTIONS.items()}
     thresholds = {quantile: 1.0} if quantile == 0.5 else {quantile: 1.0, 0.5: MAX_ALTERNATIVE_ERROR}
     for q, threshold in thresholds.items():
-        fits = ((float(other.quantile(q)), name) for name, other in others.items() if other is not None)
-        best, name = min(fits, default=(np.inf, ""))
-        if float(errors.quantile(q)) > ALTERNATIVE_RATIO * best + 0.003 and best < threshold:
-            raise InputError(f"{_describe_error(uri, errors, q)}, and {best:.1%} if {name}")
+        fits = ((float(other.quantile(q)), name) for name, other in corrected_errors.items() if other is not None)
+        best_error, name = min(fits, default=(np.inf, ""))
+        if float(errors.quantile(q)) > ALTERNATIVE_RATIO * best_error + 0.003 and best_error < threshold:
+            raise InputError(f"{_describe_error(uri, errors, q)}, and {best_error:.1%} if {name}")
+
     error = float(errors.quantile(quantile))
     if error > MAX_REPROJECTION_ERROR:
         raise InputError(f"{_describe_error(uri, errors, quantile)}, expected {MAX_REPROJECTION_ERROR:.0%} at most")
-    by_shift = {0.0: error}
+
+    error_by_shift = {0.0: error}
     for shift_px in (-0.5, 0.5):
         shifted = _all_errors(pairs, partial(_shift_center, shift_px=shift_px))
-        by_shift[shift_px] = np.inf if shifted is None else float(shifted.quantile(quantile))
-    return {"selfcheck_reprojection": error, "selfcheck_half_pixel_px": min(by_shift, key=lambda px: by_shift[px])}
+        error_by_shift[shift_px] = np.inf if shifted is None else float(shifted.quantile(quantile))
+    return {
+        "selfcheck_reprojection": error,
+        "selfcheck_half_pixel_px": min(error_by_shift, key=lambda px: error_by_shift[px]),
+    }
 
 
 def _describe_error(uri: str, errors: Float[Tensor, " M"], quantile: float) -> str:
@@ -154,7 +179,7 @@ def _describe_error(uri: str, errors: Float[Tensor, " M"], quantile: float) -> s
 
 
 def _quantile(pairs: list[Pair]) -> float:
-    """The error quantile to judge by: the median, or if some points may move, one that is still static in a close-up."""
+    """Chooses the error quantile to judge by: the median, or a lower one if some of the points may move."""
     return 0.5 if all(pair.known_static for pair in pairs) else MIN_STATIC_FRACTION
 
 
@@ -163,7 +188,7 @@ def _name(quantile: float) -> str:
 
 
 def _all_errors(pairs: list[Pair], correct: Correction = lambda geometry: geometry) -> Float[Tensor, " M"] | None:
-    """Relative depth errors of all points that are in view and not hidden in the other frame; None if these are too few."""
+    """Returns the relative depth errors of all points that reproject onto known depth, or None if too few do."""
     corrected = ((correct(pair.geometry), pair.picked) for pair in pairs)
     ratios = torch.cat([geometry.depth_ratios(1, *geometry.reproject(0, 1, picked)) for geometry, picked in corrected])
     num_points = sum(int(pair.picked.sum()) for pair in pairs)
@@ -176,10 +201,14 @@ def _shift_center(geometry: Geometry, shift_px: float) -> Geometry:
 
 
 def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
-    """Median relative difference between depth and visible tracks; None without tracks."""
+    """Returns the median relative difference between the depth maps and the depth of the visible 3-D point tracks.
+
+    Returns None if the scene lacks tracks, depth or cameras, or if too few points can be compared.
+    """
     tracks = scene.tracks(numbers)
     if tracks is None:
         return None
+
     errors = []
     for t, number in enumerate(numbers):
         frame = scene.frame(int(number))
@@ -191,9 +220,10 @@ def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
 
 
 def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarray:
-    """Compares each track with the nearest pixel's depth and with interpolated depth, and returns the smaller error.
+    """Returns the relative difference between a frame's depth map and the depth of each 3-D point in view.
 
-    Interpolated depth is exact on planes; the depth of a floor can change by several percent within a pixel.
+    The map is sampled both at the nearest pixel and by interpolation, and the smaller error counts. Interpolation is
+    exact on planes, which matters because the depth of a floor can change by several percent within a pixel.
     """
     assert frame.z is not None
     p_cam = camera.transform(camera.invert(_tensor(frame.world_from_cam)), torch.from_numpy(p_world))
@@ -202,44 +232,55 @@ def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarr
     inside = warp.in_bounds(uv, *frame.z.shape)
     uv = uv[inside]
     expected = p_cam[inside, 2]
+
     z = _tensor(frame.z)
     nearest = warp.sample(z[..., None], uv, mode="nearest")[:, 0]
-    inverse, known = warp.sample(torch.stack((1 / z.clamp(min=1e-9), (z > 0).double()), -1), uv).unbind(-1)
-    error, error_between = ((found - expected).abs() / expected for found in (nearest, 1 / inverse))
-    return torch.where(known > 0.999, torch.minimum(error, error_between), error)[nearest > 0].numpy()
+    inverse, valid_weight = warp.sample(torch.stack((1 / z.clamp(min=1e-9), (z > 0).double()), -1), uv).unbind(-1)
+    error, interpolated_error = ((sampled - expected).abs() / expected for sampled in (nearest, 1 / inverse))
+    return torch.where(valid_weight > 0.999, torch.minimum(error, interpolated_error), error)[nearest > 0].numpy()
 
 
 def _check_flow(scene: Scene) -> float | None:
-    """Returns the distance in pixels between flow and rigid flow on static pixels. Raises InputError if it is too large."""
+    """Checks that the dataset's optical flow on static pixels matches the flow induced by its depth and cameras.
+
+    Returns the endpoint error in pixels, or None if there is too little to compare. Raises InputError if it is large.
+    """
     flows: list[tuple[Tensor, Tensor]] = []
     pairs: list[Pair] = []
     for shot in scene.facts.shots[:NUM_SAMPLES]:
-        for s in dict.fromkeys(np.linspace(0, max(len(shot) - 2, 0), 2).astype(int).tolist()):
-            if len(shot) > 1 and (field := scene.flow(int(shot[s]), int(shot[s + 1]))) is not None:
-                pair = _pair(scene, int(shot[s]), int(shot[s + 1]))
-                if pair is not None:
-                    flows.append(_flow_and_rigid_flow(field, pair))
-                    pairs.append(pair)
+        if len(shot) < 2:
+            continue
+        for index in sorted({0, len(shot) - 2}):  # the first and the last pair of adjacent frames
+            start, end = int(shot[index]), int(shot[index + 1])
+            field = scene.flow(start, end)
+            if field is None:
+                continue
+            pair = _pair(scene, start, end)
+            if pair is not None:
+                flows.append(_flow_and_rigid_flow(field, pair))
+                pairs.append(pair)
     if not flows:
         return None
+
     flow, rigid = (torch.cat(parts) for parts in zip(*flows))
     if len(flow) < _MIN_PIXELS:
         return None
+
     quantile = _quantile(pairs)
     error = float((flow - rigid).norm(dim=-1).quantile(quantile))
     threshold = max(MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR * float(rigid.norm(dim=-1).median()))
     if error > threshold:
-        found = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_name(quantile)})"
-        raise InputError(f"{scene.facts.uri}: {found}, expected {threshold:.2f} at most")
+        problem = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_name(quantile)})"
+        raise InputError(f"{scene.facts.uri}: {problem}, expected {threshold:.2f} at most")
     return error
 
 
 def _flow_and_rigid_flow(field: Field, pair: Pair) -> tuple[Tensor, Tensor]:
     """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
-    known = pair.picked & field.valid
-    uv, z = pair.geometry.reproject(0, 1, known)
-    rigid_flow = uv - camera.pixel_centers(*known.shape)[torch.from_numpy(known)]
-    return _tensor(field.values[known])[z > 0], rigid_flow[z > 0]
+    has_flow = pair.picked & field.valid
+    uv, z = pair.geometry.reproject(0, 1, has_flow)
+    rigid_flow = uv - camera.pixel_centers(*has_flow.shape)[torch.from_numpy(has_flow)]
+    return _tensor(field.values[has_flow])[z > 0], rigid_flow[z > 0]
 
 
 def _tensor(array: np.ndarray | None) -> Tensor:

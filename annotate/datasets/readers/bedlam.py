@@ -58,8 +58,8 @@ class Bedlam(Choice):
     max_range_m: Annotated[float, Field(gt=0)] = 200.0
     """Depth beyond this distance in meters is marked invalid."""
     edge_px: Annotated[int, Field(ge=0)] = 1
-    """Depth within this many pixels of a depth edge is marked invalid, because the images have motion blur and the depth
-    has none."""
+    """Depth within this many pixels of a depth edge is marked invalid, because the images have motion blur and the
+    depth has none."""
     exclude: tuple[Exclusion, ...] = EXCLUDED
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -67,6 +67,7 @@ class Bedlam(Choice):
             yield from sequences(scene, "png")
 
     def open(self, uri: str) -> Scene:
+        """Opens the BEDLAM sequence `SCENE/seq_000000` by locating its images, depth maps, masks and camera table."""
         scene, _, name = uri.rpartition("/")
         depth = files.join(scene, "depth", name)
         depths = reading.frame_files(depth, rf"{name}_(\d+)_depth\.exr")
@@ -91,7 +92,7 @@ def sequences(scene: str, folder: str) -> Iterator[str]:
 
 
 class Sequence(Scene):
-    """A sequence of BEDLAM or BEDLAM2. `masks` is a folder, `cameras` a table."""
+    """A sequence of BEDLAM or BEDLAM2. `masks` is the folder of its person masks, and `cameras` its CSV file."""
 
     def __init__(
         self,
@@ -109,12 +110,14 @@ class Sequence(Scene):
         self._edge_px = edge_px
         self._max_range_m = config.max_range_m
         self._masks = person_masks(masks)
-        if self._masks and not any(BACKGROUND in each for each in self._masks.values()):
+        if self._masks and not any(BACKGROUND in frame_masks for frame_masks in self._masks.values()):
             self._masks = {number: {} for number in images} | self._masks  # then a frame without people has no mask
+
         numbers = reading.common_frames(uri, "both an image and depth", images, depths)
         step = max(np.gcd.reduce(np.diff(numbers)), 1)  # depth is published for every frame, or for every fifth
         expected = {number: image for number, image in images.items() if (number - numbers[0]) % step == 0}
         self.facts = reading.facts(uri, config, expected, numbers, labeled=depths)
+
         self._cameras = cameras
         self._rows = list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
@@ -122,6 +125,7 @@ class Sequence(Scene):
         self._camera(int(numbers[0]))
 
     def frame(self, number: int) -> Frame:
+        """Reads a BEDLAM frame with its camera, its person masks, and its depth without the pixels near depth edges."""
         z = read_depth(self._depths[number], self._max_range_m)
         world_from_cam, intrinsics = self._camera(number)
         return Frame(
@@ -133,7 +137,7 @@ class Sequence(Scene):
         )
 
     def _camera(self, number: int) -> tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]:
-        """world_from_cam and intrinsics, from the frame's row in the table."""
+        """Parses a frame's row of the camera table into a camera-to-world pose and intrinsics (fx, fy, cx, cy)."""
         with reading.expect(self._cameras, f"numbers {', '.join(_COLUMNS)} in row {number}"):
             values = [self._rows[number].number(name) for name in _COLUMNS]
             if not np.isfinite(values).all():
@@ -147,7 +151,10 @@ class Sequence(Scene):
 def unreal_pose(
     position_cm: Float64[np.ndarray, " 3"], yaw: float, pitch: float, roll: float
 ) -> Float64[np.ndarray, "4 4"]:
-    """world_from_cam in meters and OpenCV's axes. The world is (y, -z, x) of Unreal's, which makes it right-handed."""
+    """Converts an Unreal Engine camera position and angles (radians) to an OpenCV camera-to-world pose in meters.
+
+    The world axes become (y, -z, x) of Unreal's, which makes them right-handed.
+    """
     cy, sy, cp, sp, cr, sr = (f(a) for a in (yaw, pitch, roll) for f in (np.cos, np.sin))
     forward = np.array([cp * cy, cp * sy, sp])
     right = np.array([sr * sp * cy - cr * sy, sr * sp * sy + cr * cy, -sr * cp])
@@ -169,7 +176,8 @@ def read_depth(uri: str, max_range_m: float) -> Float32[np.ndarray, "H W"]:
 def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.ndarray, "H W"]:
     """Sets depth to 0 within `edge_px` pixels of a depth discontinuity.
 
-    Inverse depth is linear across the pixels of a plane, however steep, so its second difference reveals discontinuities.
+    Inverse depth is linear across the pixels of a plane, however steep, so its second difference reveals
+    discontinuities.
     """
     if not edge_px:
         return z
@@ -177,21 +185,23 @@ def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.nda
 
     inverse = cv2.copyMakeBorder(np.where(z > 0, 1 / np.maximum(z, 1e-6), 0), 1, 1, 1, 1, cv2.BORDER_REPLICATE)
     height, width = z.shape
-    here = inverse[1:-1, 1:-1]
+    center = inverse[1:-1, 1:-1]
     edges = np.zeros(z.shape, bool)
     for down, right in ((0, 1), (1, 0), (1, 1), (1, -1)):
         before = inverse[1 - down : 1 - down + height, 1 - right : 1 - right + width]
         after = inverse[1 + down : 1 + down + height, 1 + right : 1 + right + width]
-        nearest = np.maximum(np.maximum(before, after), here)
-        edges |= np.abs(before + after - 2 * here) > (1 - 1 / EDGE_RATIO) * nearest
+        nearest = np.maximum(np.maximum(before, after), center)
+        edges |= np.abs(before + after - 2 * center) > (1 - 1 / EDGE_RATIO) * nearest
+
     box = np.ones((2 * edge_px - 1, 2 * edge_px - 1), np.uint8)
     return np.where(cv2.dilate(edges.astype(np.uint8), box) > 0, 0, z).astype(np.float32)
 
 
 def person_masks(folder: str) -> dict[int, dict[int, list[str]]]:
-    """Maps frame -> person -> URIs of the body, clothing and hair masks. A person who is out of view has no masks.
+    """Lists BEDLAM's mask files (body, clothing and hair) by frame number and then by person ID.
 
-    Files are named `seq_000000_FRAME_PERSON_body.png`, and `seq_000000_FRAME_env.png` for the background.
+    Files are named `seq_000000_FRAME_PERSON_body.png`, and `seq_000000_FRAME_env.png` for the background. A person who
+    is out of view has no masks.
     """
     masks: dict[int, dict[int, list[str]]] = {}
     name = folder.rpartition("/")[2]
@@ -203,12 +213,17 @@ def person_masks(folder: str) -> dict[int, dict[int, list[str]]]:
 
 
 def read_persons(masks: dict[int, list[str]], shape: tuple[int, int]) -> Int32[np.ndarray, "H W"]:
-    """Returns instance IDs: the person ID plus one, and 0 for the background. With only a background mask, every person is
-    1."""
+    """Merges a frame's person mask files into one instance map: the person ID plus one, and 0 for the background.
+
+    If the frame has only a background mask, all people get the ID 1.
+    """
     if list(masks) == [BACKGROUND]:
         return (~reading.mask(masks[BACKGROUND][0], above=127)).astype(np.int32)
+
     ids = np.zeros(shape, np.int32)
     for person, uris in sorted(masks.items()):
-        for uri in uris if person != BACKGROUND else ():
+        if person == BACKGROUND:
+            continue
+        for uri in uris:
             ids[reading.mask(uri, above=127)] = person + 1
     return ids

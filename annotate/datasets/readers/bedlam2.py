@@ -39,6 +39,7 @@ class Bedlam2(Choice):
             yield from bedlam.sequences(scene, "exr_layers/depth")
 
     def open(self, uri: str) -> Scene:
+        """Opens a BEDLAM2 sequence with its sharp images, or with the motion-blurred ones if it has no others."""
         scene, _, name = uri.rpartition("/")
         image, depth, masks = (files.join(scene, "exr_layers", layer, name) for layer in ("image", "depth", "masks"))
         sharp = reading.frame_files(image, rf"{name}_(\d+)_image\.png")
@@ -54,13 +55,17 @@ class Bedlam2(Choice):
 
 
 def _camera_table(folder: str, name: str) -> str:
-    """Finds the camera table of the sharp rendering, or else that of the middle sub-frame of the motion-blurred rendering."""
+    """Finds the camera CSV file of the BEDLAM2 sequence `name`.
+
+    The file of the sharp rendering is preferred to that of the motion-blurred one. If there are only files of
+    sub-frames, the middle one is taken.
+    """
     for kind in ("meta_exr_depth_csv", "meta_exr_csv"):
         names = [n for n in reading.folder(files.join(folder, kind)) if n.startswith(f"{name}_") and n.endswith(".csv")]
         names = sorted((n for n in names if "camera" in n), key=_subframe)
-        whole = [n for n in names if "subframe" not in n]
+        whole_frame_names = [n for n in names if "subframe" not in n]
         if names:
-            return files.join(folder, kind, whole[0] if whole else names[len(names) // 2])
+            return files.join(folder, kind, whole_frame_names[0] if whole_frame_names else names[len(names) // 2])
     raise InputError(f"{folder}: has no camera table of {name}, expected meta_exr_depth_csv/{name}_camera.csv")
 
 

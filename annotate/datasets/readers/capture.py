@@ -83,9 +83,14 @@ def is_capture(folder: str) -> bool:
 
 
 def hash_content(uri: str) -> str:
-    """The SHA-256 of a capture's cameras, images and depth. Other files in its folder do not count, nor does its place."""
+    """Computes the SHA-256 of the cameras, images and depth maps of a COLMAP or nerfstudio capture.
+
+    The hash depends neither on the folder's location nor on other files in it.
+    """
     digest = hashlib.sha256()
-    for view in (view for shot in _number_views(uri, _read_views(uri))[0] for view in shot.values()):
+    shots, _ = _number_views(uri, _read_views(uri))
+    views = [view for shot in shots for view in shot.values()]
+    for view in views:
         pose = np.rint(view.world_from_cam * 1e6).astype(np.int64).tolist()  # machines differ in the last bits
         contents = [video.hash_content(file) for file in (view.image, view.depth) if file and files.exists(file)]
         digest.update(repr((pose, *vars(view.camera).values(), view.depth_unit, contents)).encode())
@@ -106,6 +111,8 @@ def _captures_below(folder: str, depth: int) -> Iterator[str]:
 
 
 class _Scene(Scene):
+    """A COLMAP or nerfstudio capture, read as undistorted frames of one size with their cameras."""
+
     def __init__(self, uri: str, config: Capture, views: list[View], *, upright: bool) -> None:
         self._config = config
         self._upright = upright
@@ -114,8 +121,10 @@ class _Scene(Scene):
         self._views = {number: view for shot in shots for number, view in shot.items()}
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
         self._pinhole = functools.lru_cache(maxsize=4)(_Pinhole.of)
-        text = f"{uri}.txt"
-        self._caption = tables.read_text(text).strip() if files.exists(text) else exported.get("caption", "")
+        caption_file = f"{uri}.txt"
+        self._caption = (
+            tables.read_text(caption_file).strip() if files.exists(caption_file) else exported.get("caption", "")
+        )
 
         typical_rgb, self._usual_orientation = self._read_image(self._choose_typical_view())
         height, width = self._usual_orientation.turn_size((typical_rgb.shape[0], typical_rgb.shape[1]))
@@ -139,6 +148,7 @@ class _Scene(Scene):
         )
 
     def frame(self, number: int) -> Frame:
+        """Reads an image with its camera and depth, undistorts and resizes it, and applies its EXIF orientation."""
         view = self._views[number]
         rgb, orientation = self._read_image(view)
         size = rgb.shape[0], rgb.shape[1]
@@ -164,7 +174,10 @@ class _Scene(Scene):
         return self._caption
 
     def _choose_typical_view(self) -> View:
-        """Chooses the view whose size all frames get. It has the median aspect ratio and the usual orientation."""
+        """Chooses the image to whose size all frames are resized.
+
+        It is the image with the median aspect ratio, unless most of a sample have another EXIF orientation.
+        """
         views = sorted(self._views.values(), key=lambda view: view.camera.aspect)
         median_view = views[len(views) // 2]
         if not self._upright:
@@ -176,7 +189,10 @@ class _Scene(Scene):
         return next(view for view in candidates if orientations[view] == usual_orientation)
 
     def _read_image(self, view: View) -> tuple[UInt8[np.ndarray, "H W 3"], Orientation]:
-        """Returns the image as its camera was calibrated, and the orientation that makes both upright."""
+        """Reads an image in the orientation for which its camera was calibrated.
+
+        Returns the RGB pixels, and the EXIF rotation or flip that is still needed to make them upright.
+        """
         if not self._upright:
             return _to_rgb(reading.pixels(view.image), view.image), AS_STORED
         pixels, orientation = decode_stored_pixels(files.read_bytes(view.image), view.image)
@@ -189,15 +205,19 @@ class _Scene(Scene):
         return rgb, orientation
 
     def _read_depth(self, view: View) -> Float32[np.ndarray, "h w"]:
-        """Depth at the resolution of its file, in the unit of the poses; 0 where it is unknown."""
+        """Reads an image's depth map at its stored resolution, in the unit of the poses. Unknown depth is 0."""
         if view.depth is None:
             return np.zeros((1, 1), np.float32)
+
         read = _DEPTH_READERS.get(view.depth.rpartition(".")[2].lower(), reading.pixels)
         values = np.squeeze(read(view.depth))
         if values.ndim != 2 or values.dtype.kind not in "uif" or values.dtype == np.uint8:
-            found = f"{values.dtype} of shape {values.shape}"
-            raise InputError(f"{view.depth}: holds {found}, expected depth in one channel of 16 bits or of floats")
+            description = f"{values.dtype} of shape {values.shape}"
+            raise InputError(
+                f"{view.depth}: holds {description}, expected depth in one channel of 16 bits or of floats"
+            )
         _check_shape(view.depth, (values.shape[0], values.shape[1]), view.camera)
+
         unit = self._config.depth_unit or view.depth_unit or (1.0 if values.dtype.kind == "f" else _MILLIMETER)
         is_known = np.isfinite(values) & (values > 0)
         if values.dtype == np.uint16:
@@ -215,7 +235,10 @@ _DEPTH_READERS: dict[str, Callable[[str], np.ndarray]] = {
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Pinhole:
-    """Undistorts the images of one camera, and fits them to the capture's size: COLMAP's undistorter gives each camera its own."""
+    """Undistorts the images and depth maps of one camera, and resizes them to the size that all frames share.
+
+    Even undistorted images may need resizing, because COLMAP's undistorter gives each camera its own size.
+    """
 
     intrinsics: Float64[np.ndarray, " 4"]
     resample_rgb: Callable[[np.ndarray], np.ndarray]
@@ -223,17 +246,18 @@ class _Pinhole:
     size: Size
 
     @classmethod
-    def of(cls, camera: Camera, own_size: Size, size: Size) -> "_Pinhole":
-        fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(own_size[::-1], 2)).tolist()
-        mapping = replace(SourceMap.centered(own_size, size), intrinsics=(fx, fy, cx, cy))
+    def of(cls, camera: Camera, source_size: Size, size: Size) -> "_Pinhole":
+        """Creates the undistorter that maps a camera's images of `source_size` to pinhole images of `size`."""
+        fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(source_size[::-1], 2)).tolist()
+        mapping = replace(SourceMap.centered(source_size, size), intrinsics=(fx, fy, cx, cy))
         if camera.model is not None:
             mapping = mapping.undistorted(camera.model, camera.distortion, size)
-        resample = (lambda rgb: rgb) if camera.model is None and own_size == size else mapping.resampler(size)
+        resample = (lambda rgb: rgb) if camera.model is None and source_size == size else mapping.resampler(size)
         intrinsics = mapping.clip_intrinsics((fx, fy, cx, cy), size)
         return cls(intrinsics=intrinsics, resample_rgb=resample, mapping=mapping, size=size)
 
     def resample_depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
-        """Takes the nearest value, so that no depth arises between two surfaces. Depth may have another resolution."""
+        """Resamples a depth map of any resolution by nearest neighbor, so that no two surfaces are blended."""
         if self.mapping.distortion_model is None and z.shape == self.mapping.source_size == self.size:
             return z
         columns, rows = np.moveaxis((self._source_fractions * z.shape[::-1]).astype(int), -1, 0)
@@ -267,29 +291,34 @@ def _check_shape(uri: str, size: Size, camera: Camera) -> None:
 
 
 def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], int]:
-    """The views by frame number, in one shot for each model and sequence of images (a rig has several), and the number of frames.
+    """Assigns frame numbers to posed images, and groups them into shots by image sequence and COLMAP model.
 
-    A frame's number is its position among the images of its sequence, so an image without a camera leaves a gap. So does a camera
-    without an image. Raises InputError if no image exists.
+    Returns each shot's views by frame number, and the total number of frames. A rig has several image sequences. An
+    image without a camera leaves a gap in the numbers, and so does a camera without an image. Raises InputError if no
+    image exists.
     """
     by_image = {view.image: view for view in views}
     shots = dict[tuple[int, int], dict[int, View]]()
-    first = 0
+    offset = 0
     for images, existing in _find_sequences(by_image):
-        for number, image in enumerate(images, first):
+        for number, image in enumerate(images, offset):
             if image in by_image and image in existing:
-                shots.setdefault((first, by_image[image].model), {})[number] = by_image[image]
-        first += len(images)
+                shots.setdefault((offset, by_image[image].model), {})[number] = by_image[image]
+        offset += len(images)
+
     if not shots:
         raise InputError(
             f"{uri}: none of its {len(views)} images exists, for example {views[0].image}. Check the image paths "
             "in the camera file."
         )
-    return list(shots.values()), first
+    return list(shots.values()), offset
 
 
 def _find_sequences(posed: Iterable[str]) -> Iterator[tuple[list[str], set[str]]]:
-    """Yields each ordered sequence of images that includes a posed image, with the files that exist in its folder."""
+    """Groups the files in the folders of the `posed` images into sequences by name, such as `left_*.jpg`.
+
+    For each sequence with a posed image, yields its ordered URIs, and the set of URIs that exist in its folder.
+    """
     for folder, paths in itertools.groupby(sorted(uri.rpartition("/") for uri in posed), key=lambda path: path[0]):
         posed_names = {name for _, _, name in paths}
         present = set(reading.folder(folder))
@@ -302,7 +331,10 @@ def _find_sequences(posed: Iterable[str]) -> Iterator[tuple[list[str], set[str]]
 
 
 def _read_export_record(uri: str) -> dict[str, Any]:
-    """What `worldreel export` recorded of this folder: `fps`, `metric`, `scale_source` and `caption`. Empty for other captures."""
+    """Reads the frame rate, scale and caption that `worldreel export` saved when it wrote this capture folder.
+
+    Returns an empty dictionary for a capture from another tool.
+    """
     parent, _, name = uri.rpartition("/")
     if not files.exists(record := files.join(parent, "exported", f"{name}.json")):
         return {}

@@ -38,6 +38,8 @@ _MAX_NAME_BYTES = 4096
 
 @dataclass(frozen=True, kw_only=True)
 class _Image:
+    """One entry of COLMAP's `images.txt` or `images.bin`. `where` locates the entry for error messages."""
+
     where: str
     pose: Sequence[float]
     """cam_from_world: a quaternion, w first, and a translation."""
@@ -46,38 +48,62 @@ class _Image:
 
 
 def find_models(folder: str) -> list[tuple[str, str]]:
-    """The URIs of the cameras and the images of each model. A reconstruction may fall into `sparse/0`, `sparse/1` and so on."""
-    for place in filter(files.is_folder, (files.join(folder, name) for name in ("sparse", "colmap/sparse"))):
-        below = [files.join(place, name) for name in sorted(reading.folders_in(place), key=lambda name: name.zfill(9))]
-        for places in (below, [place]):
-            if models := [model for each in places if (model := _find_model(each, may_be_partial=True))]:
-                return models
-    return [model] if (model := _find_model(folder, may_be_partial=False)) else []
+    """Finds the COLMAP models in a folder, and returns the URIs of each model's cameras file and images file.
+
+    There are several if the reconstruction has split into `sparse/0`, `sparse/1` and so on.
+    """
+    for sparse_name in ("sparse", "colmap/sparse"):
+        sparse_folder = files.join(folder, sparse_name)
+        if not files.is_folder(sparse_folder):
+            continue
+        names = sorted(reading.folders_in(sparse_folder), key=lambda name: name.zfill(9))
+        subfolders = [files.join(sparse_folder, name) for name in names]
+        for candidates in (subfolders, [sparse_folder]):
+            models = [_find_model(candidate, may_be_partial=True) for candidate in candidates]
+            if any(models):
+                return [model for model in models if model]
+
+    model = _find_model(folder, may_be_partial=False)
+    return [model] if model else []
 
 
 def _find_model(folder: str, *, may_be_partial: bool) -> tuple[str, str] | None:
-    """The files of the model in a folder. An incomplete one counts, so that it is refused and its images are not a video."""
+    """Returns the cameras file and the images file of the COLMAP model directly in a folder, or None if it has none.
+
+    With `may_be_partial`, one of the two files is enough. An incomplete model then causes an error later, instead of
+    its images being mistaken for a plain video.
+    """
     models = [(files.join(folder, f"cameras.{kind}"), files.join(folder, f"images.{kind}")) for kind in ("bin", "txt")]
     num_files, model = max(((sum(map(files.exists, model)), model) for model in models), key=lambda pair: pair[0])
     return model if num_files >= (1 if may_be_partial else 2) else None
 
 
 def read(folder: str) -> list[View]:
-    """The views of all models; an image that is in several belongs to the largest. Raises InputError if one is damaged."""
-    if not (found := find_models(folder)):
+    """Reads the posed images of all COLMAP models in a folder. Raises InputError if a model is missing or damaged.
+
+    An image that is in several models gets its camera from the largest.
+    """
+    if not (model_files := find_models(folder)):
         raise InputError(f"{folder}: holds no capture, expected transforms.json or a COLMAP model in sparse/0")
-    models = sorted((_read_model(folder, model, number) for number, model in enumerate(found)), key=len, reverse=True)
+    models = sorted(
+        (_read_model(folder, model, number) for number, model in enumerate(model_files)), key=len, reverse=True
+    )
     if not models[0]:
-        raise InputError(f"{found[0][1]}: lists no image, expected a model that COLMAP has reconstructed")
+        raise InputError(f"{model_files[0][1]}: lists no image, expected a model that COLMAP has reconstructed")
     return list({view.image: view for views in reversed(models) for view in views}.values())
 
 
 def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
+    """Reads the posed images of one COLMAP model, and finds their image and depth files in `folder`.
+
+    `model` holds the URIs of the cameras file and the images file, and `number` is the index of the model.
+    """
     is_binary = model[0].endswith(".bin")
     cameras = dict((_binary_cameras if is_binary else _text_cameras)(model[0]))
     images = list((_binary_images if is_binary else _text_images)(model[1]))
     image_folder = _find_image_folder(folder, images)
     depths = _find_depths(folder)
+
     views = []
     for image in images:
         if image.camera_id not in cameras:
@@ -97,30 +123,36 @@ def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
 
 
 def read_depth_map(uri: str) -> Float32[np.ndarray, "H W"]:
-    """A depth map of COLMAP's dense reconstruction: `width&height&1&`, then the rows."""
+    """Reads a depth map of COLMAP's dense reconstruction: the header `width&height&1&`, then rows of float32."""
     with reading.expect(uri, "a depth map of COLMAP"):
         width, height, _, data = files.read_bytes(uri).split(b"&", 3)
         return np.frombuffer(data, "<f4").reshape(int(height), int(width))
 
 
 def _find_image_folder(folder: str, images: list[_Image]) -> str:
-    """Finds the folder of a model's images, which the model does not name: `images`, else the first that has one of them."""
-    others = [name for name in reading.folders_in(folder) if not frame_folder.is_label_name(name)]
-    for place in (
-        *with_downscaled(files.join(folder, "images")),
-        folder,
-        *(files.join(folder, name) for name in others),
-    ):
-        if any(files.exists(file_in(place, image.name, image.where)) for image in images[:: len(images) // 4 + 1]):
-            return place
-    return files.join(folder, "images")
+    """Finds the folder that holds a COLMAP model's images, because the model stores only relative names.
+
+    It tries `images` and its downscaled copies, then `folder` itself, then the other subfolders.
+    """
+    default_folder = files.join(folder, "images")
+    other_names = [name for name in reading.folders_in(folder) if not frame_folder.is_label_name(name)]
+    other_folders = [files.join(folder, name) for name in other_names]
+    sampled_images = images[:: len(images) // 4 + 1]
+
+    for candidate in (*with_downscaled(default_folder), folder, *other_folders):
+        if any(files.exists(file_in(candidate, image.name, image.where)) for image in sampled_images):
+            return candidate
+    return default_folder
 
 
 def _find_depths(folder: str) -> dict[str, str]:
-    """Depth files by the name of their image without its suffix: those in `depth`, or of the dense reconstruction."""
+    """Lists the depth files in `depth`, or else of the dense reconstruction, by image name without its suffix."""
     for name, pattern in (("depth", r"(.*)\.(png|npy)"), ("stereo/depth_maps", r"(.*)\.\w+\.geometric\.bin")):
-        if files.is_folder(place := files.join(folder, name)):
-            matches = ((re.fullmatch(pattern, uri.removeprefix(f"{place}/")), uri) for uri in files.list_files(place))
+        if files.is_folder(depth_folder := files.join(folder, name)):
+            matches = (
+                (re.fullmatch(pattern, uri.removeprefix(f"{depth_folder}/")), uri)
+                for uri in files.list_files(depth_folder)
+            )
             return {match[1]: uri for match, uri in matches if match}
     return {}
 
@@ -135,6 +167,7 @@ def _parameter_names(where: str, model: str) -> list[str]:
 
 
 def _camera(where: str, model: str, width: float, height: float, parameters: Sequence[float]) -> Camera:
+    """Converts the parameters of a COLMAP camera model to intrinsics and distortion. Errors begin with `where`."""
     names = _parameter_names(where, model)
     if len(parameters) != len(names):
         raise InputError(f"{where}: has {len(parameters)} parameters, expected those of {model}: {', '.join(names)}")
@@ -153,7 +186,10 @@ def _text_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
 
 
 def _text_images(uri: str) -> Iterator[_Image]:
-    """Parses `images.txt`. Lines of points are recognized by content, not position, because editors remove empty ones."""
+    """Yields the name, pose and camera ID of each image in COLMAP's `images.txt`.
+
+    The lines of 2-D points are recognized by their content, not their position, because editors remove empty lines.
+    """
     for where, line in tables.names(uri):
         words = line.split()
         if len(words) % 3 == 0 and re.fullmatch(r"-?\d+", words[-1]):
@@ -164,6 +200,7 @@ def _text_images(uri: str) -> Iterator[_Image]:
 
 
 def _binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
+    """Yields the ID and the calibration of each camera in COLMAP's `cameras.bin`."""
     with reading.expect(uri, "the cameras of a COLMAP model"), files.open_input(uri) as file:
         for _ in range(*_unpack(file, "Q")):
             camera_id, number, width, height = _unpack(file, "IIQQ")
@@ -174,6 +211,7 @@ def _binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
 
 
 def _binary_images(uri: str) -> Iterator[_Image]:
+    """Yields the name, pose and camera ID of each image in COLMAP's `images.bin`, skipping its 2-D points."""
     with reading.expect(uri, "the images of a COLMAP model"), files.open_input(uri) as file:
         for _ in range(*_unpack(file, "Q")):
             image_id, *pose, camera_id = _unpack(file, "I7dI")

@@ -41,6 +41,7 @@ class Orientation:
         return (size[1], size[0]) if self.swaps_axes else size
 
     def turn_image(self, image: np.ndarray) -> np.ndarray:
+        """Rotates or mirrors an image from its stored orientation to upright."""
         if self.swaps_axes:
             image = image.swapaxes(0, 1)
         if self.flips_x:
@@ -50,7 +51,7 @@ class Orientation:
         return np.ascontiguousarray(image)
 
     def turn_frame(self, frame: Frame) -> Frame:
-        """Turns the image, the depth and the camera of a capture's frame, so that they still agree."""
+        """Applies this EXIF orientation to a frame's image, depth and camera together, so that they still agree."""
         if self == AS_STORED:
             return frame
         assert frame.intrinsics is not None
@@ -65,6 +66,7 @@ class Orientation:
         )
 
     def _turn_intrinsics(self, intrinsics: Float64[np.ndarray, " 4"], upright_size: Size) -> Float64[np.ndarray, " 4"]:
+        """Converts the intrinsics (fx, fy, cx, cy) of the stored image to those of the upright image."""
         height, width = upright_size
         fx, fy, cx, cy = intrinsics[[1, 0, 3, 2]] if self.swaps_axes else intrinsics
         if self.flips_x:
@@ -74,6 +76,7 @@ class Orientation:
         return np.array((fx, fy, cx, cy))
 
     def _turn_pose(self, world_from_cam: Float64[np.ndarray, "4 4"]) -> Float64[np.ndarray, "4 4"]:
+        """Converts the camera-to-world pose of the stored image to that of the upright image."""
         # The first two columns of a pose are the directions of the image's x and y axes in the world.
         pose = world_from_cam[:, [1, 0, 2, 3]] if self.swaps_axes else world_from_cam.copy()
         if self.flips_x:
@@ -98,7 +101,7 @@ _BY_EXIF_VALUE = {
 
 
 def read_orientation(data: bytes) -> Orientation:
-    """Reads the EXIF tag from the bytes of an image file. A missing or invalid tag leaves the image as it is stored."""
+    """Reads the EXIF orientation from the bytes of an image file. A missing or invalid tag means no rotation."""
     from PIL import ExifTags, Image, JpegImagePlugin
 
     if data.startswith(_PNG_SIGNATURE) and b"eXIf" not in data:

@@ -1,4 +1,4 @@
-"""Reads `transforms.json` of nerfstudio and Instant-NGP: poses have OpenGL's axes, and a frame may have own intrinsics."""
+"""Reads `transforms.json` of nerfstudio and Instant-NGP. Poses have OpenGL's axes; intrinsics may vary by frame."""
 
 import functools
 import math
@@ -20,7 +20,7 @@ _PERSPECTIVE = ("OPENCV", "FULL_OPENCV", "PINHOLE", "SIMPLE_PINHOLE", "SIMPLE_RA
 
 
 def read(folder: str) -> list[View]:
-    """Reads the views of a capture. Raises InputError, which names the frame, for a value that is missing or wrong."""
+    """Reads the posed images of a folder's `transforms.json`. A missing or wrong value raises InputError."""
     uri = files.join(folder, NAME)
     content = tables.read_json(uri)
     frames = content.get("frames") if isinstance(content, dict) else None
@@ -31,6 +31,8 @@ def read(folder: str) -> list[View]:
 
 
 class _Reader:
+    """Parses the entries of `frames` in a `transforms.json`, and finds their files with cached folder listings."""
+
     def __init__(self, folder: str) -> None:
         self._folder = folder
         self._names = functools.cache(lambda folder: set(reading.folder(folder)))
@@ -38,6 +40,10 @@ class _Reader:
         self._first_size: list[int] | None = None
 
     def view(self, where: str, values: Mapping[str, Any]) -> View:
+        """Parses one frame of `transforms.json` into its image file, camera and depth file.
+
+        Errors begin with `where`.
+        """
         if not isinstance(path := values.get("file_path"), str) or not path.strip():
             raise InputError(f"{where}: has no `file_path`, expected the path of its image")
         image, factor = self._find(file_in(self._folder, path, where))
@@ -52,27 +58,35 @@ class _Reader:
         )
 
     def _find(self, uri: str) -> tuple[str, int]:
-        """The file, or else its largest downscaled copy, with the factor. Scenes from Blender name files without a suffix."""
+        """Finds a file or else its largest downscaled copy, and returns that URI and its downscale factor.
+
+        Image suffixes are tried too, because scenes from Blender name their files without one.
+        """
         folder, _, name = uri.rpartition("/")
-        for place, factor in self._copies(folder).items():
+        for candidate_folder, factor in self._copies(folder).items():
             for suffix in ("", *frame_folder.SUFFIXES):
-                if name + suffix in self._names(place):
-                    return files.join(place, name + suffix), factor
+                if name + suffix in self._names(candidate_folder):
+                    return files.join(candidate_folder, name + suffix), factor
         return uri, 1
 
     def _find_copies(self, folder: str) -> dict[str, int]:
-        """The folder and its downscaled copies, with their factors. Those of `images/left` may be `images_4/left`."""
+        """Maps a folder and its downscaled copies to their factors. A copy of `images/left` may be `images_4/left`."""
         if len(folder) <= len(self._folder):
             return {folder: 1}
         parent, _, name = folder.rpartition("/")
         return with_downscaled(folder) | {files.join(copy, name): by for copy, by in self._copies(parent).items()}
 
     def _camera(self, where: str, values: Mapping[str, Any], image: str, factor: int) -> Camera:
+        """Parses the intrinsics and distortion of one frame of `transforms.json`.
+
+        If the file gives no image size, the size of the first image is used, multiplied by its downscale `factor`.
+        """
         number = functools.partial(_number, where, values)
         height, width = number("h"), number("w")
         if not (height and width):
             self._first_size = self._first_size or [factor * side for side in reading.pixels(image).shape[:2]]
             height, width = self._first_size
+
         fx = number("fl_x") or _focal(width, number("camera_angle_x"))
         fy = number("fl_y") or _focal(height, number("camera_angle_y"))
         if not (focal := fx or fy):
@@ -82,17 +96,23 @@ class _Reader:
 
 
 def _lens(where: str, values: Mapping[str, Any]) -> tuple[Model, tuple[float, ...]]:
-    """The model of distortion and its coefficients."""
+    """Returns the lens distortion model and its coefficients for one frame of `transforms.json`."""
     name = str(values.get("camera_model") or "OPENCV").strip().upper()
     is_fisheye = name == "OPENCV_FISHEYE" or values.get("is_fisheye") is True
     if not is_fisheye and name not in _PERSPECTIVE:
         raise InputError(f"{where}: has the camera model {name!r}, expected OPENCV or OPENCV_FISHEYE")
-    if (listed := values.get("distortion_params")) is not None:
-        if not isinstance(listed, list) or len(listed) != len(COEFFICIENTS["nerfstudio"]):
-            raise InputError(f"{where}: `distortion_params` is {str(listed)[:60]}, expected [k1, k2, k3, k4, p1, p2]")
-        values = dict(zip(COEFFICIENTS["nerfstudio"], listed))
-    divides = listed is None and (name == "FULL_OPENCV" or any(_number(where, values, k) for k in ("k5", "k6")))
-    model = "fisheye" if is_fisheye else "radial_tangential" if divides else "nerfstudio"
+
+    if (parameters := values.get("distortion_params")) is not None:
+        if not isinstance(parameters, list) or len(parameters) != len(COEFFICIENTS["nerfstudio"]):
+            raise InputError(
+                f"{where}: `distortion_params` is {str(parameters)[:60]}, expected [k1, k2, k3, k4, p1, p2]"
+            )
+        values = dict(zip(COEFFICIENTS["nerfstudio"], parameters))
+
+    # In OpenCV's rational model, k4 to k6 are in the denominator. nerfstudio's model has none.
+    is_rational = parameters is None and (name == "FULL_OPENCV" or any(_number(where, values, k) for k in ("k5", "k6")))
+    perspective_model = "radial_tangential" if is_rational else "nerfstudio"
+    model = "fisheye" if is_fisheye else perspective_model
     return model, tuple(_number(where, values, coefficient) or 0.0 for coefficient in COEFFICIENTS[model])
 
 
@@ -110,6 +130,7 @@ def _number(where: str, values: Mapping[str, Any], name: str) -> float | None:
 
 
 def _pose(where: str, matrix: Any) -> np.ndarray:
+    """Validates a `transform_matrix` with OpenGL's axes, and returns the camera-to-world pose with OpenCV's axes."""
     try:
         rows = np.array(matrix, np.float64).reshape(-1, 4)
     except (TypeError, ValueError):

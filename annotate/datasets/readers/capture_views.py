@@ -16,7 +16,10 @@ from .. import reading
 
 @dataclass(frozen=True, kw_only=True)
 class Camera:
-    """Intrinsics as fractions of the image's width and height: captures are often downscaled after their calibration."""
+    """The calibration of one camera of a COLMAP or nerfstudio capture: its intrinsics and its lens distortion.
+
+    The intrinsics are fractions of the image's width and height, because images are often downscaled after calibration.
+    """
 
     intrinsics: tuple[float, float, float, float]
     aspect: float
@@ -34,7 +37,10 @@ class Camera:
         model: Model,
         distortion: tuple[float, ...],
     ) -> "Camera":
-        """Converts intrinsics in pixels of an image of `size` (height, width). Raises InputError at `where` if implausible."""
+        """Creates a camera from intrinsics (fx, fy, cx, cy) in pixels of an image of `size` (height, width).
+
+        Raises an InputError that begins with `where` if the values are implausible.
+        """
         height, width = size
         fx, fy, cx, cy = intrinsics
         is_finite = all(map(math.isfinite, (*size, *intrinsics, *distortion)))
@@ -43,6 +49,7 @@ class Camera:
                 f"{where}: has the focal length ({fx:g}, {fy:g}) and the principal point ({cx:g}, {cy:g}), expected "
                 f"finite, positive values in pixels of a {width:g} x {height:g} image"
             )
+
         return cls(
             intrinsics=(fx / width, fy / height, cx / width, cy / height),
             aspect=width / height,
@@ -53,7 +60,7 @@ class Camera:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class View:
-    """One image of a capture."""
+    """One posed image of a COLMAP or nerfstudio capture: its file, calibration, pose and optional depth file."""
 
     image: str
     camera: Camera
@@ -66,7 +73,7 @@ class View:
 
 
 def with_downscaled(folder: str) -> dict[str, int]:
-    """The folder, then its copies such as `images_4` from the largest on, each with the factor by which it is smaller."""
+    """Maps a folder and its downscaled copies, such as `images_4`, to their downscale factors, largest images first."""
     parent, _, name = folder.rpartition("/")
     pattern = re.compile(rf"{re.escape(name)}s?_(\d+)")  # nerfstudio puts `depth` into `depths_4`
     copies = sorted((int(match[1]), match[0]) for match in map(pattern.fullmatch, reading.folders_in(parent)) if match)
@@ -74,7 +81,10 @@ def with_downscaled(folder: str) -> dict[str, int]:
 
 
 def file_in(folder: str, path: str, where: str) -> str:
-    """The URI of a file that a capture names. Raises InputError if it is outside of the folder: captures come from anywhere."""
+    """Resolves a path from a camera file against `folder`, and returns its URI.
+
+    Raises InputError if the path leads outside the folder, because camera files may come from untrusted sources.
+    """
     relative = posixpath.normpath(path.strip().replace("\\", "/"))
     if relative.startswith(f"{folder}/"):
         return relative

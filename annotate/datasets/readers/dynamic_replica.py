@@ -1,6 +1,7 @@
 """Dynamic Replica: stereo videos of people and animals in scanned rooms, with depth, flow, cameras, masks and tracks.
 
-Depth and flow are 16-bit PNGs that hold the bits of half floats. Cameras are PyTorch3D's: row vectors times matrices, x left, y up.
+Depth and flow are 16-bit PNGs that hold the bits of half floats. Cameras are PyTorch3D's: row vectors times matrices, x
+left, y up.
 """
 
 import functools
@@ -64,28 +65,33 @@ def _index(split: str) -> str:
 
 
 def _frames_by_scene(index: str) -> dict[str, list[bytes]]:
-    """Maps scene -> compressed JSON lines, one per frame. Reading an index takes seconds, so each process reads it once."""
+    """Returns each scene's frame annotations as compressed JSON lines. They are cached, as reading takes seconds."""
     return _read_index(index, files.identity(index))
 
 
 @functools.lru_cache(maxsize=4)
 def _read_index(index: str, identity: str) -> dict[str, list[bytes]]:
-    """Reads the index of a split. `identity` changes with the file, so that a new version is not taken from the cache."""
-    packed: dict[str, list[bytes]] = {}
-    pending: dict[str, bytearray] = {}
+    """Reads Dynamic Replica's frame annotations, and groups them by scene as compressed chunks of JSON lines.
+
+    `identity` is only a cache key. It changes with the file, so that a changed file is read again.
+    """
+    chunks_by_scene: dict[str, list[bytes]] = {}
+    pending_lines: dict[str, bytearray] = {}
     with reading.expect(index, "frames with sequence_name and camera_name"):
         for item in reading.gzipped_items(index):
             name = f"{item['sequence_name']}_{item['camera_name']}"
-            pieces = packed.setdefault(name, [])
-            lines = pending.setdefault(name, bytearray())
+            chunks = chunks_by_scene.setdefault(name, [])
+            lines = pending_lines.setdefault(name, bytearray())
             lines += json.dumps(item).encode() + b"\n"
             if len(lines) > _PACKED_BYTES:
-                pieces.append(zlib.compress(lines, 1))
+                chunks.append(zlib.compress(lines, 1))
                 lines.clear()
-    return {name: [*pieces, zlib.compress(pending[name], 1)] for name, pieces in packed.items()}
+    return {name: [*chunks, zlib.compress(pending_lines[name], 1)] for name, chunks in chunks_by_scene.items()}
 
 
 class _Scene(Scene):
+    """The frames and labels of one camera of a Dynamic Replica sequence."""
+
     def __init__(self, uri: str, config: DynamicReplica) -> None:
         self._split, _, name = uri.rpartition("/")
         self._index = index = _index(self._split)
@@ -96,6 +102,7 @@ class _Scene(Scene):
             height, width = (int(n) for n in self._items[int(numbers[0])]["image"]["size"])
             for item in self._items.values():
                 camera_of(index, item["viewpoint"], height, width)
+
         self.facts = Facts(
             uri=uri,
             licence=config.licence,
@@ -107,6 +114,7 @@ class _Scene(Scene):
         )
 
     def frame(self, number: int) -> Frame:
+        """Reads a Dynamic Replica frame with its depth, instance masks and camera."""
         item = self._items[number]
         z = read_half(self._uri(number, "depth", required=True))
         world_from_cam, intrinsics = camera_of(self._index, item["viewpoint"], self.facts.height, self.facts.width)
@@ -127,20 +135,22 @@ class _Scene(Scene):
         return files.join(self._split, path) if path else ""
 
     def _instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
-        """Returns the instance IDs of people and animals. Other objects have IDs too, but are static."""
-        mask = self._uri(number, "mask")
-        ids = self._uri(number, "instance_id_map_path")
-        if not mask:
+        """Reads a frame's instance IDs of people and animals. All other objects are static, and get the ID 0."""
+        mask_uri = self._uri(number, "mask")
+        ids_uri = self._uri(number, "instance_id_map_path")
+        if not mask_uri:
             return None
-        can_move = reading.mask(mask)
-        if not ids:
+        can_move = reading.mask(mask_uri)
+        if not ids_uri:
             return can_move.astype(np.int32)
-        image = reading.pixels(ids)
+
+        image = reading.pixels(ids_uri)
         instances = image.astype(np.int32) if image.ndim == 2 else reading.colors_as_ids(image[..., :3])
         instances = np.where(instances > 0, instances, instances.max() + 1)
         return np.where(can_move, instances, 0).astype(np.int32)
 
     def flow(self, start: int, end: int) -> Field | None:
+        """Reads the optical flow between two adjacent frames. Returns None if the dataset has none for this pair."""
         name = {1: "flow_forward", -1: "flow_backward"}.get(end - start)
         if name is None or not (uri := self._uri(start, name)):
             return None
@@ -152,6 +162,7 @@ class _Scene(Scene):
         return Field.masked(values, valid)
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
+        """Reads the 3-D point tracks of these frames. Returns None if a frame has no track file."""
         uris = [self._uri(int(number), "trajectories") for number in numbers]
         if not all(uris):
             return None
@@ -171,10 +182,14 @@ def read_half(uri: str) -> Float32[np.ndarray, "H W"]:
 def camera_of(
     uri: str, viewpoint: dict[str, Any], height: int, width: int
 ) -> tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]:
-    """world_from_cam and intrinsics. In PyTorch3D p_cam = p_world R + T, with x left and y up; the world stays as it is."""
+    """Converts a PyTorch3D camera to an OpenCV camera-to-world pose and intrinsics (fx, fy, cx, cy) in pixels.
+
+    In PyTorch3D, p_cam = p_world R + T, with x left and y up. The world frame is not changed.
+    """
     rotation, translation = (np.array(viewpoint[name], np.float64) for name in ("R", "T"))
     flip = np.array([-1.0, -1.0, 1.0])
     cam_from_world = poses.checked(uri, poses.pose((rotation * flip).T, translation * flip))
+
     kind = viewpoint["intrinsics_format"]
     size = np.array([width, height], np.float64)
     if kind == "ndc_isotropic":
@@ -189,14 +204,16 @@ def camera_of(
 
 
 def _read_tracks(uri: str) -> tuple[Float64[np.ndarray, "N 3"], np.ndarray]:
-    """World points of one frame, and which of them are visible."""
+    """Reads one frame's track file without running pickled code. Returns the world points and their visibility."""
     import torch
 
     # The types that plain numpy arrays need. Like tensors, they run no code when they are loaded.
-    kinds = [type(np.dtype(kind)) for kind in (bool, np.uint8, np.int32, np.int64, np.float16, np.float32, np.float64)]
-    arrays = [np.ndarray, np.dtype, np.zeros(1).__reduce__()[0], *kinds]
+    dtype_classes = [
+        type(np.dtype(kind)) for kind in (bool, np.uint8, np.int32, np.int64, np.float16, np.float32, np.float64)
+    ]
+    allowed_globals = [np.ndarray, np.dtype, np.zeros(1).__reduce__()[0], *dtype_classes]
     try:
-        with torch.serialization.safe_globals(arrays):
+        with torch.serialization.safe_globals(allowed_globals):
             loaded = torch.load(io.BytesIO(files.read_bytes(uri)), map_location="cpu", weights_only=True)
         points = np.asarray(loaded["traj_3d_world"])
         visible = np.asarray(loaded["verts_inds_vis"])

@@ -1,11 +1,10 @@
-"""Kubric: simulated objects on a floor, either as published (MOVi, TFDS records) or as Kubric writes them (one file per
-image).
+"""Kubric: simulated objects on a floor, as published (MOVi, TFDS records) or as Kubric writes them (image files).
 
-Depth is ray length, flow is (rows, columns), and the poses of cameras and objects have OpenGL's axes. Scene flow is exact
-between any two frames, because every pixel moves with an object whose pose is known.
+Depth is ray length, flow is (rows, columns), and the poses of cameras and objects have OpenGL's axes. Scene flow is
+exact between any two frames, because every pixel moves with an object whose pose is known.
 
-Use the rendered resolution: in downscaled copies, depth and flow are a quarter of a pixel off center. It is not documented
-whether MOVi-F's flow is in pixels; the self-check rejects a scene where it is not.
+Use the rendered resolution: in downscaled copies, depth and flow are a quarter of a pixel off center. It is not
+documented whether MOVi-F's flow is in pixels; the self-check rejects a scene where it is not.
 """
 
 from collections.abc import Iterator
@@ -23,7 +22,8 @@ from ..dataset import About, Choice, Facts, Field, Frame, Scene
 from . import kubric_records
 
 MAX_DEPTH_STEP_M = 0.1
-"""Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything else."""
+"""Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything
+else."""
 _KINDS = ("rgba", "rgb", "depth", "segmentation", "forward_flow", "backward_flow")
 
 
@@ -64,7 +64,7 @@ def _holds_scenes(names: list[str]) -> bool:
 
 
 class _Folder:
-    """A scene as Kubric writes it: one file per image, and metadata.json. `kubric_records.Record` has the same interface.
+    """Reads a scene as Kubric writes it (image files and metadata.json), with the same interface as a MOVi record.
 
     `camera` has focal_length, sensor_width, and the positions and quaternions of every frame; each of `bodies` has
     positions and quaternions. `name` is the file that these come from, for error messages.
@@ -76,6 +76,7 @@ class _Folder:
         self._files["rgba"] = self._files["rgba"] or self._files["rgb"]
         self.numbers = reading.common_frames(uri, "both an image and depth", self._files["rgba"], self._files["depth"])
         self.height, self.width = self.image(int(self.numbers[0])).shape[:2]
+
         self.name = files.join(uri, "metadata.json")
         metadata = tables.read_json(self.name)
         ranges = files.join(uri, "data_ranges.json")
@@ -115,6 +116,8 @@ class _Folder:
 
 
 class _Scene(Scene):
+    """A Kubric scene from a folder or a TFDS record, with its labels converted to worldreel's conventions."""
+
     def __init__(self, uri: str, stored: _Folder | kubric_records.Record, config: Kubric) -> None:
         self._stored = stored
         self._config = config
@@ -126,11 +129,13 @@ class _Scene(Scene):
             self._k = np.array([focal, focal, width / 2, height / 2])
             self._world_from_cam = _poses(stored.name, stored.camera) @ poses.BLENDER_FROM_OPENCV
             self._world_from_body = [_poses(stored.name, body) for body in stored.bodies]
+
         num_cameras = len(self._world_from_cam)
         if numbers[-1] >= num_cameras:
             raise InputError(
                 f"{stored.name}: holds {num_cameras} cameras, so the camera of frame {numbers[-1]} is missing"
             )
+
         fps = stored.fps or config.fps
         unused = reading.describe_unused(range(numbers[0], num_cameras), [numbers])
         self.facts = Facts(
@@ -138,6 +143,7 @@ class _Scene(Scene):
         )
 
     def frame(self, number: int) -> Frame:
+        """Reads a Kubric frame, converts its ray lengths to z-depth, and marks very distant pixels as sky."""
         rays = poses.unproject(np.ones((self.facts.height, self.facts.width), np.float32), self._k)
         z = self._ray_lengths(number) / np.linalg.norm(rays, axis=-1)
         sky = ~(np.isfinite(z) & (z < self._config.max_range_m))
@@ -155,11 +161,12 @@ class _Scene(Scene):
         raw = self._stored.depth(number)
         if raw.dtype.kind == "f":
             return raw.astype(np.float64)
+
         low, high = self._stored.range("depth")
         if high - low > 65535 * MAX_DEPTH_STEP_M:
-            found = f"its 16-bit depth ranges from {low:.3g} to {high:.3g} m"
+            depth_range = f"its 16-bit depth ranges from {low:.3g} to {high:.3g} m"
             raise InputError(
-                f"{self.facts.uri}: {found}, so it is quantized too coarsely; "
+                f"{self.facts.uri}: {depth_range}, so it is quantized too coarsely; "
                 f"expected steps of {MAX_DEPTH_STEP_M} m at most"
             )
         return self._scale(raw, "depth")
@@ -178,17 +185,23 @@ class _Scene(Scene):
         return Field(values=values, valid=np.ones(values.shape[:2], bool))
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """p(end) = P(end) P(start)⁻¹ p(start), where P is the pose of the pixel's object. The background is static."""
+        """Computes exact scene flow by moving each pixel's 3-D point with its rigid object.
+
+        The background is static.
+        """
         if frame.instances is None:
             return None
         assert frame.z is not None
         valid = (frame.z > 0) & (frame.instances <= len(self._world_from_body))
         p_start = frame.pointmap()
+
         vectors = np.zeros((*frame.z.shape, 3), np.float32)
-        for number, world_from_body in enumerate(self._world_from_body, 1):
-            on = valid & (frame.instances == number)
+        for instance, world_from_body in enumerate(self._world_from_body, 1):
+            on_object = valid & (frame.instances == instance)
             end_from_start = world_from_body[end] @ poses.inverse(world_from_body[start])
-            vectors[on] = (poses.transform(end_from_start, p_start[on]) - p_start[on]).astype(np.float32)
+            vectors[on_object] = (poses.transform(end_from_start, p_start[on_object]) - p_start[on_object]).astype(
+                np.float32
+            )
         return Field(values=vectors, valid=valid)
 
 

@@ -1,7 +1,8 @@
 """Kubric's MOVi as published: TFDS records, one `tf.train.Example` per scene (Kubric, challenges/movi/movi_{a..f}.py).
 
-Nested features have a slash in their names. Images are PNG, flow is 16-bit integers, and a range gives the values of 0 and
-65535. Records contain the names and types of their features, so `features.json` and `dataset_info.json` are not needed.
+Nested features have a slash in their names. Images are PNG, flow is 16-bit integers, and a range gives the values of 0
+and 65535. Records contain the names and types of their features, so `features.json` and `dataset_info.json` are not
+needed.
 """
 
 import re
@@ -17,30 +18,33 @@ _SHARD = re.compile(r".+\.tfrecord-\d+-of-\d+")
 
 
 def is_shard(name: str) -> bool:
-    """Whether a file is a shard such as `movi_e-train.tfrecord-00000-of-01024`, and no unfinished download (`.gstmp`)."""
+    """Matches shard names such as `movi_e-train.tfrecord-00000-of-01024`, but not unfinished downloads (`.gstmp`)."""
     return _SHARD.fullmatch(name) is not None
 
 
 class Record:
-    """One scene, with the interface of `kubric._Folder`. It keeps copies of the features it needs, not the whole record.
+    """One MOVi scene from a TFRecord file, with the same interface as a scene folder in `kubric`.
 
-    Raises InputError if the record is truncated or corrupt, or has no images, depth or cameras.
+    It keeps copies of the features that it needs, not the whole record. Raises InputError if the record is truncated or
+    corrupt, or has no images, depth or cameras.
     """
 
     def __init__(self, uri: str) -> None:
         shard, _, number = uri.rpartition("/")
         self.name = f"{shard}: record {number}"
         example = tfrecord.Example(tfrecord.record(shard, int(number)), self.name)
+
         self._images, self._depths = (example.byte_strings(name) for name in ("video", "depth"))
-        count = len(self._images)
-        self.numbers = np.arange(count)
+        num_frames = len(self._images)
+        self.numbers = np.arange(num_frames)
         self.height, self.width = self.image(0).shape[:2]
-        self._expect("depth", len(self._depths), count)
+        self._expect("depth", len(self._depths), num_frames)
         self._segmentations = example.byte_strings("segmentations") if "segmentations" in example else None
         if self._segmentations is not None:
-            self._expect("segmentations", len(self._segmentations), count)
+            self._expect("segmentations", len(self._segmentations), num_frames)
+
         self._flows = {
-            kind: self._reshape(kind, example.uint16s(kind), count, self.height, self.width, 2)
+            kind: self._reshape(kind, example.uint16s(kind), num_frames, self.height, self.width, 2)
             for kind in ("forward_flow", "backward_flow")
             if kind in example
         }
@@ -48,12 +52,13 @@ class Record:
             kind: self._reshape(f"{kind}_range", example.floats(f"metadata/{kind}_range"), 2)
             for kind in ("depth", *self._flows)
         }
+
         self.camera: dict[str, Any] = {
             name: float(example.floats(f"camera/{name}")[0]) for name in ("focal_length", "sensor_width")
         }
         self.camera |= {name: values[0] for name, values in self._read_poses(example, "camera", 1).items()}
         has_bodies = "instances/positions" in example
-        num_bodies = len(example.floats("instances/positions")) // (3 * count) if has_bodies else 0
+        num_bodies = len(example.floats("instances/positions")) // (3 * num_frames) if has_bodies else 0
         bodies = self._read_poses(example, "instances", num_bodies) if num_bodies else {}
         self.bodies = [{name: values[body] for name, values in bodies.items()} for body in range(num_bodies)]
         self.fps: float | None = None
@@ -70,9 +75,9 @@ class Record:
         self._expect(name, len(values), int(np.prod(shape)))
         return values.reshape(shape)
 
-    def _expect(self, feature: str, found: int, expected: int) -> None:
-        if found != expected:
-            message = f"feature {feature} has {found} values, expected {expected}"
+    def _expect(self, feature: str, length: int, expected: int) -> None:
+        if length != expected:
+            message = f"feature {feature} has {length} values, expected {expected}"
             raise InputError(f"{self.name}: {message} ({len(self.numbers)} frames of {self.width} x {self.height})")
 
     def image(self, number: int) -> UInt8[np.ndarray, "H W 3"]:

@@ -1,8 +1,8 @@
 """OmniWorld-Game: recordings of games with depth, estimated cameras, masks of the subject, and captions.
 
-Depth is a 16-bit integer: d = raw / 65535, z = d / (1000 - 999 d) / 0.004 scene units of `Metric Scale` meters. Cameras are
-cam_from_world. The dataset's flow is not used: it is estimated, forward only, and of unknown scale. Annotators compute
-flow.
+Depth is a 16-bit integer: d = raw / 65535, z = d / (1000 - 999 d) / 0.004 scene units of `Metric Scale` meters. Cameras
+are cam_from_world. The dataset's flow is not used: it is estimated, forward only, and of unknown scale. Annotators
+compute flow.
 """
 
 import re
@@ -52,6 +52,7 @@ class OmniWorld(Choice):
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("05017c153ac9", "05346c2f4648"), why="reported as broken"),)
 
     def scenes(self, root: str) -> Iterator[str]:
+        """Yields the folder of each OmniWorld recording below `root` once, or `root` itself if it is a recording."""
         if _find_parts(root, depth=0):
             yield root.rstrip("/")
             return
@@ -76,10 +77,13 @@ def _recordings(root: str, depth: int = 3) -> Iterator[str]:
 
 
 def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
-    """Returns the URIs of a scene's folders and files by name. Their nesting depends on how the archives were unpacked."""
+    """Finds a recording's data folders and files, such as `color` and `fps.txt`, and returns their URIs by name.
+
+    The search goes `depth` levels down, because the nesting depends on how the archives were unpacked.
+    """
     names = reading.folder(uri)
-    known = (*_FOLDERS, "fps.txt", "split_info.json")
-    parts = {part: files.join(uri, part) for name in names if (part := name.rstrip("/")) in known}
+    expected_names = (*_FOLDERS, "fps.txt", "split_info.json")
+    parts = {part: files.join(uri, part) for name in names if (part := name.rstrip("/")) in expected_names}
     if depth:
         for name in names:
             if name.endswith("/") and name[:-1] not in (*_FOLDERS, "flow", "droidclib"):
@@ -88,6 +92,8 @@ def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
 
 
 class _Scene(Scene):
+    """The frames and labels of one OmniWorld recording."""
+
     def __init__(self, uri: str, config: OmniWorld) -> None:
         above, _, self._uid = uri.rpartition("/")
         root = above.removesuffix("/annotations/OmniWorld-Game").removesuffix("/videos/OmniWorld-Game")
@@ -97,6 +103,7 @@ class _Scene(Scene):
         missing = [name for name in ("color", "depth", "camera", "split_info.json") if name not in self._parts]
         if missing:
             raise InputError(f"{uri}: has no {', '.join(missing)}; were all of its archives unpacked?")
+
         self._images, self._depths = (
             reading.frame_files(self._parts[name], r"(\d+)\.(png|jpg)") for name in ("color", "depth")
         )
@@ -106,6 +113,7 @@ class _Scene(Scene):
         self._config = config
         self._cameras: dict[int, tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]] = {}
         self._subjects: dict[int, Any] = {}
+
         shots = self._shots()
         if not shots:
             raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
@@ -115,10 +123,14 @@ class _Scene(Scene):
         )
 
     def _shots(self) -> list[Int64[np.ndarray, " N"]]:
-        """Returns, for each split, the frames that have an image, depth and a camera."""
+        """Loads the cameras of each continuous shot of the recording, which OmniWorld calls a split.
+
+        Returns, for each shot, the numbers of the frames that have an image, depth and a camera.
+        """
         uri = self._parts["split_info.json"]
         with reading.expect(uri, "a list of frame numbers for every split"):
             splits = [[int(number) for number in split] for split in tables.read_json(uri)["split"]]
+
         shots = []
         for k, numbers in enumerate(splits):
             self._read_split(k, numbers)
@@ -128,10 +140,14 @@ class _Scene(Scene):
         return shots
 
     def _read_split(self, k: int, numbers: list[int]) -> None:
-        """Reads the cameras and subject masks of split k, whose lists are in the order of its frame `numbers`."""
+        """Loads the cameras and the subject's masks of shot `k` (an OmniWorld "split"), whose frames are `numbers`.
+
+        Invalid poses are skipped, and so is the whole shot if its reprojection error is too large.
+        """
         uri = files.join(self._parts["camera"], f"split_{k}.json")
         if not files.exists(uri):
             return
+
         split = tables.read_json(uri)
         max_error = self._config.max_reprojection_error
         with reading.expect(uri, f"focals, cx, cy, quats and trans of {len(numbers)} frames"):
@@ -147,16 +163,21 @@ class _Scene(Scene):
                     f"{uri}: holds {len(quats)} cameras, but split {k} has {len(numbers)} frames; expected one camera for "
                     "each frame"
                 )
-        good = np.abs(np.linalg.norm(quats, axis=1) - 1) < MAX_NORM_ERROR
+
+        has_unit_norm = np.abs(np.linalg.norm(quats, axis=1) - 1) < MAX_NORM_ERROR
         unit = (self._scale or 1.0) if self._config.scale_translations else 1.0
-        for i in np.flatnonzero(good & np.isfinite(trans).all(1)):
+        for i in np.flatnonzero(has_unit_norm & np.isfinite(trans).all(1)):
             world_from_cam = poses.inverse(poses.pose(poses.rotation(quats[i]), trans[i] * unit))
             self._cameras[numbers[i]] = (world_from_cam, np.array([focals[i], focals[i], cx[i], cy[i]]))
-        masks = files.join(self._parts["subject_masks"], f"split_{k}.json") if "subject_masks" in self._parts else ""
-        if masks and files.exists(masks):
-            self._subjects |= {int(name.partition(".")[0]): mask for name, mask in tables.read_json(masks).items()}
+
+        masks_uri = (
+            files.join(self._parts["subject_masks"], f"split_{k}.json") if "subject_masks" in self._parts else ""
+        )
+        if masks_uri and files.exists(masks_uri):
+            self._subjects |= {int(name.partition(".")[0]): mask for name, mask in tables.read_json(masks_uri).items()}
 
     def frame(self, number: int) -> Frame:
+        """Reads an OmniWorld frame, and decodes its nonlinear 16-bit depth, in meters if the scale is known."""
         d = reading.uint16(self._depths[number]) / 65535.0
         valid = (d >= NEAR) & (d <= FAR)
         z = np.where(valid, d / (1000 - 999 * d) / UNIT, 0).astype(np.float32)
@@ -171,7 +192,7 @@ class _Scene(Scene):
         )
 
     def _instances(self, number: int, shape: tuple[int, int]) -> Int32[np.ndarray, "H W"] | None:
-        """Returns instance IDs: 1 for the subject, 2 for any other detection. Both may move."""
+        """Reads a frame's map of objects that may move: 1 for the main subject, and 2 for any other detected object."""
         if not self._subjects and not self._detections:
             return None
         if any(masks and number not in masks for masks in (self._subjects, self._detections)):
@@ -179,6 +200,7 @@ class _Scene(Scene):
                 f"{self.facts.uri}: some frames lack a mask of moving objects, so those objects are labeled as static "
                 "there"
             )
+
         ids = np.zeros(shape, np.int32)
         if number in self._detections:
             ids[reading.mask(self._detections[number])] = 2
@@ -187,6 +209,7 @@ class _Scene(Scene):
         return ids
 
     def _subject(self, number: int, shape: tuple[int, int]) -> Bool[np.ndarray, "H W"]:
+        """Decodes the run-length mask of a frame's main subject. Raises InputError if its size is not `shape`."""
         uri = self._parts["subject_masks"]
         with reading.expect(uri, f"a mask_rle of {shape[0]} x {shape[1]}"):
             mask = self._subjects[number]["mask_rle"]
@@ -199,28 +222,31 @@ class _Scene(Scene):
             return reading.coco_mask(mask["counts"], height, width)
 
     def caption(self, numbers: Int64[np.ndarray, " T"]) -> str:
-        """The caption of the frames that overlap most with the clip. Files are named by their first and last frame."""
+        """Returns the caption whose frame range overlaps most with these frames, or "" if none overlaps."""
         if "text" not in self._parts:
             return ""
+
+        # Caption files are named after their first and last frame.
         first = int(numbers[0])
         last = int(numbers[-1])
-        best = ""
-        longest = 0
+        best_name = ""
+        best_overlap = 0
         for name in reading.folder(self._parts["text"]):
             match = re.match(r"^(\d+)_(\d+)\.json$", name)
             overlap = min(last, int(match[2])) - max(first, int(match[1])) + 1 if match else 0
-            if overlap > longest:
-                best = name
-                longest = overlap
-        if not best:
+            if overlap > best_overlap:
+                best_name = name
+                best_overlap = overlap
+        if not best_name:
             return ""
-        text = tables.read_json(files.join(self._parts["text"], best))
+
+        text = tables.read_json(files.join(self._parts["text"], best_name))
         captions = text.get("captions", text)
         return str(captions.get("Video_Caption") or captions.get("Short_Caption") or "")
 
 
 def _metric_scale(root: str, uid: str) -> float | None:
-    """Meters per scene unit, from the table of metadata; None if it has none for this recording."""
+    """Reads a recording's meters per scene unit from OmniWorld's metadata CSV. Returns None if it is not given."""
     for path in ("metadata/OmniWorld-Game_metadata.csv", "OmniWorld-Game_metadata.csv"):
         uri = files.join(root, path)
         if files.exists(uri):

@@ -43,28 +43,34 @@ class Panda70M(Choice):
                 yield uri[: -len(".json")] + ".mp4"
 
     def describe(self, uri: str) -> Note:
-        facts = tables.read_json(uri[: -len(".mp4")] + ".json")
+        """Reads a Panda-70M video's caption and caption-matching score from the JSON file beside it.
+
+        Raises InputError if the download failed, or if the video's category, score or number of shots is filtered out.
+        """
+        metadata = tables.read_json(uri[: -len(".mp4")] + ".json")
         with reading.expect(uri, "a JSON object of metadata"):
-            entry = {name: value for name, value in facts.items() if value is not None}
+            entry = {name: value for name, value in metadata.items() if value is not None}
         if (status := str(entry.get("status", "success"))) != "success":
-            why = entry.get("error_message") or "no reason given"
-            raise InputError(f"{uri}: its download ended with {status} ({why})")
+            reason = entry.get("error_message") or "no reason given"
+            raise InputError(f"{uri}: its download ended with {status} ({reason})")
+
         category = _first(entry.get("desirable_filtering", ""))
         if category and category not in self.filters:
             raise InputError(
                 f"{uri}: the dataset's filter says {category}, expected {' or '.join(self.filters)}. To use such "
                 "videos, add the value to source.filters."
             )
+
         with reading.expect(uri, "a matching_score and a list of shots"):
             score = float(_first(entry.get("matching_score", 1.0)))
-            shots = _count_shots(entry.get("shot_boundary_detection"))
+            num_shots = _count_shots(entry.get("shot_boundary_detection"))
         if score < self.min_matching_score:
             raise InputError(
                 f"{uri}: its matching score is {score:.2f}, expected at least {self.min_matching_score:g} "
                 "(source.min_matching_score)"
             )
-        if shots > self.max_shots:
-            raise InputError(f"{uri}: holds {shots} shots, expected {self.max_shots} at most (source.max_shots)")
+        if num_shots > self.max_shots:
+            raise InputError(f"{uri}: holds {num_shots} shots, expected {self.max_shots} at most (source.max_shots)")
         return Note(caption=str(_first(entry.get("caption")) or ""), scores={"panda_matching": score})
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
@@ -72,8 +78,10 @@ class Panda70M(Choice):
 
 
 def _count_shots(value: Any) -> int:
-    """Counts the intervals. Some downloaders write the list as text, nest it deeper, or write a single interval without a
-    list."""
+    """Counts the shots in Panda-70M's `shot_boundary_detection` field, which is a list of [start, end] intervals.
+
+    Some downloaders write the list as text, nest it deeper, or write a single interval without a list.
+    """
     shots = json.loads(value.replace("'", '"')) if isinstance(value, str) and value.strip() else value
     if not shots:
         return 1
@@ -83,5 +91,7 @@ def _count_shots(value: Any) -> int:
 
 
 def _first(value: Any) -> Any:
-    """Returns the first item of a list (some downloaders write one value per clip of a video), or else the value itself."""
-    return (value[0] if value else "") if isinstance(value, list) else value
+    """Returns the first item of a list, or else the value itself. Some downloaders write one value per clip."""
+    if not isinstance(value, list):
+        return value
+    return value[0] if value else ""

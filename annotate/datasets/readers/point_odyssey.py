@@ -1,7 +1,8 @@
 """PointOdyssey v1.2: long synthetic scenes with depth, cameras, object masks and ten thousand tracks.
 
-Depth is a 16-bit number: z = raw / 65535 * 1000 m along the optical axis, rounded down; 0 and 65535 are sky, smoke or nothing.
-`extrinsics` are cam_from_world. 2-D tracks are half floats that were snapped to masks, so the 3-D ones are projected instead.
+Depth is a 16-bit number: z = raw / 65535 * 1000 m along the optical axis, rounded down; 0 and 65535 are sky, smoke or
+nothing. `extrinsics` are cam_from_world. 2-D tracks are half floats that were snapped to masks, so the 3-D ones are
+projected instead.
 """
 
 from collections.abc import Iterator
@@ -58,24 +59,28 @@ class PointOdyssey(Choice):
 
 
 class _Scene(Scene):
+    """The frames, labels and point tracks of one PointOdyssey scene."""
+
     def __init__(self, uri: str, config: PointOdyssey) -> None:
         self._config = config
         self._anno = files.join(uri, "anno.npz")
         if not files.exists(self._anno):
-            old = [name for name in files.list_folder(uri) if name.startswith("annot") and name.endswith(".npz")]
-            found = f"only {old[0]}, a file of v1.0 whose axes are flipped" if old else "no anno.npz"
-            raise InputError(f"{uri}: has {found}; expected v1.2")
+            old_files = [name for name in files.list_folder(uri) if name.startswith("annot") and name.endswith(".npz")]
+            problem = f"only {old_files[0]}, a file of v1.0 whose axes are flipped" if old_files else "no anno.npz"
+            raise InputError(f"{uri}: has {problem}; expected v1.2")
+
         self._names = reading.npz_names(self._anno)
         if "visibilities" in self._names:
             raise InputError(
                 f"{self._anno}: is from v1.0 of PointOdyssey, whose axes are flipped; expected v1.2. Download that "
                 "version."
             )
-        tracks = reading.npz_shape(self._anno, "trajs_3d") if "trajs_3d" in self._names else None
-        if tracks is None or len(tracks) != 3 or 0 in tracks:
+        tracks_shape = reading.npz_shape(self._anno, "trajs_3d") if "trajs_3d" in self._names else None
+        if tracks_shape is None or len(tracks_shape) != 3 or 0 in tracks_shape:
             raise InputError(
                 f"{self._anno}: trajs_3d is empty or holds Python objects, expected tracks to verify the depth with"
             )
+
         self._images, self._depths, self._masks = (
             reading.frame_files(files.join(uri, f"{kind}s"), rf"{kind}_(\d+)\.(jpe?g|png)")
             for kind in ("rgb", "depth", "mask")
@@ -85,16 +90,20 @@ class _Scene(Scene):
         self.facts = reading.facts(
             uri, config, self._images, numbers, labeled=self._depths, max_tracks=config.max_tracks
         )
+
         rows = np.arange(numbers[-1] + 1)
         cam_from_world = poses.checked(self._anno, reading.npz_rows(self._anno, "extrinsics", rows))
         self._world_from_cam = poses.inverse(cam_from_world)
-        one_for_all = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
-        k = reading.npz_rows(self._anno, "intrinsics", np.arange(3) if one_for_all else rows).astype(np.float64)
+        has_shared_intrinsics = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
+        k = reading.npz_rows(self._anno, "intrinsics", np.arange(3) if has_shared_intrinsics else rows).astype(
+            np.float64
+        )
         if k.shape[-2:] != (3, 3):
             raise InputError(f"{self._anno}: intrinsics of shape {k.shape}, expected {len(rows)} x 3 x 3")
         self._intrinsics = np.broadcast_to(k[..., [0, 1, 0, 1], [0, 1, 2, 2]], (len(rows), 4)).copy()
 
     def frame(self, number: int) -> Frame:
+        """Reads a PointOdyssey frame with its depth in meters, its instance masks and its camera."""
         raw = reading.uint16(self._depths[number])
         z = (raw + 0.5) * STEP_M  # half a step makes up for rounding down
         valid = (raw > 0) & (raw < 65535) & (z < self._config.max_range_m)
@@ -107,16 +116,19 @@ class _Scene(Scene):
         )
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks:
+        """Reads the 3-D point tracks of these frames, and marks non-finite points and runaway tracks as invalid."""
         p_world, visible = (reading.npz_rows(self._anno, name, numbers) for name in ("trajs_3d", "visibs"))
         valid = reading.npz_rows(self._anno, "valids", numbers) if "valids" in self._names else np.array(True)
         if visible.dtype != bool:  # v1.1: 0 hidden, 1 visible, 2 not valid
             valid = valid.astype(bool) & (visible < 2)
             visible = visible == 1
+
         p_world = p_world.astype(np.float64)
         valid = valid.astype(bool) & np.isfinite(p_world).all(-1)
         p_world = np.where(valid[..., None], p_world, 0)
-        first = p_world[valid.argmax(0), np.arange(p_world.shape[1])]
-        travel_m = np.linalg.norm(p_world - first, axis=-1) * valid
+
+        first_position = p_world[valid.argmax(0), np.arange(p_world.shape[1])]
+        travel_m = np.linalg.norm(p_world - first_position, axis=-1) * valid
         valid &= travel_m.max(0) < MAX_TRAVEL_M
         return Tracks(
             p_world=p_world, visible=visible.astype(bool) & valid & self._in_view(p_world, numbers), valid=valid
@@ -125,7 +137,10 @@ class _Scene(Scene):
     def _in_view(
         self, p_world: Float64[np.ndarray, "T N 3"], numbers: Int64[np.ndarray, " T"]
     ) -> Bool[np.ndarray, "T N"]:
-        """True for points in front of the camera and at least one pixel from the image border, where objects are cut off."""
+        """Marks the 3-D points that are in front of the camera and project at least one pixel inside the image.
+
+        The margin excludes the border, where objects are cut off.
+        """
         cam_from_world = poses.inverse(self._world_from_cam[numbers])
         p_cam = np.einsum("tij,tnj->tni", cam_from_world[:, :3, :3], p_world) + cam_from_world[:, None, :3, 3]
         z = np.where(p_cam[..., 2] > 0, p_cam[..., 2], np.inf)

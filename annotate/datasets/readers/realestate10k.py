@@ -1,5 +1,6 @@
-"""RealEstate10K: camera trajectories through houses. Only text is published; users extract the frames and name them by
-timestamp.
+"""RealEstate10K: camera trajectories through houses.
+
+Only the cameras are published. Users extract the frames themselves, and name them by timestamp.
 """
 
 import re
@@ -41,21 +42,32 @@ class RealEstate10K(Choice):
 
 
 class _Scene(Scene):
+    """The images and cameras of one RealEstate10K clip. Its frame numbers are timestamps in microseconds."""
+
     def __init__(self, uri: str, config: RealEstate10K) -> None:
         table = f"{uri}.txt"
         rows = text_formats.read_realestate10k_rows(table)
         self._images = _find_images(uri)
-        listed = rows[:, 0].astype(np.int64).tolist()
-        rows = rows[np.isin(listed, list(self._images))]
+        timestamps = rows[:, 0].astype(np.int64).tolist()
+        rows = rows[np.isin(timestamps, list(self._images))]
         if len(rows) < 2:
-            found = f"{len(self._images)} frames, of which {len(rows)} have cameras"
-            raise InputError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
+            counts = f"{len(self._images)} frames, of which {len(rows)} have cameras"
+            raise InputError(f"{uri}: holds {counts}; expected images named by their timestamp in microseconds")
+
         cameras = text_formats.parse_realestate10k(table, rows)
         self._times = cameras.microseconds.astype(np.int64)
         self._world_from_cam = cameras.world_from_cam
         step = int(np.median(np.diff(self._times)))
         self.facts = reading.facts(
-            uri, config, self._images, self._times, labeled=listed, fps=1e6 / step, step=step, metric=False, static=True
+            uri,
+            config,
+            self._images,
+            self._times,
+            labeled=timestamps,
+            fps=1e6 / step,
+            step=step,
+            metric=False,
+            static=True,
         )
         self._intrinsics = cameras.intrinsics * np.tile((self.facts.width, self.facts.height), 2)
 

@@ -1,4 +1,4 @@
-"""MPI Sintel, for evaluation: depth, cameras and forward flow of a film. Its own files begin with the float 202021.25."""
+"""MPI Sintel, for evaluation: depth, cameras and forward flow of a film. Its binary files begin with `TAG`."""
 
 import logging
 import struct
@@ -36,19 +36,22 @@ class Sintel(Choice):
     fps: Annotated[float, Option(gt=0)] = 24.0
     """Frame rate of the film."""
     rendering: Literal["final", "clean"] = "final"
-    """The render pass: final has blur, fog and grain, clean does not. If the chosen pass is missing, the other is used."""
+    """The render pass: final has blur, fog and grain, clean does not. If the chosen pass is missing, the other is
+    used."""
     integer_centers: bool = True
-    """Whether the principal point is measured from the center of the first pixel. The dataset does not document this."""
+    """Whether the principal point is measured from the center of the first pixel. The dataset does not document
+    this."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
     """Depth beyond this distance in meters is marked invalid."""
 
     def scenes(self, root: str) -> Iterator[str]:
+        """Yields the URI of each Sintel sequence, and warns about sequences that lack the chosen render pass."""
         for split in reading.scenes_below(root, lambda names: "camdata_left/" in names):
             names = reading.folders_in(files.join(split, "camdata_left"))
             if lacking := [name for name in names if not reading.frame_files(files.join(split, self.rendering, name))]:
-                found = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
+                problem = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
                 log.warning(
-                    f"{split}: {found}, so the other render pass is read instead. The option source.rendering chooses the "
+                    f"{split}: {problem}, so the other render pass is read instead. The option source.rendering chooses the "
                     "pass."
                 )
             yield from (files.join(split, name) for name in names)
@@ -58,6 +61,8 @@ class Sintel(Choice):
 
 
 class _Scene(Scene):
+    """The frames and labels of one Sintel sequence."""
+
     def __init__(self, uri: str, config: Sintel) -> None:
         split, _, name = uri.rpartition("/")
         kinds = ("final", "clean", "depth", "camdata_left", "flow", "occlusions", "invalid")
@@ -70,6 +75,7 @@ class _Scene(Scene):
         self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._files["depth"])
 
     def frame(self, number: int) -> Frame:
+        """Reads a Sintel frame with its depth and camera. Depth that is out of range becomes 0."""
         z = _read_floats(self._files["depth"][number], 1)[..., 0]
         intrinsics, cam_from_world = _read_camera(self._files["camdata_left"][number])
         if self._config.integer_centers:
@@ -82,7 +88,7 @@ class _Scene(Scene):
         )
 
     def flow(self, start: int, end: int) -> Field | None:
-        """`occlusions` is white where the point is occluded in the next frame, and `invalid` where flow is unknown."""
+        """Reads the optical flow to the next frame, with its validity and occlusion masks. Other pairs give None."""
         if end != start + 1 or start not in self._files["flow"]:
             return None
         values = _read_floats(self._files["flow"][start], 2)
@@ -92,6 +98,7 @@ class _Scene(Scene):
         return Field.masked(values, valid, hidden=self._read_mask("occlusions", start))
 
     def _read_mask(self, kind: str, number: int) -> np.ndarray | None:
+        """Reads a frame's `occlusions` or `invalid` mask, or returns None. Warns if only some frames have one."""
         if number in self._files[kind]:
             return reading.mask(self._files[kind][number], above=127)
         if self._files[kind]:
@@ -103,7 +110,7 @@ class _Scene(Scene):
 
 
 def _read_floats(uri: str, channels: int) -> np.ndarray:
-    """Reads an H W C array from a file that holds a tag, width and height, then float32 values."""
+    """Reads a Sintel depth or flow file (a tag, the width, the height, then float32 values) as an H W C array."""
     data = files.read_bytes(uri)
     with reading.expect(uri, f"the tag {TAG} and {channels} floats per pixel"):
         tag, width, height = struct.unpack_from("<fii", data)
@@ -115,6 +122,7 @@ def _read_floats(uri: str, channels: int) -> np.ndarray:
 
 
 def _read_camera(uri: str) -> tuple[Float64[np.ndarray, " 4"], Float64[np.ndarray, "4 4"]]:
+    """Reads a Sintel `.cam` file, and returns the intrinsics (fx, fy, cx, cy) and the world-to-camera pose."""
     data = files.read_bytes(uri)
     if len(data) != 4 + 8 * 21 or struct.unpack_from("<f", data)[0] != TAG:
         raise InputError(

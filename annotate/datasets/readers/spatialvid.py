@@ -1,7 +1,8 @@
 """SpatialVID: real videos with captions, and with cameras, depth and masks that MegaSaM estimated at five fps.
 
-Poses are cam_from_world in MegaSaM's own unit; intrinsics are fractions of width and height; depth is inverse, at its own size.
-Cameras are interpolated between the annotated frames. Depth and masks are used only if all frames of a clip are annotated.
+Poses are cam_from_world in MegaSaM's own unit; intrinsics are fractions of width and height; depth is inverse, at its
+own size. Cameras are interpolated between the annotated frames. Depth and masks are used only if all frames of a clip
+are annotated.
 """
 
 import io
@@ -61,7 +62,7 @@ class SpatialVID(Choice):
     )
 
     def predict_labels(self, root: str, cut: Cut) -> frozenset[str]:
-        """Returns the labels that the clips are expected to bring, or to make unnecessary."""
+        """Predicts which labels need no estimating because SpatialVID provides them, without reading any video."""
         if self.labels is False or not files.exists(files.join(root, "annotations")):
             return frozenset()
         if cut.fps > _ANNOTATED_FPS + 1:  # the clips then have frames between the annotated ones
@@ -80,6 +81,11 @@ class SpatialVID(Choice):
         return Note(caption=text, scores=_read_scores(paths))
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
+        """Returns the clip with SpatialVID's cameras, interpolated between the frames that the dataset annotates.
+
+        Depth and motion masks are added only if all frames of the clip are annotated. Missing labels are reported, and
+        left to be estimated.
+        """
         from ..importing import estimates  # imported late: listing the dataset needs no torch
 
         paths = _Paths.of(clip.source)
@@ -107,7 +113,7 @@ class SpatialVID(Choice):
 
 @dataclass(frozen=True, kw_only=True)
 class _Paths:
-    """Where a video's annotations are."""
+    """The locations of one SpatialVID video's annotation folder and depth archive."""
 
     root: str
     annotations: str
@@ -116,6 +122,7 @@ class _Paths:
 
     @classmethod
     def of(cls, uri: str) -> "_Paths":
+        """Derives the annotation paths from a video's URI, which has the form `ROOT/videos/GROUP/UUID.mp4`."""
         folder, _, name = uri.rpartition("/")
         uuid = name.rpartition(".")[0]
         above, _, group = folder.rpartition("/")
@@ -130,7 +137,7 @@ class _Paths:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _AnnotatedFrames:
-    """Numbers of the annotated frames, in ascending order, and their cameras."""
+    """The frames of a video that SpatialVID annotates (about five per second), in order, with their cameras."""
 
     frames: Int64[np.ndarray, " N"]
     world_from_cam: Float64[np.ndarray, "N 4 4"]
@@ -139,6 +146,7 @@ class _AnnotatedFrames:
 
     @classmethod
     def read(cls, paths: _Paths, video: Video) -> "_AnnotatedFrames":
+        """Reads a video's poses, intrinsics and annotated frame numbers. Raises InputError if they do not match."""
         folder = paths.annotations
         rows = reading.array(files.join(folder, "poses.npy")).astype(np.float64)
         intrinsics = reading.array(files.join(folder, "intrinsics.npy")).astype(np.float64)
@@ -149,6 +157,7 @@ class _AnnotatedFrames:
                 f"{folder}: holds {shapes}, "
                 "expected one pose (7 numbers) and one row of intrinsics (4 numbers) for each frame index"
             )
+
         cam_from_world = poses.from_quaternions(f"{folder}/poses.npy", rows[:, [6, 3, 4, 5]], rows[:, :3])
         if (np.diff(frames) <= 0).any():
             raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")
@@ -156,10 +165,14 @@ class _AnnotatedFrames:
 
 
 def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np.ndarray, " N"]:
-    """The annotated frames: those of `indexes.txt`, or else every int(fps / 5)-th, which is the dataset's rule."""
+    """Returns the number of the video frame to which each SpatialVID pose belongs.
+
+    The numbers come from `indexes.txt`. Without that file, the dataset's rule applies: every int(fps / 5)-th frame.
+    """
     if files.exists(uri := files.join(paths.annotations, "indexes.txt")):
         with reading.expect(uri, "a pose number and a frame number in each line"):
             return tables.numbers(uri)[:, 1].astype(np.int64)
+
     step = max(int(video.fps / _ANNOTATED_FPS), 1)
     expected = video.num_frames // step
     if num_poses < expected:
@@ -177,7 +190,7 @@ def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np
 
 
 def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
-    """Reports labels that a clip does not get. The message names no video, because millions may share it."""
+    """Reports labels that the dataset lacks, and returns the clip. No video is named, as millions may be affected."""
     report_unread(
         f"{_Paths.of(clip.source).root}: for {which}, the {labels} are estimated instead of taken from the dataset"
     )
@@ -198,6 +211,7 @@ def _interpolate_cameras(
 def _with_masks(
     clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, source: str
 ) -> AnnotatedClip:
+    """Returns the clip with SpatialVID's motion masks, resized to the clip. A missing mask file is only reported."""
     uri = files.join(paths.annotations, "dyn_masks.npz")
     if not files.exists(uri):
         return _without("masks", "videos without a dyn_masks.npz", clip)
@@ -212,6 +226,7 @@ def _read_depth_maps(
     if not files.exists(paths.depth):
         _without("depth", "videos without a zip in depths/", clip)
         return None
+
     with (
         reading.expect(paths.depth, "a zip of OpenEXR files"),
         files.open_input(paths.depth) as file,
@@ -223,6 +238,7 @@ def _read_depth_maps(
         maps = [_read_depth(archive, names[index]) for index in indices]
     if any(z is None for z in maps):
         report_unread(f"{paths.depth}: has damaged maps, so the affected frames get no depth from the dataset")
+
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:
         return None
@@ -232,15 +248,15 @@ def _read_depth_maps(
 
 
 def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W"] | None:
-    """Reads the depth of one frame; None if its file cannot be read."""
+    """Reads an inverse depth EXR from a zip, and returns depth (0 where unknown), or None if the file is damaged."""
     try:
         channels = exr.read(archive.read(name))
         inverse = (channels["Z"] if len(channels) != 1 else next(iter(channels.values()))).astype(np.float32)
     except (ValueError, KeyError, zipfile.BadZipFile):
         return None
-    known = np.isfinite(inverse) & (inverse > 0)
-    z = 1 / np.where(known, inverse, 1)
-    return np.where(known & (z > MIN_DEPTH) & (z < MAX_DEPTH), z, 0).astype(np.float32)
+    valid = np.isfinite(inverse) & (inverse > 0)
+    z = 1 / np.where(valid, inverse, 1)
+    return np.where(valid & (z > MIN_DEPTH) & (z < MAX_DEPTH), z, 0).astype(np.float32)
 
 
 def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
@@ -262,7 +278,10 @@ def _select_caption(entry: Any) -> str:
 
 
 def _read_scores(paths: _Paths) -> dict[str, float]:
-    """Scores in the video's row of the metadata. The table is large, so only that row is parsed."""
+    """Reads a video's scores, such as motion and aesthetics, from SpatialVID's metadata CSV.
+
+    The table is large, so only the video's row is parsed.
+    """
     folder = files.join(paths.root, "data/train")
     for name in reading.folder(folder):
         if name.endswith("_metadata.csv"):

@@ -1,8 +1,8 @@
-"""Spring: a stereo film with disparity at two times, forward and backward flow, and cameras, which give exact scene flow.
+"""Spring: a stereo film with disparity at two times, flow in both directions and cameras, which give exact scene flow.
 
-Disparity and flow are HDF5 files at twice the image resolution, in image pixels: each pixel has four values, a quarter of a
-pixel off its center. If the four show one surface, their mean is the value at the center; otherwise the first is used, as
-in the dataset's own evaluation.
+Disparity and flow are HDF5 files at twice the image resolution, in image pixels: each pixel has four values, a quarter
+of a pixel off its center. If the four show one surface, their mean is the value at the center; otherwise the first is
+used, as in the dataset's own evaluation.
 """
 
 import io
@@ -38,12 +38,13 @@ class Spring(Choice):
         brings="metric depth, cameras, flow, scene flow, motion masks",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame
+    rate."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
     """Depth beyond this distance in meters is marked invalid."""
     disparity_step_px: Annotated[float, Option(ge=0)] = 0.0
-    """Disparity error in pixels, in addition to the rounding of the stored values. A point is static if it moves by less
-    than three times the resulting depth error."""
+    """Disparity error in pixels, in addition to the rounding of the stored values. A point is static if it moves by
+    less than three times the resulting depth error."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return reading.scenes_below(root, lambda names: "frame_left/" in names and "cam_data/" in names)
@@ -53,6 +54,8 @@ class Spring(Choice):
 
 
 class _Scene(Scene):
+    """The frames and labels of the left camera of one Spring scene."""
+
     def __init__(self, uri: str, config: Spring) -> None:
         def frames(kind: str) -> dict[int, str]:
             return reading.frame_files(files.join(uri, f"{kind}_left"))
@@ -65,9 +68,11 @@ class _Scene(Scene):
         self._next_disparities = {1: frames("disp2_FW"), -1: frames("disp2_BW")}
         self._last_flow: dict[str, Field] = {}
         self._last_smooth: dict[int, Bool[np.ndarray, "H W"]] = {}
+
         parts = "both an image and disparity (disp1_left); the test split has no disparity"
         numbers = reading.common_frames(uri, parts, self._images, self._disparities)
         self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._disparities)
+
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
         self._k = tables.numbers(intrinsics)
         rows = tables.numbers(extrinsics)
@@ -83,7 +88,7 @@ class _Scene(Scene):
             )
 
     def frame(self, number: int) -> Frame:
-        """Reads a frame. Frame numbers count from 1, and the rows of the camera tables from 0."""
+        """Reads a Spring frame with its camera, and converts its disparity to depth. Frame numbers count from 1."""
         disparity, _ = self._read(self._disparities[number], "disparity", number)
         return Frame(
             rgb=reading.read_rgb(self._images[number]),
@@ -93,11 +98,12 @@ class _Scene(Scene):
         )
 
     def _z(self, disparity: Float32[np.ndarray, "H W"], focal: float) -> Float32[np.ndarray, "H W"]:
-        known = np.isfinite(disparity) & (disparity > 0)
-        z = focal * BASELINE_M / np.where(known, disparity, 1).astype(np.float64)
-        return np.where(known & (z < self._config.max_range_m), z, 0).astype(np.float32)
+        valid = np.isfinite(disparity) & (disparity > 0)
+        z = focal * BASELINE_M / np.where(valid, disparity, 1).astype(np.float64)
+        return np.where(valid & (z < self._config.max_range_m), z, 0).astype(np.float32)
 
     def flow(self, start: int, end: int) -> Field | None:
+        """Reads the optical flow between two adjacent frames. Returns None if the dataset has none for this pair."""
         uri = self._flows.get(end - start, {}).get(start)
         if uri is None:
             return None
@@ -107,17 +113,22 @@ class _Scene(Scene):
         return self._last_flow[uri]
 
     def _read(self, uri: str, key: str, number: int) -> tuple[np.ndarray, float]:
-        """Reads an array of frame `number` as float32 at the image resolution. Also returns its relative rounding error."""
+        """Reads a disparity or flow map of frame `number`, and downsamples it to the image resolution if necessary.
+
+        Returns the map as float32, and the relative rounding error of the type in which it was stored.
+        """
         height, width = self.facts.height, self.facts.width
         stored = read_hdf5(uri, key)
         rounding = float(np.finfo(stored.dtype).eps) / 2 if np.issubdtype(stored.dtype, np.floating) else 0.0
         if stored.shape[:2] == (height, width):
             return stored.astype(np.float32), rounding
         if stored.shape[:2] != (2 * height, 2 * width):
-            found = f"{stored.shape[1]} x {stored.shape[0]}"
+            stored_size = f"{stored.shape[1]} x {stored.shape[0]}"
             raise InputError(
-                f"{uri}: has a {key} map of {found}, expected the image size, {width} x {height}, or twice that"
+                f"{uri}: has a {key} map of {stored_size}, expected the image size, {width} x {height}, or twice that"
             )
+
+        # Average the four values of a pixel only if they lie on one surface.
         mean = 0.25 * sum(part.astype(np.float32) for part in _four_values(stored))
         first = stored[::2, ::2].astype(np.float32)
         smooth = self._one_surface(number, stored if uri == self._disparities[number] else None)
@@ -125,23 +136,27 @@ class _Scene(Scene):
         return np.where(smooth, mean, first), rounding
 
     def _one_surface(self, number: int, disparity: np.ndarray | None) -> Bool[np.ndarray, "H W"]:
-        """Marks the pixels whose four disparities are similar. The result for the most recent frame is cached."""
+        """Marks the pixels that contain no depth edge, because their 2 x 2 subpixel disparities are similar.
+
+        The result for the most recent frame is cached.
+        """
         if number not in self._last_smooth:
             if disparity is None:
                 disparity = read_hdf5(self._disparities[number], "disparity")
-            four = _four_values(disparity)
-            near = np.maximum.reduce(four)
-            far = np.minimum.reduce(four)
+            subpixels = _four_values(disparity)
+            near = np.maximum.reduce(subpixels)
+            far = np.minimum.reduce(subpixels)
             self._last_smooth = {number: (far > 0) & (near < ONE_SURFACE * far)}
         return self._last_smooth[number]
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """A pixel's point at `end` follows from its flow target and from its disparity at that time."""
+        """Computes world-space scene flow from the optical flow and from each point's disparity at both times."""
         uri = self._next_disparities.get(end - start, {}).get(start)
         flow = self.flow(start, end)
         if uri is None or flow is None:
             return None
         assert frame.z is not None
+
         k = self._k[end - 1]
         disparity, rounding = self._read(uri, "disparity", start)
         z_end = self._z(disparity, k[0])
@@ -150,6 +165,8 @@ class _Scene(Scene):
         p_end = rays * z_end[..., None]
         vectors = poses.transform(self._world_from_cam[end - 1], p_end) - frame.pointmap()
         valid = flow.valid & (z_end > 0) & (frame.z > 0)
+
+        # Motion that the disparity's error could explain counts as none.
         z = np.maximum(frame.z, z_end).astype(np.float64)
         error_z = z * rounding + z**2 / (k[0] * BASELINE_M) * self._config.disparity_step_px
         moves = np.linalg.norm(vectors, axis=-1) > 3 * error_z

@@ -1,4 +1,4 @@
-"""TartanAir, first version: flights through static scenes. Poses are those of a body with x forward, y right, z down."""
+"""TartanAir, first version: flights through static scenes. Its poses have x forward, y right and z down."""
 
 import re
 from abc import abstractmethod
@@ -33,13 +33,15 @@ class TartanAir(Choice):
         brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame
+    rate."""
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("amusement",), why="the depth of its sky is corrupt"),)
 
     def scenes(self, root: str) -> Iterator[str]:
         return reading.scenes_below(root, lambda names: "pose_left.txt" in names)
 
     def open(self, uri: str) -> Scene:
+        """Opens the left camera of a TartanAir trajectory by locating its images, depth maps, flow and poses."""
         return _Scene(
             uri,
             self,
@@ -51,7 +53,10 @@ class TartanAir(Choice):
 
 
 class Flight(Scene):
-    """A scene of either TartanAir version. `flows` is a folder, `trajectory` a file of poses."""
+    """The base class that reads the images, depth and poses of one trajectory of TartanAir or TartanAir-V2.
+
+    `flows` is the folder of the optical flow files, and `trajectory` the text file of the poses.
+    """
 
     def __init__(
         self, uri: str, config: Any, *, images: dict[int, str], depths: dict[int, str], flows: str, trajectory: str
@@ -82,11 +87,16 @@ class Flight(Scene):
 
 
 class _Scene(Flight):
+    """A trajectory of the first TartanAir version, which stores depth and optical flow as .npy files."""
+
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]:
         return reading.array(uri).astype(np.float32)
 
     def flow(self, start: int, end: int) -> Field | None:
-        """The dataset's mask marks the few pixels that do move, and those that are occluded in the next frame."""
+        """Reads the optical flow between two frames, or returns None if the dataset has none for this pair.
+
+        Pixels in the dataset's mask are invalid. It marks occlusions, and the few objects that move.
+        """
         uris = self._flows.get((start, end), {})
         if "flow.npy" not in uris:
             return None
@@ -112,7 +122,7 @@ def _flow_files(folder: str) -> dict[tuple[int, int], dict[str, str]]:
 
 
 def _read_trajectory(uri: str) -> Float64[np.ndarray, "N 4 4"]:
-    """world_from_cam, from lines tx ty tz qx qy qz qw of world_from_body."""
+    """Reads camera-to-world poses from the lines `tx ty tz qx qy qz qw`, which give the poses of the body."""
     rows = tables.numbers(uri)
     if rows.shape[1] != 7:
         raise InputError(f"{uri}: this pose file has rows of shape {rows.shape}, expected 7 numbers per line")

@@ -32,12 +32,14 @@ class TartanAirV2(Choice):
         brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame
+    rate."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return reading.scenes_below(root, lambda names: "pose_lcam_front.txt" in names)
 
     def open(self, uri: str) -> Scene:
+        """Opens the left front camera of a TartanAir-V2 trajectory by locating its images, depth, flow and poses."""
         image, depth, flows = (files.join(uri, f"{kind}_lcam_front") for kind in ("image", "depth", "flow"))
         return _Scene(
             uri,
@@ -50,6 +52,8 @@ class TartanAirV2(Choice):
 
 
 class _Scene(tartanair.Flight):
+    """A trajectory of TartanAir-V2, which stores depth as PNG files, and optical flow as PNG or .npz files."""
+
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]:
         """Reads depth from a PNG whose blue, green, red and alpha are the bytes of a little-endian float32."""
         rgba = reading.pixels(uri)
@@ -58,7 +62,7 @@ class _Scene(tartanair.Flight):
         return np.ascontiguousarray(rgba[..., [2, 1, 0, 3]]).view("<f4")[..., 0]
 
     def flow(self, start: int, end: int) -> Field | None:
-        """An .npz holds forward and backward flow, a .png only forward flow."""
+        """Reads optical flow from an .npz (both directions) or a PNG (forward only). Returns None if there is none."""
         uris = self._flows.get((min(start, end), max(start, end)), {})
         if "flow.npz" in uris:
             return _read_npz_flow(uris["flow.npz"], "flow_fwd" if start < end else "flow_bwd")

@@ -49,6 +49,8 @@ class VirtualKitti2(Choice):
 
 
 class _Scene(Scene):
+    """The frames and labels of one camera in one variation of a Virtual KITTI 2 drive."""
+
     def __init__(self, uri: str, config: VirtualKitti2) -> None:
         variation, _, camera = uri.rpartition("/")
 
@@ -61,15 +63,17 @@ class _Scene(Scene):
         # keyed by the step between the two frames
         self._flows = {1: frames("forwardFlow"), -1: frames("backwardFlow")}
         self._scene_flows = {1: frames("forwardSceneFlow"), -1: frames("backwardSceneFlow")}
-        number = int(camera.rpartition("_")[2])
-        self._cam_from_world = _read_camera_rows(files.join(variation, "extrinsic.txt"), number, 16)
-        self._k = _read_camera_rows(files.join(variation, "intrinsic.txt"), number, 4)
+
+        camera_id = int(camera.rpartition("_")[2])
+        self._cam_from_world = _read_camera_rows(files.join(variation, "extrinsic.txt"), camera_id, 16)
+        self._k = _read_camera_rows(files.join(variation, "intrinsic.txt"), camera_id, 4)
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._depths, self._cam_from_world, self._k
         )
         self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._depths)
 
     def frame(self, number: int) -> Frame:
+        """Reads a Virtual KITTI 2 frame with its depth in meters, its sky and instance masks, and its camera."""
         raw = reading.uint16(self._depths[number])
         sky = raw >= SKY_CM
         mask = self._masks.get(number)
@@ -94,13 +98,17 @@ class _Scene(Scene):
         return Field.masked((2 * raw[..., :2] / 65535 - 1) * size, raw[..., 2] > 0)
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """Stored as p_cam(end) - p_cam(start), which includes the camera's own motion; converted to the world's frame here."""
+        """Reads the scene flow between two adjacent frames in world coordinates, or returns None if there is none.
+
+        The dataset stores p_cam(end) - p_cam(start), so the camera's own motion has to be removed.
+        """
         uri = self._scene_flows.get(end - start, {}).get(start)
         if uri is None or end not in self._cam_from_world:
             return None
         assert frame.z is not None
         assert frame.intrinsics is not None
         assert frame.world_from_cam is not None
+
         raw = reading.uint16(uri)[..., :3].astype(np.float64)
         p_start = poses.unproject(frame.z, frame.intrinsics)
         p_end = p_start + (2 * raw / 65535 - 1) * MOST_SCENE_FLOW_M
@@ -109,7 +117,7 @@ class _Scene(Scene):
 
 
 def _read_camera_rows(uri: str, camera: int, count: int) -> dict[int, Float64[np.ndarray, " N"]]:
-    """Frame -> `count` numbers, from the rows of one camera."""
+    """Reads one camera's rows of `intrinsic.txt` or `extrinsic.txt`, and returns their `count` values by frame."""
     table = tables.numbers(uri)
     if table.shape[1] != count + 2:
         raise InputError(

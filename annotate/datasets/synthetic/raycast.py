@@ -1,10 +1,10 @@
 """Ray casting of boxes and ellipsoids in a room, and the exact labels that follow from it.
 
-Nothing here uses `shared.camera`: rays, projection and flow are implemented again in numpy, so that they test the shared
-conventions independently.
+Nothing here uses `shared.camera`: rays, projection and flow are implemented again in numpy, so that they test the
+shared conventions independently.
 
-Each pixel's surface point is known in the frame of its body. The body's pose gives the point's position at any other time,
-so flow is exact even if the point leaves the image or is occluded.
+Each pixel's surface point is known in the frame of its body. The body's pose gives the point's position at any other
+time, so flow is exact even if the point leaves the image or is occluded.
 
 The stage is the room's world frame: x right, y down, z forward, in meters.
 """
@@ -24,7 +24,7 @@ BLOCK = 1 << 15
 
 @dataclass(frozen=True, kw_only=True)
 class Body:
-    """A box or, if it is `round`, an ellipsoid, and its pose in every frame."""
+    """A rigid object of a ray-cast scene, with its pose in every frame. It is a box, or an ellipsoid if `round`."""
 
     half_m: np.ndarray
     """Half the lengths of its sides; for an ellipsoid, of its axes."""
@@ -41,7 +41,10 @@ class Body:
 
 @dataclass(frozen=True, kw_only=True)
 class World:
-    """A room with the corners `low` and `high`, the objects in it, and the camera trajectory."""
+    """The geometry of a ray-cast scene: a room with the corners `low` and `high`, its objects, and the camera path.
+
+    "Stage" is the name of the room's coordinate frame, so `stage_from_cam` holds camera-to-world poses.
+    """
 
     low: np.ndarray
     high: np.ndarray
@@ -62,7 +65,7 @@ class World:
 
 @dataclass(frozen=True, kw_only=True)
 class Hits:
-    """Where rays hit the scene."""
+    """The first intersection of each camera ray with the scene: its depth, its object, and the point on that object."""
 
     z: np.ndarray
     body: np.ndarray
@@ -94,15 +97,17 @@ def annotated(
     Walls that are farther than `sky_m` are the sky.
     """
     frames, height, width = rgb.shape[:3]
-    keys = range(0, frames, KEY_STRIDE)
+    latent_frames = range(0, frames, KEY_STRIDE)
     world_from_cam = np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_cam
-    z = np.stack([h.z for h in hits]).astype(np.float32)
-    instances = np.stack([world.instances[h.body] for h in hits])
+    z = np.stack([frame_hits.z for frame_hits in hits]).astype(np.float32)
+    instances = np.stack([world.instances[frame_hits.body] for frame_hits in hits])
     sky = (z > (sky_m or np.inf)) & (instances == 0)
+
     pairs = list(pairwise(range(frames)))
-    key_pairs = list(pairwise(keys))
+    key_pairs = list(pairwise(latent_frames))
     scene_flow = _stack([_scene_flow(world, hits[a], a, b) for a, b in pairs], (0, height, width, 3))
     key_scene_flow = _stack([_scene_flow(world, hits[a], a, b) for a, b in key_pairs], (0, height, width, 3))
+
     return AnnotatedClip(
         id=name,
         rgb=rgb,
@@ -142,7 +147,10 @@ def poses(
     pitch_deg: np.ndarray | float = 0.0,
     roll_deg: np.ndarray | float = 0.0,
 ) -> np.ndarray:
-    """stage_from_body: rotated by roll (about z), then pitch (about x), then yaw (about y)."""
+    """Builds a 4 x 4 object-to-world pose for each frame from positions and Euler angles.
+
+    The rotations are applied in the order roll (about z), pitch (about x) and yaw (about y).
+    """
     yaw, pitch, roll = (np.radians(np.broadcast_to(a, x.shape)) for a in (yaw_deg, pitch_deg, roll_deg))
     stage_from_body = np.tile(np.eye(4), (len(x), 1, 1))
     stage_from_body[:, :3, :3] = _rotation(yaw, 2, 0) @ _rotation(pitch, 1, 2) @ _rotation(roll, 0, 1)
@@ -160,14 +168,17 @@ def _rotation(angle: np.ndarray, a: int, b: int) -> np.ndarray:
 
 
 def centers(height: int, width: int, samples: int = 1) -> np.ndarray:
-    """2 H W: (u, v) of the pixel centers, or of the centers of `samples` x `samples` cells in each pixel. Corner origin."""
+    """Returns (u, v) of the pixel centers as 2 H W, or of `samples`² cells per pixel. The origin is the corner."""
     u = (np.arange(width * samples) + 0.5) / samples
     v = (np.arange(height * samples) + 0.5) / samples
     return np.stack(np.meshgrid(u, v, indexing="xy"))
 
 
 def cast(world: World, t: int, uv: np.ndarray) -> Hits:
-    """The first hit of the rays through image points. Rays have z = 1 in the camera, so the distance along them is depth."""
+    """Casts rays through the image points `uv` of frame `t`, and returns where each first hits the scene.
+
+    The rays have z = 1 in the camera, so the distance along them is depth.
+    """
     flat = uv.reshape(2, -1)
     shape = uv.shape[1:]
     blocks = [_cast(world, t, flat[:, begin : begin + BLOCK]) for begin in range(0, max(1, flat.shape[1]), BLOCK)]
@@ -180,31 +191,40 @@ def cast(world: World, t: int, uv: np.ndarray) -> Hits:
 
 
 def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
-    """Casts rays through image points of shape (2, N)."""
+    """Intersects the rays through the image points `uv` (2, N) with all walls and objects, keeping the nearest hit."""
     origin, direction = rays(world, t, uv)
     z, face = _wall(world, origin, direction)
-    number = np.zeros(z.shape, np.int8)
+    body_index = np.zeros(z.shape, np.int8)
     local = along(origin, direction, z)
-    squares = (direction**2).sum(0)
+
+    squared_lengths = (direction**2).sum(0)
     for index, body in enumerate(world.bodies, 1):
-        near = _towards(body, t, origin, direction, squares)  # a body usually covers a small part of the image
-        if not len(near):
+        candidates = _towards(
+            body, t, origin, direction, squared_lengths
+        )  # a body usually covers a small part of the image
+        if not len(candidates):
             continue
-        start, heading = to_body(body, t, origin, direction.take(near, axis=1))
-        enter, hit = meet(body, start, heading)
-        hit &= enter < z[near]
-        on = near[hit]
+        start, heading = to_body(body, t, origin, direction.take(candidates, axis=1))
+        distance, hit = meet(body, start, heading)
+        hit &= distance < z[candidates]
+
+        hit_rays = candidates[hit]
         heading = heading[:, hit]
-        enter = enter[hit]
-        z[on] = enter
-        number[on] = index
-        local[:, on] = along(start, heading, enter)
-        face[on] = 0 if body.round else _face(_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
-    return Hits(z=z, body=number, face=face, local=local)
+        distance = distance[hit]
+        z[hit_rays] = distance
+        body_index[hit_rays] = index
+        local[:, hit_rays] = along(start, heading, distance)
+        face[hit_rays] = (
+            0 if body.round else _face(_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
+        )
+    return Hits(z=z, body=body_index, face=face, local=local)
 
 
 def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Distances along rays to the first wall of the room, and its face."""
+    """Intersects rays with the room from inside.
+
+    Returns each ray's distance, and the index of the wall that it hits.
+    """
     _, leaving = _slabs(origin, direction, world.low, world.high)
     z = leaving[0]
     face = (direction[0] > 0).astype(np.int8)
@@ -215,18 +235,20 @@ def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.n
     return z, face
 
 
-def _towards(body: Body, t: int, origin: np.ndarray, direction: np.ndarray, squares: np.ndarray) -> np.ndarray:
-    """Returns the indices of the rays that hit the body's padded bounding sphere. `squares` are the rays' squared lengths."""
-    to_body = body.stage_from_body[t, :3, 3] - origin
-    beside = to_body @ to_body - 1.01 * (body.half_m.max() ** 2 if body.round else body.half_m @ body.half_m)
-    if beside <= 0:
-        return np.arange(len(squares))
-    ahead = to_body.astype(direction.dtype) @ direction
-    return np.flatnonzero((ahead > 0) & (ahead * ahead > direction.dtype.type(beside) * squares))
+def _towards(body: Body, t: int, origin: np.ndarray, direction: np.ndarray, squared_lengths: np.ndarray) -> np.ndarray:
+    """Returns the indices of the rays that hit an object's padded bounding sphere, and so may hit the object."""
+    to_center = body.stage_from_body[t, :3, 3] - origin
+    tangent_squared = to_center @ to_center - 1.01 * (
+        body.half_m.max() ** 2 if body.round else body.half_m @ body.half_m
+    )
+    if tangent_squared <= 0:
+        return np.arange(len(squared_lengths))
+    ahead = to_center.astype(direction.dtype) @ direction
+    return np.flatnonzero((ahead > 0) & (ahead * ahead > direction.dtype.type(tangent_squared) * squared_lengths))
 
 
 def rays(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Origin and directions in the stage of the rays through image points, with z = 1 in the camera."""
+    """Returns the world-space origin and directions of the rays through image points, with z = 1 in the camera."""
     fx, fy, cx, cy = world.intrinsics
     ray = np.stack(((uv[0] - cx) / fx, (uv[1] - cy) / fy, np.ones_like(uv[0])))
     return world.stage_from_cam[t, :3, 3], _rotate(world.stage_from_cam[t], ray)
@@ -245,7 +267,7 @@ def _rotate(pose: np.ndarray, vectors: np.ndarray) -> np.ndarray:
 
 
 def meet(body: Body, start: np.ndarray, heading: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Distances to where rays in the body's frame enter it, and which rays do."""
+    """Intersects rays in an object's local frame with its box or ellipsoid. Returns entry distances and a hit mask."""
     if body.round:
         stretch = body.half_m[0] / body.half_m  # it makes a ball of the ellipsoid, and keeps distances along rays
         return _ball(_scale(start, stretch), _scale(heading, stretch), body.half_m[0])
@@ -259,20 +281,20 @@ def _scale(vectors: np.ndarray, factors: np.ndarray) -> np.ndarray:
 
 
 def _ball(start: np.ndarray, heading: np.ndarray, radius: float) -> tuple[np.ndarray, np.ndarray]:
-    """Distances to where rays enter a ball around the origin, and which rays hit it."""
+    """Intersects rays with a sphere around the origin. Returns the entry distances, and a mask of the rays that hit."""
     start = start.reshape((3,) + (1,) * (heading.ndim - 1)) if start.ndim == 1 else start
     a = (heading**2).sum(0)
     b = (heading * start).sum(0)
     c = (start**2).sum(0) - radius**2
-    root = b * b - a * c
-    enter = (-b - np.sqrt(np.maximum(root, 0))) / a
-    return enter, (root > 0) & (enter > 0)
+    discriminant = b * b - a * c
+    enter = (-b - np.sqrt(np.maximum(discriminant, 0))) / a
+    return enter, (discriminant > 0) & (enter > 0)
 
 
 def _slabs(
     origin: np.ndarray, direction: np.ndarray, low: np.ndarray, high: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Per axis, the distances along rays to where they enter and leave the slab between low and high."""
+    """Runs the slab test of rays against an axis-aligned box. Returns the entry and exit distances for each axis."""
     safe = np.where(np.abs(direction) < 1e-12, 1e-12, direction)
     shape = (3,) + (1,) * (direction.ndim - 1)
     origin = origin.reshape(shape) if origin.ndim == 1 else origin
@@ -291,7 +313,7 @@ def along(origin: np.ndarray, direction: np.ndarray, distance: np.ndarray) -> np
 
 
 def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
-    """Projects the hit points, which move with their bodies, into frame t. Returns pixel coordinates (2 H W) and depth."""
+    """Projects the hit points, moved with their bodies, into frame `t`. Returns pixel coordinates (2 H W) and depth."""
     cam_from_stage = np.linalg.inv(world.stage_from_cam[t])
     x, y, z = transform(cam_from_stage @ world.stage_from_body[:, t], hits)
     fx, fy, cx, cy = world.intrinsics
@@ -299,13 +321,13 @@ def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
 
 
 def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
-    """The hit points in a target frame, each by the transform of its body."""
+    """Transforms each ray's hit point from its object's local frame to a target frame, given one matrix per object."""
     local = hits.local.reshape(3, -1)
     room = target_from_body[0]
     points = room[:3, :3] @ local + room[:3, 3:]  # applied to all points, because most lie on the walls
-    for body, on in hits.by_body.items():
+    for body, ray_indices in hits.by_body.items():
         pose = target_from_body[body]
-        points[:, on] = pose[:3, :3] @ local.take(on, axis=1) + pose[:3, 3:]
+        points[:, ray_indices] = pose[:3, :3] @ local.take(ray_indices, axis=1) + pose[:3, 3:]
     return points.reshape(hits.local.shape)
 
 

@@ -1,4 +1,4 @@
-"""Ray-cast rooms with up to three moving objects, a moving camera, a caption that describes the motion, and exact labels.
+"""Ray-cast rooms with up to three moving objects, a moving camera, a caption of the motion, and exact labels.
 
 `rooms:1000` is a thousand rooms, each generated from its number alone. The first frame and the caption determine all
 motion: the camera height and the distances traveled are fixed, and whatever the caption does not mention is static.
@@ -92,6 +92,8 @@ class Rooms(Choice):
 
 
 class _Room(Scene):
+    """A synthetic room that is ray-cast when it is opened, and then serves its frames and exact labels as a dataset."""
+
     def __init__(self, uri: str, config: Rooms) -> None:
         number = int(uri.removeprefix(_PREFIX))
         frames = config.frames
@@ -104,6 +106,7 @@ class _Room(Scene):
         self.facts = Facts(uri=uri, licence=config.licence, fps=FPS, height=height, width=width, shots=shots)
 
     def frame(self, number: int) -> Frame:
+        """Returns a rendered frame with its exact depth, instance IDs and camera."""
         hits = self._hits[number]
         return Frame(
             rgb=self._rgb[number],
@@ -128,7 +131,10 @@ class _Room(Scene):
 
 @dataclass(frozen=True, kw_only=True)
 class Paint:
-    """Colors and light of a room. Its surfaces are the six faces of the room, then those of each body."""
+    """The colors, stripe textures and lamp of a ray-cast room.
+
+    The surface arrays have one row for each of the room's six faces, and then six for each object.
+    """
 
     colors: np.ndarray
     stripes: np.ndarray
@@ -143,7 +149,7 @@ class Paint:
 
 @dataclass(frozen=True, kw_only=True)
 class _Object:
-    """A ball or a box that the caption names."""
+    """A ball or a box in a synthetic room, with its straight path and the caption phrase that describes its motion."""
 
     color: str
     is_box: bool
@@ -155,18 +161,21 @@ class _Object:
     still: bool
     bounce_m: float
 
-    def positions(self, s: np.ndarray) -> np.ndarray:
+    def positions(self, progress: np.ndarray) -> np.ndarray:
         """Returns (right, ahead) at these fractions of the clip."""
         travel_m = 0.0 if self.still else TRAVEL_M
-        return np.array(self.start)[:, None] + np.outer(DIRECTIONS[self.direction], s) * travel_m
+        return np.array(self.start)[:, None] + np.outer(DIRECTIONS[self.direction], progress) * travel_m
 
     def reverse(self) -> "_Object":
         return replace(self, direction=_opposite(self.direction))
 
     def caption(self) -> str:
-        verb = "slides" if self.is_box else "bounces" if self.bounce_m else "rolls"
-        name = f"{'an' if self.color[0] in 'aeiou' else 'a'} {self.color} {'box' if self.is_box else 'ball'}"
-        return f"{name} stands still" if self.still else f"{name} {verb} {self.direction}"
+        article = "an" if self.color[0] in "aeiou" else "a"
+        name = f"{article} {self.color} {'box' if self.is_box else 'ball'}"
+        if self.still:
+            return f"{name} stands still"
+        ball_verb = "bounces" if self.bounce_m else "rolls"
+        return f"{name} {'slides' if self.is_box else ball_verb} {self.direction}"
 
 
 def clip(
@@ -179,7 +188,11 @@ def clip(
     path: int | None = None,
     speed: float = 1.0,
 ) -> AnnotatedClip:
-    """Renders room `number` (see `build`) with exact metric labels of every kind."""
+    """Renders a clip of the synthetic room with the seed `number`, with exact depth, cameras, flow and masks.
+
+    `reverse` reverses the motion of the camera or of the first object, `path` seeds a random camera path that the
+    caption does not describe, and `speed` multiplies all speeds.
+    """
     world, paint, caption = build(
         number, frames=frames, height=height, width=width, reverse=reverse, path=path, speed=speed
     )
@@ -198,39 +211,44 @@ def build(
     path: int | None = None,
     speed: float = 1.0,
 ) -> tuple[World, Paint, str]:
-    """Builds the room, its paint and its caption. Motion spans the whole clip, whatever its number of frames.
+    """Samples the synthetic room with the seed `number`, and returns its geometry, its appearance and its caption.
 
-    `reverse` gives the same room with the motion of the camera ("camera") or of instance 1 ("object") reversed. With `path`, the
-    camera takes the room's free path of that number, which the caption does not describe. `speed` multiplies all speeds.
+    Motion spans the whole clip, whatever its number of frames. `reverse` gives the same room with the motion of the
+    camera ("camera") or of instance 1 ("object") reversed. `path` seeds a random camera path, which the caption does
+    not describe. `speed` multiplies all speeds.
     """
     rng = np.random.default_rng(number)
-    s = np.linspace(0, speed, frames)
+    progress = np.linspace(0, speed, frames)
     focal = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2)
     yaw = rng.uniform(-25, 25)
     low = np.array([-rng.uniform(3.2, 4.5), -rng.uniform(1.2, 1.7), -2.5])
     high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
+
     camera = CAMERAS[rng.integers(len(CAMERAS))]
     objects = _objects(rng)
     camera = _opposite(camera) if reverse == "camera" else camera
     objects[0] = objects[0].reverse() if reverse == "object" else objects[0]
-    named = [_body(rng, obj, instance, s, yaw) for instance, obj in enumerate(objects, 1)]
+
+    captioned_bodies = [_body(rng, obj, instance, progress, yaw) for instance, obj in enumerate(objects, 1)]
     furniture = _furniture(rng, frames, yaw)
     pitch = -rng.uniform(9, 15)
     world = World(
         low=low,
         high=high,
         intrinsics=(focal, focal, width / 2, height / 2),
-        bodies=(*named, *furniture),
-        stage_from_cam=_camera_path(camera, s, yaw, pitch),
+        bodies=(*captioned_bodies, *furniture),
+        stage_from_cam=_camera_path(camera, progress, yaw, pitch),
     )
+
     clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
     paint = _paint(rng, world, objects, yaw)
     clauses = clauses if rng.random() < 0.85 else clauses[::-1]
-    clauses = [one for one in clauses if not one.endswith("still") or rng.random() < 0.5]
+    clauses = [clause for clause in clauses if not clause.endswith("still") or rng.random() < 0.5]
+
     if path is not None:
-        free = _free_path(np.random.default_rng([number, 1 + path]), s, yaw, pitch)
-        world = replace(world, stage_from_cam=free)
-        clauses = [one for one in clauses if "camera" not in one]
+        free_path = _free_path(np.random.default_rng([number, 1 + path]), progress, yaw, pitch)
+        world = replace(world, stage_from_cam=free_path)
+        clauses = [clause for clause in clauses if "camera" not in clause]
     return world, paint, ", ".join(clauses)
 
 
@@ -240,8 +258,10 @@ def _opposite(motion: str) -> str:
 
 
 def _objects(rng: np.random.Generator) -> list[_Object]:
-    """Samples objects of different colors, side by side. The first one moves, and collides with no other in either
-    direction."""
+    """Samples one to three balls or boxes of different colors, retrying until they stay in view and never collide.
+
+    The first object always moves, and avoids the others even if its motion is reversed.
+    """
     colors = [tuple(COLORS)[n] for n in rng.permutation(len(COLORS))[: rng.choice((1, 2, 3), p=(0.1, 0.6, 0.3))]]
     while True:
         objects = []
@@ -260,8 +280,9 @@ def _objects(rng: np.random.Generator) -> list[_Object]:
             )
             if kind != 1 or still:
                 obj = replace(obj, bounce_m=0.0)
+
             right, ahead = obj.positions(np.ones(1))[:, 0]
-            others = (*objects, *(one.reverse() for one in objects[:1]))
+            others = (*objects, *(first.reverse() for first in objects[:1]))
             if abs(right) > IN_VIEW * ahead or not all(_apart(obj, other) for other in others):
                 break
             objects.append(obj)
@@ -269,24 +290,25 @@ def _objects(rng: np.random.Generator) -> list[_Object]:
             return objects
 
 
-def _apart(one: _Object, other: _Object) -> bool:
+def _apart(first: _Object, second: _Object) -> bool:
     """Whether the first frame shows most of both objects, and they never touch."""
-    reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (one, other))
-    if abs(one.start[0] / one.start[1] - other.start[0] / other.start[1]) * one.start[1] < 0.8 * reach:
+    reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (first, second))
+    if abs(first.start[0] / first.start[1] - second.start[0] / second.start[1]) * first.start[1] < 0.8 * reach:
         return False
-    s = np.arange(9) / 8
-    return bool(np.hypot(*(one.positions(s) - other.positions(s))).min() > reach)
+    progress = np.arange(9) / 8
+    return bool(np.hypot(*(first.positions(progress) - second.positions(progress))).min() > reach)
 
 
-def _body(rng: np.random.Generator, obj: _Object, instance: int, s: np.ndarray, yaw: float) -> Body:
-    half = obj.size_m * np.array((1, rng.uniform(0.8, 1.4) if obj.is_box else 1, 1))
-    up = obj.bounce_m * np.abs(np.sin(np.pi * (1.3 * s + 0.7)))
-    right, ahead = obj.positions(s)
+def _body(rng: np.random.Generator, obj: _Object, instance: int, progress: np.ndarray, yaw: float) -> Body:
+    """Builds the renderable shape of a ball or box, with its pose at each `progress` (a fraction of the clip)."""
+    half_m = obj.size_m * np.array((1, rng.uniform(0.8, 1.4) if obj.is_box else 1, 1))
+    bounce_height = obj.bounce_m * np.abs(np.sin(np.pi * (1.3 * progress + 0.7)))
+    right, ahead = obj.positions(progress)
     x, z = _stage_xz(right, ahead, yaw)
     angle = rng.uniform(0, 90)
     return Body(
-        half_m=half,
-        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + angle if obj.is_box else yaw),
+        half_m=half_m,
+        stage_from_body=poses(x, EYE_M - half_m[1] - bounce_height, z, yaw_deg=yaw + angle if obj.is_box else yaw),
         instance=0 if obj.still else instance,
         round=not obj.is_box,
         color=tuple(np.clip(np.array(COLORS[obj.color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),
@@ -294,19 +316,22 @@ def _body(rng: np.random.Generator, obj: _Object, instance: int, s: np.ndarray, 
 
 
 def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: float) -> Paint:
-    """Samples striped wallpaper, tiles, striped objects and a lamp. Stripes run around the axis on which a ball rolls."""
+    """Samples a room's wall and floor colors, the stripes of its walls and objects, and the position of its lamp."""
     wall, floor = (rng.uniform(0.6, 0.92) * (1 - rng.uniform(0, 0.3, 3)) for _ in range(2))
     colors = np.array([wall, *(body.color for body in world.bodies)]).repeat(6, axis=0)
     colors[FLOOR - 1] = 0.9
     colors[FLOOR] = floor
+
+    # A ball's stripes run around the axis on which it rolls.
     axes = [
-        (0, 1, 0) if one.is_box else np.abs((DIRECTIONS[one.direction][1] / 0.8, 0, DIRECTIONS[one.direction][0]))
-        for one in objects
+        (0, 1, 0) if obj.is_box else np.abs((DIRECTIONS[obj.direction][1] / 0.8, 0, DIRECTIONS[obj.direction][0]))
+        for obj in objects
     ]
     axes += [(0, 1, 0)] * (len(world.bodies) - len(objects))
     stripes = [np.array((1, 0, 1)) * rng.uniform(1, 1.6), *(np.array(axis) * rng.uniform(2.5, 4) for axis in axes)]
     darker = np.repeat([rng.uniform(0.03, 0.08), *rng.uniform(0.12, 0.28, len(axes))], 6)
     darker[FLOOR - 1 : FLOOR + 1] = 0
+
     (x,), (z,) = _stage_xz(rng.uniform(-0.6, 0.6, 1), rng.uniform(2.4, 3.2, 1), yaw)
     light = np.array((x, world.low[1] + 0.1, z))
     return Paint(
@@ -315,7 +340,7 @@ def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: 
 
 
 def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
-    """Samples static boxes behind and beside the trajectories of the objects."""
+    """Samples two to four static boxes at the back of the room, out of the way of the moving objects."""
     bodies = []
     for slot in rng.permutation(5)[: rng.integers(2, 5)]:
         right, ahead = ((-3.0, 5.2), (-1.6, 6.0), (0.0, 6.1), (1.6, 6.0), (3.0, 5.2))[slot]
@@ -326,27 +351,34 @@ def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
     return bodies
 
 
-def _camera_path(motion: str, s: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
-    """stage_from_cam of every frame; the first camera is at the origin of the stage."""
+def _camera_path(motion: str, progress: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+    """Returns the camera-to-world poses of a named motion, such as "pans left", starting at the origin.
+
+    `progress` is each frame's fraction of the motion, and `yaw` and `pitch` are the initial angles in degrees.
+    """
     sign = {"left": -1, "right": 1, "forward": 1, "back": -1, "still": 0}[motion.split()[-1]]
-    zero = np.zeros_like(s)
+    zero = np.zeros_like(progress)
     if motion.startswith("pans"):
-        return poses(zero, zero, zero, yaw_deg=yaw + sign * 16 * s, pitch_deg=pitch)
+        return poses(zero, zero, zero, yaw_deg=yaw + sign * 16 * progress, pitch_deg=pitch)
     if motion.startswith("orbits"):
-        heading = yaw - sign * 22 * s
+        heading = yaw - sign * 22 * progress
         x, z = (ORBIT_M * (a - b) for a, b in zip(_stage_xz(zero, zero + 1, yaw), _stage_xz(zero, zero + 1, heading)))
         return poses(x, zero, z, yaw_deg=heading, pitch_deg=pitch)
-    x, z = _stage_xz(zero, sign * 1.0 * s, yaw)
+    x, z = _stage_xz(zero, sign * 1.0 * progress, yaw)
     return poses(x, zero, z, yaw_deg=yaw, pitch_deg=pitch)
 
 
-def _free_path(rng: np.random.Generator, s: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
-    """stage_from_cam of a path that mixes some of `FREE_MOTIONS`. Each has a speed of its own, which changes on the way."""
+def _free_path(rng: np.random.Generator, times: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+    """Samples camera-to-world poses for a random mix of pan, tilt, roll, orbit and translations.
+
+    Each component has its own speed, which changes on the way. `times` is each frame's fraction of the clip.
+    """
     count = len(FREE_MOTIONS)
     is_used = rng.random(count) < 0.45
     amounts = np.array(list(FREE_MOTIONS.values())) * rng.uniform(-1, 1, count) * is_used
-    progress = s + rng.uniform(-0.6, 0.6, (count, 1)) * s * (1 - s)
+    progress = times + rng.uniform(-0.6, 0.6, (count, 1)) * times * (1 - times)
     pan, tilt, roll, orbit, truck, pedestal, dolly = amounts[:, None] * progress
+
     right = truck + ORBIT_M * np.sin(np.radians(orbit))
     ahead = dolly + ORBIT_M * (1 - np.cos(np.radians(orbit)))
     x, z = _stage_xz(right, ahead, yaw)
@@ -360,22 +392,23 @@ def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> 
 
 
 def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
-    """T H W 3: colors under one lamp, with shadows. Pixels at edges are the mean of `SUPERSAMPLING`² rays."""
+    """Renders all frames as uint8 RGB (T H W 3), lit by one lamp with shadows. Only edge pixels are supersampled."""
     height, width = hits[0].z.shape
     uv = centers(height, width).astype(np.float32)
     offsets = centers(1, 1, SUPERSAMPLING).astype(np.float32).reshape(2, -1, 1) - np.float32(0.5)
+
     frames = []
     for t, frame_hits in enumerate(hits):
         color, patch = _shade(world, paint, t, uv, frame_hits)
         edge = _edges(patch)
-        around = uv[:, None, edge] + offsets
-        color[:, edge] = _shade(world, paint, t, around, cast(world, t, around))[0].mean(1)
+        subpixel_uv = uv[:, None, edge] + offsets
+        color[:, edge] = _shade(world, paint, t, subpixel_uv, cast(world, t, subpixel_uv))[0].mean(1)
         frames.append(color)
     return (np.stack(frames) * 255).round().astype(np.uint8).transpose(0, 2, 3, 1)
 
 
 def _edges(patch: np.ndarray) -> np.ndarray:
-    """True for the pixels that lie next to another surface or color patch."""
+    """Marks the pixels of an ID map whose ID differs from that of a horizontal or vertical neighbor."""
     edge = np.zeros(patch.shape, bool)
     across = patch[:, 1:] != patch[:, :-1]
     down = patch[1:] != patch[:-1]
@@ -387,7 +420,11 @@ def _edges(patch: np.ndarray) -> np.ndarray:
 
 
 def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tuple[np.ndarray, np.ndarray]:
-    """Returns colors in 0..1 (3, ...) where the rays of frame t hit the scene, and an ID for each edge-free patch."""
+    """Shades the points that the rays of frame `t` hit, with textures, diffuse light and shadows.
+
+    Returns colors in 0..1 of shape (3, ...), and an ID map for antialiasing that changes at the edges of surfaces,
+    floor tiles and shadows.
+    """
     origin, direction = rays(world, t, uv)
     point = along(origin, direction, hits.z.astype(np.float32))
     surface = hits.body * 6 + hits.face
@@ -395,18 +432,28 @@ def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tu
         np.take(table.T.astype(np.float32), surface, axis=-1)
         for table in (paint.colors, _normals(world, t), paint.stripes, paint.darker)
     )
+
     phase = (stripes * hits.local).sum(0)
     color *= 1 - darker * (8 * np.abs(phase - np.floor(phase) - 0.5) - 1.5).clip(0, 1)
-    odd = ((np.floor(point[0] / paint.tile_m) + np.floor(point[2] / paint.tile_m)) % 2 > 0) & (surface == FLOOR)
-    color[:, odd] *= np.float32(0.85)
+    is_dark_tile = ((np.floor(point[0] / paint.tile_m) + np.floor(point[2] / paint.tile_m)) % 2 > 0) & (
+        surface == FLOOR
+    )
+    color[:, is_dark_tile] *= np.float32(0.85)
+
+    # The table has normals only for the faces of boxes.
     for number, body in enumerate(world.bodies, 1):
-        if body.round and (on := hits.body == number).any():
-            normal[:, on] = (point[:, on] - body.stage_from_body[t, :3, 3:].astype(np.float32)) / body.half_m[0]
+        if body.round and (on_ball := hits.body == number).any():
+            normal[:, on_ball] = (point[:, on_ball] - body.stage_from_body[t, :3, 3:].astype(np.float32)) / body.half_m[
+                0
+            ]
+
     to_light = paint.light.astype(np.float32).reshape((3,) + (1,) * hits.z.ndim) - point
     facing = (normal * to_light).sum(0) / np.sqrt((to_light**2).sum(0))
-    dark = _in_shadow(world, t, point + np.float32(0.01) * normal, to_light) | (facing < 0)
-    facing[dark] = 0
-    return (color * (np.float32(0.62) + np.float32(0.42) * facing)).clip(0, 1), surface * 4 + odd * 2 + dark
+    is_shadowed = _in_shadow(world, t, point + np.float32(0.01) * normal, to_light) | (facing < 0)
+    facing[is_shadowed] = 0
+    return (color * (np.float32(0.62) + np.float32(0.42) * facing)).clip(
+        0, 1
+    ), surface * 4 + is_dark_tile * 2 + is_shadowed
 
 
 def _normals(world: World, t: int) -> np.ndarray:
@@ -418,7 +465,7 @@ def _normals(world: World, t: int) -> np.ndarray:
 
 
 def _in_shadow(world: World, t: int, point: np.ndarray, to_light: np.ndarray) -> np.ndarray:
-    """Whether a body is between the points and the lamp."""
+    """Marks the points that are in shadow in frame `t`, because an object lies between them and the lamp."""
     shaded = np.zeros(point.shape[1:], bool)
     for body in world.bodies:
         start, heading = to_body(body, t, point, to_light)

@@ -1,7 +1,7 @@
 """Rooms in which objects fall, roll, swing and bend, simulated and rendered with MuJoCo, with exact labels.
 
-`mujoco:100` is a hundred scenes, each generated from its number alone. MuJoCo renders depth and a body ID per pixel. On a
-rigid body, the pose gives a pixel's point at any other time. On cloth and jelly, the point keeps its barycentric
+`mujoco:100` is a hundred scenes, each generated from its number alone. MuJoCo renders depth and a body ID per pixel. On
+a rigid body, the pose gives a pixel's point at any other time. On cloth and jelly, the point keeps its barycentric
 coordinates in the triangle that the pixel's ray hits.
 """
 
@@ -30,12 +30,13 @@ _NO_SCREEN = "mujoco: cannot render without a display ({}): apt install libosmes
 _CACHED_FRAMES = 3
 """Rendered labels are kept for this many frames, because flow between neighbors needs them again."""
 _ON_FACE, _NEAR_FACE = 1e-4, 0.3
-"""Barycentric tolerances for a ray that misses a triangle: for rounding, and for edge pixels that the OpenGL driver draws."""
+"""Barycentric tolerances for a ray that misses a triangle: for rounding, and for edge pixels that the OpenGL driver
+draws."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Surfaces:
-    """The surfaces that the pixels of one frame show."""
+    """The G-buffer of a MuJoCo frame: each pixel's depth, and the rigid shape or soft-body triangle that it shows."""
 
     z: Float32[np.ndarray, "H W"]
     """Depth; 0 for the far background."""
@@ -85,7 +86,7 @@ class Mujoco(Choice):
 
 
 class MujocoRgb(Mujoco):
-    """Generates the same scenes without labels, so that estimated labels can be compared with the ground truth."""
+    """Generates the MuJoCo scenes without labels, so that estimated labels can be compared with the ground truth."""
 
     kind: Literal["mujoco_rgb"] = "mujoco_rgb"  # pyright: ignore[reportIncompatibleVariableOverride]
     about: ClassVar[About] = replace(
@@ -99,23 +100,27 @@ class MujocoRgb(Mujoco):
 
 
 class _Scene(Scene):
+    """A random MuJoCo scene, which is simulated when it is opened. Frames and labels are rendered on demand."""
+
     def __init__(self, uri: str, config: Mujoco) -> None:
         self._mujoco = import_mujoco()
         self._config = config
         rng = np.random.default_rng(int(uri.removeprefix(_PREFIX)))
         focal = config.width * rng.uniform(0.75, 1.2)
         self._k = np.array([focal, focal, config.width / 2, config.height / 2])
-        text, textures = _room(rng, self._k, config)
-        self._model = self._mujoco.MjModel.from_xml_string(text, assets=textures)
+        mjcf, textures = _room(rng, self._k, config)
+        self._model = self._mujoco.MjModel.from_xml_string(mjcf, assets=textures)
         self._data = self._mujoco.MjData(self._model)
         self._world_from_cam = _camera_path(rng, config.frames, config.fps)
         self._options = self._mujoco.MjvOption()
         self._options.flags[self._mujoco.mjtVisFlag.mjVIS_FLEXSKIN] = True
-        rigid = (self._mujoco.mjtJoint.mjJNT_FREE, self._mujoco.mjtJoint.mjJNT_HINGE)
-        moves = np.isin(self._model.jnt_type[self._model.dof_jntid], rigid)
-        start = np.where(moves, rng.normal(0, 1.5, self._model.nv), 0)
-        if not any(self._simulate(start, steps) for steps in STEPS_PER_FRAME):
+
+        rigid_joints = (self._mujoco.mjtJoint.mjJNT_FREE, self._mujoco.mjtJoint.mjJNT_HINGE)
+        is_rigid_dof = np.isin(self._model.jnt_type[self._model.dof_jntid], rigid_joints)
+        initial_velocities = np.where(is_rigid_dof, rng.normal(0, 1.5, self._model.nv), 0)
+        if not any(self._simulate(initial_velocities, steps) for steps in STEPS_PER_FRAME):
             raise InputError(f"{uri}: its simulation is unstable; exclude this scene number")
+
         self.first_soft = int(self._model.nbody)
         """Instances with this ID or a higher one are deformable."""
         self._renderers: dict[int, Any] = {}
@@ -129,15 +134,19 @@ class _Scene(Scene):
             shots=(np.arange(config.frames),),
         )
 
-    def _simulate(self, start: Float64[np.ndarray, " V"], steps: int) -> bool:
-        """Simulates the whole scene with `steps` steps per frame. Returns False if it becomes unstable."""
+    def _simulate(self, initial_velocities: Float64[np.ndarray, " V"], steps: int) -> bool:
+        """Runs the physics with `steps` steps per frame, and stores every frame's object poses and soft-body meshes.
+
+        Returns False if the simulation becomes unstable.
+        """
         mj = self._mujoco
         model = self._model
         data = self._data
         mj.mj_resetData(model, data)
         model.opt.timestep = 1 / (self._config.fps * steps)
-        data.qvel[:] = start
-        drawn = mj.MjvScene(model, maxgeom=1000)
+        data.qvel[:] = initial_velocities
+        visual_scene = mj.MjvScene(model, maxgeom=1000)
+
         states = []
         positions = []
         rotations = []
@@ -147,21 +156,23 @@ class _Scene(Scene):
             states.append(data.qpos.copy())
             positions.append(data.geom_xpos.copy())
             rotations.append(data.geom_xmat.reshape(-1, 3, 3).copy())
-            mj.mjv_updateScene(model, data, self._options, None, mj.MjvCamera(), mj.mjtCatBit.mjCAT_ALL, drawn)
-            corners.append(_soft_triangles(drawn))
+            mj.mjv_updateScene(model, data, self._options, None, mj.MjvCamera(), mj.mjtCatBit.mjCAT_ALL, visual_scene)
+            corners.append(_soft_triangles(visual_scene))
             for _ in range(steps):
                 mj.mj_step(model, data)
             if any(warning.number for warning in data.warning):
                 return False
+
         self._states: list[np.ndarray] = states
         self._positions: Float64[np.ndarray, "T G 3"] = np.stack(positions)
         self._rotations: Float64[np.ndarray, "T G 3 3"] = np.stack(rotations)
         self._corners: Float32[np.ndarray, "T F 3 3"] = np.stack(corners)
-        self._owners: Int64[np.ndarray, " F"] = np.repeat(np.arange(model.nflex), drawn.flexfaceused)
+        self._owners: Int64[np.ndarray, " F"] = np.repeat(np.arange(model.nflex), visual_scene.flexfaceused)
         """Index of the deformable object that each triangle belongs to."""
         return True
 
     def frame(self, number: int) -> Frame:
+        """Renders an antialiased frame, with its depth, instance IDs and camera if ground truth is enabled."""
         import cv2
 
         self._pose(number)
@@ -179,13 +190,13 @@ class _Scene(Scene):
         )
 
     def _instances(self, surfaces: _Surfaces) -> Int32[np.ndarray, "H W"]:
-        """Returns instance IDs: the root body of a rigid shape's kinematic tree. Deformable objects come after all bodies."""
+        """Returns instance IDs: the root body of each rigid shape. Deformable objects are numbered after all bodies."""
         roots = self._model.body_rootid[self._model.geom_bodyid[np.maximum(surfaces.geoms, 0)]]
         rigid = np.where(surfaces.geoms >= 0, roots, 0)
         return np.where(surfaces.soft >= 0, self.first_soft + surfaces.soft, rigid).astype(np.int32)
 
     def flow(self, start: int, end: int) -> Field | None:
-        """Returns the flow to each point's position at `end`, whether or not it is occluded there."""
+        """Computes the exact optical flow from frame `start` to frame `end`, also for points that become occluded."""
         if not self._config.truth:
             return None
         z = self._find_surfaces(start).z
@@ -196,6 +207,7 @@ class _Scene(Scene):
         return Field.masked(uv_end - uv_start, valid)
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
+        """Computes each pixel's exact 3-D displacement from frame `start` to frame `end`, in world coordinates."""
         if not self._config.truth:
             return None
         surfaces = self._find_surfaces(start)
@@ -208,16 +220,23 @@ class _Scene(Scene):
         return "objects fall, roll, swing and bend in a room"
 
     def _world_points(self, start: int, end: int) -> tuple[Float64[np.ndarray, "H W 3"], Float64[np.ndarray, "H W 3"]]:
-        """Returns the points seen at `start`, at both times. They move with their rigid shape or with their triangle."""
+        """Returns the world point of each pixel of frame `start`, and the position of the same point in frame `end`."""
         surfaces = self._find_surfaces(start)
         p_start = poses.transform(self._world_from_cam[start], poses.unproject(surfaces.z, self._k))
-        g = np.maximum(surfaces.geoms, 0)
+
+        # A point on a rigid shape moves with that shape's pose.
+        geoms = np.maximum(surfaces.geoms, 0)
         rotation = self._rotations[end] @ self._rotations[start].transpose(0, 2, 1)
-        p_end = self._positions[end][g] + (rotation[g] @ (p_start - self._positions[start][g])[..., None])[..., 0]
-        on = surfaces.faces >= 0
+        p_end = (
+            self._positions[end][geoms]
+            + (rotation[geoms] @ (p_start - self._positions[start][geoms])[..., None])[..., 0]
+        )
+
+        # A point on a deformable object keeps its barycentric coordinates in its triangle.
+        is_soft = surfaces.faces >= 0
         for points, number in ((p_start, start), (p_end, end)):
-            corners = self._corners[number][surfaces.faces[on]].astype(np.float64)
-            points[on] = np.einsum("nk,nkc->nc", surfaces.weights[on], corners)
+            corners = self._corners[number][surfaces.faces[is_soft]].astype(np.float64)
+            points[is_soft] = np.einsum("nk,nkc->nc", surfaces.weights[is_soft], corners)
         return p_start, p_end
 
     def _pose(self, number: int) -> None:
@@ -238,22 +257,25 @@ class _Scene(Scene):
         return self._surfaces[number]
 
     def _render_surfaces(self, number: int) -> _Surfaces:
+        """Renders a frame's depth, and finds the rigid shape or soft-body triangle that each pixel shows."""
         self._pose(number)
         z, ids, kinds = self.render_labels()
         geoms = np.where(kinds == int(self._mujoco.mjtObj.mjOBJ_GEOM), ids, -1)
         soft = np.where(kinds == int(self._mujoco.mjtObj.mjOBJ_FLEX), ids, -1)
         z = np.where(((geoms >= 0) | (soft >= 0)) & (z < FAR_M), z, 0).astype(np.float32)
+
+        # MuJoCo renders only object IDs, so the triangles are found by ray casting.
         faces = np.full(z.shape, -1)
         weights = np.zeros((*z.shape, 3), np.float32)
         cam_from_world = poses.inverse(self._world_from_cam[number])
         for flex in np.unique(soft[soft >= 0]):
             triangles = np.flatnonzero(self._owners == flex)
             p_cam = poses.transform(cam_from_world, self._corners[number][triangles].astype(np.float64))
-            hit, corners, depth = intersect(p_cam, self._k, soft == flex)
-            on = hit >= 0
-            faces[on] = triangles[hit[on]]
-            weights[on] = corners[on]
-            z[on] = depth[on]
+            hit_faces, barycentric, depth = intersect(p_cam, self._k, soft == flex)
+            is_hit = hit_faces >= 0
+            faces[is_hit] = triangles[hit_faces[is_hit]]
+            weights[is_hit] = barycentric[is_hit]
+            z[is_hit] = depth[is_hit]
         z[(soft >= 0) & (faces < 0)] = 0
         return _Surfaces(z=z, geoms=geoms, soft=soft, faces=faces, weights=weights)
 
@@ -274,6 +296,7 @@ class _Scene(Scene):
         return renderer.render()
 
     def _renderer(self, samples: int) -> Any:
+        """Returns a cached MuJoCo renderer at `samples` times the frame size. Raises InputError if OpenGL fails."""
         if samples not in self._renderers:
             height, width = samples * self._config.height, samples * self._config.width
             try:
@@ -291,10 +314,12 @@ def import_mujoco() -> Any:
         raise InputError(
             "The package mujoco is not installed, but is needed to generate these scenes. Run `pip install mujoco`."
         )
+
     try:
         import mujoco
     except (AttributeError, ImportError, OSError, RuntimeError) as error:
         raise InputError(_NO_SCREEN.format(" ".join(str(error).split()))) from None
+
     untyped: Any = mujoco  # its stubs are incomplete
     # MuJoCo would write warnings to a file in the current folder; `_simulate` checks for them instead
     untyped.set_mju_user_warning(lambda warning: None)
@@ -311,52 +336,65 @@ def _soft_triangles(drawn: Any) -> Float32[np.ndarray, "F 3 3"]:
 def intersect(
     p_cam: Float64[np.ndarray, "F 3 3"], k: Float64[np.ndarray, " 4"], where: Bool[np.ndarray, "H W"]
 ) -> tuple[Int64[np.ndarray, "H W"], Float64[np.ndarray, "H W 3"], Float64[np.ndarray, "H W"]]:
-    """Returns the nearest triangle that each pixel's ray hits (or -1), the barycentric coordinates of the hit, and its z.
+    """Casts the rays of the pixels in the mask `where` against camera-space triangles, given the intrinsics `k`.
 
-    With the vertices of a triangle as columns of M, a ray r hits its plane at z r = M w, so w = z M⁻¹ r, where w sums to 1.
+    Returns the index of the nearest triangle that each ray hits (or -1), the hit's barycentric coordinates, and its
+    depth. With the vertices of a triangle as columns of M, a ray r hits its plane at z r = M w, so w = z M⁻¹ r, where w
+    sums to 1.
     """
     rays = poses.unproject(np.ones(where.shape, np.float32), k)
     uv = p_cam[..., :2] / np.maximum(p_cam[..., 2:], 1e-6) * k[:2] + k[2:]
-    good = (p_cam[..., 2].min(1) > 1e-2) & (np.abs(np.linalg.det(p_cam)) > 1e-12)
-    inverse = np.linalg.inv(np.where(good[:, None, None], p_cam, np.eye(3)).transpose(0, 2, 1))
+    usable = (p_cam[..., 2].min(1) > 1e-2) & (np.abs(np.linalg.det(p_cam)) > 1e-12)
+    inverse = np.linalg.inv(np.where(usable[:, None, None], p_cam, np.eye(3)).transpose(0, 2, 1))
+
+    # Each triangle is tested only within its bounding box in the image.
     low = np.maximum(np.floor(uv.min(1) - 1), 0).astype(int)
     high = np.minimum(np.ceil(uv.max(1) + 1), (where.shape[1], where.shape[0])).astype(int)
+
     faces = np.full(where.shape, -1)
     weights = np.zeros((*where.shape, 3))
     nearest = np.full(where.shape, np.inf)
+
+    # Rays that miss every triangle are tried again with a larger tolerance.
     for slack in (_ON_FACE, _NEAR_FACE):
         missing = where & (faces < 0)
         if not missing.any():
             break
-        for f in np.flatnonzero(good & (high > low).all(1)):
-            box = slice(low[f, 1], high[f, 1]), slice(low[f, 0], high[f, 0])
+        for face in np.flatnonzero(usable & (high > low).all(1)):
+            box = slice(low[face, 1], high[face, 1]), slice(low[face, 0], high[face, 0])
             if not (wanted := missing[box]).any():
                 continue
-            w = rays[box] @ inverse[f].T
+            w = rays[box] @ inverse[face].T
             total = w.sum(-1)
             hit = wanted & (total > 0) & (w.min(-1) >= -slack * total) & (total * nearest[box] > 1)
-            faces[box][hit] = f
+            faces[box][hit] = face
             nearest[box][hit] = 1 / total[hit]
             weights[box][hit] = w[hit] / total[hit][:, None]
     return faces, weights, np.where(faces >= 0, nearest, 0)
 
 
 def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[np.ndarray, "T 4 4"]:
-    """world_from_cam of every frame, looking at the middle of the room; MuJoCo's z is up."""
+    """Samples a lateral, orbiting, dolly, handheld or static camera that looks towards the middle of the room.
+
+    Returns the camera-to-world pose of every frame. MuJoCo's z axis points up.
+    """
     kind = CAMERAS[rng.integers(len(CAMERAS))]
     t = np.arange(frames) / fps - frames / fps / 2
     azimuth = rng.uniform(-np.pi, np.pi)
     distance = rng.uniform(3.0, 4.2)
     height = rng.uniform(0.9, 2.2)
     speed = rng.choice([-1, 1]) * rng.uniform(0.08, 0.25)
+
     angle = azimuth + (speed * t if kind == "orbit" else 0 * t)
     radius = distance - (abs(speed) * t if kind == "dolly" else 0 * t)
     side = speed * 1.5 * t if kind == "lateral" else 0 * t
     wobble = _wobble(rng, t) * (0.12 if kind == "handheld" else 0.0)
-    out = np.stack((np.cos(angle), np.sin(angle)), 1)
+
+    outward = np.stack((np.cos(angle), np.sin(angle)), 1)
     across = np.stack((-np.sin(angle), np.cos(angle)), 1)
     position = (
-        np.concatenate((radius[:, None] * out + side[:, None] * across, np.full((frames, 1), height)), axis=1) + wobble
+        np.concatenate((radius[:, None] * outward + side[:, None] * across, np.full((frames, 1), height)), axis=1)
+        + wobble
     )
     aim = np.concatenate((side[:, None] * across, np.full((frames, 1), 0.7)), axis=1) + 0.5 * wobble[:, [1, 2, 0]]
     return np.stack([look_at(p, a) for p, a in zip(position, aim)])
@@ -380,7 +418,10 @@ def look_at(position: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"])
 
 
 def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco) -> tuple[str, dict[str, bytes]]:
-    """MJCF of a textured, lit room with furniture, free bodies and swinging arms; and its textures."""
+    """Samples a room with furniture, falling objects, pendulums, a cloth and soft bodies.
+
+    Returns its MuJoCo XML (MJCF), and its PNG textures by file name. `k` holds the camera's intrinsics.
+    """
     names = [f"t{i}" for i in range(8)]
     textures = {f"{name}.png": (_pattern if config.patterned else _texture)(rng) for name in names}
     assets = "".join(
@@ -388,26 +429,29 @@ def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco
         f'<material name="{n}" texture="{n}" texrepeat="{r} {r}" texuniform="true" specular="{s:.2f}" shininess=".4"/>'
         for n, r, s in zip(names, rng.integers(1, 3, 8), rng.uniform(0, 0.6, 8))
     )
+
     size = 5.5
     walls = "".join(
         f'<geom type="plane" size="{size} {size} .1" pos="{-x * size} {-y * size} 0" zaxis="{x} {y} 0" material="{names[i]}"/>'
         for i, (x, y) in enumerate([(1, 0), (-1, 0), (0, 1), (0, -1)])
     )
-    bright = (0.9, 0.15, 0.15) if config.patterned else (0.5, 0.5, 0.5)
+    brightness = (0.9, 0.15, 0.15) if config.patterned else (0.5, 0.5, 0.5)
     lights = "".join(
         f'<light pos="{x:.2f} {y:.2f} 4.5" dir="0 0 -1" diffuse="{b} {b} {b}" cutoff="80" castshadow="{str(i == 0).lower()}"/>'
-        for i, (b, (x, y)) in enumerate(zip(bright, rng.uniform(-2.5, 2.5, (3, 2))))
+        for i, (b, (x, y)) in enumerate(zip(brightness, rng.uniform(-2.5, 2.5, (3, 2))))
     )
+
     bodies = "".join(_static_box(rng, names) for _ in range(rng.integers(2, 5)))
     bodies += "".join(_free(rng, names) for _ in range(rng.integers(5, 11)))
     bodies += "".join(_arm(rng, names) for _ in range(rng.integers(1, 3)))
     bodies += _cloth(rng, names, hangs=bool(rng.random() < 0.6))
     bodies += "".join(_jelly(rng, names, i) for i in range(rng.integers(1, 3)))
+
     fovy = 2 * np.degrees(np.arctan(config.height / 2 / k[1]))
-    big = f'offwidth="{config.width * config.supersampling}" offheight="{config.height * config.supersampling}"'
+    buffer_size = f'offwidth="{config.width * config.supersampling}" offheight="{config.height * config.supersampling}"'
     return (
         f'<mujoco><option solver="CG" tolerance="1e-6"/>'
-        f'<visual><quality offsamples="0" shadowsize="2048"/><global {big}/><map znear=".01" zfar="50"/>'
+        f'<visual><quality offsamples="0" shadowsize="2048"/><global {buffer_size}/><map znear=".01" zfar="50"/>'
         f'<headlight ambient=".35 .35 .35" diffuse=".2 .2 .2"/></visual><statistic extent="1"/><asset>{assets}</asset><worldbody>'
         f'<geom type="plane" size="{size} {size} .1" material="{names[4]}"/>{walls}{lights}{bodies}'
         f'<body mocap="true"><camera name="eye" fovy="{fovy:.10f}"/></body></worldbody></mujoco>'
@@ -415,7 +459,7 @@ def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco
 
 
 def _texture(rng: np.random.Generator) -> bytes:
-    """Colored noise of many sizes, as PNG."""
+    """Samples a texture of multi-scale colored noise, and returns it as PNG bytes."""
     import cv2
 
     image = np.full((TEXELS, TEXELS, 3), 128.0) + rng.uniform(-60, 60, 3)
@@ -426,7 +470,7 @@ def _texture(rng: np.random.Generator) -> bytes:
 
 
 def _pattern(rng: np.random.Generator) -> bytes:
-    """Bricks, tiles, checks or stripes, two to five in a row, nearly identical."""
+    """Samples a repetitive texture of bricks, tiles, checks or stripes, and returns it as PNG bytes."""
     import cv2
 
     cells = int(rng.integers(2, 6))
@@ -439,6 +483,7 @@ def _pattern(rng: np.random.Generator) -> bytes:
         line = np.minimum(u % 1, v % 1 / (2 if kind == "bricks" else 1)) < 0.08
     else:
         line = (np.floor(2 * u) + (np.floor(2 * v) if kind == "checks" else 0)) % 2 > 0
+
     colors = 128 + rng.uniform(-60, 60, (2, 1)) + rng.uniform(-30, 30, (2, 3))
     grain = cv2.resize(rng.normal(0, 4, (32, 32)), (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC)
     return png(np.where(line[..., None], *colors) + grain[..., None])
@@ -475,7 +520,7 @@ def _static_box(rng: np.random.Generator, names: list[str]) -> str:
 
 
 def _free(rng: np.random.Generator, names: list[str]) -> str:
-    """A body that falls, rolls and bumps."""
+    """Returns the MuJoCo XML of a random rigid object that starts in the air, and then falls, rolls and collides."""
     x, y = _floor_position(rng, 1.5)
     z = rng.uniform(0.6, 2.4)
     euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
@@ -486,27 +531,28 @@ def _free(rng: np.random.Generator, names: list[str]) -> str:
 
 
 def _arm(rng: np.random.Generator, names: list[str]) -> str:
-    """Two or three links that swing from above."""
+    """Returns the MuJoCo XML of a random pendulum with two or three hinged links."""
     x, y = _floor_position(rng, 1.3)
     text = ""
-    ends = ""
-    before = 0.0
+    closing_tags = ""
+    previous_length = 0.0
+
     for link in range(rng.integers(2, 4)):
         length = rng.uniform(0.3, 0.5)
-        thick = rng.uniform(0.07, 0.12)
-        where = f"{x:.3f} {y:.3f} {rng.uniform(1.7, 2.3):.3f}" if link == 0 else f"0 0 {-before:.3f}"
+        radius = rng.uniform(0.07, 0.12)
+        position = f"{x:.3f} {y:.3f} {rng.uniform(1.7, 2.3):.3f}" if link == 0 else f"0 0 {-previous_length:.3f}"
         axis = "1 0 0" if rng.random() < 0.5 else "0 1 0"
         text += (
-            f'<body pos="{where}"><joint type="hinge" axis="{axis}" damping=".02"/>'
-            f'<geom type="capsule" fromto="0 0 0 0 0 {-length:.3f}" size="{thick:.3f}" material="{rng.choice(names)}"/>'
+            f'<body pos="{position}"><joint type="hinge" axis="{axis}" damping=".02"/>'
+            f'<geom type="capsule" fromto="0 0 0 0 0 {-length:.3f}" size="{radius:.3f}" material="{rng.choice(names)}"/>'
         )
-        ends = ends + "</body>"
-        before = length
-    return text + ends
+        closing_tags = closing_tags + "</body>"
+        previous_length = length
+    return text + closing_tags
 
 
 def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
-    """Returns a flag that hangs by one edge and swings, or a cloth that falls onto the objects below."""
+    """Returns the MuJoCo XML of a random cloth, which either `hangs` by one edge or falls onto the objects below."""
     count = int(rng.integers(10, 14))
     x, y = _floor_position(rng, 1.0)
     spacing = rng.uniform(0.08, 0.11)
@@ -522,7 +568,7 @@ def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
 
 
 def _jelly(rng: np.random.Generator, names: list[str], number: int) -> str:
-    """A soft block or ball that falls, squashes and wobbles."""
+    """Returns the MuJoCo XML of a random soft block or ball that falls, squashes and wobbles."""
     x, y = _floor_position(rng, 1.5)
     side = rng.uniform(0.1, 0.16)
     euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))

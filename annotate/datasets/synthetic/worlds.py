@@ -1,8 +1,9 @@
-"""Ray-cast rooms, streets and open land with exact labels, whose motion a model must read because it cannot recall it.
+"""Ray-cast rooms, streets and open land with exact labels, whose motion is too varied for a model to memorize.
 
-`worlds:1000` is a thousand worlds, each generated from its number alone. Speeds, focal lengths and distances are drawn from wide,
-continuous ranges. Cameras stand, pan, drive, orbit or are carried; people, vehicles and loose objects move. The colors are plain:
-worlds are made for the decoder, which reads only depth and flow. The ground is the plane y = 0 of the stage.
+`worlds:1000` is a thousand worlds, each generated from its number alone. Speeds, focal lengths and distances are drawn
+from wide, continuous ranges. Cameras stand, pan, drive, orbit or are carried; people, vehicles and loose objects move.
+The colors are plain: worlds are made for the decoder, which reads only depth and flow. The ground is the plane y = 0 of
+the stage.
 """
 
 from dataclasses import dataclass, replace
@@ -29,7 +30,7 @@ Rng = np.random.Generator
 
 @dataclass(frozen=True, kw_only=True)
 class _Shot:
-    """The camera, and what it is pointed at."""
+    """The camera path, field of view and subject distance of a synthetic scene, used to place objects in view."""
 
     motion: str
     is_indoors: bool
@@ -44,33 +45,41 @@ class _Shot:
         return len(self.stage_from_cam)
 
     def sample_point(self, rng: Rng, z: float, reach: float) -> np.ndarray:
-        """A point at depth z in every frame's camera, as T 3 in the stage. With a `reach` of 1, it may lie anywhere in view."""
+        """Samples a point at depth `z` that moves with the camera, and returns its world position in each frame.
+
+        With a `reach` of 1, the point may lie anywhere in view.
+        """
         x, y = rng.uniform(-reach, reach, 2) * self.half_view * z
         return (self.stage_from_cam @ (x, y, z, 1))[:, :3]
 
 
 def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96) -> AnnotatedClip:
-    """Renders world `number` with exact metric labels of every kind."""
+    """Renders a clip of the random indoor or outdoor scene with the seed `number`, with exact metric labels."""
     world, caption = build(number, frames=frames, height=height, width=width)
     uv = centers(height, width).astype(np.float32)
     hits = [cast(world, t, uv) for t in range(frames)]
-    rgb = np.stack([_paint(world, one) for one in hits])
+    rgb = np.stack([_paint(world, frame_hits) for frame_hits in hits])
     source = f"worlds://{number:08d}"
     return annotated(world, hits, rgb, f"world-{number}", source, caption, dataset="worlds", sky_m=SKY_M)
 
 
 def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, str]:
-    """Builds the world and its caption. Speeds are drawn per frame, so a longer clip goes farther."""
+    """Samples the indoor or outdoor scene with the seed `number`, and returns its geometry and its caption.
+
+    Speeds are given per frame, so the camera and the objects travel farther in a longer clip.
+    """
     rng = np.random.default_rng((number, _STREAM))
     shot = _sample_shot(rng, frames, height / width)
     low, high = _sample_walls(rng, shot)
+
     bodies = _sample_clutter(rng, shot)
     if not shot.is_indoors:
         bodies += _sample_landscape(rng, shot)
-    fewest = 1 if shot.motion == "stands still" else 0
-    for instance in range(1, 1 + rng.choice((fewest, 1, 1, 1, 2, 3))):
+    min_objects = 1 if shot.motion == "stands still" else 0
+    for instance in range(1, 1 + rng.choice((min_objects, 1, 1, 1, 2, 3))):
         bodies += _sample_object(rng, shot, instance)
     bodies = [replace(body, color=tuple(rng.uniform(0.2, 0.95, 3))) for body in bodies if _spares_camera(body, shot)]
+
     focal = width / 2 / shot.half_view[0]
     world = World(
         low=low,
@@ -84,18 +93,22 @@ def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, 
 
 
 def _sample_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
+    """Samples the camera of a synthetic scene: indoors or outdoors, its path, subject distance and field of view."""
     motion = str(rng.choice(list(CAMERAS), p=list(CAMERAS.values())))
     is_driving = motion == "drives"
     is_indoors = rng.random() < (0.15 if is_driving else 0.5)
     distance_m = _spread(rng, 1.1, 6) if is_indoors else _spread(rng, 3, 20)
+
     eye_m = rng.uniform(0.7, 2)
     if not is_indoors and rng.random() < 0.2:  # from a pole or a window
         eye_m = distance_m * rng.uniform(0.2, 0.6)
     yaw_deg = rng.normal(0, 5 if is_driving else 35)
     pitch_deg = np.degrees(np.arctan2(rng.uniform(0.3, 1.6) - eye_m, distance_m)) + rng.normal(0, 4)
+
     positions, angles_deg = _sample_camera_motion(rng, motion, frames, yaw_deg)
     positions = positions * distance_m - (0, eye_m, 0)
     positions[:, 1] = np.minimum(positions[:, 1], -0.4)
+
     fov_deg = np.clip(rng.normal(57, 15), 25, 100)
     return _Shot(
         motion=motion,
@@ -107,43 +120,53 @@ def _sample_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
 
 
 def _sample_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) -> tuple[np.ndarray, np.ndarray]:
-    """The camera's positions, in units of the subject's distance, and the changes of its yaw, pitch and roll. Both are T 3."""
-    rest = np.zeros((frames, 3))
+    """Samples a camera trajectory for a kind of motion, such as "pans" or "drives".
+
+    Returns the positions in units of the subject's distance, and the changes of yaw, pitch and roll in degrees. Both
+    have the shape T 3.
+    """
+    zeros = np.zeros((frames, 3))
     if motion == "pans":
-        return rest, _wander(rng, frames, _spread(rng, 0.15, 3), 0.4) * (1, 0.35, 0.05)
+        return zeros, _wander(rng, frames, _spread(rng, 0.15, 3), 0.4) * (1, 0.35, 0.05)
+
     if motion == "is carried":
         shake_deg = rng.normal(0, _spread(rng, 0.01, 0.3), (frames, 3))
         angles_deg = _wander(rng, frames, _spread(rng, 0.15, 2.5), 0.8) * (1, 0.6, 0.35) + shake_deg
         return _wander(rng, frames, _spread(rng, 0.002, 0.03), 0.5) * (1, 0.4, 1), angles_deg
+
     if motion == "drives":
         speed = _spread(rng, 0.008, 0.09) * rng.choice((1, -1), p=(0.85, 0.15))
         positions = np.outer(np.arange(frames), (0, 0, speed)) + _wander(rng, frames, 0.05 * speed, 1)
         return positions, _wander(rng, frames, _spread(rng, 0.03, 1), 0.7) * (1, 0.25, 0.15)
+
     if motion == "orbits":
         angles_deg = _wander(rng, frames, _spread(rng, 0.3, 2.5), 0.3) * (1, 0.15, 0.1)
         heading = np.radians(yaw_deg + angles_deg[:, 0])
-        ahead = np.stack((np.sin(heading), rest[:, 1], np.cos(heading)), axis=1)
+        ahead = np.stack((np.sin(heading), zeros[:, 1], np.cos(heading)), axis=1)
         return (ahead[0] - ahead) * _spread(rng, 0.6, 2.5), angles_deg
-    return rest, rest
+    return zeros, zeros
 
 
 def _sample_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
-    """The two corners of the room. Outdoors there is only the ground, and perhaps a wall far ahead."""
+    """Samples a room that encloses the camera path, and returns its minimum and maximum corner.
+
+    Outdoors, the walls are out of sight, except for the ground and sometimes one wall ahead.
+    """
     positions = shot.stage_from_cam[:, :3, 3]
-    before = np.full(3, OPEN_M)
-    beyond = np.full(3, OPEN_M)
+    low_margin = np.full(3, OPEN_M)
+    high_margin = np.full(3, OPEN_M)
     if shot.is_indoors:
-        before = np.array((shot.distance_m * _spread(rng, 0.6, 2), rng.uniform(0.6, 3), shot.distance_m))
-        beyond = shot.distance_m * np.array((_spread(rng, 0.6, 2), 0, _spread(rng, 1.3, 3.5)))
+        low_margin = np.array((shot.distance_m * _spread(rng, 0.6, 2), rng.uniform(0.6, 3), shot.distance_m))
+        high_margin = shot.distance_m * np.array((_spread(rng, 0.6, 2), 0, _spread(rng, 1.3, 3.5)))
     elif rng.random() < 0.55:
-        beyond[2] = shot.distance_m * _spread(rng, 1.6, 8)
-    high = positions.max(0) + beyond
+        high_margin[2] = shot.distance_m * _spread(rng, 1.6, 8)
+    high = positions.max(0) + high_margin
     high[1] = 0
-    return positions.min(0) - before, high
+    return positions.min(0) - low_margin, high
 
 
 def _sample_clutter(rng: Rng, shot: _Shot) -> list[Body]:
-    """Static bodies of all sizes. Most stand on the ground."""
+    """Samples static boxes and ellipsoids of many sizes in and around the camera's view. Most stand on the ground."""
     bodies = []
     for _ in range(rng.integers(2, 12)):
         z = shot.distance_m * _spread(rng, 0.7, 2.5 if shot.is_indoors else 6)
@@ -160,7 +183,7 @@ def _sample_clutter(rng: Rng, shot: _Shot) -> list[Body]:
 
 
 def _sample_landscape(rng: Rng, shot: _Shot) -> list[Body]:
-    """Houses, trees and hills on both sides of a street."""
+    """Samples large static boxes and ellipsoids on both sides of a street, which stand for houses, trees and hills."""
     bodies = []
     for _ in range(rng.choice((0, 3, 6))):
         half_m = np.array((_spread(rng, 2, 6), _spread(rng, 1.5, 10), _spread(rng, 3, 12)))
@@ -171,7 +194,10 @@ def _sample_landscape(rng: Rng, shot: _Shot) -> list[Body]:
 
 
 def _sample_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
-    """The parts of a dynamic object. The camera may follow it, travel with it or meet it."""
+    """Samples a moving vehicle, person or tumbling object, and returns its rigid parts with the ID `instance`.
+
+    Its path may be tied to the camera's, as for traffic or for a subject that the camera follows.
+    """
     z = shot.distance_m * _spread(rng, 0.6, 1.4)
     in_view = shot.sample_point(rng, z, 0.65)
     path = _wander(rng, shot.frames, z * _spread(rng, 0.002, 0.025), rng.random())
@@ -179,8 +205,11 @@ def _sample_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
         path = 0.3 * path + shot.stage_from_cam[:, :3, 3] * rng.choice((rng.normal(1, 0.3), -1), p=(0.85, 0.15))
     elif shot.motion != "stands still" and instance == 1 and rng.random() < 0.45:
         path = 0.4 * path + in_view * rng.normal(1, 0.15)
+
+    # Shift the path so that it crosses the view in the middle frame.
     middle = shot.frames // 2
     path += in_view[middle] - path[middle]
+
     kind = rng.random()
     half_view_m = z * shot.half_view[0]
     if kind < 0.35 and half_view_m > 3:  # in a narrower view, it would hide the static scene
@@ -193,7 +222,7 @@ def _sample_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
 
 
 def _sample_person(rng: Rng, path: np.ndarray) -> list[Body]:
-    """A trunk, a head, and arms and legs that swing about their joints."""
+    """Samples a person who walks along `path`, as ellipsoids for the trunk, the head, and swinging arms and legs."""
     frames = len(path)
     scale = rng.uniform(0.7, 1.2)
     girth = rng.uniform(1, 1.9)
@@ -244,12 +273,12 @@ def _spares_camera(body: Body, shot: _Shot) -> bool:
 
 
 def _spread(rng: Rng, low: float, high: float) -> float:
-    """A number whose logarithm is uniform."""
+    """Samples a number between `low` and `high` whose logarithm is uniformly distributed."""
     return low * (high / low) ** rng.random()
 
 
 def _wander(rng: Rng, frames: int, speed: float, unsteadiness: float) -> np.ndarray:
-    """T 3: a smooth random path from 0. `speed` is the usual step on each axis, and it varies by the share `unsteadiness`."""
+    """Samples a smooth path (T 3) from 0. The typical step per axis is `speed`, varied by the share `unsteadiness`."""
     phases = np.outer(np.arange(frames), rng.uniform(0.1, 0.9, 3)) + rng.uniform(0, 2 * np.pi, 3)
     steps = speed * (rng.normal(size=3) + unsteadiness * rng.normal(size=3) * np.sin(phases))
     return steps.cumsum(0) - steps[0]
@@ -262,7 +291,7 @@ def _face_along(path: np.ndarray) -> np.ndarray:
 
 
 def _place(frames: int, positions: np.ndarray, angles_deg: np.ndarray | float = 0.0) -> np.ndarray:
-    """T 4 4: the poses of these positions and of yaw, pitch and roll. Each is given once, or for every frame."""
+    """Builds T 4 4 poses from positions and from yaw, pitch and roll. Each is given once, or for every frame."""
     yaw, pitch, roll = np.broadcast_to(angles_deg, (frames, 3)).T
     return poses(*np.broadcast_to(positions, (frames, 3)).T, yaw_deg=yaw, pitch_deg=pitch, roll_deg=roll)
 
