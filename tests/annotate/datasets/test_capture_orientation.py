@@ -23,7 +23,7 @@ MIRRORING_VALUES = (2, 4, 5, 7)
 
 
 def write_capture(folder: Path, values: Sequence[int], suffix: str = ".png", **camera: float) -> None:
-    """Writes the miniature capture, and tags its images with these orientations in turn."""
+    """Writes a tiny nerfstudio dataset, and tags its images with the EXIF orientations `values` in turn."""
     capture.write(folder)
     transforms = json.loads((folder / "transforms.json").read_text()) | camera
     for frame, value in zip(reversed(transforms["frames"]), cycle(values)):
@@ -59,7 +59,9 @@ def load_clip(folder: Path, **cut_options: bool) -> AnnotatedClip:
 @pytest.mark.parametrize(
     ("value", "suffix"), [*((value, ".png") for value in range(1, 10)), (6, ".jpg"), (8, ".webp"), (6, ".tif")]
 )
-def test_each_turned_pixel_keeps_its_color_and_its_point_in_the_world(value: int, suffix: str, tmp_path: Path) -> None:
+def test_exif_rotation_preserves_the_color_and_world_point_of_each_pixel(
+    value: int, suffix: str, tmp_path: Path
+) -> None:
     camera = {"fl_x": 70, "fl_y": 85, "cx": 0.4 * drawing.WIDTH, "cy": 0.55 * drawing.HEIGHT, "k1": 0.1, "p1": 0.02}
     write_capture(tmp_path / "stored", [1], suffix, **camera)
     write_capture(tmp_path / "tagged", [value], suffix, **camera)
@@ -74,7 +76,9 @@ def test_each_turned_pixel_keeps_its_color_and_its_point_in_the_world(value: int
 
 
 @pytest.mark.parametrize("stray_value", [1, 5, 8])
-def test_images_with_different_tags_share_one_size_and_one_world(stray_value: int, tmp_path: Path) -> None:
+def test_image_with_a_different_exif_orientation_gets_the_common_size_and_world_frame(
+    stray_value: int, tmp_path: Path
+) -> None:
     write_capture(tmp_path / "stored", [1])
     write_capture(tmp_path / "tagged", [6, 6, 6, 6, stray_value])
     stored = read_frame(tmp_path / "stored", 4)
@@ -85,20 +89,20 @@ def test_images_with_different_tags_share_one_size_and_one_world(stray_value: in
     np.testing.assert_allclose(stray.world_from_cam[:, 2:], stored.world_from_cam[:, 2:])
 
 
-def test_a_camera_that_was_calibrated_on_the_upright_image_is_not_turned(tmp_path: Path) -> None:
-    true = capture.write(tmp_path)
+def test_exif_rotation_skips_a_camera_that_was_calibrated_on_the_upright_image(tmp_path: Path) -> None:
+    truth = capture.write(tmp_path)
     exif = Image.Exif()
     exif[ORIENTATION_TAG] = 6
-    for number, rgb in enumerate(true.clip.rgb, 8):
+    for number, rgb in enumerate(truth.clip.rgb, 8):
         Image.fromarray(np.rot90(rgb)).save(tmp_path / f"rgb/{number}.png", exif=exif)
 
     clip = load_clip(tmp_path)
 
-    np.testing.assert_array_equal(clip.rgb, true.clip.rgb)
-    assert imported.point_error_mm(clip, true) < 1
+    np.testing.assert_array_equal(clip.rgb, truth.clip.rgb)
+    assert imported.point_error_mm(clip, truth) < 1
 
 
-def test_turning_changes_the_clip_id_so_that_old_labels_are_not_reused(tmp_path: Path) -> None:
+def test_exif_rotation_changes_the_clip_id_so_that_old_labels_are_not_reused(tmp_path: Path) -> None:
     write_capture(tmp_path, [1])
     stored = load_clip(tmp_path)
     write_capture(tmp_path, [3])
@@ -106,7 +110,7 @@ def test_turning_changes_the_clip_id_so_that_old_labels_are_not_reused(tmp_path:
     assert load_clip(tmp_path).id != stored.id
 
 
-def test_tags_are_ignored_if_upright_is_off(tmp_path: Path) -> None:
+def test_exif_orientation_is_ignored_if_the_upright_option_is_off(tmp_path: Path) -> None:
     write_capture(tmp_path, [1])
     stored = load_clip(tmp_path)
     write_capture(tmp_path, [6])
@@ -118,7 +122,7 @@ def test_tags_are_ignored_if_upright_is_off(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("swaps_axes", [False, True])
-def test_an_off_center_principal_point_stays_on_its_pixel(swaps_axes: bool) -> None:
+def test_rotating_a_frame_keeps_an_off_center_principal_point_on_its_pixel(swaps_axes: bool) -> None:
     rgb = np.zeros((6, 10, 3), np.uint8)
     rgb[1, 2] = 255
     frame = Frame(rgb=rgb, z=None, intrinsics=np.array((20, 20, 2.5, 1.5)), world_from_cam=np.eye(4))
@@ -126,4 +130,5 @@ def test_an_off_center_principal_point_stays_on_its_pixel(swaps_axes: bool) -> N
     turned = Orientation(swaps_axes=swaps_axes, flips_x=True, flips_y=True).turn_frame(frame)
 
     column, row = turned.intrinsics[2:].astype(int)
+
     assert turned.rgb[row, column].all()

@@ -42,6 +42,7 @@ def depth_with_wrong_patch() -> np.ndarray:
 
 @pytest.fixture(scope="module")
 def labeled() -> AnnotatedClip:
+    """Annotates a clip from imported labels: exact poses, depth with one wrong patch, and sky and object masks."""
     truth = render()
     ids = truth.motion.dynamic.astype(np.int32)
     ids[PARKED_CAR] = 2
@@ -54,6 +55,8 @@ def labeled() -> AnnotatedClip:
 
 @pytest.mark.slow
 class TestImportedLabels:
+    """Annotation keeps the labels that another tool estimated, and down-weights depth that is wrong."""
+
     def test_depth_and_cameras_keep_their_values(self, labeled):
         valid = labeled.depth.valid
 
@@ -87,7 +90,7 @@ class TestImportedLabels:
 
 
 @pytest.mark.slow
-def test_refining_corrects_the_depth_in_the_unit_of_the_cameras():
+def test_refining_imported_depth_improves_a_wrong_patch_and_keeps_the_cameras():
     truth = render()
 
     clip = labeling.label(imported(truth, z=depth_with_wrong_patch(), refine=True), until="alignment")
@@ -97,7 +100,7 @@ def test_refining_corrects_the_depth_in_the_unit_of_the_cameras():
 
 
 @pytest.mark.slow
-def test_depth_that_an_annotator_estimates_with_its_cameras_gets_a_confidence():
+def test_depth_estimated_jointly_with_cameras_gets_a_confidence_map():
     truth = scene.tiny()
     depth = RawDepth(z=truth.depth.z, valid=truth.depth.valid, metric=False, in_unit_of_cameras=True, source="vipe")
 
@@ -108,7 +111,7 @@ def test_depth_that_an_annotator_estimates_with_its_cameras_gets_a_confidence():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scale_source", SCALE_SOURCES)
-def test_a_stored_clip_keeps_the_scale_source_of_its_file(scale_source):
+def test_origin_of_an_imported_metric_scale_survives_shard_encoding(scale_source):
     truth = scene.tiny(frames=5)
     clip = labeling.label(imported(truth, z=truth.depth.z, scale_source=scale_source))
 
@@ -119,7 +122,7 @@ def test_a_stored_clip_keeps_the_scale_source_of_its_file(scale_source):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "is_poor_fit"), [("static", False), ("lateral", True)])
-def test_poses_of_a_fixed_camera_are_a_poor_fit_if_the_camera_moves(kind, is_poor_fit):
+def test_constant_imported_poses_are_flagged_as_a_poor_fit_if_the_camera_moves(kind, is_poor_fit):
     clip = labeling.label(imported(render(kind), np.tile(np.eye(4), (13, 1, 1))), until="camera_flags")
 
     assert ("poor_fit" in clip.cameras.flags) == is_poor_fit
@@ -128,18 +131,20 @@ def test_poses_of_a_fixed_camera_are_a_poor_fit_if_the_camera_moves(kind, is_poo
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lateral", "pure_rotation"])
 @pytest.mark.parametrize("file_from_first", [np.eye(4), FILE_FROM_FIRST])
-def test_poses_are_refused_only_if_they_are_inverted(kind, file_from_first):
+def test_import_accepts_correct_poses_and_rejects_inverted_poses(kind, file_from_first):
     truth = render(kind)
     file_poses = file_from_first @ truth.cameras.world_from_cam
 
     imported(truth, file_poses)
+
     with pytest.raises(InputError, match=r"walk\.npz: the poses seem to be inverted"):
         imported(truth, poses.inverse(file_poses), z=truth.depth.z)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("drift", [-1e-5, 1e-5])
-def test_a_passing_train_does_not_make_the_drift_of_a_fixed_camera_seem_inverted(drift):
+def test_inverted_pose_check_accepts_a_fixed_camera_with_a_large_passing_object(drift):
+    """The lower half of the image slides like a train, which a tiny drift of the poses could explain as parallax."""
     truth = render("static")
     rgb = truth.rgb.copy()
     world_from_cam = truth.cameras.world_from_cam.copy()
@@ -150,7 +155,7 @@ def test_a_passing_train_does_not_make_the_drift_of_a_fixed_camera_seem_inverted
     assert imported(truth.with_(rgb=rgb), world_from_cam).cameras is not None
 
 
-def test_poses_of_frames_without_texture_are_not_refused():
+def test_inverted_pose_check_accepts_frames_without_texture():
     truth = scene.tiny()
 
     assert imported(truth.with_(rgb=np.zeros_like(truth.rgb))).cameras is not None
@@ -177,4 +182,5 @@ def test_depth_that_jumps_in_one_frame_of_a_fixed_camera_gets_a_low_confidence()
     clip = labeling.label(imported(truth, z=z), until="alignment")
 
     confidence = clip.depth.confidence[WRONG_PATCH].mean((1, 2))
+
     assert confidence[1] < 0.75 * confidence[-1]

@@ -28,65 +28,77 @@ def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128,
     return SpatialVID(**options).complete(clip, spans[0].video)
 
 
-def test_a_video_gets_its_cameras_depth_and_masks(tmp_path: Path) -> None:
+def test_spatialvid_video_is_imported_with_its_cameras_depth_masks_caption_and_scores(tmp_path: Path) -> None:
     (uri,) = SpatialVID().scenes(str((miniature.write(tmp_path)).parents[2]))
     clip = _clip(uri, 30.0, drawing.FRAMES)
-    true = drawing.true(height=96, width=128)
-    error = np.linalg.norm(clip.pointmap() - true.clip.pointmap(), axis=-1)
+    truth = drawing.true(height=96, width=128)
+    error = np.linalg.norm(clip.pointmap() - truth.clip.pointmap(), axis=-1)
+
     assert clip.depth.valid.all()
     assert error.max() < 0.0055, "half floats of 1 / z"
-    assert np.abs(clip.cameras.world_from_cam - true.clip.cameras.world_from_cam).max() < 1e-5
-    np.testing.assert_array_equal(clip.motion.dynamic, true.clip.motion.dynamic)
+    assert np.abs(clip.cameras.world_from_cam - truth.clip.cameras.world_from_cam).max() < 1e-5
+    np.testing.assert_array_equal(clip.motion.dynamic, truth.clip.motion.dynamic)
     assert not clip.cameras.metric
+
     note = SpatialVID().describe(uri)
     assert note.caption == "a box sways in a room"
     assert note.scores == {"spatialvid_motion": 3.5, "spatialvid_aesthetic": 4.25, "spatialvid_move_dist": 0.1}
 
 
-def test_depth_of_another_size_is_aligned_with_the_image(tmp_path: Path) -> None:
+def test_spatialvid_depth_at_half_resolution_stays_aligned_with_the_image(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, depth_size=2))
-    true = drawing.true(height=96, width=128)
+    truth = drawing.true(height=96, width=128)
     clip = _clip(uri, 30.0, drawing.FRAMES, 48, 64)
     small = drawing.true()
+
     np.testing.assert_allclose(clip.cameras.intrinsics, small.clip.cameras.intrinsics)
     # every second value of the large depth, drawn for pixels of twice the size
-    np.testing.assert_allclose(clip.depth.z, true.z[:, ::2, ::2], rtol=1e-3)
+    np.testing.assert_allclose(clip.depth.z, truth.z[:, ::2, ::2], rtol=1e-3)
 
 
 @pytest.mark.slow
-def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> None:
+def test_spatialvid_interpolates_cameras_but_not_depth_or_masks_between_annotated_frames(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, every=6))
-    true = drawing.true(frames=25, height=96, width=128).clip
+    truth = drawing.true(frames=25, height=96, width=128).clip
+
     with pytest.warns(UnreadInput, match="between the annotated ones .* the depth and masks are estimated"):
         clip = _clip(uri, 30.0, 25)
     assert clip.depth is None, "most frames have none of their own"
     assert clip.motion is None
-    error = np.abs(clip.cameras.world_from_cam - true.cameras.world_from_cam)
+
+    error = np.abs(clip.cameras.world_from_cam - truth.cameras.world_from_cam)
     assert error[::6].max() < 1e-9
     assert 0 < error.max() < 3e-3
-    at_five = _clip(uri, 5.0, 5)
-    assert at_five.frames.tolist() == [0, 6, 12, 18, 24]
-    assert at_five.depth is not None
-    assert at_five.motion is not None
+
+    clip_at_5_fps = _clip(uri, 5.0, 5)
+    assert clip_at_5_fps.frames.tolist() == [0, 6, 12, 18, 24]
+    assert clip_at_5_fps.depth is not None
+    assert clip_at_5_fps.motion is not None
 
 
 @pytest.mark.parametrize(("name", "label"), [("poses.npy", "cameras"), ("*.zip", "depth"), ("dyn_masks.npz", "motion")])
-def test_a_missing_file_of_labels_is_reported(tmp_path: Path, name: str, label: str) -> None:
+def test_spatialvid_warns_about_a_missing_label_file(tmp_path: Path, name: str, label: str) -> None:
     uri = str(miniature.write(tmp_path))
     next(tmp_path.rglob(name)).unlink()
+
     with pytest.warns(UnreadInput, match=f"videos without a {name.removeprefix('*.')}"):
         assert getattr(_clip(uri, 30.0, drawing.FRAMES), label) is None
 
 
 @pytest.mark.slow
-def test_without_indexes_the_frame_rate_says_which_frames_have_poses(tmp_path: Path) -> None:
+def test_spatialvid_infers_the_annotated_frames_from_the_frame_rate_if_indexes_txt_is_missing(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, every=6))
     indexes = next(tmp_path.rglob("indexes.txt"))
     indexes.write_text("# total 5 indexes\n" + indexes.read_text())
     listed = _clip(uri, 5.0, 5)
+
     indexes.unlink()
+
     clip = _clip(uri, 5.0, 5)
+
     np.testing.assert_array_equal(clip.pointmap(), listed.pointmap())
+
+    # Too many poses for the frame rate cause a warning, and too few an error.
     with pytest.warns(UnreadInput, match="end before their poses"):
         faster = SpatialVID().complete(clip.with_(frames=11 * np.arange(5)), replace(video.probe(uri), fps=59.94))
     np.testing.assert_allclose(faster.pointmap(), listed.pointmap(), atol=1e-6)
@@ -94,9 +106,10 @@ def test_without_indexes_the_frame_rate_says_which_frames_have_poses(tmp_path: P
         SpatialVID().complete(clip, replace(video.probe(uri), fps=15.0))
 
 
-def test_a_clip_beyond_the_annotated_frames_is_reported(tmp_path: Path) -> None:
+def test_spatialvid_warns_about_a_clip_beyond_the_annotated_frames(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path))
     next(tmp_path.rglob("indexes.txt")).write_text("".join(f"{k} {k + 1}\n" for k in range(drawing.FRAMES)))
+
     with pytest.warns(UnreadInput, match="reach beyond the annotated frames"):
         assert _clip(uri, 30.0, drawing.FRAMES).cameras is None
 
@@ -107,8 +120,8 @@ def test_an_unreadable_depth_map_does_not_shift_the_others(tmp_path: Path) -> No
     assert clip.depth.valid.any(axis=(1, 2)).tolist() == [True, True, False, True, True]
 
 
-def test_depth_that_the_dataset_clamps_is_unknown(tmp_path: Path) -> None:
-    """Nearer than 1 mm, farther than 100 m; inverse depth of nothing is 0 or not a number."""
+def test_spatialvid_depth_outside_the_clamping_range_is_invalid(tmp_path: Path) -> None:
+    """The dataset clamps depth to 0.001 to 100. An inverse depth of 0 or NaN is invalid too."""
     uri = str(miniature.write(tmp_path))
     inverse = np.full((96, 128), 0.2, np.float16)
     inverse[0, :5] = 2000, 0.005, 0.0099, 0, np.nan
@@ -116,29 +129,34 @@ def test_depth_that_the_dataset_clamps_is_unknown(tmp_path: Path) -> None:
         drawing.exr(tmp_path / "part.exr", {"Z": inverse})
         for k in range(drawing.FRAMES):
             file.write(tmp_path / "part.exr", f"{k:05d}.exr")
+
     depth = _clip(uri, 30.0, drawing.FRAMES).depth
+
     assert not depth.valid[:, 0, :5].any()
     assert depth.valid[:, 0, 5:].all()
     assert not depth.z[~depth.valid].any()
 
 
-def test_lists_of_different_length_are_refused(tmp_path: Path) -> None:
+def test_spatialvid_rejects_different_numbers_of_poses_and_frame_indexes(tmp_path: Path) -> None:
     uri = miniature.write(tmp_path)
     indexes = tmp_path / f"annotations/group_0001/{miniature.UUID}/indexes.txt"
     indexes.write_text("0 0\n1 1\n")
+
     with pytest.raises(InputError, match=r"5, 7\) poses, .* and 2 indexes, expected one pose"):
         _clip(str(uri), 30.0, drawing.FRAMES)
 
 
-def test_rotations_are_interpolated_along_the_shortest_arc() -> None:
-    turned = np.eye(4)
+def test_pose_interpolation_is_linear_in_rotation_angle_and_translation() -> None:
+    end_pose = np.eye(4)
     angle = np.radians(80)
-    turned[:2, :2] = [[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]]
-    turned[:3, 3] = (4, 0, 2)
-    found = poses.interpolate(np.array([10, 14]), np.stack([np.eye(4), turned]), np.array([10, 11, 14]))
-    assert np.degrees(np.arctan2(found[1, 1, 0], found[1, 0, 0])) == pytest.approx(20)
-    np.testing.assert_allclose(found[1, :3, 3], (1, 0, 0.5))
-    np.testing.assert_allclose(found[[0, 2]], [np.eye(4), turned], atol=1e-12)
+    end_pose[:2, :2] = [[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]]
+    end_pose[:3, 3] = (4, 0, 2)
+
+    interpolated = poses.interpolate(np.array([10, 14]), np.stack([np.eye(4), end_pose]), np.array([10, 11, 14]))
+
+    assert np.degrees(np.arctan2(interpolated[1, 1, 0], interpolated[1, 0, 0])) == pytest.approx(20)
+    np.testing.assert_allclose(interpolated[1, :3, 3], (1, 0, 0.5))
+    np.testing.assert_allclose(interpolated[[0, 2]], [np.eye(4), end_pose], atol=1e-12)
 
 
 @pytest.mark.parametrize(
@@ -153,23 +171,28 @@ def test_rotations_are_interpolated_along_the_shortest_arc() -> None:
         ({"shot_boundary_detection": [["0", "1"], ["1", "2"]]}, "holds 2 shots"),
     ],
 )
-def test_panda_is_filtered_with_a_reason(tmp_path: Path, facts: dict[str, object], reason: str) -> None:
+def test_panda70m_rejects_videos_by_their_metadata_and_gives_the_reason(
+    tmp_path: Path, facts: dict[str, object], reason: str
+) -> None:
     miniature.panda(tmp_path, "0000001_00002", video=False, **facts)
     (uri,) = Panda70M().scenes(str(tmp_path))
+
     with pytest.raises(InputError, match=reason):
         Panda70M().describe(uri)
 
 
-def test_panda_brings_captions(tmp_path: Path) -> None:
+def test_panda70m_lists_a_video_with_its_caption(tmp_path: Path) -> None:
     miniature.panda(tmp_path, "0000001_00002")
     (uri,) = Panda70M().scenes(str(tmp_path))
+
     assert uri == f"{tmp_path}/00000/0000001_00002.mp4"
     assert Panda70M().describe(uri).caption == "a box sways"
 
 
-def test_a_null_caption_of_panda_is_no_caption(tmp_path: Path) -> None:
+def test_panda70m_reads_a_null_caption_as_empty(tmp_path: Path) -> None:
     miniature.panda(tmp_path, "0000001_00002", video=False, caption=None, matching_score=None, desirable_filtering=None)
     (uri,) = Panda70M().scenes(str(tmp_path))
+
     assert Panda70M().describe(uri).caption == ""
 
 

@@ -1,4 +1,4 @@
-"""The importers against a second writer of every layout, made from the documentation by someone who had not read the first."""
+"""Tests the importers against a second writer of each dataset layout, made independently from its documentation."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -27,7 +27,7 @@ INDOORS = World(ceiling=True)
 
 @dataclass(frozen=True, kw_only=True)
 class Case:
-    """What a set must bring, and how exactly."""
+    """One dataset format to test: how to write a tiny copy of it, and the error tolerance of each imported label."""
 
     kind: str
     write: Callable[..., None]
@@ -85,106 +85,122 @@ CASES = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=lambda case: "-".join([case.kind, *case.config]))
-def test_every_layout_returns_its_ground_truth(case: Case, tmp_path: Path) -> None:
+def test_each_dataset_import_matches_the_ground_truth_before_and_after_shard_encoding(
+    case: Case, tmp_path: Path
+) -> None:
     case.write(tmp_path, case.world, **case.config)
     dataset = DATASETS[case.kind]
     uri = next(iter(dataset.scenes(str(tmp_path))))
     world = case.world
     size = {"frames": world.num_frames, "height": world.height, "width": world.width}
+
     clip = imported.clip(dataset, tmp_path, case.fps, dataset.open(uri), **size)
+
     _assert_true(clip, case)
+
     stored = shards.decode(clip.id, shards.encode(clip, Store(codec="plain")))
     _assert_true(stored, case)
+
     stored = shards.decode(clip.id, shards.encode(clip, Store(), truth=case.kind))
-    _assert_true(stored, case, of_codec_mm=0.1, of_codec_px=1e-3)
+    _assert_true(stored, case, codec_error_mm=0.1, codec_error_px=1e-3)
 
 
-def _assert_true(clip: AnnotatedClip, case: Case, of_codec_mm: float = 0.0, of_codec_px: float = 0.0) -> None:
-    """Within the set's own tolerance, and what its codec adds."""
+def _assert_true(clip: AnnotatedClip, case: Case, codec_error_mm: float = 0.0, codec_error_px: float = 0.0) -> None:
+    """Asserts that a clip's labels match the ground truth, within the dataset's tolerance plus the codec's error."""
     world = case.world
     first_from_world = case.world.cam_from_world[0]
     assert np.abs(clip.cameras.world_from_cam - first_from_world @ world.world_from_cam).max() < case.poses
     assert np.abs(clip.cameras.intrinsics - world.intrinsics).max() < 1e-5
     assert clip.fps == case.fps
     if case.points_mm:
-        _assert_points(clip, case, first_from_world, of_codec_mm)
+        _assert_points(clip, case, first_from_world, codec_error_mm)
     if case.flow_px:
-        _assert_flow(clip, case, of_codec_px)
+        _assert_flow(clip, case, codec_error_px)
     if case.dynamic:
         np.testing.assert_array_equal(clip.motion.dynamic, world.dynamic)
-        _assert_scene_flow(clip, case, first_from_world, of_codec_mm)
+        _assert_scene_flow(clip, case, first_from_world, codec_error_mm)
 
 
-def _assert_points(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, more_mm: float) -> None:
+def _assert_points(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, codec_error_mm: float) -> None:
+    """Asserts that the clip's pointmap matches the true 3-D points, and that the sky has no valid depth."""
     world = case.world
     valid = clip.depth.valid
-    true = world.points @ first_from_world[:3, :3].T + first_from_world[:3, 3]
+    truth = world.points @ first_from_world[:3, :3].T + first_from_world[:3, 3]
     assert not valid[world.sky].any()
     assert valid[~world.sky].mean() >= case.valid_share
-    assert 1000 * np.linalg.norm(clip.pointmap() - true, axis=-1)[valid].max() < case.points_mm + more_mm
+    assert 1000 * np.linalg.norm(clip.pointmap() - truth, axis=-1)[valid].max() < case.points_mm + codec_error_mm
     if clip.motion is not None and clip.motion.sky is not None:
         np.testing.assert_array_equal(clip.motion.sky, world.sky)
 
 
-def _assert_flow(clip: AnnotatedClip, case: Case, more_px: float) -> None:
-    """Where the surface is seen in both frames; without backward flow, forward flow is inverted."""
+def _assert_flow(clip: AnnotatedClip, case: Case, codec_error_px: float) -> None:
+    """Asserts that flow matches the ground truth at unoccluded pixels, also backward if the dataset stores that."""
     both_ways = case.kind not in ("tartanair", "sintel") and not (case.kind == "tartanair_v2" and not case.config)
     for t in range(case.world.num_frames - 1):
         flow, _, visible, _ = case.world.flow(t, t + 1)
-        assert np.linalg.norm(clip.flow.forward[t] - flow, axis=-1)[visible].max() < case.flow_px + more_px
+        assert np.linalg.norm(clip.flow.forward[t] - flow, axis=-1)[visible].max() < case.flow_px + codec_error_px
         if both_ways:
             flow, _, visible, _ = case.world.flow(t + 1, t)
-            assert np.linalg.norm(clip.flow.backward[t] - flow, axis=-1)[visible].max() < case.flow_px + more_px
+            assert np.linalg.norm(clip.flow.backward[t] - flow, axis=-1)[visible].max() < case.flow_px + codec_error_px
 
 
-def _assert_scene_flow(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, more_mm: float) -> None:
+def _assert_scene_flow(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, codec_error_mm: float) -> None:
+    """Asserts that scene flow is 0 on static pixels and, if the dataset has any, correct on moving ones."""
     valid = clip.motion.scene_flow_valid
     assert not clip.motion.scene_flow[~clip.motion.dynamic[:-1]].any()
     if not case.scene_flow_mm:
         return
-    true = (
+    truth = (
         np.stack([case.world.flow(t, t + 1)[3] for t in range(case.world.num_frames - 1)]) @ first_from_world[:3, :3].T
     )
     moving = valid & case.world.dynamic[:-1]
     assert moving.any()
-    assert 1000 * np.linalg.norm(clip.motion.scene_flow - true, axis=-1)[moving].max() < case.scene_flow_mm + more_mm
+    assert (
+        1000 * np.linalg.norm(clip.motion.scene_flow - truth, axis=-1)[moving].max()
+        < case.scene_flow_mm + codec_error_mm
+    )
 
 
-def test_what_moves_in_sintel_follows_from_its_depth_cameras_and_flow(tmp_path: Path) -> None:
-    """It has no instances. The whole pipeline, with the default store."""
+def test_annotating_sintel_derives_motion_masks_and_scene_flow_from_depth_cameras_and_flow(tmp_path: Path) -> None:
+    """Sintel has no instance masks. This runs the whole pipeline with the default compression."""
     extra_sets.sintel(tmp_path / "tree", WORLD)
     _annotate(f"sintel:{tmp_path / 'tree'}", tmp_path / "out", WORLD.num_frames, fps=24, height=64, width=96)
     (clip,) = read_clips(str(tmp_path / "out" / "shards"))
-    _assert_points(clip, CASES[-2], WORLD.cam_from_world[0], more_mm=0.1)
-    _assert_flow(clip, CASES[-2], more_px=1e-3)
+
+    _assert_points(clip, CASES[-2], WORLD.cam_from_world[0], codec_error_mm=0.1)
+    _assert_flow(clip, CASES[-2], codec_error_px=1e-3)
+
     dynamic = clip.motion.dynamic
-    true = WORLD.dynamic
-    assert (dynamic & true).sum() > 0.97 * (dynamic | true).sum()
+    truth = WORLD.dynamic
+    assert (dynamic & truth).sum() > 0.97 * (dynamic | truth).sum()
+
     flows = [WORLD.flow(t, t + 1)[3] for t in range(WORLD.num_frames - 1)]
     error = np.linalg.norm(clip.motion.scene_flow - np.stack(flows) @ WORLD.cam_from_world[0, :3, :3].T, axis=-1)
-    known = clip.motion.scene_flow_valid & true[:-1]
-    assert known.sum() > 0.5 * true[:-1].sum()
-    assert 1000 * np.median(error[known]) < 0.3
+    has_scene_flow = clip.motion.scene_flow_valid & truth[:-1]
+    assert has_scene_flow.sum() > 0.5 * truth[:-1].sum()
+    assert 1000 * np.median(error[has_scene_flow]) < 0.3
     assert not clip.motion.scene_flow[~dynamic[:-1]].any()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("num_frames", [2, 4])
-def test_clips_too_short_for_a_pair_of_latent_frames_are_annotated(num_frames: int, tmp_path: Path) -> None:
-    """The recipe halves them here, and takes every second frame."""
+def test_clips_of_fewer_than_five_frames_are_annotated_with_correct_cameras(num_frames: int, tmp_path: Path) -> None:
+    """Such clips have only one latent frame. The options also halve the resolution and the frame rate."""
     world = World(num_frames=2 * num_frames)
     paper_sets.dynamic_replica(tmp_path / "tree", world)
     _annotate(f"dynamic_replica:{tmp_path / 'tree'}", tmp_path / "out", num_frames, fps=15, height=32, width=48)
     clips = list(read_clips(str(tmp_path / "out" / "shards")))
+
     assert [clip.shape for clip in clips] == [(num_frames, 32, 48)] * 2
     assert clips[0].frames.tolist() == list(range(0, 2 * num_frames, 2))[:num_frames]
+
     poses = world.cam_from_world[0] @ world.world_from_cam[::2]
     assert np.abs(clips[0].cameras.world_from_cam - poses).max() < 1e-5
     assert np.abs(clips[0].cameras.intrinsics - world.intrinsics / 2).max() < 1e-6
 
 
 @pytest.mark.slow
-def test_a_scene_that_fails_its_check_stands_between_two_that_are_imported(tmp_path: Path) -> None:
+def test_scene_with_inverted_poses_fails_without_stopping_the_import_of_other_scenes(tmp_path: Path) -> None:
     for scene in ("first", "second", "third"):
         paper_sets.point_odyssey(tmp_path / "tree", WORLD, scene=scene)
     anno = tmp_path / "tree/train/second/anno.npz"
@@ -192,6 +208,7 @@ def test_a_scene_that_fails_its_check_stands_between_two_that_are_imported(tmp_p
     np.savez(anno, **arrays | {"extrinsics": np.linalg.inv(arrays["extrinsics"])})
     _annotate(f"pointodyssey:{tmp_path / 'tree'}", tmp_path / "out", WORLD.num_frames, fps=30, height=64, width=96)
     rows = {Path(row["source"]).name: row for row in read_index(str(tmp_path / "out" / "shards")).to_pylist()}
+
     assert {name: row["status"] for name, row in rows.items()} == {
         "first": "annotated",
         "second": "failed",
@@ -201,18 +218,20 @@ def test_a_scene_that_fails_its_check_stands_between_two_that_are_imported(tmp_p
     assert "%" in rows["second"]["reason"]
 
 
-def test_one_missing_frame_is_called_a_gap_and_does_not_slow_the_scene_down(tmp_path: Path) -> None:
+def test_one_missing_frame_splits_a_scene_instead_of_lowering_its_frame_rate(tmp_path: Path) -> None:
     paper_sets.bedlam(tmp_path, WORLD)
     next(tmp_path.rglob("*_0003_depth.exr")).unlink()
     scene = imported.only_scene(DATASETS["bedlam"], tmp_path)
     (span,) = importing.spans(scene, imported.cut(30, frames=WORLD.num_frames), {})
+
     assert span.reason.endswith("without a gap (cut.min_frames)")
+
     span, rest = importing.spans(scene, imported.cut(30, frames=3), {})
     assert (span.frames.tolist(), span.reason) == ([0, 1, 2], "")
     assert rest.frames.tolist() == [4, 5]
     assert rest.reason.startswith("too short")
 
 
-def _annotate(source: str, out: Path, frames: int, fps: float, height: int, width: int) -> None:
+def _annotate(source: str, dataset_folder: Path, frames: int, fps: float, height: int, width: int) -> None:
     config = [f"cut.frames={frames}", f"cut.fps={fps}", f"cut.height={height}", f"cut.width={width}"]
-    annotation.annotate(source, str(out), recipes.annotate_recipe("embedded", config), inline=True)
+    annotation.annotate(source, str(dataset_folder), recipes.annotate_recipe("embedded", config), inline=True)

@@ -1,4 +1,4 @@
-"""Scenes that contradict themselves as a wrong reading of their files would make them: refused with the figure, and named."""
+"""Tests the rejection of scenes with inconsistent labels, and the detection of motion from depth and cameras."""
 
 import re
 from collections.abc import Callable
@@ -17,7 +17,10 @@ from worldreel.shared.errors import InputError
 
 
 class Exact(Scene):
-    """The exact scene with one planted error."""
+    """A synthetic scene with exact labels, into which a test can inject an error.
+
+    `change` corrupts each frame, and `swapped=True` or `negated=True` corrupts the optical flow.
+    """
 
     def __init__(self, kind: str = "orbit", change: Callable[[Frame], Frame] | None = None, **flow: bool) -> None:
         self._true = drawing.true(kind, frames=17)
@@ -28,14 +31,15 @@ class Exact(Scene):
         self.facts = Facts(uri="exact://scene", licence="", fps=8.0, shots=shots, **size)
 
     def frame(self, number: int) -> Frame:
-        true = self._true
+        """Returns a frame with its exact labels, after applying the test's corruption to it."""
+        truth = self._true
         return self._change(
             Frame(
-                rgb=true.clip.rgb[number],
-                z=true.z[number].astype(np.float32),
-                instances=true.instances[number],
-                world_from_cam=true.world_from_cam[number],
-                intrinsics=true.clip.cameras.intrinsics[number],
+                rgb=truth.clip.rgb[number],
+                z=truth.z[number].astype(np.float32),
+                instances=truth.instances[number],
+                world_from_cam=truth.world_from_cam[number],
+                intrinsics=truth.clip.cameras.intrinsics[number],
             )
         )
 
@@ -72,8 +76,9 @@ def _inverted(frame: Frame) -> Frame:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["orbit", "lateral", "dolly", "handheld", "many_moving", "static", "pure_rotation"])
-def test_a_true_scene_passes(kind: str) -> None:
+def test_exact_labels_pass_the_consistency_check_for_every_camera_motion(kind: str) -> None:
     scores = selfcheck.check(Exact(kind))
+
     assert scores["selfcheck_reprojection"] < 0.003
     assert scores["selfcheck_tracks"] < 0.005
     assert scores["selfcheck_flow_px"] < 1e-3
@@ -81,7 +86,7 @@ def test_a_true_scene_passes(kind: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "message"),
     [
         (_times(10), "ten times too large"),
         (_times(0.1), "ten times too small"),
@@ -90,12 +95,16 @@ def test_a_true_scene_passes(kind: str) -> None:
         (_inverted, "poses are inverted"),
     ],
 )
-def test_another_interpretation_that_fits_is_reported(change: Callable[[Frame], Frame], said: str) -> None:
-    with pytest.raises(InputError, match=said) as refusal:
+def test_consistency_check_names_the_wrong_depth_or_pose_convention(
+    change: Callable[[Frame], Frame], message: str
+) -> None:
+    """The message gives the reprojection error both before and after correcting the convention."""
+    with pytest.raises(InputError, match=message) as refusal:
         selfcheck.check(Untracked(change=change))
-    figures = [float(figure) for figure in re.findall(r"(\d+\.\d+)%", str(refusal.value))]
-    assert figures[0] > 1.0
-    assert figures[1] < 0.4
+
+    errors_percent = [float(figure) for figure in re.findall(r"(\d+\.\d+)%", str(refusal.value))]
+    assert errors_percent[0] > 1.0
+    assert errors_percent[1] < 0.4
 
 
 @pytest.mark.parametrize("kind", ["dolly", "many_moving"])
@@ -117,11 +126,12 @@ def test_flow_that_depth_and_cameras_contradict_is_refused(error: str) -> None:
         selfcheck.check(Untracked("lateral", **{error: True}))
 
 
-def test_what_stands_still_is_distinguished_from_what_moves_by_depth_and_cameras_alone() -> None:
-    """A wall with an instance number is found again where it was; a box that moves is not."""
+def test_depth_reprojection_distinguishes_a_static_instance_from_a_moving_one() -> None:
+    """A part of the wall gets an instance ID, and must not be marked as moving."""
     clip = drawing.true("orbit", frames=9).clip
     ids = clip.motion.instances.copy()
     ids[(clip.pointmap()[..., 0] < -1) & (ids == 0)] = 7
+
     assert (ids == 7).any()
     np.testing.assert_array_equal(_moving(clip, ids), clip.motion.dynamic)
 
@@ -134,20 +144,23 @@ def _moving(clip: AnnotatedClip, ids: np.ndarray) -> np.ndarray:
 
 @dataclass(frozen=True, kw_only=True)
 class Box:
-    """Upright and flat, before a still camera."""
+    """A flat rectangle at depth `z` that faces a fixed camera, for drawing test depth maps. Sizes are in pixels."""
 
     z: float
     left: int
     width: int
     height: int = 30
     speed: int = 0
-    """Columns a frame."""
+    """The horizontal speed in pixels per frame."""
     known: int = 9
-    """Its depth is known in so many frames."""
+    """The number of initial frames in which its depth is known."""
 
 
 def _filmed(*boxes: Box, background_m: float = 5.0) -> tuple[AnnotatedClip, np.ndarray]:
-    """The clip and the instance IDs, 1, 2, ...; later ones hide earlier ones. A background at 0 m is sky."""
+    """Draws boxes into the depth maps of a fixed-camera clip, and returns the clip and its instance IDs.
+
+    Later boxes occlude earlier ones. A background at 0 m is sky.
+    """
     clip = drawing.true("static", frames=9).clip
     z = np.full(clip.shape, background_m, np.float32)
     ids = np.zeros(clip.shape, np.int32)
@@ -172,11 +185,11 @@ STANDS = Box(z=3.0, left=20, width=8)
     ],
     ids=["unknown depth", "hidden by unknown depth", "small, partly hidden by what is a little nearer"],
 )
-def test_what_stands_still_is_not_called_moving_where_it_is_hidden_or_unknown(boxes: tuple[Box, ...]) -> None:
+def test_static_object_is_not_marked_moving_when_occluded_or_without_depth(boxes: tuple[Box, ...]) -> None:
     clip, ids = _filmed(*boxes)
     np.testing.assert_array_equal(_moving(clip, ids), ids == 2)
 
 
-def test_what_flies_before_the_sky_moves() -> None:
+def test_object_that_moves_in_front_of_the_sky_is_marked_moving() -> None:
     clip, ids = _filmed(replace(STANDS, speed=3), background_m=0)
     np.testing.assert_array_equal(_moving(clip, ids), ids == 1)

@@ -1,4 +1,4 @@
-"""Folders as other people may write or unpack them: the same ground truth in files that differ where the layouts allow."""
+"""Tests the importers on the variants in which people save or unpack datasets, and on unusual scenes."""
 
 import gzip
 import json
@@ -41,7 +41,7 @@ WRITERS = {
 
 @dataclass(frozen=True)
 class Low(World):
-    """A camera close to the floor, whose depth changes by percents within a pixel."""
+    """A test scene whose camera is so close to the floor that depth changes by several percent within a pixel."""
 
     height_m: float = 0.3
 
@@ -54,7 +54,7 @@ class Low(World):
 
 @dataclass(frozen=True)
 class CloseUp(World):
-    """Dynamic objects cover most of the image."""
+    """A test scene in which moving objects cover most of the image."""
 
     BOXES = (
         ((-2.0, 2.4, 0.5), (0.3, 0.25, 0.5)),
@@ -71,8 +71,8 @@ def _clip(kind: str, root: Path, world: World) -> AnnotatedClip:
 
 def _point_errors_mm(clip: AnnotatedClip, world: World) -> np.ndarray:
     first = world.cam_from_world[0]
-    true = world.points @ first[:3, :3].T + first[:3, 3]
-    return 1000 * np.linalg.norm(clip.pointmap() - true, axis=-1)[clip.depth.valid]
+    truth = world.points @ first[:3, :3].T + first[:3, 3]
+    return 1000 * np.linalg.norm(clip.pointmap() - truth, axis=-1)[clip.depth.valid]
 
 
 def _pose_error(clip: AnnotatedClip, world: World) -> float:
@@ -80,7 +80,7 @@ def _pose_error(clip: AnnotatedClip, world: World) -> float:
 
 
 @pytest.mark.parametrize("kind", list(WRITERS))
-def test_stray_files_of_unpacked_archives_are_not_scenes(kind: str, tmp_path: Path) -> None:
+def test_scene_listing_ignores_readmes_checksums_and_macos_archive_files(kind: str, tmp_path: Path) -> None:
     write, _, world = WRITERS[kind]
     write(tmp_path, replace(world, num_frames=2))
     before = list(DATASETS[kind].scenes(str(tmp_path)))
@@ -91,12 +91,13 @@ def test_stray_files_of_unpacked_archives_are_not_scenes(kind: str, tmp_path: Pa
             (folder / name).write_text("read me\n")
         for path in [path for path in folder.iterdir() if path.is_file()]:
             (mac / f"._{path.name}").write_bytes(b"\0\5\x16\7")
+
     assert list(DATASETS[kind].scenes(str(tmp_path))) == before
     assert DATASETS[kind].open(before[0]).frame is not None
 
 
 def _named_otherwise(root: Path) -> None:
-    """Four digits, capitals."""
+    """Renames the images to have four-digit frame numbers, and `JPG` in capitals."""
     for path in [*root.rglob("*.jpg"), *root.rglob("*.png")]:
         path.rename(path.with_name(re.sub(r"_0(\d{4})\.", r"_\1.", path.name).replace("jpg", "JPG")))
 
@@ -107,7 +108,7 @@ def _arrays(root: Path, change: Callable[[dict[str, np.ndarray]], dict[str, np.n
 
 
 def _version_1_1(arrays: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
-    """0 hidden, 1 visible, 2 not valid: no array says what is valid."""
+    """Converts annotations to PointOdyssey v1.1, whose `visibs` is 0 (hidden), 1 (visible) or 2 (invalid)."""
     seen = arrays.pop("valids") & arrays["visibs"]
     code = seen.astype(np.uint8)
     code[:, ::7] = np.where(seen[:, ::7], 1, 2)
@@ -118,60 +119,72 @@ def _version_1_1(arrays: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
     "change",
     [
         _named_otherwise,
-        lambda root: _arrays(root, lambda a: {name: np.asfortranarray(one) for name, one in a.items()}),
+        lambda root: _arrays(root, lambda arrays: {name: np.asfortranarray(array) for name, array in arrays.items()}),
         lambda root: _arrays(root, _version_1_1),
-        lambda root: _arrays(root, lambda a: a | {"intrinsics": a["intrinsics"][0]}),
-        lambda root: _arrays(root, lambda a: a | {"notes": np.array([{"a": 1}], object)}),
+        lambda root: _arrays(root, lambda arrays: arrays | {"intrinsics": arrays["intrinsics"][0]}),
+        lambda root: _arrays(root, lambda arrays: arrays | {"notes": np.array([{"a": 1}], object)}),
     ],
     ids=["names", "columns first", "v1.1", "one K", "an object array beside"],
 )
-def test_pointodyssey_as_others_save_it(change: Callable[[Path], None], tmp_path: Path) -> None:
+def test_pointodyssey_import_tolerates_other_file_names_and_annotation_formats(
+    change: Callable[[Path], None], tmp_path: Path
+) -> None:
     paper_sets.point_odyssey(tmp_path, MINI)
     change(tmp_path)
+
     clip = _clip("pointodyssey", tmp_path, MINI)
+
     assert _point_errors_mm(clip, MINI).max() < 20
     assert _pose_error(clip, MINI) < 1e-5
     np.testing.assert_array_equal(clip.motion.dynamic, MINI.dynamic)
     assert clip.tracks.visible.any()
 
 
-def test_pointodyssey_without_masks_leaves_motion_to_annotators(tmp_path: Path) -> None:
+def test_pointodyssey_without_masks_is_imported_with_depth_and_tracks_but_no_motion_label(tmp_path: Path) -> None:
     paper_sets.point_odyssey(tmp_path, MINI)
     for path in tmp_path.rglob("mask_*.png"):
         path.unlink()
+
     clip = _clip("pointodyssey", tmp_path, MINI)
+
     assert clip.motion is None
     assert clip.depth.valid.any()
     assert clip.tracks is not None
 
 
-def test_a_floor_at_a_grazing_angle_contradicts_no_track(tmp_path: Path) -> None:
+def test_depth_and_tracks_agree_on_a_floor_at_a_grazing_angle(tmp_path: Path) -> None:
     world = Low(num_frames=4, width=64, height=48, focal=56.0)
     paper_sets.point_odyssey(tmp_path, world)
     scene = imported.only_scene(DATASETS["pointodyssey"], tmp_path)
+
     assert selfcheck.check(scene)["selfcheck_tracks"] < 0.003
 
 
 def test_a_floor_at_a_grazing_angle_is_not_a_depth_edge(tmp_path: Path) -> None:
     world = Low(num_frames=4, width=64, height=48, focal=56.0)
     paper_sets.bedlam(tmp_path, world)
+
     assert _clip("bedlam", tmp_path, world).depth.valid.mean() > 0.75
 
 
-def test_an_instance_of_few_pixels_is_recognized_by_its_flow(tmp_path: Path) -> None:
+def test_motion_of_a_tiny_instance_is_detected_from_its_flow(tmp_path: Path) -> None:
     world = Low(num_frames=4, width=64, height=48, focal=56.0)
+
     assert 0 < (world.ids[0] == 3).sum() < 60
+
     paper_sets.dynamic_replica(tmp_path, world, tracks=False)
     np.testing.assert_array_equal(_clip("dynamic_replica", tmp_path, world).motion.dynamic, world.dynamic)
 
 
-def test_poses_are_checked_even_if_every_pixel_has_an_instance_id(tmp_path: Path) -> None:
+def test_inverted_poses_are_detected_even_if_every_pixel_has_an_instance_id(tmp_path: Path) -> None:
     paper_sets.point_odyssey(tmp_path, MINI)
     colors = np.array([(60, 60, 60), (190, 20, 30), (20, 200, 60), (40, 60, 220)], np.uint8)
     for t, path in enumerate(sorted(tmp_path.rglob("mask_*.png"))):
         files.image(path, colors[np.maximum(MINI.ids[t], 0)])
+
     np.testing.assert_array_equal(_clip("pointodyssey", tmp_path, MINI).motion.dynamic, MINI.dynamic)
-    _arrays(tmp_path, lambda a: a | {"extrinsics": np.linalg.inv(a["extrinsics"])})
+
+    _arrays(tmp_path, lambda arrays: arrays | {"extrinsics": np.linalg.inv(arrays["extrinsics"])})
     with pytest.raises(InputError, match="if its poses are inverted"):
         selfcheck.check(imported.only_scene(DATASETS["pointodyssey"], tmp_path))
 
@@ -179,50 +192,57 @@ def test_poses_are_checked_even_if_every_pixel_has_an_instance_id(tmp_path: Path
 @pytest.mark.parametrize("kind", ["sintel", "spring"])
 def test_a_close_up_of_dynamic_objects_is_not_refused(kind: str, tmp_path: Path) -> None:
     world = CloseUp(num_frames=4, width=96, height=64)
+
     assert world.dynamic.mean() > 0.5
+
     WRITERS[kind][0](tmp_path, world)
     clip = _clip(kind, tmp_path, world)
     assert _point_errors_mm(clip, world).max() < 0.02
     assert (clip.motion.dynamic & world.dynamic).sum() > 0.95 * (clip.motion.dynamic | world.dynamic).sum()
 
 
-def test_a_mask_of_the_environment_alone_gives_the_persons(tmp_path: Path) -> None:
+def test_bedlam_derives_person_masks_from_the_background_mask_if_body_masks_are_missing(tmp_path: Path) -> None:
     paper_sets.bedlam(tmp_path, MINI)
     for part in ("body", "clothing", "hair"):
         for path in tmp_path.rglob(f"*_{part}.png"):
             path.unlink()
+
     clip = _clip("bedlam", tmp_path, MINI)
+
     np.testing.assert_array_equal(clip.motion.instances > 0, MINI.ids > 0)
     assert clip.motion.dynamic[MINI.dynamic].all()
 
 
-def test_bedlam2_takes_the_middle_of_twelve_sub_frames(tmp_path: Path) -> None:
+def test_bedlam2_uses_the_camera_file_of_the_middle_motion_blur_subframe(tmp_path: Path) -> None:
     paper_sets.bedlam2(tmp_path, MINI)
     table = next(tmp_path.rglob("*_camera.csv"))
-    whole = table.read_text()
+    correct_text = table.read_text()
     for k in range(12):
-        turned = whole if k == 6 else whole.replace(".png,", ".png,5")
-        table.with_name(f"seq_000000_camera_subframe_{k}.csv").write_text(turned)
+        text = correct_text if k == 6 else correct_text.replace(".png,", ".png,5")
+        table.with_name(f"seq_000000_camera_subframe_{k}.csv").write_text(text)
     table.unlink()
+
     assert _pose_error(_clip("bedlam2", tmp_path, MINI), MINI) < 1e-5
 
 
 @pytest.mark.parametrize("place", ["..", "annotations", "annotations/OmniWorld-Game", "videos"])
-def test_omniworld_is_found_from_above_and_from_below(place: str, tmp_path: Path) -> None:
+def test_omniworld_is_found_from_a_parent_or_a_subfolder_of_its_root(place: str, tmp_path: Path) -> None:
     root = tmp_path / "downloads"
     paper_sets.omniworld(root, MINI)
+
     assert _point_errors_mm(_clip("omniworld", (root / place).resolve(), MINI), MINI).max() < 0.6
 
 
 @pytest.mark.parametrize("kind", ["tartanair", "tartanair_v2"])
-def test_tartanairs_flow_may_be_numbered_in_fewer_digits(kind: str, tmp_path: Path) -> None:
+def test_tartanair_reads_flow_files_with_four_digit_frame_numbers(kind: str, tmp_path: Path) -> None:
     WRITERS[kind][0](tmp_path, STILL)
     for path in [*tmp_path.rglob("??????_??????_*.npy"), *tmp_path.rglob("??????_??????_*.png")]:
         path.rename(path.with_name(re.sub(r"00(\d{4})_00(\d{4})_", r"\1_\2_", path.name)))
     scene = imported.only_scene(DATASETS[kind], tmp_path)
     flow, _, visible, _ = STILL.flow(0, 1)
-    found = scene.flow(0, 1)
-    assert np.abs(found.values - flow)[visible].max() < 0.02
+    imported_flow = scene.flow(0, 1)
+
+    assert np.abs(imported_flow.values - flow)[visible].max() < 0.02
 
 
 def _every_second(path: Path) -> None:
@@ -233,17 +253,19 @@ def _every_second(path: Path) -> None:
         file[key] = values
 
 
-def test_spring_at_the_size_of_its_images(tmp_path: Path) -> None:
+def test_spring_reads_disparity_and_flow_stored_at_image_resolution(tmp_path: Path) -> None:
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*.dsp5"), *tmp_path.rglob("*.flo5")]:
         _every_second(path)
+
     clip = _clip("spring", tmp_path, MINI)
+
     assert _point_errors_mm(clip, MINI).max() < 0.02
     np.testing.assert_array_equal(clip.motion.dynamic, MINI.dynamic)
 
 
-def test_spring_drawn_at_twice_the_size_is_not_a_quarter_of_a_pixel_off(tmp_path: Path) -> None:
-    """Its four samples of a pixel lie around the center; the first alone would be 18 mm off at a depth of 4 m."""
+def test_spring_labels_at_double_resolution_are_downsampled_without_a_quarter_pixel_shift(tmp_path: Path) -> None:
+    """A pixel's four samples lie around its center. Taking only the first would be 18 mm off at a depth of 4 m."""
     extra_sets.spring(tmp_path, MINI)
     fine = replace(MINI, width=2 * MINI.width, height=2 * MINI.height, focal=2 * MINI.focal)
     for path in tmp_path.rglob("*.dsp5"):
@@ -256,8 +278,11 @@ def test_spring_drawn_at_twice_the_size_is_not_a_quarter_of_a_pixel_off(tmp_path
         t = int(path.stem[-4:]) - 1
         flow, defined, _, _ = fine.flow(t, t + (1 if "FW" in path.name else -1))
         _overwrite(path, np.where(defined[..., None], flow / 2, np.nan))
+
     clip = _clip("spring", tmp_path, MINI)
+
     assert np.percentile(_point_errors_mm(clip, MINI), 90) < 0.01
+
     flow, _, visible, _ = MINI.flow(0, 1)
     assert np.percentile(np.linalg.norm(clip.flow.forward[0] - flow, axis=-1)[visible], 90) < 1e-3
 
@@ -269,7 +294,7 @@ def _overwrite(path: Path, values: np.ndarray) -> None:
 
 
 def _column(path: Path, column: int, header: bool, sep: str | None = None) -> None:
-    """Frame t's numbers from this column on (fx, fy) times 1 + t / 10."""
+    """Multiplies fx and fy of frame t by 1 + t / 10, in a text table whose fx is in `column`."""
     lines = [line.split(sep) for line in path.read_text().splitlines()]
     for t, words in enumerate(lines[header:]):
         words[column : column + 2] = [repr(float(word) * (1 + t / 10)) for word in words[column : column + 2]]
@@ -277,11 +302,11 @@ def _column(path: Path, column: int, header: bool, sep: str | None = None) -> No
 
 
 def _zoomed(kind: str, root: Path) -> None:
-    """Each frame has another focal length than the one before."""
+    """Rewrites the camera files of a dataset so that the focal length of frame t is multiplied by 1 + t / 10."""
     zoom = 1 + np.arange(MINI.num_frames) / 10
     if kind == "pointodyssey":
         scale = np.array([[[z, 1, 1], [1, z, 1], [1, 1, 1]] for z in zoom])
-        _arrays(root, lambda a: a | {"intrinsics": a["intrinsics"] * scale})
+        _arrays(root, lambda arrays: arrays | {"intrinsics": arrays["intrinsics"] * scale})
     elif kind == "bedlam":
         path = next(root.rglob("*_camera.csv"))
         lines = [line.split(",") for line in path.read_text().splitlines()]
@@ -297,8 +322,8 @@ def _zoomed(kind: str, root: Path) -> None:
         path.write_bytes(gzip.compress(json.dumps(frames).encode()))
     elif kind == "omniworld":
         path = next(root.rglob("camera/split_0.json"))
-        message = json.loads(path.read_text())
-        path.write_text(json.dumps(message | {"focals": (np.array(message["focals"]) * zoom).tolist()}))
+        cameras = json.loads(path.read_text())
+        path.write_text(json.dumps(cameras | {"focals": (np.array(cameras["focals"]) * zoom).tolist()}))
     elif kind == "sintel":
         for t, path in enumerate(sorted(root.rglob("*.cam"))):
             data = path.read_bytes()
@@ -321,28 +346,30 @@ def _zoomed(kind: str, root: Path) -> None:
     "kind",
     ["pointodyssey", "bedlam", "dynamic_replica", "omniworld", "spring", "virtual_kitti2", "sintel", "realestate10k"],
 )
-def test_every_frame_has_its_own_focal_length(kind: str, tmp_path: Path) -> None:
+def test_dataset_readers_return_per_frame_focal_lengths_for_a_zooming_camera(kind: str, tmp_path: Path) -> None:
     write, _, world = WRITERS[kind]
     write(tmp_path, world)
     _zoomed(kind, tmp_path)
     scene = DATASETS[kind].open(next(iter(DATASETS[kind].scenes(str(tmp_path)))))
-    found = np.stack([scene.frame(int(number)).intrinsics for number in scene.facts.shots[0]])
+    intrinsics = np.stack([scene.frame(int(number)).intrinsics for number in scene.facts.shots[0]])
     expected = world.focal * (1 + np.arange(world.num_frames) / 10)
-    np.testing.assert_allclose(found[:, :2], np.stack((expected, expected), axis=1), rtol=1e-6)
-    np.testing.assert_allclose(found[:, 2:], np.tile(world.intrinsics[2:], (world.num_frames, 1)), rtol=1e-6)
+
+    np.testing.assert_allclose(intrinsics[:, :2], np.stack((expected, expected), axis=1), rtol=1e-6)
+    np.testing.assert_allclose(intrinsics[:, 2:], np.tile(world.intrinsics[2:], (world.num_frames, 1)), rtol=1e-6)
 
 
-def test_spring_without_backward_flow_knows_what_moves_in_the_last_frame(tmp_path: Path) -> None:
+def test_spring_without_backward_flow_still_gets_a_motion_mask_in_the_last_frame(tmp_path: Path) -> None:
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*_BW_*.dsp5"), *tmp_path.rglob("*_BW_*.flo5")]:
         path.unlink()
     last = _clip("spring", tmp_path, MINI).motion.dynamic[-1]
-    true = MINI.dynamic[-1]
-    assert (last & true).sum() > 0.9 * (last | true).sum()
+    truth = MINI.dynamic[-1]
+
+    assert (last & truth).sum() > 0.9 * (last | truth).sum()
 
 
 @pytest.mark.parametrize(
-    ("message", "shots"),
+    ("boundaries", "shots"),
     [
         ("[['0:00:00.000', '0:00:05.000']]", 1),
         (["0:00:00.000", "0:00:05.000"], 1),
@@ -351,11 +378,14 @@ def test_spring_without_backward_flow_knows_what_moves_in_the_last_frame(tmp_pat
         ([], 1),
     ],
 )
-def test_pandas_shots_are_counted_however_they_are_written(message: object, shots: int, tmp_path: Path) -> None:
+def test_panda70m_counts_shots_in_every_format_of_the_shot_boundary_field(
+    boundaries: object, shots: int, tmp_path: Path
+) -> None:
     from tests.support.miniatures import spatialvid
 
-    spatialvid.panda(tmp_path, "0000001_00002", video=False, shot_boundary_detection=message)
+    spatialvid.panda(tmp_path, "0000001_00002", video=False, shot_boundary_detection=boundaries)
     (uri,) = Panda70M().scenes(str(tmp_path))
+
     if shots == 1:
         assert Panda70M().describe(uri).caption
     else:
