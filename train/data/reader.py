@@ -10,16 +10,10 @@ starts, and a run can start in the middle at no cost.
 import hashlib
 import math
 import multiprocessing
-import os
-import re
-import signal
-import tempfile
 from collections.abc import Collection, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
-from multiprocessing.connection import Connection
-from multiprocessing.queues import Queue
 from pathlib import Path
 from typing import Any
 
@@ -33,29 +27,25 @@ from ...shared import shards
 from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import StorageError
-from ...shared.process import heap, spawning
+from ...shared.process import spawning
 from ...shared.shards.exclusion_columns import excludes_behind_scene
 from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions, mark_behind_scene, occlusion_parts
 from ...shared.shards.selection import Frames
 from ..config import Generator as GeneratorStage
 from ..config import Reading, Stage
 from ..inputs import augmentation
-from . import unlabeled
+from . import loader_workers, unlabeled
 from .latent_cache import CachedWindow, LatentCache
 from .sample import Batch, Encoded, Sample, collate
+from .shard_cache import ShardCache
 from .stream import SampledWindow, Stream
 from .targets import from_clip, placeholder
 from .window import Window
 
 Members = dict[str, bytes]
 KeptSamples = dict[Window, Sample]
-SHARED_MEMORY = Path("/dev/shm")
-_MAX_TMPDIR_BYTES = 64
-"""A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to 36."""
 _MIN_SAMPLES_PER_WORKER = 4
 """Starting a worker takes about as long as decoding this many large samples."""
-_STARTED = b"started"
-"""The first report of each decoding worker."""
 DATA_ERRORS = (InputError, OSError)
 """The exceptions that bad data raises. Any other is a bug, and stops training."""
 
@@ -80,47 +70,6 @@ class LoadedBatch:
     def pin_memory(self) -> "LoadedBatch":
         """Copies the batch to page-locked memory, from which a GPU copies while it computes. `DataLoader` calls it."""
         return replace(self, batch=self.batch.map_tensors(Tensor.pin_memory))
-
-
-class Cache:
-    """Members of clips on a local disk, one file a clip. The least recently used files go when there are more than `max_bytes`."""
-
-    def __init__(self, folder: Path, max_bytes: int) -> None:
-        self.folder = folder
-        self.max_bytes = max_bytes
-        self._written_bytes = max_bytes  # since the last eviction; the first `put` looks at what is there already
-        folder.mkdir(parents=True, exist_ok=True)
-
-    def get(self, name: str) -> Members | None:
-        """The cached members; None if their file is missing or damaged."""
-        path = self.folder / name
-        try:
-            members = shards.read_artifact(path)[1]
-            os.utime(path)
-        except DATA_ERRORS:
-            return None
-        return members
-
-    def put(self, name: str, clip_id: str, members: Mapping[str, bytes]) -> None:
-        shards.write_artifact(self.folder / name, clip_id, members, {})
-        self._written_bytes += sum(map(len, members.values()))
-        if self._written_bytes > self.max_bytes // 16:
-            self._written_bytes = 0
-            self._evict()
-
-    def _evict(self) -> None:
-        files = []
-        for path in self.folder.glob("*.clip"):
-            try:
-                stat = path.stat()
-            except FileNotFoundError:
-                continue  # another process evicts, too
-            files.append((stat.st_mtime_ns, stat.st_size, path))
-        total = 0
-        for _, num_bytes, path in sorted(files, reverse=True):
-            total += num_bytes
-            if total > self.max_bytes:
-                path.unlink(missing_ok=True)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -153,11 +102,11 @@ class Fetcher:
         parts_beside_latents: frozenset[str] = frozenset(),
         latents: LatentCache | None = None,
     ) -> None:
-        self.root = root
+        self.dataset_folder = root
         self.parts = parts
         self.parts_beside_latents = parts_beside_latents
         self.latents = latents
-        self.cache = Cache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
+        self.cache = ShardCache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
     def __call__(self, sampled: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> SampleBytes:
         """The members that the sample needs, and its latents if they are cached and used."""
@@ -186,12 +135,12 @@ class Fetcher:
         wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted), *occlusion_parts(row, wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
-            return shards.read_members(self.root, row, parts)
-        identity = repr((self.root, parts, row["shard"], row["clip_id"], row["work_key"], row["parts"]))
+            return shards.read_members(self.dataset_folder, row, parts)
+        identity = repr((self.dataset_folder, parts, row["shard"], row["clip_id"], row["work_key"], row["parts"]))
         name = f"{hashlib.blake2b(identity.encode(), digest_size=16).hexdigest()}.clip"
         members = self.cache.get(name)
         if members is None:
-            members = shards.read_members(self.root, row, parts)
+            members = shards.read_members(self.dataset_folder, row, parts)
             self.cache.put(name, row["clip_id"], members)
         return members
 
@@ -467,64 +416,17 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
                 num_workers=samples.config.workers,
                 multiprocessing_context="spawn",
                 prefetch_factor=samples.config.prefetch,
-                worker_init_fn=partial(_start_worker, report),
+                worker_init_fn=partial(loader_workers.initialize, report),
             )
         except StorageError as error:  # torch puts a worker's traceback before the message
             raise StorageError(str(error).strip().rpartition("StorageError: ")[2]) from None
         except RuntimeError as error:
             if "DataLoader worker (pid" not in str(error):
                 raise
-            raise InputError(f"a decoding worker {_explain_death(error, reports, samples.config.workers)}") from error
+            explanation = loader_workers.explain_death(error, reports, samples.config.workers)
+            raise InputError(f"a decoding worker {explanation}") from error
 
 
 def _loader(samples: Any, length: int, pin: bool, **options: Any) -> DataLoader:
     generator = torch.Generator()  # the loader draws a seed, which must not come from the global generator
     return DataLoader(samples, batch_size=None, sampler=range(length), pin_memory=pin, generator=generator, **options)
-
-
-def _explain_death(error: RuntimeError, reports: Connection, num_workers: int) -> str:
-    """Why a worker has ended, by what the workers have reported, and what to do."""
-    received = []
-    while reports.poll():
-        received.append(reports.recv_bytes())
-    causes = [each.decode() for each in received if each != _STARTED]
-    cause = causes[0] if causes else _describe_death(error)
-    if not causes and len(received) < num_workers and "signal: " not in f"{error} {error.__cause__}":
-        return f"{cause} while it started: {spawning.GUARD_ADVICE}; else see its error above, or set reading.workers=0"
-    return f"{cause}: run the same command again to resume, with fewer reading.workers or with 0"
-
-
-def _describe_death(error: RuntimeError) -> str:
-    """What torch knows of a worker that ended without a word."""
-    said = f"{error} {error.__cause__}"
-    if "signal: Killed" in said:
-        return "died of SIGKILL, which the system sends when memory is full"
-    if "signal: Bus error" in said:
-        return f"died of SIGBUS, which the system sends when {SHARED_MEMORY} is full"
-    how = re.search(r"signal: [\w ]+|exit code \d+", said)
-    return f"died ({how[0]})" if how else "died"
-
-
-def _start_worker(report: Connection, _worker: int) -> None:
-    """Makes a decoding worker ignore signals, and exit if it cannot send a batch. It sends the cause to `report`.
-
-    A signal to the whole process group must not end the workers before the trainer has saved. They end when it does. A batch that
-    cannot be sent is dropped by Python in silence, and the trainer would wait for it for ever.
-    """
-    heap.keep()  # every sample needs the same large arrays
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    if len(os.fsencode(tempfile.gettempdir())) > _MAX_TMPDIR_BYTES:
-        writable = (folder for folder in ("/tmp", "/var/tmp", str(SHARED_MEMORY)) if os.access(folder, os.W_OK))
-        tempfile.tempdir = next(writable, None)
-
-    def end(error: Exception, _batch: Any) -> None:
-        cause = "TMPDIR is too long for a socket" if "AF_UNIX" in str(error) else str(error).partition("\n")[0]
-        try:
-            report.send_bytes(f"could not send a batch through {SHARED_MEMORY} ({cause})".encode())
-        finally:
-            os._exit(1)
-
-    Queue._on_queue_feeder_error = staticmethod(end)  # pyright: ignore[reportAttributeAccessIssue]
-    report.send_bytes(_STARTED)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ...shared.errors import InputError
 from ...shared.process import limits
 from ..config import Reading, Size
-from . import reader
+from .loader_workers import SHARED_MEMORY
 from .targets import placeholder
 
 CORE_SHARE = 0.75
@@ -38,12 +38,12 @@ class Machine:
     @classmethod
     def here(cls) -> "Machine":
         """Describes the machine of this process, within the limits of its container or its Slurm job."""
-        has_limit = reader.SHARED_MEMORY.exists()
+        has_limit = SHARED_MEMORY.exists()
         return cls(
             num_ranks=int(os.environ.get("LOCAL_WORLD_SIZE", 1)),
             num_cores=limits.num_cores(),
             memory_bytes=limits.memory_gib() * 2**30,
-            shared_memory_bytes=shutil.disk_usage(reader.SHARED_MEMORY).free if has_limit else math.inf,
+            shared_memory_bytes=shutil.disk_usage(SHARED_MEMORY).free if has_limit else math.inf,
         )
 
 
@@ -90,7 +90,7 @@ def _most_workers(reading: Reading, batch_bytes: float, machine: Machine) -> Wor
         WorkerCount(by_memory, "Give the job more main memory, so that more loader workers can run."),
         WorkerCount(
             by_shared_memory,
-            f"Enlarge {reader.SHARED_MEMORY} (`docker run --shm-size`), so that more loader workers can run.",
+            f"Enlarge {SHARED_MEMORY} (`docker run --shm-size`), so that more loader workers can run.",
         ),
     ]
     return min(candidates, key=lambda candidate: candidate.count)
@@ -100,7 +100,7 @@ def _check_shared_memory(num_workers: int, bytes_per_worker: float, machine: Mac
     needed_bytes = num_workers * bytes_per_worker
     if needed_bytes > machine.shared_memory_bytes:
         raise InputError(
-            f"{reader.SHARED_MEMORY} has {machine.shared_memory_bytes / 1e6:.0f} MB free, "
+            f"{SHARED_MEMORY} has {machine.shared_memory_bytes / 1e6:.0f} MB free, "
             f"but {num_workers} data loading workers need {needed_bytes / 1e6:.0f} MB. "
             f"Start the container with more (docker run --shm-size={max(8, math.ceil(needed_bytes / 1e9))}g), "
             "or lower reading.workers."

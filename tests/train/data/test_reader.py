@@ -27,6 +27,7 @@ from worldreel.train.config import Decoder, Decoding, Generator, Joint, Reading,
 from worldreel.train.data import reader
 from worldreel.train.data.clips import Selection
 from worldreel.train.data.sample import prompt
+from worldreel.train.data.shard_cache import ShardCache
 from worldreel.train.data.stream import Stream
 from worldreel.train.data.targets import from_clip
 from worldreel.train.loss import Term
@@ -271,7 +272,7 @@ def test_the_cache_spares_the_shards(root, tmp_path):
 
 
 def test_the_cache_keeps_to_its_size(tmp_path):
-    cache = reader.Cache(tmp_path, 100_000)
+    cache = ShardCache(tmp_path, 100_000)
     for number in range(30):
         cache.put(f"{number:02d}.clip", "x", {"json": bytes(7000)})
         cache.get("00.clip")
