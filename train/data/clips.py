@@ -1,4 +1,4 @@
-"""The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is sampled."""
+"""Reads the selection, the table of curated clips. A few numbers of each clip stay in memory for sampling."""
 
 import hashlib
 import logging
@@ -41,7 +41,7 @@ MAX_ROWS_IN_MEMORY = 100_000
 MIN_SHARED_ROWS = 5_000
 """A smaller selection is not worth sharing, so each process has its own copy."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
-"""Columns that decide a sample."""
+"""The columns that determine the training samples, and that are therefore hashed into `Clips.digest`."""
 SUMMARY = (*HASHED, "split", "fps", *EXCLUSION_COLUMNS)
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
@@ -56,23 +56,18 @@ def find(folder: str) -> str:
     return uri
 
 
-def check_current(out: str) -> frozenset[str]:
+def check_current(dataset_folder: str) -> frozenset[str]:
     """Raises InputError if the selection of a dataset folder is outdated, and returns its absent shards.
 
     A Parquet file that is named directly is not checked.
     """
-    return frozenset() if find(out) == out else selections.check_current(out)
+    return frozenset() if find(dataset_folder) == dataset_folder else selections.check_current(dataset_folder)
 
 
 class Selection:
-    """The rows of a selection (a table, or the one that `curate` wrote) by number. It can be sent to other processes.
+    """Gives access by row number to the selection, the table in which `curate` lists a dataset's clips.
 
-    Raises InputError for shards outside its folder, unless `shards_elsewhere` allows them. The clips of the shards `absent`
-    keep their numbers, but are never sampled.
-
-    With `is_shared`, a large selection is read once on each machine, into a temporary file that all ranks and workers
-    map. Training needs that, because looking up one row in a Parquet file reads thousands. Call `unlink_shared_file`
-    once all ranks have opened the selection.
+    It can be sent to other processes.
     """
 
     def __init__(
@@ -83,6 +78,16 @@ class Selection:
         absent: Collection[str] = (),
         is_shared: bool = False,
     ) -> None:
+        """Opens a selection.
+
+        Args:
+            selection: A dataset folder, a Parquet file, or a table.
+            shards_elsewhere: Whether to allow shards outside the dataset folder. Otherwise they raise InputError.
+            absent: The shards that are missing. Their clips keep their row numbers, but are never sampled.
+            is_shared: Whether to copy a large selection into one temporary file that all ranks and workers of a
+                machine map. Training needs that, because looking up one row in a Parquet file reads thousands. Call
+                `unlink_shared_file` once all ranks have opened the selection.
+        """
         self._absent = absent
         self.uri = ""
         self._file = None
@@ -90,6 +95,7 @@ class Selection:
         self._own_table: pa.Table | None = None
         self._shared_table: MappedTable | None = None
         self._cached_rows: dict[int, dict[str, Any]] = {}
+
         if isinstance(selection, pa.Table):
             table: Any = selection
             self._own_table = table
@@ -97,12 +103,14 @@ class Selection:
             self.metadata = table.schema.metadata
             self.num_rows: int = len(table)
             return
+
         self.uri = find(str(selection))
         self._identity = files.identity(self.uri)
         schema = self._parquet().schema_arrow
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
         self._schema = stored_schema(schema, self.uri)
         self.num_rows = self._parquet().metadata.num_rows
+
         if is_shared and self.num_rows >= MIN_SHARED_ROWS:
             self._shared_table = self._share()
         if self._shared_table is None and self.num_rows <= MAX_ROWS_IN_MEMORY:
@@ -118,7 +126,10 @@ class Selection:
         return self._own_table if self._shared_table is None else self._shared_table.table
 
     def _share(self) -> MappedTable | None:
-        """Maps this machine's copy of the selection. Warns and returns None if the copy cannot be written."""
+        """Memory-maps a temporary copy of the clip table, which all processes of this machine share.
+
+        Warns and returns None if the copy cannot be written.
+        """
 
         def read_batches() -> Iterator[pa.RecordBatch]:
             for batch in self._parquet().iter_batches(columns=self._schema.names):
@@ -138,13 +149,17 @@ class Selection:
         return vars(self) | {"_file": None, "_cached_rows": {}}
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
-        """All rows, with those of these columns and of `WEIGHTING` that the selection has."""
+        """Yields all rows of the clip table as Arrow batches, with `columns` and the columns for sampling weights.
+
+        Columns that the table lacks are left out. Clips in missing shards get the sampling weight 0.
+        """
         needed = (*WEIGHTING, "shard") if self._absent else WEIGHTING
         columns = [name for name in dict.fromkeys((*columns, *needed)) if name in self._schema.names]
         if self._table is not None:
             batches = iter(self._table.select(columns).to_batches())
         else:
             batches = self._parquet().iter_batches(columns=columns)
+
         for batch in batches:
             if self.uri and not self._elsewhere:
                 check_paths(pa.Table.from_batches([batch]), self.uri)
@@ -165,16 +180,19 @@ class Selection:
         return self._cached_rows[number]
 
     def _read_row(self, number: int) -> dict[str, Any]:
+        """Reads one clip's row from the table in memory, or else from its row group in the Parquet file."""
         if self._table is not None:
             return self._table.slice(number, 1).to_pylist()[0]
+
         file = self._parquet()
         group = 0
-        while number >= (rows := file.metadata.row_group(group).num_rows):
-            number = number - rows
-            group = group + 1
+        while number >= file.metadata.row_group(group).num_rows:
+            number -= file.metadata.row_group(group).num_rows
+            group += 1
         return file.read_row_group(group, self._schema.names).slice(number, 1).cast(self._schema).to_pylist()[0]
 
     def _parquet(self) -> pq.ParquetFile:
+        """Opens the Parquet file on first use. Raises InputError if it has changed since training began."""
         if self._file is None:
             if files.identity(self.uri) != self._identity:
                 raise InputError(f"{self.uri} has changed during training: run the same command again")
@@ -186,7 +204,7 @@ class Selection:
 
 
 def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.RecordBatch:
-    """The batch with the sampling weight 0 in these rows."""
+    """Returns the batch with the sampling weight 0 in the marked rows."""
     for name in {"weight", "partial_weight"} & set(batch.schema.names):
         weights = np.where(rows, np.float32(0), batch[name].to_numpy(zero_copy_only=False))
         batch = batch.set_column(batch.schema.get_field_index(name), name, pa.array(np.nan_to_num(weights)))
@@ -195,7 +213,10 @@ def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.R
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Clips:
-    """The clips that may be sampled, in the order of the selection (which does not depend on how its index is cut into files)."""
+    """A compact in-memory index of the clips that training may sample, with one array entry for each clip.
+
+    The clips are in the order of the selection, which does not depend on how the dataset's index is divided into files.
+    """
 
     row: Int32[np.ndarray, " n"]
     """Row number in the selection."""
@@ -225,10 +246,16 @@ def load_clips(
     min_frames: int = 1,
     needs: Needs = GEOMETRY_IF_POSSIBLE,
 ) -> Clips:
-    """The clips of these splits that `curate` kept, as a whole or for `min_frames` consecutive frames.
+    """Scans the table of curated clips, and builds an index of those that training may sample.
 
-    `partial_clips` adds those that have some excluded labels. `needs` decides their usable frames.
-    Raises InputError if there is none.
+    Args:
+        splits: The splits to use, such as "train".
+        partial_clips: Whether to also use clips of which `curate` excluded some labels.
+        min_frames: The number of consecutive usable frames that a clip needs, unless it was kept whole.
+        needs: The alternative sets of labels that make a frame usable.
+
+    Raises:
+        InputError: If there is no such clip.
     """
     digest = hashlib.blake2b(digest_size=16)
     datasets = dict[str, int]()
@@ -237,38 +264,48 @@ def load_clips(
     partial_ids: list[str] = []
     num_rows = num_kept = num_partial = 0
     lacks_labels = False
+
     for batch in selection.batches():
-        weight, whole_weight = (sampling_weights(batch, masked, min_frames) for masked in (partial_clips, False))
+        weight, whole_weight = (
+            sampling_weights(batch, with_partial, min_frames) for with_partial in (partial_clips, False)
+        )
         in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
         in_splits, keep = (column.to_numpy(zero_copy_only=False) for column in (in_splits, batch["keep"]))
-        partial = np.flatnonzero((sampling_weights(batch, True) > 0) & (whole_weight == 0) & in_splits)
-        num_partial += len(partial)
-        partial_ids += batch["clip_id"].take(partial[: NAMED_CLIPS - len(partial_ids)]).to_pylist()
-        chosen = np.flatnonzero((weight > 0) & in_splits)
-        clips = batch.take(pa.array(chosen))
-        digest.update(_to_bytes(clips, weight[chosen]))
+
+        partial_rows = np.flatnonzero((sampling_weights(batch, True) > 0) & (whole_weight == 0) & in_splits)
+        num_partial += len(partial_rows)
+        partial_ids += batch["clip_id"].take(partial_rows[: NAMED_CLIPS - len(partial_ids)]).to_pylist()
+
+        chosen_rows = np.flatnonzero((weight > 0) & in_splits)
+        clips = batch.take(pa.array(chosen_rows))
+        digest.update(_to_bytes(clips, weight[chosen_rows]))
+
+        # Store datasets and shapes as small integer codes. A shape is first packed into one integer.
         names = clips["dataset"].dictionary_encode()
         codes = np.array([datasets.setdefault(name, len(datasets)) for name in names.dictionary.to_pylist()], np.int32)
         height, width = (clips[name].to_numpy().astype(np.int64) for name in ("height", "width"))
         frames = _usable_lengths(clips, needs, min_frames, partial_clips)
         lacks_labels |= bool(map_unusable_labels(clips, bool).any())
-        packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
+        packed, shape_indices = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
-        rows = (chosen + num_rows).astype(np.int32)
+
+        rows = (chosen_rows + num_rows).astype(np.int32)
         dataset = codes[names.indices.to_numpy()]
         fps = clips["fps"].to_numpy(zero_copy_only=False).astype(np.float32)
-        columns.append((rows, dataset, shape_codes[which], weight[chosen], fps))
+        columns.append((rows, dataset, shape_codes[shape_indices], weight[chosen_rows], fps))
         num_rows = num_rows + len(batch)
         num_kept = num_kept + int((keep & (weight > 0)).sum())
+
     if not any(len(rows) for rows, *_ in columns):
-        found = f"{num_kept} of {num_rows} clips are kept, and none of them is in the split {' or '.join(splits)}."
+        problem = f"{num_kept} of {num_rows} clips are kept, and none of them is in the split {' or '.join(splits)}."
         remedy = "To train on held-out clips too, add `--set 'splits=[train, validation, test]'`."
         if not num_kept:
-            found = f"`curate` kept 0 of {num_rows} clips."
+            problem = f"`curate` kept 0 of {num_rows} clips."
             remedy = "Run `worldreel clips` on the dataset folder to see why."
         if num_partial:
             remedy = f"You can set partial_clips=true to use {terminal.number(num_partial, 'partly usable clip')}."
-        raise InputError(f"{selection.uri or 'the selection'}: has no clip to train on. {found} {remedy}")
+        raise InputError(f"{selection.uri or 'the selection'}: has no clip to train on. {problem} {remedy}")
+
     row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))
     return Clips(
         row=row,
@@ -288,7 +325,7 @@ def load_clips(
 def _usable_lengths(
     clips: pa.RecordBatch, needs: Needs, min_frames: int, partial_clips: bool
 ) -> Int64[np.ndarray, " n"]:
-    """The length of each clip's longest usable frame range. Only the clips that are not kept whole are looked at one by one."""
+    """Returns, for each clip, the largest number of consecutive frames that have the labels which training needs."""
 
     def longest_range(row: Mapping[str, Any]) -> int:
         ranges = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
@@ -296,14 +333,16 @@ def _usable_lengths(
 
     lengths = clips["num_frames"].to_numpy().astype(np.int64)
     lengths *= map_unusable_labels(clips, lambda labels: any(map(labels.isdisjoint, needs)))
-    partial = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
-    lengths[partial] = map_rows(clips.take(partial), RANGE_COLUMNS, longest_range)
+
+    # Only the clips that `curate` did not keep whole must be inspected one by one.
+    partial_rows = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
+    lengths[partial_rows] = map_rows(clips.take(partial_rows), RANGE_COLUMNS, longest_range)
     return lengths
 
 
 def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:
-    """The columns that decide a sample, row by row, so that the digest does not depend on where batches end."""
+    """Serializes the columns that determine a sample row by row, so that their hash does not depend on batching."""
     columns = [(pa.array(weight) if name == "weight" else batch[name]).cast(pa.string()) for name in HASHED]
-    masked = fingerprints(batch)
-    joined: pa.StringArray = pc.binary_join_element_wise(*columns, masked, "\0", null_handling="replace")  # pyright: ignore
+    exclusions = fingerprints(batch)
+    joined: pa.StringArray = pc.binary_join_element_wise(*columns, exclusions, "\0", null_handling="replace")  # pyright: ignore
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

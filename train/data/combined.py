@@ -23,30 +23,37 @@ class CombinedSelection(Selection):
 
     def __init__(self, selections: Mapping[str, Selection], mixture: Collection[str]) -> None:
         # sorted by name, so that neither their order in the command nor their place changes a sample
-        outs = sorted(selections, key=lambda out: (Path(out).name, out))
-        self._parts = [selections[out] for out in outs]
-        self._roots = [files.absolute(out) for out in outs]
-        self._names = [next((n for n in (out.rstrip("/"), Path(out).name) if n in mixture), None) for out in outs]
-        for index, out in enumerate(outs):
+        folders = sorted(selections, key=lambda folder: (Path(folder).name, folder))
+        self._parts = [selections[folder] for folder in folders]
+        self._roots = [files.absolute(folder) for folder in folders]
+
+        self._names = [
+            next((alias for alias in (folder.rstrip("/"), Path(folder).name) if alias in mixture), None)
+            for folder in folders
+        ]
+        for index, folder in enumerate(folders):
             # Rooms are rendered into run/data. If a dataset folder has that name too, it is the one that the mixture means.
-            if self._names.count(self._names[index]) > 1 and output.kind_of(out) is kinds.ROOMS:
+            if self._names.count(self._names[index]) > 1 and output.kind_of(folder) is kinds.ROOMS:
                 self._names[index] = None
+
         self._firsts = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
         self.uri = ", ".join(part.uri for part in self._parts)
         self.metadata = self._parts[0].metadata
-        for out, part, name in zip(outs, self._parts, self._names):
+
+        for folder, part, name in zip(folders, self._parts, self._names):
             if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
                 raise InputError(
-                    f"{out}: was curated with other `pixels` options than {outs[0]}, but a run can have only one pixel filter. "
+                    f"{folder}: was curated with other `pixels` options than {folders[0]}, but a run can have only one pixel filter. "
                     "Run `worldreel curate` on both with the same `pixels` options."
                 )
+
             datasets = (
                 dataset for batch in part.batches(["dataset"]) for dataset in batch["dataset"].unique().to_pylist()
             )
             if mixture and name is None and not any(dataset in mixture for dataset in datasets):
                 raise InputError(
-                    f"{out}: this folder would not be sampled, because the option mixture names neither it nor a dataset of it. "
-                    f"Add an entry such as `{Path(out).name}: 0.5` to `mixture`."
+                    f"{folder}: this folder would not be sampled, because the option mixture names neither it nor a dataset of it. "
+                    f"Add an entry such as `{Path(folder).name}: 0.5` to `mixture`."
                 )
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
@@ -60,7 +67,7 @@ class CombinedSelection(Selection):
         return any(part.has(column, partial_clips) for part in self._parts)
 
     def row(self, number: int) -> dict[str, Any]:
-        """The row, with the absolute URI of its shard."""
+        """Returns a clip's row, with the absolute URI of its shard."""
         index = bisect.bisect(self._firsts, number) - 1
         row = self._parts[index].row(number - self._firsts[index])
         return row | {"shard": files.join(self._roots[index], row["shard"])}

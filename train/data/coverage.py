@@ -25,7 +25,7 @@ MAX_READ_SAMPLES = 50
 
 @dataclass
 class Coverage:
-    """What `train` and its dry run say about the inputs of a run."""
+    """A report on how many training samples get each conditioning input and each augmentation, with warnings."""
 
     rows: dict[str, str] = field(default_factory=dict)
     """The share of the samples that get each condition and augmentation, in words, by its title."""
@@ -39,11 +39,19 @@ class _Sample(NamedTuple):
 
 
 def measure(
-    stream: Stream, root: str | None, model: ModelConfig, phases: Sequence[Phase], new_conditions: Collection[str] = ()
+    stream: Stream,
+    dataset_folder: str | None,
+    model: ModelConfig,
+    phases: Sequence[Phase],
+    new_conditions: Collection[str] = (),
 ) -> Coverage:
-    """Inspects samples of all phases. `new_conditions` are the conditions that the base model has not learned.
+    """Estimates the share of training samples that get each conditioning input and each augmentation.
 
-    `root` is the dataset folder. If it is None, no shard is read, and only the selection says which labels a sample has.
+    The result also has warnings, for example if held-out splits are used for training.
+
+    Args:
+        dataset_folder: With None, no shard is read, and only the selection says which labels a sample has.
+        new_conditions: The conditions that the base model has not learned.
     """
     coverage = Coverage()
     if held_out := [split for split in stream.splits if split != "train"]:
@@ -51,16 +59,18 @@ def measure(
             f"The option `splits` includes {' and '.join(held_out)}, so the model is also trained on held-out clips, and "
             "will score too well on them. To leave them out, start a run with `--set 'splits=[train]'`."
         )
+
     if model.conditions.active:
         conditioned = [phase for phase in phases if _trains_transformer(phase.stage)]
         samples = _choose_samples(stream, model, conditioned, MAX_READ_SAMPLES)
         windows = {sampled.window: sampled for _, sampled in samples}
-        available = {key: _find_available(stream, root, model, sampled) for key, sampled in windows.items()}
+        available = {key: _find_available(stream, dataset_folder, model, sampled) for key, sampled in windows.items()}
         for name, condition in model.conditions.active.items():
             if samples:
                 _add_condition(coverage, name, condition, stream, samples, available)
             else:
                 _add_unused_condition(coverage, name, is_new=name in new_conditions)
+
     if stream.augmentations:
         samples = _choose_samples(stream, model, phases, MAX_SAMPLES)
         for name in stream.augmentations:
@@ -73,24 +83,24 @@ def _trains_transformer(stage: Stage) -> bool:
 
 
 def _choose_samples(stream: Stream, model: ModelConfig, phases: Sequence[Phase], count: int) -> list[_Sample]:
-    """Returns the first `count` samples of the stream, divided among the phases by their numbers of samples."""
+    """Picks `count` training samples to inspect, from each training phase in proportion to its number of samples."""
     if not phases:
         return []
-    ends = np.cumsum([phase.steps * (phase.batch or stream.batch) for phase in phases])
+    phase_ends = np.cumsum([phase.steps * (phase.batch or stream.batch) for phase in phases])
     samples = []
     for position in range(count):
-        stage = phases[np.searchsorted(ends, (position + 0.5) / count * ends[-1])].stage
-        of_stage = stream.with_labels(stage.needs(model)).with_batch(1)  # so that few samples cover all sizes
-        samples.append(_Sample(stage, of_stage[position]))
+        stage = phases[np.searchsorted(phase_ends, (position + 0.5) / count * phase_ends[-1])].stage
+        stage_stream = stream.with_labels(stage.needs(model)).with_batch(1)  # so that few samples cover all sizes
+        samples.append(_Sample(stage, stage_stream[position]))
     return samples
 
 
-def _find_available(stream: Stream, root: str | None, model: ModelConfig, sampled: SampledWindow) -> set[str]:
+def _find_available(stream: Stream, dataset_folder: str | None, model: ModelConfig, sampled: SampledWindow) -> set[str]:
     """Returns the names of the conditions whose labels a sample has."""
     conditions = model.conditions.active.items()
-    if root is None:
+    if dataset_folder is None:
         return {name for name, condition in conditions if sampled.unusable_labels.isdisjoint(condition.labels)}
-    batch = reader.read_for_conditions(stream, root, sampled)
+    batch = reader.read_for_conditions(stream, dataset_folder, sampled)
     return {name for name, condition in conditions if condition.is_available(batch).item()}
 
 
@@ -102,6 +112,10 @@ def _add_condition(
     samples: list[_Sample],
     available: dict[Window, set[str]],
 ) -> None:
+    """Adds to the report the share of samples that get a conditioning input, and a warning if none gets it.
+
+    `available` names, for each sample, the conditions for which it has the labels.
+    """
     labeled = [sample for sample in samples if name in available[sample.sampled.window]]
     dropped = sum(_dropout_of(condition, stream, sample) for sample in labeled) / len(samples)
     unlabeled = 1 - len(labeled) / len(samples)
@@ -110,6 +124,7 @@ def _add_condition(
     coverage.rows[f"Condition {name}"] = _describe_share(share, causes)
     if share > 1e-6:
         return
+
     remedy = f"Its dropout removes it from every sample. Lower the dropout in `model.conditions.{name}`."
     if not labeled:
         remedy = (
@@ -139,6 +154,7 @@ def _add_unused_condition(coverage: Coverage, name: str, *, is_new: bool) -> Non
 
 
 def _add_augmentation(coverage: Coverage, name: str, samples: list[SampledWindow]) -> None:
+    """Adds to the report the share of samples that an augmentation changes, and a warning if it is mostly skipped."""
     applied = statistics.fmean(any(variant.name == name for variant in sampled.variants) for sampled in samples)
     skipped = statistics.fmean(name in sampled.skipped_augmentations for sampled in samples)
     causes = {"are skipped because of their captions or labels": skipped}

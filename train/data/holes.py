@@ -12,29 +12,34 @@ NEAREST_PERCENTILE = 5
 
 def fill(
     z: Float32[np.ndarray, "T H W"],
-    known: Bool[np.ndarray, "T H W"],
+    valid: Bool[np.ndarray, "T H W"],
     sky: Bool[np.ndarray, "T H W"],
     dynamic: Bool[np.ndarray, "T H W"],
 ) -> Float32[np.ndarray, "T H W"]:
-    """Depth with a value at all pixels but those of the sky. A hole gets the depth of the nearest known pixel.
+    """Fills the holes in a clip's depth maps with the depth of the nearest valid pixel. The sky is not filled.
 
-    A frame without any depth takes it from the nearest frame that has some. A clip without any is 0.
+    Holes on moving objects get the closest depth around them. A frame without any depth takes it from the nearest frame
+    that has some. If no frame has any, the result is 0.
     """
-    filled = z * known
-    holes = ~(known | sky)
-    sources = np.flatnonzero(known.any(axis=(1, 2)))
-    if not len(sources):
+    filled = z * valid
+    holes = ~(valid | sky)
+    frames_with_depth = np.flatnonzero(valid.any(axis=(1, 2)))
+    if not len(frames_with_depth):
         return filled
+
     for t in np.flatnonzero(holes.any(axis=(1, 2))):
-        source = sources[np.abs(sources - t).argmin()]
-        hole, neighbor = nearest(known[source], holes[t])
+        source = frames_with_depth[np.abs(frames_with_depth - t).argmin()]
+        hole, neighbor = nearest(valid[source], holes[t])
         filled[t][hole] = z[source][neighbor]
         _bring_forward(filled[t], holes[t] & dynamic[t])
     return filled
 
 
 def _bring_forward(z: Float32[np.ndarray, "H W"], objects: Bool[np.ndarray, "H W"]) -> None:
-    """Puts each object at the nearest depth around it, in place. It hides its surroundings, so it cannot be behind them."""
+    """Sets each connected region of `objects` to about the smallest depth inside it, in place.
+
+    The region was filled with the depth of its surroundings. An object occludes those, so it cannot lie behind them.
+    """
     count, ids, boxes, _ = cv2.connectedComponentsWithStats(objects.view(np.uint8))
     for number in range(1, count):
         left, top, width, height, _ = boxes[number]

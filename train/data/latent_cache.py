@@ -41,7 +41,7 @@ MAX_WAITING = 4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class CachedWindow:
-    """What the cache holds of one window. The generator stage needs nothing else."""
+    """One entry of the latent cache: a training sample's VAE latents and its first frame."""
 
     encoded: Encoded
     """The window's latents, as a batch of one."""
@@ -56,13 +56,19 @@ class CachedWindow:
 
 @dataclass(frozen=True, kw_only=True)
 class LatentCache:
-    """The cached latents of one VAE and its options, which `identity` hashes. It has no state, so every worker can have its own."""
+    """A folder of precomputed VAE latents, with one file for each training sample.
+
+    `identity` is a hash of the VAE and the encoding options. The object has no state, so every worker can have its own.
+    """
 
     folder: AnyPath
     identity: str
 
     def name(self, record: Mapping[str, bytes], window: Window) -> str:
-        """The name of a window. `record` is the members that identify its clip, whose row differs between selections."""
+        """Computes a sample's cache key from its clip, frame range, size, excluded labels and augmentations.
+
+        `record` holds the tar members that identify the clip. Its row number would differ between selections.
+        """
         digest = hashlib.blake2b(f"{self.identity}/{window.start}/{window.size}".encode(), digest_size=16)
         for suffix, data in sorted(record.items()):
             digest.update(f"/{suffix}/{len(data)}/".encode())
@@ -76,7 +82,7 @@ class LatentCache:
         return files.exists(self._path(name))
 
     def read(self, name: str) -> CachedWindow | None:
-        """The cached window; None if its file is missing or damaged."""
+        """Loads a sample's latents from the cache. Returns None if their file is missing or damaged."""
         try:
             tensors = load(shards.read_artifact(self._path(name))[1][_MEMBER])
             first, has_depth, has_flow = (tensors.pop(key) for key in ("first", "has_depth", "has_flow"))
@@ -133,7 +139,10 @@ class LatentWriter:
         return min(below_limit, free_bytes(self.cache.folder, self._reserved_bytes))
 
     def put(self, batch: Batch, encoded: Encoded) -> None:
-        """Writes the latents of the samples that have a name in `batch.cache_names`."""
+        """Queues a batch's latents to be written to the cache, and blocks only if too many writes are pending.
+
+        Samples without a name in `batch.cache_names` are skipped.
+        """
         if self.is_full or not any(batch.cache_names):
             return
         for row, sample in enumerate(encoded.map_tensors(Tensor.cpu).split()):
@@ -153,6 +162,7 @@ class LatentWriter:
             self._pending.pop(0).result()
 
     def _write(self, name: str, clip_id: str, window: CachedWindow) -> None:
+        """Writes one sample's latents to the cache. If there is no room or the write fails, it stops all caching."""
         with self._lock:
             # The last window may exceed the limit, but never take the space of the checkpoints.
             bytes_under_way = window.num_bytes * MAX_WAITING * self._num_writers
@@ -195,7 +205,7 @@ def describe_bytes(num_bytes: float) -> str:
 
 
 def describe_lack_of_room(folder: AnyPath, needed_bytes: float, room_bytes: float, max_gb: float | None) -> str:
-    """Returns the warning that a cache cannot hold all windows of a run."""
+    """Returns a warning, with remedies, that the latent cache is too small for all samples of a run."""
     remedies = []
     if max_gb is not None:
         remedies.append("To remove the cache's size limit, add `--set latent_cache_gb=null`.")
@@ -211,10 +221,14 @@ def describe_lack_of_room(folder: AnyPath, needed_bytes: float, room_bytes: floa
 
 
 def identity(vae: nn.Module, config: str, pixel_filter: str) -> str:
-    """A hash of the VAE (its weights and their precision), the options and version of the geometry video and the pixel filter."""
+    """Hashes the settings on which cached latents depend, so that other settings never read stale latents.
+
+    These are the VAE's weights and precision, the version of the training targets, the options for encoding depth and
+    flow (`config`), and the pixel filter.
+    """
     digest = hashlib.blake2b(f"{targets.VERSION}/{config}/{pixel_filter}".encode(), digest_size=16)
     for name, value in sorted(vae.state_dict().items()):
         digest.update(f"{name}/{value.dtype}/{tuple(value.shape)}".encode())
-        whole = value.full_tensor() if isinstance(value, DTensor) else value
-        digest.update(whole.detach().cpu().flatten().view(torch.uint8).numpy().data)
+        unsharded = value.full_tensor() if isinstance(value, DTensor) else value
+        digest.update(unsharded.detach().cpu().flatten().view(torch.uint8).numpy().data)
     return digest.hexdigest()

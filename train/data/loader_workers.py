@@ -19,48 +19,57 @@ _STARTED = b"started"
 
 
 def explain_death(error: RuntimeError, reports: Connection, num_workers: int) -> str:
-    """Why a worker has ended, by what the workers have reported, and what to do."""
-    received = []
+    """Explains why a data loader worker has died, and what the user can do about it.
+
+    The text continues a sentence that begins with "a decoding worker". `reports` is the pipe through which the workers
+    announce their start and their errors.
+    """
+    messages = []
     while reports.poll():
-        received.append(reports.recv_bytes())
-    causes = [each.decode() for each in received if each != _STARTED]
+        messages.append(reports.recv_bytes())
+    causes = [message.decode() for message in messages if message != _STARTED]
     cause = causes[0] if causes else _describe_death(error)
-    if not causes and len(received) < num_workers and "signal: " not in f"{error} {error.__cause__}":
+
+    died_while_starting = not causes and len(messages) < num_workers
+    if died_while_starting and "signal: " not in f"{error} {error.__cause__}":
         return f"{cause} while it started: {spawning.GUARD_ADVICE}; else see its error above, or set reading.workers=0"
     return f"{cause}: run the same command again to resume, with fewer reading.workers or with 0"
 
 
 def _describe_death(error: RuntimeError) -> str:
-    """What torch knows of a worker that ended without a word."""
-    said = f"{error} {error.__cause__}"
-    if "signal: Killed" in said:
+    """Describes how a data loader worker died, from the signal or the exit code in PyTorch's error message."""
+    message = f"{error} {error.__cause__}"
+    if "signal: Killed" in message:
         return "died of SIGKILL, which the system sends when memory is full"
-    if "signal: Bus error" in said:
+    if "signal: Bus error" in message:
         return f"died of SIGBUS, which the system sends when {SHARED_MEMORY} is full"
-    how = re.search(r"signal: [\w ]+|exit code \d+", said)
-    return f"died ({how[0]})" if how else "died"
+    signal_or_code = re.search(r"signal: [\w ]+|exit code \d+", message)
+    return f"died ({signal_or_code[0]})" if signal_or_code else "died"
 
 
 def initialize(report: Connection, _worker: int) -> None:
-    """Makes a decoding worker ignore signals, and exit if it cannot send a batch. It sends the cause to `report`.
+    """Sets up a data loader worker to ignore stop signals, and to exit if it cannot send a batch to the trainer.
 
-    A signal to the whole process group must not end the workers before the trainer has saved. They end when it does. A batch that
-    cannot be sent is dropped by Python in silence, and the trainer would wait for it for ever.
+    The worker announces its start, and the cause of such an exit, through the pipe `report`.
     """
     heap.keep()  # every sample needs the same large arrays
+
+    # A signal to the process group must not end the workers before the trainer has saved. They end when it does.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
     if len(os.fsencode(tempfile.gettempdir())) > _MAX_TMPDIR_BYTES:
         writable = (folder for folder in ("/tmp", "/var/tmp", str(SHARED_MEMORY)) if os.access(folder, os.W_OK))
         tempfile.tempdir = next(writable, None)
 
-    def end(error: Exception, _batch: Any) -> None:
+    def report_and_exit(error: Exception, _batch: Any) -> None:
         cause = "TMPDIR is too long for a socket" if "AF_UNIX" in str(error) else str(error).partition("\n")[0]
         try:
             report.send_bytes(f"could not send a batch through {SHARED_MEMORY} ({cause})".encode())
         finally:
             os._exit(1)
 
-    Queue._on_queue_feeder_error = staticmethod(end)  # pyright: ignore[reportAttributeAccessIssue]
+    # Python silently drops a batch that it cannot send, and the trainer would wait for it forever.
+    Queue._on_queue_feeder_error = staticmethod(report_and_exit)  # pyright: ignore[reportAttributeAccessIssue]
     report.send_bytes(_STARTED)

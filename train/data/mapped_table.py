@@ -20,7 +20,10 @@ from ...shared.process import system
 
 
 class MappedTable:
-    """A read-only table in a mapped file. A worker process that receives it maps the same file, and copies nothing."""
+    """A read-only Arrow table that the processes of a machine share through a memory-mapped temporary file.
+
+    A worker process that receives it maps the same file, and copies nothing.
+    """
 
     def __init__(self, key: str, schema: pa.Schema, read_batches: Callable[[], Iterable[pa.RecordBatch]]) -> None:
         """Maps the machine's file for `key`. The first process to ask writes it, while the others wait.
@@ -64,7 +67,7 @@ def _write_batches(schema: pa.Schema, batches: Iterable[pa.RecordBatch], file: B
 
 @contextmanager
 def _locked_folder() -> Iterator[Path]:
-    """Yields this user's folder of tables to one process at a time.
+    """Locks this user's folder of memory-mapped tables against other processes, and yields its path.
 
     It is in the temporary folder, because the home folder of a cluster is often a network disk with a small quota.
     """

@@ -18,9 +18,10 @@ _MASK_64 = 2**64 - 1
 
 
 class Schedule:
-    """An endless sequence of names, which repeats after PERIOD turns. Looking up a turn or its inverse is closed form.
+    """A deterministic weighted round-robin over names, such as those of datasets, with random access to any turn.
 
-    Each slot goes to the name that is furthest behind its share. A share below one slot is raised to one.
+    For example, the weights `{"a": 3, "b": 1}` give three of every four turns to "a". The sequence repeats after
+    `PERIOD` turns, and a share below `1 / PERIOD` is raised to that.
 
     Raises InputError for weights that are not all finite and positive.
     """
@@ -36,7 +37,7 @@ class Schedule:
         self.slot, self.before, self.count = _dealt(tuple(share / share.sum()))
 
     def __getitem__(self, turn: int) -> tuple[str, int]:
-        """The name at this turn, and how many turns it had before."""
+        """Returns the name at this turn, and how many turns that name had before."""
         periods, place = divmod(turn, PERIOD)
         index = int(self.slot[place])
         return self.names[index], int(periods * self.count[index] + self.before[place, index])
@@ -48,7 +49,7 @@ class Schedule:
         return indices, periods * self.count[indices] + self.before[places, indices]
 
     def turn(self, name: str, number: int) -> int:
-        """The turn at which `name` has had `number` turns before: the inverse of indexing."""
+        """Returns the turn at which `name` has had `number` turns before. This is the inverse of indexing."""
         index = self.names.index(name)
         periods, nth = divmod(number, int(self.count[index]))
         return periods * PERIOD + int(np.flatnonzero(self.slot == index)[nth])
@@ -56,25 +57,29 @@ class Schedule:
 
 @lru_cache(maxsize=16)
 def _dealt(shares: tuple[float, ...]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """The index of the name in each slot, how many turns each name had before each slot, and how many it has in a period."""
+    """Computes one period of a weighted round-robin, giving each turn to the entry that is furthest behind its share.
+
+    Returns:
+        The entry of each turn, how many turns each entry had before each turn, and each entry's total of turns.
+    """
     share = np.array(shares)
     count = np.zeros(len(shares), np.int64)
-    slot = np.empty(PERIOD, np.int64)
-    before = np.empty((PERIOD, len(shares)), np.int64)
-    for place in range(PERIOD):
-        before[place] = count
-        slot[place] = np.argmax(share * (place + 1) - count)
-        count[slot[place]] += 1
-    return slot, before, count
+    entry_of_turn = np.empty(PERIOD, np.int64)
+    count_before = np.empty((PERIOD, len(shares)), np.int64)
+    for turn in range(PERIOD):
+        count_before[turn] = count
+        entry_of_turn[turn] = np.argmax(share * (turn + 1) - count)
+        count[entry_of_turn[turn]] += 1
+    return entry_of_turn, count_before, count
 
 
 def derive_seed(*parts: object) -> int:
-    """A 64-bit hash of the parts, the same in every process and on every machine."""
+    """Hashes the arguments to a 64-bit seed, which is the same in every process and on every machine."""
     return int.from_bytes(hashlib.blake2b(repr(parts).encode(), digest_size=8).digest(), "little")
 
 
 def permute(index: int, size: int, seed: int) -> int:
-    """The image of `index` under a pseudorandom permutation of 0..size-1, without a table of `size` entries.
+    """Maps `index` to its place in a seeded shuffle of `range(size)`, without building the shuffled list.
 
     A Feistel network permutes the next even number of bits. It is applied until the result is below `size`.
     """
@@ -87,24 +92,27 @@ def permute(index: int, size: int, seed: int) -> int:
 def permute_all(
     indices: Int64[np.ndarray, " n"], size: int, seeds: UInt64[np.ndarray, " n"]
 ) -> Int64[np.ndarray, " n"]:
-    """Computes `permute` for many indices at once, each with its own seed."""
-    images = indices.astype(np.uint64)
-    pending = np.arange(len(images))
+    """Maps many indices to their places in seeded shuffles of `range(size)`. It is a vectorized `permute`."""
+    shuffled = indices.astype(np.uint64)
+    pending = np.arange(len(shuffled))
     while len(pending):
-        images[pending] = _apply_feistel(images[pending], size, seeds[pending])
-        pending = pending[images[pending] >= size]
-    return images.astype(np.int64)
+        shuffled[pending] = _apply_feistel(shuffled[pending], size, seeds[pending])
+        pending = pending[shuffled[pending] >= size]
+    return shuffled.astype(np.int64)
 
 
 def _apply_feistel(index: Any, size: int, seed: Any) -> Any:
-    """Applies the Feistel network once. `index` and `seed` are both integers, or both arrays of uint64."""
-    half = max(1, ((size - 1).bit_length() + 1) // 2)
-    low = (1 << half) - 1
-    left, right = index >> half, index & low
-    for turn in range(1, FEISTEL_ROUNDS + 1):
-        round_key = turn * 0x9E3779B97F4A7C15 & _MASK_64
-        left, right = right, left ^ (_mix(right + seed + round_key) & low)
-    return left << half | right
+    """Scrambles an index one-to-one with a seeded Feistel network, on enough bits to cover `range(size)`.
+
+    The result may be `size` or more. `index` and `seed` are both integers, or both arrays of uint64.
+    """
+    half_bits = max(1, ((size - 1).bit_length() + 1) // 2)
+    half_mask = (1 << half_bits) - 1
+    left, right = index >> half_bits, index & half_mask
+    for round_number in range(1, FEISTEL_ROUNDS + 1):
+        round_key = round_number * 0x9E3779B97F4A7C15 & _MASK_64
+        left, right = right, left ^ (_mix(right + seed + round_key) & half_mask)
+    return left << half_bits | right
 
 
 def _mix(x: Any) -> Any:

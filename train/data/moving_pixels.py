@@ -28,7 +28,7 @@ ALONG = "scene_flow along the ray"
 
 
 class Target(NamedTuple):
-    """A target that moving pixels have."""
+    """A training target whose supervised moving pixels are counted: its loss, and how to get its per-pixel weights."""
 
     loss: str
     weigh: Callable[[LabelWeights], np.ndarray]
@@ -38,26 +38,26 @@ class Target(NamedTuple):
 
 
 TARGETS = {
-    "diffusion_rgb": Target("diffusion_rgb", lambda of: of.video(KEY_STRIDE)),
-    "diffusion_geometry": Target("diffusion_geometry", lambda of: of.geometry()[::KEY_STRIDE]),
-    "depth": Target("depth", lambda of: of.depth(KEY_STRIDE)),
-    "points": Target("points", lambda of: of.points(KEY_STRIDE)),
-    "mask": Target("mask", lambda of: of.dynamic(KEY_STRIDE)),
-    "scene_flow": Target("scene_flow", lambda of: of.scene_flow(KEY_STRIDE).across, (ACROSS,)),
-    ALONG: Target("scene_flow", lambda of: of.scene_flow(KEY_STRIDE).along, ("scene_flow",)),
+    "diffusion_rgb": Target("diffusion_rgb", lambda all_weights: all_weights.video(KEY_STRIDE)),
+    "diffusion_geometry": Target("diffusion_geometry", lambda all_weights: all_weights.geometry()[::KEY_STRIDE]),
+    "depth": Target("depth", lambda all_weights: all_weights.depth(KEY_STRIDE)),
+    "points": Target("points", lambda all_weights: all_weights.points(KEY_STRIDE)),
+    "mask": Target("mask", lambda all_weights: all_weights.dynamic(KEY_STRIDE)),
+    "scene_flow": Target("scene_flow", lambda all_weights: all_weights.scene_flow(KEY_STRIDE).across, (ACROSS,)),
+    ALONG: Target("scene_flow", lambda all_weights: all_weights.scene_flow(KEY_STRIDE).along, ("scene_flow",)),
 }
 
 
 class Count(NamedTuple):
-    """The moving pixels of one instance in one latent frame."""
+    """The number of moving pixels of one object in one latent frame, and how many of them remain supervised."""
 
     frame: int
     instance: int
     moving: int
     weighted: int
-    """Those that have a weight without the pixel filter."""
+    """The moving pixels whose loss weight is at least `MIN_WEIGHT` before the user's pixel filter."""
     filtered: int
-    """Those that have a weight with it."""
+    """The moving pixels whose loss weight is at least `MIN_WEIGHT` after that filter."""
     behind_scene: int = 0
     """Those of `filtered` that lose their weight because they lie behind the static scene."""
 
@@ -67,17 +67,20 @@ ClipCounts = dict[str, list[Count]]
 
 
 def fingerprint(row: Mapping[str, Any], pixels: PixelFilter) -> str:
-    """A hash of all that decides the counts of a row of the selection."""
+    """Hashes everything on which a clip's counts depend, so that they can be cached."""
     inputs = [targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))]
     if excludes_behind_scene(row):
         inputs.append("behind_scene")
     return digest(inputs)
 
 
-def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
-    """Reads a clip's masks and depth, and counts in the latent frames that have a next one."""
+def count(dataset_folder: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
+    """Reads a clip, and counts how many of its moving pixels are supervised by each loss.
+
+    There is one count for each object in each latent frame that has a next one.
+    """
     clip = shards.read_clip(
-        root, row, {*weights.PARTS, *pixels.parts, "motion.key_scene_flow_valid", "motion.instances"}
+        dataset_folder, row, {*weights.PARTS, *pixels.parts, "motion.key_scene_flow_valid", "motion.instances"}
     )
     counts: ClipCounts = {name: [] for name in TARGETS}
     motion = clip.motion
@@ -103,25 +106,30 @@ def count(root: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
 
 
 def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[Frames]) -> Counter[str]:
-    """How many moving pixels reach a target that is supervised in these windows, and how many are lost to each cause."""
+    """Counts the moving pixels of a clip that supervise the target `name`, and the others by why they are left out.
+
+    `windows` are the frame ranges in which the target is trained. The keys of the result are `REACHED`, and the reasons
+    in words.
+    """
     exclusions = kept_exclusions(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
-    not_sampled = (
+    unsampled_reason = (
         "their frames are not sampled, or lack a label"
         if row["keep"]
         else f"their clips were rejected by the check {check}"
     )
     if row["keep"] and TARGETS[name].loss == "scene_flow" and exclusions.of_all_objects:
-        not_sampled = "curate excluded the motion of their objects"
-    found = Counter[str]()
-    for one in counts[name]:
-        if not any(window.first <= one.frame < window.last for window in windows):
-            found[not_sampled] += one.moving
-        elif name == ALONG and one.instance in exclusions.instances:
-            found["curate excluded the motion of their objects"] += one.moving
+        unsampled_reason = "curate excluded the motion of their objects"
+
+    outcomes = Counter[str]()
+    for pixels in counts[name]:
+        if not any(window.first <= pixels.frame < window.last for window in windows):
+            outcomes[unsampled_reason] += pixels.moving
+        elif name == ALONG and pixels.instance in exclusions.instances:
+            outcomes["curate excluded the motion of their objects"] += pixels.moving
         else:
-            found["their labels are missing or have low confidence"] += one.moving - one.weighted
-            found["the pixel filter removes them"] += one.weighted - one.filtered
-            found["they lie behind the background"] += one.behind_scene
-            found[REACHED] += one.filtered - one.behind_scene
-    return found
+            outcomes["their labels are missing or have low confidence"] += pixels.moving - pixels.weighted
+            outcomes["the pixel filter removes them"] += pixels.weighted - pixels.filtered
+            outcomes["they lie behind the background"] += pixels.behind_scene
+            outcomes[REACHED] += pixels.filtered - pixels.behind_scene
+    return outcomes

@@ -19,34 +19,38 @@ GOLDEN_RATIO = 0.6180339887498949
 
 
 def generator(seed: int, position: int, purpose: str) -> torch.Generator:
-    """The CPU generator of one (seed, position, purpose)."""
+    """Returns a CPU random generator that is seeded by a hash of the three arguments."""
     key = hashlib.blake2b(f"{seed}/{position}/{purpose}".encode(), digest_size=8).digest()
     return torch.Generator().manual_seed(int.from_bytes(key, "little", signed=True))
 
 
 @dataclass(frozen=True, kw_only=True)
 class Noise:
-    """The random numbers of one batch. Row b depends on `positions[b]` alone, not on the other samples."""
+    """Draws reproducible random numbers for a batch, seeded separately for each sample.
+
+    A sample's numbers depend only on the seed, on its position in the training stream, and on the name of their
+    `purpose`. They do not depend on the other samples.
+    """
 
     seed: int
     positions: tuple[int, ...]
 
     def normal(self, purpose: str, shape: tuple[int, ...], like: Tensor) -> Float[Tensor, "B ..."]:
-        """Standard normal float32 numbers of `shape` for each sample, on the device of `like`."""
+        """Draws standard normal float32 numbers of `shape` for each sample, on the device of `like`."""
         return self._draw(purpose, like, lambda generator: torch.randn(shape, generator=generator))
 
     def uniform(self, purpose: str, like: Tensor) -> Float[Tensor, " B"]:
-        """One number in [0, 1) for each sample."""
+        """Draws one number in [0, 1) for each sample."""
         return self._draw(purpose, like, lambda generator: torch.rand((), generator=generator))
 
     def integers(self, purpose: str, high: int, shape: tuple[int, ...], like: Tensor) -> Int64[Tensor, "B ..."]:
-        """Integers in [0, high) of `shape` for each sample."""
+        """Draws integers in [0, high) of `shape` for each sample."""
         return self._draw(purpose, like, lambda generator: torch.randint(high, shape, generator=generator))
 
     def times(self, num: int, like: Tensor, least: float = 0.0) -> Int64[Tensor, " B"]:
-        """A diffusion time for each sample, from `least * num` to `num - 1`.
+        """Draws a diffusion timestep for each sample, uniformly from `least * num` to `num - 1`.
 
-        Times are uniform, and spread evenly over the samples of any step: each position adds the golden ratio (modulo 1).
+        The timesteps follow a golden-ratio sequence, which spreads them evenly over the samples of any step.
         """
         start = torch.rand((), generator=generator(self.seed, 0, "time"), dtype=torch.float64)
         share = (start + torch.tensor(self.positions, dtype=torch.float64) * GOLDEN_RATIO) % 1

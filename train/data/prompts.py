@@ -28,9 +28,10 @@ def plain(row: Mapping[str, Any]) -> str:
 
 
 def with_motion(row: Mapping[str, Any]) -> str | None:
-    """The prompt of a row of the selection with its motion words; None if it has none, or their labels are excluded.
+    """Builds a clip's prompt from its caption and a description of how its camera and its objects move.
 
-    For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer."
+    For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer." Returns None
+    if the clip has no such description, or if `curate` excluded the labels behind it.
     """
     sentences = []
     excluded = unusable_labels(row)
@@ -41,6 +42,7 @@ def with_motion(row: Mapping[str, Any]) -> str | None:
         sentences.append(f"Objects: {', '.join(phrases)}.")
     if not sentences:
         return None
+
     caption = (row["caption"] or "").strip()
     if caption[-1:].isalnum():
         caption += "."
@@ -67,39 +69,43 @@ def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
 
 
 def shorten(text: str, fits: Fits) -> str:
-    """Drops the end of a prompt's caption until the prompt fits, so that the motion words and the frame rate are kept.
+    """Truncates a prompt's caption to fit the text encoder, keeping the motion description and frame rate after it.
 
-    A prompt is left for the tokenizer to truncate if nothing is appended to it, or if that leaves no room for the caption.
+    A prompt is left for the tokenizer to truncate if nothing is appended to it, or if that leaves no room for the
+    caption.
     """
     match = _APPENDED.search(text)
     if match is None or not match[0] or fits(text):
         return text
+
+    # Find the longest beginning of the caption that fits.
     caption = text[: match.start()]
     appended = match[0]
     length = bisect.bisect(range(1, len(caption)), False, key=lambda end: not fits(caption[:end] + appended))
     if not length:
         return text
+
     whole_words = caption[: length + 1].rpartition(" ")[0]
     has_spaces = 2 * len(whole_words) >= length  # Chinese, for example, has few
     return (whole_words if has_spaces else caption[:length]) + appended
 
 
 def describe_unknown(texts: Collection[str], find_unknown: Callable[[str], list[str]]) -> str:
-    """A sentence that counts the prompts with words that the text encoder lacks, and names the most frequent; empty if none has."""
+    """Returns a warning about prompts with words outside the text encoder's vocabulary, or "" if there are none."""
     unknown = [words for words in map(find_unknown, sorted(texts)) if words]
     if not unknown:
         return ""
     counts = Counter(word for words in unknown for word in words)
-    named = ", ".join(word for word, _ in counts.most_common(MAX_NAMED_WORDS))
+    most_frequent = ", ".join(word for word, _ in counts.most_common(MAX_NAMED_WORDS))
     more = f" and {len(counts) - MAX_NAMED_WORDS} more" if len(counts) > MAX_NAMED_WORDS else ""
     return (
         f"{len(unknown)} of {len(texts)} prompts have words that the text encoder cannot read, so the model will not learn "
-        f"them: {named}{more}"
+        f"them: {most_frequent}{more}"
     )
 
 
 def describe_long(texts: Collection[str], fits: Fits) -> str:
-    """A sentence that counts the prompts that do not fit; empty if all do."""
+    """Returns a warning about prompts that are too long for the text encoder, or "" if there are none."""
     count = sum(not fits(text) for text in texts)
     if not count:
         return ""

@@ -61,7 +61,7 @@ class Failure:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class LoadedBatch:
-    """A batch, the positions of its samples in the stream, and those that could not be read."""
+    """A batch from the data loader, with its samples' indices in the training stream and any errors in reading them."""
 
     batch: Batch
     positions: tuple[int, ...]
@@ -74,7 +74,7 @@ class LoadedBatch:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class SampleBytes:
-    """The bytes of a sample, not decoded yet."""
+    """The undecoded data of one training sample: its clip's tar members, and its VAE latents if they are cached."""
 
     members: Members = field(default_factory=dict)
     cached: CachedWindow | None = None
@@ -88,34 +88,36 @@ class SampleBytes:
 
 
 class Fetcher:
-    """Reads members, by byte range, from the shards or from the local cache of them. Threads may share it.
+    """Reads the undecoded bytes of training samples from the shards, or from a local cache. Threads may share it.
 
-    It reads `parts` of each clip, or only `parts_beside_latents` if the window's latents are cached. It always reads the overlay,
-    because every loss needs it.
+    `parts` names the tar members to read from each clip. If a sample's latents are cached, only `parts_beside_latents`
+    are read. The mask of overlays, such as logos, is always read, because every loss needs it.
     """
 
     def __init__(
         self,
-        root: str,
+        dataset_folder: str,
         config: Reading,
         parts: frozenset[str],
         parts_beside_latents: frozenset[str] = frozenset(),
         latents: LatentCache | None = None,
     ) -> None:
-        self.dataset_folder = root
+        self.dataset_folder = dataset_folder
         self.parts = parts
         self.parts_beside_latents = parts_beside_latents
         self.latents = latents
         self.cache = ShardCache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
     def __call__(self, sampled: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> SampleBytes:
-        """The members that the sample needs, and its latents if they are cached and used."""
+        """Reads a sample's tar members and, with `use_latents`, its cached latents. Read errors are returned too."""
         try:
             if self.latents is None:
                 return SampleBytes(members=self._read(row, self.parts))
+
             members = self.read_record(row)
             name = self.latents.name(members, sampled.window)
             cached = self.latents.read(name) if use_latents else None
+
             parts = self.parts if cached is None else self.parts_beside_latents
             if parts and not sampled.unlabeled:
                 members = self._read(row, parts)
@@ -132,10 +134,15 @@ class Fetcher:
         return self._read(row, frozenset())
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
+        """Reads the wanted tar members of a clip, through the local disk cache if there is one.
+
+        It adds the members that are needed to mask overlays and the pixels that `curate` excluded.
+        """
         wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted), *occlusion_parts(row, wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
             return shards.read_members(self.dataset_folder, row, parts)
+
         identity = repr((self.dataset_folder, parts, row["shard"], row["clip_id"], row["work_key"], row["parts"]))
         name = f"{hashlib.blake2b(identity.encode(), digest_size=16).hexdigest()}.clip"
         members = self.cache.get(name)
@@ -146,12 +153,12 @@ class Fetcher:
 
 
 class Samples(Dataset):
-    """A rank's micro-batches, map-style: item i is micro-batch i of those from `first_step` to `last_step`."""
+    """A map-style PyTorch dataset of one rank's micro-batches, from `first_step` up to but excluding `last_step`."""
 
     def __init__(
         self,
         stream: Stream,
-        root: str,
+        dataset_folder: str,
         stages: Sequence[Stage],
         config: Reading,
         *,
@@ -164,18 +171,29 @@ class Samples(Dataset):
         kept: KeptSamples | None = None,
         latents: LatentCache | None = None,
     ) -> None:
-        """Reads what the stages need. With `config.keep`, decoded samples stay on `device`, in `kept`."""
+        """Prepares to read one rank's share of each global batch.
+
+        Args:
+            stages: The training stages, which decide the labels that are read.
+            world: The number of ranks among which a global batch is divided.
+            device: With `config.keep`, the device on which decoded samples stay.
+            kept: With `config.keep`, the dictionary that holds those samples.
+            latents: The cache of VAE latents. It is not used with `config.keep`.
+        """
         self.stream = stream
         self.config = config
         self.device = device if config.keep else "cpu"
         self._memory: KeptSamples = kept if config.keep and kept is not None else {}
+
         self.first_step = first_step
         self.micro_batch = micro_batch
         self.rank = rank
         self.world = world
         self.per_step = stream.batch // world // micro_batch
         self.length = (last_step - first_step) * self.per_step
-        self._fetcher = Fetcher(root, config, *_parts_of(stream, stages), None if config.keep else latents)
+        self._fetcher = Fetcher(dataset_folder, config, *_parts_of(stream, stages), None if config.keep else latents)
+
+        # Keeping decoded samples in memory pays only if clips are sampled more than once.
         repeats_clips = self.length * micro_batch > stream.num_clips
         memory_gb = config.memory_gb if repeats_clips and latents is None else 0
         self._free_bytes = math.inf if config.keep else memory_gb * 2**30
@@ -189,32 +207,40 @@ class Samples(Dataset):
         sampled_windows = self._sampled_windows(item)
         if self.config.keep:
             sampled_windows = [self.stream.at_each_window(sampled)[0] for sampled in sampled_windows]
+
         if self._free_bytes > 0:
             loaded = _collate(sampled_windows, [self._remembered(sampled) for sampled in sampled_windows])
             windows = () if loaded.failures else tuple(sampled.window for sampled in sampled_windows)
         else:
             self._fetch_ahead(item)
-            loaded = _load(
-                self.stream, sampled_windows, [future.result() for future in self._pending.pop(item)], self._fetcher
-            )
+            fetched = [future.result() for future in self._pending.pop(item)]
+            loaded = _load(self.stream, sampled_windows, fetched, self._fetcher)
             windows = ()
+
         unusable_labels = self.stream.unusable_in_step(sampled_windows[0].step)
         return replace(loaded, batch=replace(loaded.batch, unusable_in_step=unusable_labels, windows=windows))
 
     def _remembered(self, sampled: SampledWindow) -> tuple[Sample, Failure | None]:
-        """The sample from memory. Decoding costs most, so all windows of a clip are cut at once. Failures are not kept."""
-        if sampled.window not in self._memory:
-            fetched = self._fetcher(sampled, self.stream.row(sampled))
-            sampled_windows = [sampled] if self.config.keep else self.stream.at_each_window(sampled)
-            frames = range(sampled_windows[0].start, sampled_windows[-1].start + sampled.size.frames)
-            try:
-                clip = _decode_clip(self.stream, sampled, fetched, frames)
-                samples = {one.window: _cut(self.stream, one, clip).to(self.device) for one in sampled_windows}
-            except DATA_ERRORS:
-                sample, failure = _decode(self.stream, sampled, fetched)
-                return sample.to(self.device), failure
-            self._memory.update(samples)
-            self._free_bytes -= sum(sample.num_bytes for sample in samples.values())
+        """Returns a decoded sample from the in-memory cache, and reads it into the cache first if necessary.
+
+        The second value is the failure if the sample is unreadable, and otherwise None. Failures are not cached.
+        """
+        if sampled.window in self._memory:
+            return self._memory[sampled.window], None
+
+        # Decoding costs most, so all frame windows of the clip are cut out at once.
+        fetched = self._fetcher(sampled, self.stream.row(sampled))
+        siblings = [sampled] if self.config.keep else self.stream.at_each_window(sampled)
+        frames = range(siblings[0].start, siblings[-1].start + sampled.size.frames)
+        try:
+            clip = _decode_clip(self.stream, sampled, fetched, frames)
+            samples = {sibling.window: _cut(self.stream, sibling, clip).to(self.device) for sibling in siblings}
+        except DATA_ERRORS:
+            sample, failure = _decode(self.stream, sampled, fetched)
+            return sample.to(self.device), failure
+
+        self._memory.update(samples)
+        self._free_bytes -= sum(sample.num_bytes for sample in samples.values())
         return self._memory[sampled.window], None
 
     def _sampled_windows(self, item: int) -> list[SampledWindow]:
@@ -223,25 +249,27 @@ class Samples(Dataset):
         return [self.stream[p] for p in positions[micro * self.micro_batch : (micro + 1) * self.micro_batch]]
 
     def _fetch_ahead(self, item: int) -> None:
-        """Starts reading this item and the next ones that this worker will be asked for."""
+        """Starts background reads for this micro-batch, and for the next ones that this worker will be asked for."""
         if self._pool is None:
             self._pool = ThreadPoolExecutor(self.config.threads, thread_name_prefix="fetch")
+
+        # The DataLoader deals the items to its workers in turn.
         worker = get_worker_info()
         stride = worker.num_workers if worker else 1
-        for later in range(item, min(item + (self.config.ahead + 1) * stride, self.length), stride):
-            if later not in self._pending:
-                rows = [(sampled, self.stream.row(sampled)) for sampled in self._sampled_windows(later)]
-                self._pending[later] = [self._pool.submit(self._fetcher, sampled, row) for sampled, row in rows]
+        for next_item in range(item, min(item + (self.config.ahead + 1) * stride, self.length), stride):
+            if next_item not in self._pending:
+                rows = [(sampled, self.stream.row(sampled)) for sampled in self._sampled_windows(next_item)]
+                self._pending[next_item] = [self._pool.submit(self._fetcher, sampled, row) for sampled, row in rows]
 
 
 class ListedSamples(Samples):
-    """Single samples at given positions, with all that is needed to encode them for the latent cache."""
+    """A PyTorch dataset that loads an explicit list of training samples one by one, to fill the latent cache."""
 
     def __init__(
         self,
         streams: Sequence[Stream],
         places: Int64[np.ndarray, "n 2"],
-        root: str,
+        dataset_folder: str,
         config: Reading,
         latents: LatentCache,
     ) -> None:
@@ -250,7 +278,7 @@ class ListedSamples(Samples):
         stream = streams[0].with_batch(1)
         super().__init__(
             stream,
-            root,
+            dataset_folder,
             [GeneratorStage()],
             config,
             first_step=0,
@@ -266,18 +294,24 @@ class ListedSamples(Samples):
         return [self._streams[stream_index][position]]
 
 
-def read(stream: Stream, root: str, parts: Collection[str], config: Reading, positions: Collection[int]) -> LoadedBatch:
-    """The samples at these positions, read now and without cached latents."""
-    fetcher = Fetcher(root, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
+def read(
+    stream: Stream, dataset_folder: str, parts: Collection[str], config: Reading, positions: Collection[int]
+) -> LoadedBatch:
+    """Reads the training samples at these positions of the stream as one batch, without workers or cached latents.
+
+    `parts` names the tar members to read, in addition to those for the pixel filter, conditions and augmentations.
+    """
+    fetcher = Fetcher(dataset_folder, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
     sampled_windows = [stream[position] for position in positions]
-    return _load(
-        stream, sampled_windows, [fetcher(sampled, stream.row(sampled)) for sampled in sampled_windows], fetcher
-    )
+    fetched = [fetcher(sampled, stream.row(sampled)) for sampled in sampled_windows]
+    return _load(stream, sampled_windows, fetched, fetcher)
 
 
-def read_for_conditions(stream: Stream, root: str, sampled: SampledWindow) -> Batch:
+def read_for_conditions(stream: Stream, dataset_folder: str, sampled: SampledWindow) -> Batch:
     """Reads only as much of a sample as the conditions need. A sample that cannot be read has no labels."""
-    fetched = Fetcher(root, Reading(), stream.input_parts | stream.pixel_filter.parts)(sampled, stream.row(sampled))
+    fetched = Fetcher(dataset_folder, Reading(), stream.input_parts | stream.pixel_filter.parts)(
+        sampled, stream.row(sampled)
+    )
     fetched = replace(fetched, first_frame=_blank_first_frame(sampled, stream.input_parts))
     return _collate([sampled], [_decode(stream, sampled, fetched)]).batch
 
@@ -288,14 +322,15 @@ def _blank_first_frame(sampled: SampledWindow, parts: frozenset[str]) -> Tensor 
 
 
 def read_as_in_step(
-    stream: Stream, root: str, stage: Stage, sampled: SampledWindow, *, is_cached: bool
+    stream: Stream, dataset_folder: str, stage: Stage, sampled: SampledWindow, *, is_cached: bool
 ) -> tuple[LoadedBatch, int]:
-    """Reads and decodes as much of a sample as a stage needs with or without cached latents, in order to time that.
+    """Loads one sample as a training step of `stage` would, so that the caller can time the data loader.
 
-    Also returns the number of bytes that were read.
+    With `is_cached`, it skips the work that cached latents would save. Returns the sample as a batch of one, and the
+    number of bytes that were read.
     """
     parts, beside_latents = _parts_of(stream, [stage])
-    fetched = Fetcher(root, Reading(), beside_latents if is_cached else parts)(sampled, stream.row(sampled))
+    fetched = Fetcher(dataset_folder, Reading(), beside_latents if is_cached else parts)(sampled, stream.row(sampled))
     if is_cached:
         fetched = replace(fetched, first_frame=_blank_first_frame(sampled, beside_latents))
     loaded = _collate([sampled], [_decode(stream, sampled, fetched)])
@@ -303,37 +338,54 @@ def read_as_in_step(
 
 
 def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:
-    """The parts of a clip that stages, conditions and the pixel filter need: without cached latents, and beside them."""
-    filtered = stream.pixel_filter.parts
+    """Lists the tar members that training reads from a clip, for its losses, its inputs and the pixel filter.
+
+    Returns two sets of names: one for a sample that must be encoded, and one for a sample whose latents are cached.
+    """
+    filter_parts = stream.pixel_filter.parts
     beside_latents = stream.input_parts.union(*(stage.parts_beside_latents for stage in stages))
-    parts = filtered.union(beside_latents, *(stage.parts for stage in stages))
-    return parts, beside_latents | filtered if beside_latents else beside_latents
+    parts = filter_parts.union(beside_latents, *(stage.parts for stage in stages))
+    if beside_latents:
+        beside_latents |= filter_parts
+    return parts, beside_latents
 
 
 def _load(
     stream: Stream, sampled_windows: list[SampledWindow], fetched: list[SampleBytes], fetcher: Fetcher
 ) -> LoadedBatch:
-    """Decodes a batch. It uses cached latents only if all its samples have them, because a batch has one shape."""
-    cached = [one.cached for one in fetched if one.cached is not None]
+    """Decodes the fetched bytes of several samples into a batch, and attaches their cached latents if all have them.
+
+    Otherwise, if there is a latent cache, the batch gets the names under which the trainer should store its latents.
+    """
+    cached = [sample_bytes.cached for sample_bytes in fetched if sample_bytes.cached is not None]
     if 0 < len(cached) < len(fetched):
+        # A sample with cached latents has only its first frame, and cannot be stacked with the others.
         fetched = [
-            one if one.error else fetcher(sampled, stream.row(sampled), use_latents=False)
-            for sampled, one in zip(sampled_windows, fetched)
+            sample_bytes if sample_bytes.error else fetcher(sampled, stream.row(sampled), use_latents=False)
+            for sampled, sample_bytes in zip(sampled_windows, fetched)
         ]
         cached = []
-    samples = [_decode(stream, sampled, one) for sampled, one in zip(sampled_windows, fetched, strict=True)]
+
+    samples = [
+        _decode(stream, sampled, sample_bytes) for sampled, sample_bytes in zip(sampled_windows, fetched, strict=True)
+    ]
     loaded = _collate(sampled_windows, samples)
+
     if cached:
         encoded = Encoded.cat([window.encoded for window in cached])
         return replace(loaded, batch=replace(loaded.batch, encoded=encoded))
     if fetcher.latents is None:
         return loaded
-    names = tuple("" if failure else one.cache_name for one, (_, failure) in zip(fetched, samples))
+    names = tuple("" if failure else sample_bytes.cache_name for sample_bytes, (_, failure) in zip(fetched, samples))
     return replace(loaded, batch=replace(loaded.batch, cache_names=names))
 
 
 def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> LoadedBatch:
-    """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some samples."""
+    """Stacks decoded samples into a batch, and gives each its final prompt.
+
+    Motion descriptions are added to the captions only here, because a sample that is cached in memory gets them only
+    some of the times that it is used.
+    """
     prompted = [
         replace(sample, caption=augmentation.reword(sampled.motion_prompt or sample.caption, sampled.variants))
         for sampled, (sample, _) in zip(sampled_windows, samples)
@@ -346,7 +398,10 @@ def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, F
 
 
 def _decode(stream: Stream, sampled: SampledWindow, fetched: SampleBytes) -> tuple[Sample, Failure | None]:
-    """The sample; if that fails, a placeholder at the same position, because skipping it would shift all later samples."""
+    """Decodes one training sample, and substitutes a placeholder of weight 0 if its data is damaged.
+
+    Returns the sample, and the failure or None. Skipping a damaged sample would shift all later ones.
+    """
     size = (sampled.size.frames, sampled.size.height, sampled.size.width)
     cached = fetched.cached
     first_frame = fetched.first_frame
@@ -361,17 +416,16 @@ def _decode(stream: Stream, sampled: SampledWindow, fetched: SampleBytes) -> tup
 
 
 def _decode_window(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, first_frame: Tensor | None) -> Sample:
-    """Decodes only the sample's window; beside cached latents, which bring `first_frame`, only its latent frames."""
+    """Decodes the frames of one sample. If the latent cache gave `first_frame`, only the latent frames are decoded."""
     frames = range(sampled.start, sampled.start + sampled.size.frames, 1 if first_frame is None else KEY_STRIDE)
     return _cut(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
 
 
 def _cut(stream: Stream, sampled: SampledWindow, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
-    """The sample's window of a decoded clip."""
+    """Cuts the sampled frame range out of a decoded clip, and converts it into a training sample."""
     size = sampled.size
-    exclusions = exclusions_in(
-        stream.row(sampled), Frames(sampled.start, sampled.start + size.frames - 1), stream.pixel_filter
-    )
+    frame_range = Frames(sampled.start, sampled.start + size.frames - 1)
+    exclusions = exclusions_in(stream.row(sampled), frame_range, stream.pixel_filter)
     return from_clip(
         clip,
         size.frames,
@@ -387,7 +441,10 @@ def _cut(stream: Stream, sampled: SampledWindow, clip: AnnotatedClip, first_fram
 def _decode_clip(
     stream: Stream, sampled: SampledWindow, fetched: SampleBytes, frames: range | None = None
 ) -> AnnotatedClip:
-    """The clip with the caption of the selection, which may have been corrected since the tar was written."""
+    """Decodes the fetched tar members into a clip, or raises the error that occurred while they were read.
+
+    `frames` are the frames that are needed; None means all.
+    """
     if fetched.error is not None:
         raise fetched.error
     if sampled.unlabeled:
@@ -397,17 +454,23 @@ def _decode_clip(
     if frames is not None and excludes_behind_scene(row):
         frames = range(0, row["num_frames"], frames.step)  # frames outside the window show the hidden background too
     clip = mark_behind_scene(shards.decode(sampled.clip_id, fetched.members, frames), row)
+
+    # The selection's caption may have been corrected since the tar was written.
     caption = row["caption"]
     return clip if caption is None else clip.with_(caption=caption)
 
 
 def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, None, None]:
-    """The micro-batches in order, decoded ahead by `workers` processes, or in this one if there are none."""
+    """Yields a dataset's micro-batches in order, from a DataLoader with the configured number of worker processes.
+
+    `pin` puts them into page-locked memory. Raises InputError, with the likely cause, if a worker dies.
+    """
     if not samples.config.workers:
         yield from _loader(samples, len(samples), pin)
         return
-    reports, report = multiprocessing.Pipe(duplex=False)
-    with reports, report, spawning.parcel(samples) as parcel:
+
+    report_receiver, report_sender = multiprocessing.Pipe(duplex=False)
+    with report_receiver, report_sender, spawning.parcel(samples) as parcel:
         try:
             yield from _loader(
                 parcel,
@@ -416,14 +479,14 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
                 num_workers=samples.config.workers,
                 multiprocessing_context="spawn",
                 prefetch_factor=samples.config.prefetch,
-                worker_init_fn=partial(loader_workers.initialize, report),
+                worker_init_fn=partial(loader_workers.initialize, report_sender),
             )
         except StorageError as error:  # torch puts a worker's traceback before the message
             raise StorageError(str(error).strip().rpartition("StorageError: ")[2]) from None
         except RuntimeError as error:
             if "DataLoader worker (pid" not in str(error):
                 raise
-            explanation = loader_workers.explain_death(error, reports, samples.config.workers)
+            explanation = loader_workers.explain_death(error, report_receiver, samples.config.workers)
             raise InputError(f"a decoding worker {explanation}") from error
 
 

@@ -28,9 +28,10 @@ FPS = 8.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Encoded:
-    """The VAE's posteriors of both videos of a batch, and the ranges of its geometry video (see `train.encoding.geometry.Ranges`).
+    """The VAE encoder's output for a batch: the posteriors of its RGB videos and of its videos of depth and flow.
 
-    They are unscaled and in the VAE's own precision, so that storing them loses nothing.
+    They are unscaled and in the VAE's own precision, so that caching them loses nothing. `depth_min`, `depth_max` and
+    `flow_max` are the ranges by which depth and flow were normalized.
     """
 
     rgb_mean: Float[Tensor, "B F C h w"]
@@ -164,7 +165,7 @@ class _Tensors:
         return self.along_weight > 0
 
     def has(self, labels: Collection[str]) -> Bool[Tensor, "*B"]:
-        """True for the samples that have all these labels, by their names in the selection's column `trusted`."""
+        """Marks the samples that have all of `labels`, which may be "depth", "flow", "cameras" and "dynamic"."""
         flags = {
             "depth": self.has_depth,
             "flow": self.has_flow,
@@ -174,7 +175,10 @@ class _Tensors:
         return reduce(torch.logical_and, (flags[label] for label in labels), torch.ones_like(self.has_depth))
 
     def map_tensors(self: S, function: Callable[[Tensor], Tensor]) -> S:
-        """Applies the function to every tensor. An expanded number stays one number: it has no memory to be pinned or copied."""
+        """Returns a copy of the sample or batch with `function` applied to every tensor.
+
+        A tensor that is one broadcast value stays so, which saves pinning and copying it at its full size.
+        """
 
         def apply(value: Any) -> Any:
             if isinstance(value, Encoded):
@@ -194,6 +198,8 @@ class _Tensors:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sample(_Tensors):
+    """One training sample: its frames, targets and loss weights, with its clip's ID and its prompt."""
+
     id: str
     caption: str
 
@@ -205,7 +211,7 @@ class Sample(_Tensors):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Batch(_Tensors):
-    """Samples of one size, stacked."""
+    """A batch of training samples of one size, whose tensors are stacked along a first axis."""
 
     ids: tuple[str, ...]
     captions: tuple[str, ...]
@@ -221,7 +227,7 @@ class Batch(_Tensors):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Predicted:
-    """The decoder's output for each latent frame, in the units and frames of `Batch`."""
+    """The geometry decoder's predictions for each latent frame, in the same units and coordinates as the targets."""
 
     depth: Float[Tensor, "B K H W"]
     points: Float[Tensor, "B K H W 3"]
@@ -234,11 +240,11 @@ class Predicted:
     """Optical flow to the next latent frame. Only a motion branch predicts it, and only its loss reads it."""
 
     def tensors(self) -> dict[str, Tensor]:
-        """The outputs that every decoder has."""
+        """Returns the outputs that every decoder has, by name."""
         return {name: value for name, value in vars(self).items() if name != "key_flow"}
 
     def cpu(self) -> "Predicted":
-        """A copy on the CPU in float32, to be compared with labels."""
+        """Returns a copy on the CPU in float32, to be compared with labels."""
         return Predicted(**{name: value.float().cpu() for name, value in self.tensors().items()})
 
 
@@ -246,16 +252,19 @@ torch.export.register_dataclass(Predicted)  # FSDP and DDP look for tensors insi
 
 
 def prompt(caption: str, fps: float) -> str:
-    """The text that the model reads, in training and generation: the caption, and the frame rate unless it is `FPS`.
+    """Builds the model's prompt by appending the frame rate to a caption, unless the rate is about the default `FPS`.
 
-    The rate decides how far objects move between frames. A caption that ends with this rate already is left as it is.
+    The rate decides how far objects move between frames. A caption that already ends with it is left as it is.
     """
     rate = f"({fps:.0f} frames a second)"
     return caption if abs(fps / FPS - 1) < 0.05 or caption.endswith(rate) else f"{caption} {rate}".lstrip()
 
 
 def check_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> None:
-    """Raises InputError, with the nearest legal size, for a size that the VAE or the transformer would silently pad or crop."""
+    """Raises InputError if the VAE or the transformer would have to pad or crop a video of this size.
+
+    The message suggests the nearest valid size. `nearest_size` explains `side` and `detail`.
+    """
     legal = nearest_size(frames, height, width, side, detail)
     if legal != (frames, height, width):
         raise InputError(
@@ -274,12 +283,12 @@ def resize_rgb(rgb: np.ndarray, crop: Resize) -> UInt8[Tensor, "T H W C"]:
 
 
 def image(rgb: UInt8[np.ndarray, "h w 3"], height: int, width: int) -> Float32[Tensor, "H W 3"]:
-    """An image in -1..1, resized and cropped as the frames of a clip are."""
+    """Resizes and crops an image like the frames of a training sample, and converts it to -1..1."""
     return unit(resize_rgb(rgb[None], Resize.covering(rgb.shape[:2], (height, width)))[0])
 
 
 def unit(rgb: UInt8[Tensor, "*shape"]) -> Float32[Tensor, "*shape"]:
-    """8-bit pixels in -1..1, the range that the networks expect."""
+    """Converts 8-bit pixels to -1..1, the range that the networks expect."""
     return rgb.float().div_(127.5).sub_(1)
 
 
@@ -291,7 +300,7 @@ def sent(tensor: Tensor, device: torch.device) -> Tensor:
 
 
 def collate(samples: Sequence[Sample]) -> Batch:
-    """Stacks samples. Raises InputError if their sizes differ."""
+    """Stacks training samples into a batch. Raises InputError if their sizes differ."""
     sizes = {tuple(sample.rgb.shape) for sample in samples}
     if len(sizes) != 1:
         raise InputError(f"a batch of {len(samples)} samples holds the sizes {sorted(sizes)}, expected one size")
@@ -299,4 +308,6 @@ def collate(samples: Sequence[Sample]) -> Batch:
     stacked: dict[str, Any] = {
         name: torch.stack(column) if len(column) > 1 else column[0][None] for name, column in columns.items()
     }
-    return Batch(**stacked, ids=tuple(s.id for s in samples), captions=tuple(s.caption for s in samples))
+    return Batch(
+        **stacked, ids=tuple(sample.id for sample in samples), captions=tuple(sample.caption for sample in samples)
+    )

@@ -9,7 +9,10 @@ from ...shared.errors import InputError
 
 
 class ShardCache:
-    """Members of clips on a local disk, one file a clip. The least recently used files go when there are more than `max_bytes`."""
+    """An LRU cache on a local disk for the tar members that were read from shards, with one file for each clip.
+
+    The least recently used files are deleted when all files together exceed `max_bytes`.
+    """
 
     def __init__(self, folder: Path, max_bytes: int) -> None:
         self.folder = folder
@@ -18,7 +21,7 @@ class ShardCache:
         folder.mkdir(parents=True, exist_ok=True)
 
     def get(self, name: str) -> dict[str, bytes] | None:
-        """The cached members; None if their file is missing or damaged."""
+        """Returns a clip's cached tar members and marks them as used, or None if their file is missing or damaged."""
         path = self.folder / name
         try:
             members = shards.read_artifact(path)[1]
@@ -35,6 +38,7 @@ class ShardCache:
             self._evict()
 
     def _evict(self) -> None:
+        """Deletes the least recently used files, until the others fit into `max_bytes`."""
         files = []
         for path in self.folder.glob("*.clip"):
             try:
@@ -42,8 +46,9 @@ class ShardCache:
             except FileNotFoundError:
                 continue  # another process evicts, too
             files.append((stat.st_mtime_ns, stat.st_size, path))
-        total = 0
+
+        total_bytes = 0
         for _, num_bytes, path in sorted(files, reverse=True):
-            total += num_bytes
-            if total > self.max_bytes:
+            total_bytes += num_bytes
+            if total_bytes > self.max_bytes:
                 path.unlink(missing_ok=True)

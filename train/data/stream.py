@@ -46,7 +46,7 @@ _UNKNOWN_PROMPT = "\N{REPLACEMENT CHARACTER}"
 
 @dataclass(frozen=True, kw_only=True)
 class SampledWindow(Window):
-    """The clip at a position of the stream, and the window that is cut out of it."""
+    """Describes one training sample before it is read: its clip, its frame range, and its place in the sample order."""
 
     position: int
     step: int
@@ -63,16 +63,14 @@ class SampledWindow(Window):
 
     @property
     def window(self) -> Window:
-        """The sample without its place in the stream."""
+        """The sample's cache key, which leaves out its place in the stream."""
         return Window(**{field.name: getattr(self, field.name) for field in fields(Window)})
 
 
 class Stream:
-    """The kept clips of a selection in an endless, exactly repeatable order: `stream[position]` is the window at that position.
+    """An endless, exactly repeatable sequence of training samples from the clips that `curate` kept.
 
-    `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. Datasets that `mixture` does not name
-    are left out. Without `sizes`, a clip is trained at the largest legal size within it. The other arguments are options of
-    `TrainRecipe`. Raises InputError if nothing can be sampled.
+    `stream[position]` says which clip and which of its frames are sampled at a position.
     """
 
     def __init__(
@@ -89,6 +87,17 @@ class Stream:
         augmentations: Augmentations | None = None,
         conditions: Conditions | None = None,
     ) -> None:
+        """Indexes the clips, and plans their order. Arguments that are not listed are options of `TrainRecipe`.
+
+        Args:
+            selection: The table of curated clips, or its dataset folder.
+            batch: The global batch size. Step s has the positions from `s * batch` to `(s + 1) * batch - 1`.
+            sizes: The training sizes. With None, they are the largest valid sizes within the clips' shapes.
+            mixture: The relative share of each dataset. Datasets that it does not name are left out.
+
+        Raises:
+            InputError: If nothing can be sampled.
+        """
         self._selection = selection if isinstance(selection, Selection) else Selection(selection)
         self.splits = splits
         self._mixture = mixture
@@ -98,6 +107,7 @@ class Stream:
         self._by_needs: dict[Needs, Stream | None] = {}
         self._lacks_labels = clips.lacks_labels
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
+
         self.seed = seed
         self.batch = batch
         self._motion_words = motion_words
@@ -109,6 +119,7 @@ class Stream:
         self._partial_clips = partial_clips
         self.num_partial = clips.num_partial
         self._partial_ids = clips.partial_ids
+
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
         sources = _clips_by_source(clips, sizes)
@@ -118,8 +129,8 @@ class Stream:
         self.enlarged = _count_enlarged(clips, {source: sources[source] for source in self._rows}, self._sizes)
         self.fps = _most_sampled_fps(clips, mixture, sources)
         """The frame rate that is sampled most often."""
-        filtered = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
-        self.hash = hashlib.blake2b(clips.digest + filtered, digest_size=16).hexdigest()
+        filter_key = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
+        self.hash = hashlib.blake2b(clips.digest + filter_key, digest_size=16).hexdigest()
         """A hash of the clips, their weights, their labels and the pixel filter."""
 
     def _schedule(
@@ -128,7 +139,10 @@ class Stream:
         sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]],
         mixture: Mapping[str, float] | None,
     ) -> None:
-        """Decides the order in which the clips of these datasets and sizes are sampled."""
+        """Builds the sampling schedules: the size of each step, the dataset of each sample, and each epoch's clips.
+
+        `sources` holds the indices of the clips for each pair of a dataset and a training size.
+        """
         self.num_clips = sum(len(indices) for indices in sources.values())
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
         self._counts = {source: len(indices) for source, indices in sources.items()}
@@ -141,7 +155,7 @@ class Stream:
         }
 
     def with_labels(self, needs: Needs) -> "Stream":
-        """A stream of only the clips and windows that have one of these sets of labels; this stream if there are none."""
+        """Returns a stream of the samples that have one of these sets of labels, or of all samples if none has."""
         return (self._narrowed(needs) or self).with_batch(self.batch)
 
     def has_labels(self, needs: Needs) -> bool:
@@ -156,22 +170,26 @@ class Stream:
         return self._by_needs[needs]
 
     def _narrow(self, needs: Needs) -> "Stream | None":
+        """Returns a copy of the stream that samples only frames with the needed labels, or None if there are none."""
         clips = load_clips(self._selection, self.splits, self._partial_clips, self._min_frames, needs)
         try:
             sources = _clips_by_source(clips, list(self._sizes.values()))
         except InputError:
             return None
+
+        # A dataset without such frames drops out of the mixture.
         datasets = {dataset for dataset, _ in sources}
         mixture = {name: share for name, share in (self._mixture or {}).items() if name in datasets}
         if self._mixture and not mixture:
             return None
+
         stream = copy.copy(self)
         stream._needs = needs
         stream._schedule(clips, sources, mixture)
         return stream
 
     def with_batch(self, batch: int) -> "Stream":
-        """A stream of the same clips, with another global batch size."""
+        """Returns a stream of the same clips, with another global batch size."""
         stream = copy.copy(self)
         stream.batch = batch
         return stream
@@ -186,6 +204,8 @@ class Stream:
     def __getitem__(self, position: int) -> SampledWindow:
         if position < 0:
             raise InputError(f"position {position}: a position in the stream of samples cannot be negative")
+
+        # Choose the size, the dataset and the clip.
         step, place = divmod(position, self.batch)
         size, earlier_steps = self._size_schedule[step]
         dataset, number = self._dataset_schedules[size][earlier_steps * self.batch + place]
@@ -193,12 +213,15 @@ class Stream:
         epoch, turn = divmod(number, len(rows))
         row_number = int(rows[permute(turn, len(rows), self._epoch_seed(dataset, size, epoch))])
         row = self._selection.row(row_number)
+
+        # Choose the frame range, the prompt and the augmentations.
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
         chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
         motion_prompt = prompts.with_motion(row) if chance < self._motion_words else None
-        due = list(self._variants(row["clip_id"], epoch))
-        variants = _applicable(due, row, motion_prompt)
+        due_variants = list(self._variants(row["clip_id"], epoch))
+        variants = _applicable(due_variants, row, motion_prompt)
+
         return SampledWindow(
             position=position,
             step=step,
@@ -212,11 +235,14 @@ class Stream:
             unusable_labels=self._excluded_labels(row, window),
             motion_prompt=motion_prompt,
             variants=variants,
-            skipped_augmentations=tuple(variant.name for variant in due if variant not in variants),
+            skipped_augmentations=tuple(variant.name for variant in due_variants if variant not in variants),
         )
 
     def rows_at(self, positions: Int64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
-        """Computes `self[position].row` for many positions at once, without reading the selection."""
+        """Returns the row number of the clip that is sampled at each of these positions of the training stream.
+
+        It is a vectorized `self[position].row`, and does not read the clip table.
+        """
         rows = np.empty_like(positions)
         steps, places = np.divmod(positions, self.batch)
         size_indices, earlier_steps = self._size_schedule.at_turns(steps)
@@ -229,7 +255,7 @@ class Stream:
         return rows
 
     def _rows_of_source(self, dataset: str, size: str, numbers: Int64[np.ndarray, " n"]) -> Int32[np.ndarray, " n"]:
-        """Returns the row that a dataset gives when it is sampled at a size for each of these numbers of times."""
+        """Returns the clip's row for the n-th sample of a dataset at a size, for each n in `numbers`."""
         rows = self._rows[dataset, size].numpy()
         epochs, turns = np.divmod(numbers, len(rows))
         distinct_epochs, epoch_indices = np.unique(epochs, return_inverse=True)
@@ -240,17 +266,23 @@ class Stream:
         return derive_seed("epoch", self.seed, dataset, size, epoch)
 
     def _variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
-        """The variants of a clip take turns, from a random start. By chance, a cache would lack some for many epochs."""
+        """Yields the augmentations that are due for a clip in an epoch, each with the number of its variant.
+
+        The variants take turns, from a random start. With independent draws, the latent cache would lack some of them
+        for many epochs.
+        """
         for name, augmentation in self.augmentations.items():
-            start = (
-                float(torch.rand((), generator=generator(self.seed, 0, f"{name} of {clip_id}"))) * augmentation.variants
-            )
-            count, next_count = (int(start + one * augmentation.probability) for one in (epoch, epoch + 1))
+            clip_generator = generator(self.seed, 0, f"{name} of {clip_id}")
+            start = float(torch.rand((), generator=clip_generator)) * augmentation.variants
+
+            # A counter grows by `probability` in each epoch. The augmentation is due when it reaches an integer.
+            count = int(start + epoch * augmentation.probability)
+            next_count = int(start + (epoch + 1) * augmentation.probability)
             if next_count > count:
                 yield Variant(name=name, augmentation=augmentation, number=count % augmentation.variants)
 
     def at_each_window(self, sampled: SampledWindow) -> list[SampledWindow]:
-        """The sample with each window that its clip can have, in their order."""
+        """Returns one copy of a sample for each start frame at which it can be cut from its clip, earliest first."""
         row = self.row(sampled)
         windows = self._windows(row, sampled.size)
         return [
@@ -259,8 +291,10 @@ class Stream:
         ]
 
     def _excluded_labels(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
+        """Returns the names of the labels that are missing or that `curate` excluded in a frame range of a clip."""
         exclusions = exclusions_in(row, window)
-        # The set also names a window in the latent cache, so it must hold all that changes the weights of its latents.
+
+        # The set is part of the latent cache's key, so it also gets a marker for all else that changes the weights.
         names = exclusions.labels
         if exclusions.unsure_depth and not self.pixel_filter.soft_weights:
             names |= {"unsure_depth"}
@@ -272,24 +306,24 @@ class Stream:
         return windows(row, self._needs, size.frames, partial_clips=self._partial_clips)
 
     def windows_of(self, row: Mapping[str, Any]) -> list[Frames]:
-        """The windows that a clip with a sampling weight can have; none if it fits no size."""
+        """Returns the frame ranges that can be sampled from a clip, or none if it is too short for every size."""
         ranges = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
         sizes = list(self._sizes.values())
         number = _nearest(max((frames.length for frames in ranges), default=0), row["height"], row["width"], sizes)
         return [] if number < 0 else self._windows(row, sizes[number])
 
     def unusable_in_step(self, step: int) -> tuple[frozenset[str], ...]:
-        """The labels that each sample of a step lacks. Every rank knows them without asking the others."""
+        """Returns the labels that each sample of a step lacks. Every rank knows them without asking the others."""
         if not self._lacks_labels:
             return (frozenset(),) * self.batch
         return tuple(self[position].unusable_labels for position in self.positions(step))
 
     def size(self, step: int) -> Size:
-        """The size of every sample of this step."""
+        """Returns the size that all samples of a step have."""
         return self._sizes[self._size_schedule[step][0]]
 
     def describe_shares(self) -> str:
-        """Each dataset, with its share of the samples and its number of clips."""
+        """Describes each dataset's share of the training samples and its number of clips, in one line."""
         total = sum(self._shares.values())
         return ", ".join(
             f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} clip{'' if count == 1 else 's'} of {name}"
@@ -297,7 +331,7 @@ class Stream:
         )
 
     def describe_unused(self) -> str:
-        """A sentence about the kept clips that fit no size; empty if there are none."""
+        """Returns a warning about the clips that are too short for every training size, or "" if there are none."""
         if not self.num_too_short:
             return ""
         fewest = min(size.frames for size in self._sizes.values())
@@ -308,7 +342,7 @@ class Stream:
         )
 
     def describe_partial(self) -> str:
-        """A sentence about the clips that were not kept but have some usable labels; empty if there are none."""
+        """Returns a note on whether training uses the clips with some excluded labels, or "" if there are none."""
         if not self.num_partial:
             return ""
         clips = terminal.number(self.num_partial, "partly usable clip")
@@ -320,11 +354,11 @@ class Stream:
         )
 
     def row(self, sampled: SampledWindow) -> dict[str, Any]:
-        """The selection's row of a sample: its shard, its parts, its caption."""
+        """Returns the selection's row for a sample's clip, with its shard, its byte ranges and its caption."""
         return self._selection.row(sampled.row)
 
     def positions(self, step: int, rank: int = 0, world: int = 1) -> range:
-        """This rank's slice of the step's global batch."""
+        """Returns the indices of the samples that one of `world` ranks processes in a training step."""
         if self.batch % world:
             raise InputError(
                 f"a global batch of {self.batch} does not divide among {world} ranks. Set `batch` to a multiple of {world}."
@@ -333,21 +367,24 @@ class Stream:
         return range(step * self.batch + rank * per_rank, step * self.batch + (rank + 1) * per_rank)
 
     def sources(self) -> list[tuple[str, Size]]:
-        """Every dataset at every size it is trained at."""
+        """Returns every pair of a dataset and a size that is sampled."""
         return [(dataset, self._sizes[size]) for dataset, size in sorted(self._rows)]
 
     def position_of(self, dataset: str, size: Size, number: int) -> int:
-        """The position at which a dataset is sampled for the `number`-th time (from 0) at this size."""
+        """Returns the position at which a dataset is sampled for the `number`-th time (from 0) at this size."""
         nth_step, place = divmod(self._dataset_schedules[str(size)].turn(dataset, number), self.batch)
         return self._size_schedule.turn(str(size), nth_step) * self.batch + place
 
 
 def _applicable(variants: list[Variant], row: Mapping[str, Any], motion_prompt: str | None) -> tuple[Variant, ...]:
-    """Returns the variants whose augmentation finds its labels in the clip, and can keep the prompt true."""
+    """Drops the augmentations that need a label which the clip lacks, or that could make its prompt false."""
     if not variants:
         return ()
-    texts = [_UNKNOWN_PROMPT if row["caption"] is None else prompts.plain(row), *filter(None, [motion_prompt])]
+    texts = [_UNKNOWN_PROMPT if row["caption"] is None else prompts.plain(row)]
+    if motion_prompt:
+        texts.append(motion_prompt)
     missing = frozenset(LABELS) if row["work_key"] == WORK_KEY else unusable_labels(row)
+
     applied: list[Variant] = []
     for variant in variants:
         has_labels = missing.isdisjoint(variant.augmentation.declared("labels"))
@@ -357,14 +394,18 @@ def _applicable(variants: list[Variant], row: Mapping[str, Any], motion_prompt: 
 
 
 def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], Int64[np.ndarray, " N"]]:
-    """Indices of the clips of every (dataset, size). A clip has one size, or none if it has too few frames for all of them."""
+    """Groups the clips into buckets by dataset and nearest training size, and returns each bucket's clip indices.
+
+    A clip with too few frames for every size is left out. Raises InputError if that leaves no clip.
+    """
     size_of_shape = np.array([_nearest(*shape, sizes) for shape in clips.shapes])
-    sources = {
-        (dataset, str(size)): indices
-        for number, size in enumerate(sizes)
-        for code, dataset in enumerate(clips.datasets)
-        if len(indices := np.flatnonzero((size_of_shape == number)[clips.shape] & (clips.dataset == code)))
-    }
+    sources = {}
+    for size_index, size in enumerate(sizes):
+        has_size = (size_of_shape == size_index)[clips.shape]
+        for dataset_index, dataset in enumerate(clips.datasets):
+            indices = np.flatnonzero(has_size & (clips.dataset == dataset_index))
+            if len(indices):
+                sources[dataset, str(size)] = indices
     if not sources:
         fewest = min(size.frames for size in sizes)
         raise InputError(
@@ -377,6 +418,7 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
 def _count_enlarged(
     clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]], sizes: Mapping[str, Size]
 ) -> Enlarged:
+    """Counts the clips that must be upscaled to reach their training resolution, for a warning."""
     enlarged = Enlarged()
     for (_, name), indices in sources.items():
         for shape, count in zip(*np.unique(clips.shape[indices], return_counts=True)):
@@ -388,7 +430,7 @@ def _count_enlarged(
 def _most_sampled_fps(
     clips: Clips, mixture: Mapping[str, float] | None, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]]
 ) -> float:
-    """The frame rate that is sampled most often: the median among the clips whose rounded rate has the most weight."""
+    """Returns the most common frame rate of the training samples, given the clips' weights and the dataset mixture."""
     used = np.concatenate(list(sources.values()))
     dataset = clips.dataset[used]
     weight = clips.weight[used]
@@ -396,12 +438,17 @@ def _most_sampled_fps(
     if mixture:
         share = np.array([mixture.get(name, 0.0) for name in clips.datasets])
         weight = weight * share[dataset] / np.bincount(dataset, weight)[dataset]
+
+    # Rates such as 29.97 and 30 count as one group. The result is the median of the heaviest group.
     rounded = fps.round().astype(np.int64)
     return round(float(np.median(fps[rounded == np.bincount(rounded, weight).argmax()])), 3)
 
 
 def _nearest(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int:
-    """Index of the size nearest to a clip in aspect, then with most frames, then nearest in area; -1 if the clip is too short."""
+    """Returns the index of the training size that suits a clip best, or -1 if the clip is too short for all of them.
+
+    The nearest aspect ratio wins. Ties go to the size with the most frames, and then to the nearest area.
+    """
 
     def distance(number: int) -> tuple[float, int, float]:
         size = sizes[number]
@@ -413,12 +460,12 @@ def _nearest(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int
 
 
 def size_for(image_shape: Sequence[int], sizes: Sequence[Size]) -> Size:
-    """The size nearest to an image's shape (H, W, ...), then with most frames."""
+    """Returns the size nearest in aspect ratio to an image of shape (H, W, ...), and among those the longest."""
     return sizes[_nearest(max(size.frames for size in sizes), image_shape[0], image_shape[1], sizes)]
 
 
 def _largest_sizes(clips: Clips) -> list[Size]:
-    """The largest legal size within the shape of each clip."""
+    """Derives default training sizes by rounding each clip's shape down to 8N + 1 frames and multiples of 16 pixels."""
     legal = {
         ((t - 1) // 8 * 8 + 1, h // 16 * 16, w // 16 * 16) for t, h, w in clips.shapes if t >= 9 and h >= 16 and w >= 16
     }
@@ -428,20 +475,20 @@ def _largest_sizes(clips: Clips) -> list[Size]:
 
 
 def _rows_of_epoch(clips: Clips, indices: Int64[np.ndarray, " N"]) -> Int32[Tensor, " epoch"]:
-    """Each clip's row, repeated by its weight. A tensor, because worker processes then share its memory."""
+    """Lists each clip's row, repeated by its weight. The result is a tensor, so that workers share its memory."""
     return torch.from_numpy(np.repeat(clips.row[indices], _repeats(clips.weight[indices].astype(np.float64))))
 
 
 def _repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
-    """How often an epoch holds each clip: whole numbers in the ratio of the weights (within 2 %, or in sixteenths).
+    """Converts sampling weights into the whole number of times that each clip appears in an epoch.
 
-    Equal weights give 1 for all, so that an epoch holds each clip once.
+    The counts keep the ratios of the weights within 2 %, or else in sixteenths. Equal weights give 1 for all.
     """
     ratio = weights / weights.min()
-    for parts in range(1, 17):
-        if (np.abs(ratio * parts / np.round(ratio * parts) - 1) < 0.02).all():
+    for multiplier in range(1, 17):
+        if (np.abs(ratio * multiplier / np.round(ratio * multiplier) - 1) < 0.02).all():
             break
-    return np.round(ratio * parts).astype(np.int64)
+    return np.round(ratio * multiplier).astype(np.int64)
 
 
 def _by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
@@ -455,21 +502,26 @@ def _by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
 def _schedules(
     weights: Mapping[tuple[str, str], float], mixture: Mapping[str, float] | None
 ) -> tuple[Schedule, dict[str, Schedule]]:
-    """The schedules that choose the sample size of each step, and for each size the dataset of each sample.
+    """Builds the round-robin schedules that give each dataset its share, although all samples of a step have one size.
 
-    With w_k the share of dataset k and f_kb the part of it that size b trains, size b gets sum_k w_k f_kb of the steps, and in
-    them dataset k gets samples by w_k f_kb. Then overall shares stay w_k, and a dataset's sizes end their epochs together.
+    Each dataset's share is divided among the sizes in proportion to `weights`, the total clip weight of each pair of a
+    dataset and a size. All sizes of a dataset therefore finish their epochs together.
+
+    Returns:
+        The schedule that picks each step's size, and for each size the schedule that picks each sample's dataset.
     """
-    total = _by_dataset(weights)
-    if missing := set(mixture or {}) - set(total):
+    dataset_weights = _by_dataset(weights)
+    if missing := set(mixture or {}) - set(dataset_weights):
         raise InputError(
             f"The option mixture names {', '.join(sorted(missing))}, but the selection has clips of "
-            f"{', '.join(sorted(total))} only. Use those dataset names."
+            f"{', '.join(sorted(dataset_weights))} only. Use those dataset names."
         )
-    share = mixture or total
+
+    share = mixture or dataset_weights
     by_size: dict[str, dict[str, float]] = defaultdict(dict)
     for (dataset, size), weight in weights.items():
         if dataset in share:
-            by_size[size][dataset] = share[dataset] * weight / total[dataset]
-    steps = Schedule({size: sum(by_dataset.values()) for size, by_dataset in by_size.items()})
-    return steps, {size: Schedule(by_dataset) for size, by_dataset in by_size.items()}
+            by_size[size][dataset] = share[dataset] * weight / dataset_weights[dataset]
+
+    size_schedule = Schedule({size: sum(by_dataset.values()) for size, by_dataset in by_size.items()})
+    return size_schedule, {size: Schedule(by_dataset) for size, by_dataset in by_size.items()}

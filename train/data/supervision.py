@@ -30,17 +30,25 @@ LOW_SHARE = 0.1
 
 
 def count_pixels(
-    recipe: TrainRecipe, root: str, selection: Selection, earlier: Mapping[str, ClipCounts] | None = None
+    recipe: TrainRecipe, dataset_folder: str, selection: Selection, earlier: Mapping[str, ClipCounts] | None = None
 ) -> dict[str, ClipCounts]:
-    """The counts of moving pixels in a sample of the clips, by their fingerprints. Clips with `earlier` counts are not read."""
+    """Counts the moving pixels that each loss supervises, in a random subset of the training clips.
+
+    The result is keyed by a hash of each clip. Pass a previous result as `earlier` to avoid reading clips again.
+    """
     pixels = PixelFilter.of(selection.metadata)
+    if recipe.unlabeled:
+        return {}
+
     counts = {}
-    for row in () if recipe.unlabeled else _sample_rows(selection, recipe):
+    for row in _sample_rows(selection, recipe):
         key = moving_pixels.fingerprint(row, pixels)
         if key in counts:
             continue
         with suppress(InputError, OSError):  # the report and the trainer name damaged clips
-            counts[key] = earlier[key] if earlier and key in earlier else moving_pixels.count(root, row, pixels)
+            counts[key] = (
+                earlier[key] if earlier and key in earlier else moving_pixels.count(dataset_folder, row, pixels)
+            )
     return counts
 
 
@@ -52,38 +60,56 @@ def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: 
 def describe_with_warning(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
 ) -> tuple[str, list[str]]:
-    """Returns a warning if a loss gets almost no moving pixels (or else an empty text), and the table of `describe`."""
-    pixels, table = _tabulate(recipe, selection, stream, counts)
-    limit = _describe_limit({name: one for name, one in pixels.items() if one[REACHED] < LOW_SHARE * one.total()})
-    return limit and f"{limit}. Add `--verbose` to see every loss.", table
+    """Reports how much of the data supervises each loss, and warns if a loss sees almost no moving pixels.
+
+    Returns the warning, which may be empty, and the lines of a table.
+    """
+    outcomes, table = _tabulate(recipe, selection, stream, counts)
+    starved_losses = {name: pixels for name, pixels in outcomes.items() if pixels[REACHED] < LOW_SHARE * pixels.total()}
+    warning = _describe_limit(starved_losses)
+    if not warning:
+        return "", table
+    return f"{warning}. Add `--verbose` to see every loss.", table
 
 
 def _tabulate(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
 ) -> tuple[dict[str, Counter[str]], list[str]]:
-    """Returns what becomes of the moving pixels in each loss, and the table. A loss is counted in the first stage that has it."""
+    """Builds a table of the share of the samples, and of the moving pixels, that supervises each loss.
+
+    A loss is counted in the first training stage that has it.
+
+    Returns:
+        Each loss's moving pixels, counted by whether they are used or why not, and the lines of the table.
+    """
     stages = _first_stages(recipe)
-    pixels = _fates_of_pixels(recipe, selection, stream, stages, counts)
+    pixel_outcomes = _fates_of_pixels(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
     exclusions = {
-        kind: [one[position].unusable_labels for position in range(NUM_SAMPLES)] for kind, one in streams.items()
+        kind: [stage_stream[position].unusable_labels for position in range(NUM_SAMPLES)]
+        for kind, stage_stream in streams.items()
     }
+
     lines = [f"{'loss':26}{'stage':17}{'samples':>7}{'moving pixels':>15}  main reason why the others are left out"]
     for loss, stage in stages.items():
         labels = stage.labels_of(loss, recipe.model)
-        of_samples = Counter(
-            _fate_of_sample(labels, labels if recipe.unlabeled else lacks) for lacks in exclusions[stage.kind]
+        sample_outcomes = Counter(
+            _fate_of_sample(labels, labels if recipe.unlabeled else missing) for missing in exclusions[stage.kind]
         )
-        for name in (loss, ALONG) if loss == "scene_flow" else (loss,):
-            cause = _largest_cause(pixels[name]) or _largest_cause(of_samples)
-            lines.append(f"{name:26}{stage.kind:17}{_share(of_samples):>7}{_share(pixels[name]):>15}  {cause}".rstrip())
+        row_names = (loss, ALONG) if loss == "scene_flow" else (loss,)
+        for name in row_names:
+            cause = _largest_cause(pixel_outcomes[name]) or _largest_cause(sample_outcomes)
+            lines.append(
+                f"{name:26}{stage.kind:17}{_share(sample_outcomes):>7}{_share(pixel_outcomes[name]):>15}  {cause}".rstrip()
+            )
+
     if len(counts) == NUM_CLIPS:
         lines.append(f"Moving pixels were counted in a sample of {NUM_CLIPS} clips.")
-    return pixels, [*lines, *_describe_captions(selection, recipe)]
+    return pixel_outcomes, [*lines, *_describe_captions(selection, recipe)]
 
 
 def _describe_limit(pixels: Mapping[str, Counter[str]]) -> str:
-    """Names the loss that the fewest moving pixels reach, and the largest cause; empty if none are lost."""
+    """Returns a sentence on which loss uses the fewest moving pixels, and why. It is empty if no loss misses any."""
     losses = [name for name, fates in pixels.items() if name != ALONG and _largest_cause(fates)]
     if not losses:
         return ""
@@ -123,6 +149,7 @@ def _largest_cause(counts: Counter[str]) -> str:
 
 
 def _describe_captions(selection: Selection, recipe: TrainRecipe) -> list[str]:
+    """Returns a report line that counts the training clips without a caption, or no line if all have one."""
     if recipe.unlabeled:  # their captions are in the tars
         return []
     has_caption = Counter[bool]()
@@ -139,7 +166,10 @@ def _in_splits(batch: pa.RecordBatch, recipe: TrainRecipe) -> np.ndarray:
 
 
 def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, Any]]:
-    """Rows of annotated clips from all over the selection, each with `is_sampled`."""
+    """Picks up to `NUM_CLIPS` random labeled clips of the training splits, and returns their rows of the clip table.
+
+    Rejected clips can be picked too. Each row gets the entry `is_sampled`, which says whether training uses the clip.
+    """
     is_candidate = []
     is_sampled = []
     for batch in selection.batches(["split", "work_key"]):
@@ -148,6 +178,7 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, An
         has_labels = is_annotated & map_unusable_labels(batch, lambda labels: "video" not in labels)
         is_candidate.append(has_labels & _in_splits(batch, recipe))
         is_sampled.append(sampled)
+
     candidates = np.flatnonzero(np.concatenate(is_candidate))
     chosen = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
     return [
@@ -163,17 +194,20 @@ def _fates_of_pixels(
     stages: Mapping[str, Stage],
     counts: Mapping[str, ClipCounts],
 ) -> dict[str, Counter[str]]:
-    """For each target, how many of the counted pixels reach it, and how many are lost to each cause."""
-    fates = defaultdict[str, Counter[str]](Counter)
+    """Sums, over the inspected clips, how many moving pixels each loss uses, and how many it misses for each reason."""
+    outcomes = defaultdict[str, Counter[str]](Counter)
+    if not counts:
+        return outcomes
+
     supervised = {name: target for name, target in TARGETS.items() if target.loss in stages}
-    for row in _sample_rows(selection, recipe) if counts else ():
-        of_clip = counts.get(moving_pixels.fingerprint(row, stream.pixel_filter))
-        if of_clip is None:
+    for row in _sample_rows(selection, recipe):
+        clip_counts = counts.get(moving_pixels.fingerprint(row, stream.pixel_filter))
+        if clip_counts is None:
             continue
         for name, target in supervised.items():
             stage = stages[target.loss]
             labels = (*stage.labels_of(target.loss, recipe.model), *target.labels)
             windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_sampled"] else []
             windows = [window for window in windows if exclusions_in(row, window).labels.isdisjoint(labels)]
-            fates[name].update(moving_pixels.fates(name, of_clip, row, windows))
-    return fates
+            outcomes[name].update(moving_pixels.fates(name, clip_counts, row, windows))
+    return outcomes

@@ -39,12 +39,19 @@ def from_clip(
     variants: Iterable[Variant] = (),
     first_frame: UInt8[Tensor, "H W 3"] | None = None,
 ) -> Sample:
-    """The window of `frames` from frame `start` on, augmented, resized, center-cropped and scale-normalized.
+    """Turns a frame range of a labeled clip into a training sample, with a target and a loss weight for each label.
 
-    `first_frame` is the window's first frame at training size, if its latents come from the cache; the clip's own pixels are not
-    used then.
+    The clip is augmented, resized and center-cropped, and its lengths are normalized by the scene's scale.
 
-    Raises InputError if the size is not one of the model's, or the clip is too short for the window.
+    Args:
+        frames: The number of frames to take, from frame `start` on.
+        exclusions: The labels and pixels that `curate` excluded.
+        variants: The augmentations to apply.
+        first_frame: The first frame at training size, if the sample's latents come from the cache. The clip's own
+            pixels are then not used.
+
+    Raises:
+        InputError: If the model cannot take this size, or the frame range does not fit the clip.
     """
     check_size(frames, height, width)
     if start < 0 or start % KEY_STRIDE or start + frames > len(clip.rgb):
@@ -53,11 +60,13 @@ def from_clip(
             f"but the clip has {len(clip.rgb)} frames;"
             f" windows start at multiples of {KEY_STRIDE}"
         )
+
     clip = clip.cut(start, start + frames - 1)
     for variant in variants:
         clip = variant.augmentation(clip, variant.number)
     weights = LabelWeights(clip, exclusions)
     clip = weights.clip
+
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
     is_cached = first_frame is not None
     has_geometry = clip.depth is not None and clip.flow is not None and not is_cached
@@ -79,7 +88,10 @@ def from_clip(
 def placeholder(
     frames: int, height: int, width: int, *, id: str, first_frame: UInt8[Tensor, "H W 3"] | None = None
 ) -> Sample:
-    """Replaces a sample that could not be read, so that later samples keep their positions. Finite numbers, weight 0."""
+    """Builds a black sample with the loss weight 0, to stand in for one that could not be read.
+
+    Later samples thus keep their positions. All its numbers are finite.
+    """
     empty = AnnotatedClip(
         id=id,
         rgb=np.zeros((frames, height, width, 3), np.uint8),
@@ -96,26 +108,34 @@ def _rgb(clip: AnnotatedClip, crop: Resize) -> UInt8[Tensor, "T H W 3"]:
 
 
 def _overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
-    """The union of the overlay over each latent frame's frames. It is resized like the colors, so that no thin line is lost."""
-    if (window := clip.overlay) is None:
+    """Marks the pixels of each latent frame that an overlay, such as a logo, covers in any of its video frames."""
+    overlay = clip.overlay
+    if overlay is None:
         return torch.zeros((), dtype=torch.bool).expand(num_keys(len(clip.rgb)), *crop.size)
-    groups = np.concatenate((window[:1], window[1:].reshape(-1, KEY_STRIDE, *window.shape[1:]).any(1)))
-    return resize_rgb(groups[..., None] * np.uint8(255), crop)[..., 0] > 0
+
+    pooled = np.concatenate((overlay[:1], overlay[1:].reshape(-1, KEY_STRIDE, *overlay.shape[1:]).any(1)))
+    # The mask is resized like the colors, so that no thin line is lost.
+    return resize_rgb(pooled[..., None] * np.uint8(255), crop)[..., 0] > 0
 
 
 def _geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> dict[str, Any]:
-    """The fields of a sample that the first frames of its geometry video are made from."""
+    """Prepares the per-frame depth, flow, masks and cameras from which the VAE's video of depth and flow is made.
+
+    Returns them as fields of `Sample`, at training size, for the clip's first `num_frames` frames.
+    """
     clip = weights.clip
-    known = crop.nearest_frames(weights.has_depth[:num_frames])
+    depth_valid = crop.nearest_frames(weights.has_depth[:num_frames])
     sky = crop.nearest_frames(weights.is_sky[:num_frames])
     dynamic = crop.nearest_frames(weights.is_dynamic[:num_frames])
-    depth = _zeros(*known.shape)
+
+    depth = _zeros(*depth_valid.shape)
     if clip.depth is not None and num_frames > 1:
-        depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), known, sky, dynamic))
+        depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), depth_valid, sky, dynamic))
+
     world_from_cam, intrinsics = _cameras(clip, crop, slice(num_frames))
     return {
         "depth": depth,
-        "depth_valid": torch.from_numpy(known),
+        "depth_valid": torch.from_numpy(depth_valid),
         "flow": _flow(clip, clip.flow, crop, num_frames - 1),
         "frame_sky": torch.from_numpy(sky),
         "frame_dynamic": torch.from_numpy(dynamic),
@@ -126,7 +146,10 @@ def _geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> di
 
 
 def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]:
-    """True where depth and pinhole cameras give the best flow: on the confirmed static scene, and behind an overlay."""
+    """Marks the pixels whose optical flow is best computed from depth and pinhole cameras, instead of estimated.
+
+    These are the pixels that are confirmed to be static, and those under an overlay such as a logo.
+    """
     clip = weights.clip
     if clip.cameras is None or clip.depth is None or clip.points is not None:
         return np.zeros(clip.shape, bool)[frames]
@@ -135,33 +158,40 @@ def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]
 
 
 def _geometry_weight(weights: LabelWeights, crop: Resize) -> Float32[Tensor, "K H W"]:
+    """Averages the loss weights of depth and flow over the video frames of each latent frame."""
     weight = weights.geometry()
     later = weight[1:].reshape(-1, KEY_STRIDE, *weight.shape[1:]).mean(1)
     return _resize(np.concatenate((weight[:1], later)), crop)
 
 
 def _scene(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
-    """The fields of a sample for depth, points, cameras and the sky, and its unit of length."""
+    """Builds the targets and loss weights for depth, points, cameras and the sky, as fields of `Sample`.
+
+    Lengths are divided by the field `scale`, the mean distance of the scene's points from the first camera.
+    """
     clip = weights.clip
-    counts = _resize(weights.has_own_depth[_KEYS], crop)
-    depth = _zeros(*counts.shape)
+    counts_for_scale = _resize(weights.has_own_depth[_KEYS], crop)
+    depth = _zeros(*counts_for_scale.shape)
     if clip.depth is not None:
         depth = _resize(clip.depth.z[_KEYS] * weights.has_depth[_KEYS], crop)
     if clip.points is not None:
-        counts = counts & _resize(clip.points.valid[_KEYS], crop)
+        counts_for_scale = counts_for_scale & _resize(clip.points.valid[_KEYS], crop)
     world_from_cam, intrinsics = _cameras(clip, crop, _KEYS)
     points = _stored_points(clip, crop, depth, world_from_cam)
+
+    # Normalize the scale of the scene.
     if points is not None:
         distances = points.norm(dim=-1)
     elif clip.cameras is not None:
         distances = map(_distances, depth, world_from_cam.float(), intrinsics.float())
     else:
         distances = depth
-    scale = _mean(distances, counts)
+    scale = _mean(distances, counts_for_scale)
     world_from_cam[:, :3, 3] /= scale.double()
-    has_depth = bool(counts.numpy().any())
+    has_depth = bool(counts_for_scale.numpy().any())
     if not has_depth and clip.cameras and {"static_camera", "rotation_only"}.intersection(clip.cameras.flags):
         world_from_cam[:, :3, 3] = 0  # the frames show no translation, and what the solver left of it has no unit
+
     return {
         "key_depth": _divide(depth, scale),
         "depth_weight": _resize(weights.depth(KEY_STRIDE), crop),
@@ -180,13 +210,17 @@ def _scene(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
 
 
 def _motion(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
-    """The fields of a sample for the motion mask, the instances, scene flow and the flow between latent frames."""
+    """Builds the targets and loss weights for the motion mask, instances, scene flow and optical flow.
+
+    Returns them as fields of `Sample`, for the latent frames.
+    """
     clip = weights.clip
     dynamic = _resize(weights.is_dynamic[_KEYS], crop)
     ids = clip.motion and clip.motion.instances
     instances = torch.zeros((), dtype=torch.int32).expand(dynamic.shape)
     if ids is not None:
         instances = _resize(ids[_KEYS] if clip.overlay is None else ids[_KEYS] * ~clip.overlay[_KEYS], crop)
+
     scene_flow_weights = weights.scene_flow(KEY_STRIDE)
     return {
         "dynamic": dynamic,
@@ -204,12 +238,16 @@ def _motion(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> 
 
 
 def _scene_flow(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> Float32[Tensor, "K H W 3"]:
-    """Scene flow in the coordinates of the first camera; 0 where it is not valid, as on the sky."""
+    """Resizes a clip's scene flow, rotates it into the first camera's coordinates, and divides it by `scale`.
+
+    The result is 0 where the scene flow is not valid, as on the sky and in the last latent frame.
+    """
     clip = weights.clip
     vectors = clip.motion and clip.motion.key_scene_flow
     valid = clip.motion and clip.motion.key_scene_flow_valid
     if vectors is None or valid is None or clip.cameras is None or not weights.has_object_motion:
         return _zeros(num_keys(len(clip.rgb)), *crop.size, 3)
+
     world_from_first = (clip.cameras.world_from_cam[0, :3, :3] / float(scale)).astype(np.float32)
     scene_flow = np.zeros((len(vectors) + 1, *crop.size, 3), np.float32)
     for target, frame, is_valid in zip(scene_flow, crop.nearest_frames(vectors), crop.nearest_frames(valid)):
@@ -220,7 +258,7 @@ def _scene_flow(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""])
 
 
 def _flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) -> Float32[Tensor, "P H W 2"]:
-    """Forward flow at training size; 0 under the overlay, whose flow is not that of the scene."""
+    """Resizes forward optical flow to the training size. It is 0 if it is missing, and under overlays such as logos."""
     if flow is None:
         return _zeros(num_pairs, *crop.size, 2)
     forward = flow.forward[:num_pairs]
@@ -232,9 +270,9 @@ def _flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) 
 def _cameras(
     clip: AnnotatedClip, crop: Resize, frames: slice
 ) -> tuple[Float64[Tensor, "K 4 4"], Float64[Tensor, "K 4"]]:
-    """`world_from_cam` (the world is the window's first camera) and intrinsics of these frames.
+    """Returns the camera-to-world poses of `frames` relative to the first of them, and their resized intrinsics.
 
-    Without cameras: the identity, and a focal length equal to the image's width.
+    A clip without cameras gets identity poses, and a focal length equal to the image's width.
     """
     if clip.cameras is None:
         count = len(clip.rgb[frames])
@@ -242,6 +280,7 @@ def _cameras(
         intrinsics = torch.tensor([width, width, width / 2, height / 2], dtype=torch.float64)
         identity = torch.eye(4, dtype=torch.float64)
         return identity.repeat(count, 1, 1), intrinsics.repeat(count, 1)
+
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam[frames].copy())
     first_from_world = camera.invert(world_from_cam[0])
     intrinsics = torch.from_numpy(crop.intrinsics(clip.cameras.intrinsics[frames]))
@@ -251,7 +290,10 @@ def _cameras(
 def _stored_points(
     clip: AnnotatedClip, crop: Resize, depth: Float32[Tensor, "K H W"], world_from_cam: Float64[Tensor, "K 4 4"]
 ) -> Float32[Tensor, "K H W 3"] | None:
-    """The clip's own points in the coordinates of the first camera; 0 without depth."""
+    """Transforms a clip's stored pointmap into the first camera's coordinates, with 0 at pixels without depth.
+
+    Returns None if the clip lacks a stored pointmap, cameras or depth.
+    """
     if clip.points is None or clip.cameras is None or clip.depth is None:
         return None
     p_cam = _resize(clip.points.p_cam[_KEYS], crop).double()
@@ -261,19 +303,20 @@ def _stored_points(
 def _distances(
     z: Float32[Tensor, "H W"], world_from_cam: Float32[Tensor, "4 4"], intrinsics: Float32[Tensor, " 4"]
 ) -> Float32[Tensor, "H W"]:
-    """The distance of a frame's points from the world's origin. It takes a fraction of the time of its pointmap."""
+    """Computes how far each pixel's 3-D point is from the world's origin, much faster than by building a pointmap."""
     height, width = z.shape
     origin = camera.invert(world_from_cam)[:3, 3]
-    columns = camera.rays(camera.pixel_centers(1, width, like=z), intrinsics)[..., 0]
-    rows = camera.rays(camera.pixel_centers(height, 1, like=z), intrinsics)[..., 1]
+    ray_x = camera.rays(camera.pixel_centers(1, width, like=z), intrinsics)[..., 0]
+    ray_y = camera.rays(camera.pixel_centers(height, 1, like=z), intrinsics)[..., 1]
+
     squares = (z - origin[2]).square_()
-    squares += (z * columns).sub_(origin[0]).square_()
-    squares += (z * rows).sub_(origin[1]).square_()
+    squares += (z * ray_x).sub_(origin[0]).square_()
+    squares += (z * ray_y).sub_(origin[1]).square_()
     return squares.sqrt_()
 
 
 def _mean(frames: Iterable[Float32[Tensor, "H W"]], valid: Bool[Tensor, "K H W"]) -> Float32[Tensor, ""]:
-    """The mean of the valid values, 1 without any. NumPy's sum does not depend on the number of threads."""
+    """Averages the valid values, or returns 1 without any. NumPy's sum does not depend on the number of threads."""
     count = np.count_nonzero(valid.numpy())
     if not count:
         return torch.ones(())
@@ -282,7 +325,7 @@ def _mean(frames: Iterable[Float32[Tensor, "H W"]], valid: Bool[Tensor, "K H W"]
 
 
 def _resize(maps: np.ndarray, crop: Resize) -> Tensor:
-    """Maps at training size. Constant ones, such as the weights of exact labels, take no memory."""
+    """Resizes maps to the training size. Constant ones, such as the weights of exact labels, take no memory."""
     resized = crop.nearest_frames(maps)
     if resized.size and all((frame == resized.flat[0]).all() for frame in resized):
         return torch.from_numpy(np.array(resized.flat[0])).expand(resized.shape)
@@ -294,9 +337,10 @@ def _with_last_frame(steps: Float32[np.ndarray, "Q H W"]) -> Float32[np.ndarray,
 
 
 def _zeros(*shape: int) -> Float32[Tensor, "..."]:
-    """Expanded zeros, which cost neither memory nor time on the way from one process to another."""
+    """Returns broadcast zeros, which cost neither memory nor time on the way from one process to another."""
     return torch.zeros(()).expand(shape)
 
 
 def _divide(values: Float32[Tensor, "*shape"], scale: Float32[Tensor, ""]) -> Float32[Tensor, "*shape"]:
+    """Divides by `scale`. A tensor that is one broadcast value stays so."""
     return values / scale if any(values.stride()) else (values[(0,) * values.ndim] / scale).expand(values.shape)

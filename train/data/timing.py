@@ -18,7 +18,7 @@ NUM_TIMED_SAMPLES = 5
 
 @dataclass(frozen=True, kw_only=True)
 class SampleCost:
-    """What loading one sample takes, apart from reading its cached latents."""
+    """The CPU time and the bytes that it takes to load one training sample, apart from reading its cached latents."""
 
     cpu_seconds: float
     read_bytes: float
@@ -27,14 +27,19 @@ class SampleCost:
     """The bytes that the worker passes to the training process."""
 
 
-def measure(stream: Stream, root: str, stage: Stage, *, is_cached: bool) -> SampleCost | None:
-    """Returns the mean cost of a few samples, with or without cached latents, or None if none can be read."""
+def measure(stream: Stream, dataset_folder: str, stage: Stage, *, is_cached: bool) -> SampleCost | None:
+    """Times the loading of a few training samples, and returns the mean cost, or None if none can be read.
+
+    With `is_cached`, they are loaded as if their latents were cached.
+    """
     # A worker has one thread, and reuses the memory that it has freed.
     num_threads = torch.get_num_threads()
     torch.set_num_threads(1)
     heap.keep()
     try:
-        costs = [_measure_sample(stream, root, stage, step, is_cached) for step in range(NUM_TIMED_SAMPLES + 1)]
+        costs = [
+            _measure_sample(stream, dataset_folder, stage, step, is_cached) for step in range(NUM_TIMED_SAMPLES + 1)
+        ]
     finally:
         torch.set_num_threads(num_threads)
         heap.release()
@@ -49,11 +54,13 @@ def measure(stream: Stream, root: str, stage: Stage, *, is_cached: bool) -> Samp
     )
 
 
-def _measure_sample(stream: Stream, root: str, stage: Stage, step: int, is_cached: bool) -> SampleCost | None:
-    """Does all the work of a worker for the first sample of a step."""
+def _measure_sample(stream: Stream, dataset_folder: str, stage: Stage, step: int, is_cached: bool) -> SampleCost | None:
+    """Measures the CPU time and bytes needed to load a step's first sample. Returns None if it is unreadable."""
     started = time.process_time()
     stream.unusable_in_step(step)
-    loaded, read_bytes = reader.read_as_in_step(stream, root, stage, stream[step * stream.batch], is_cached=is_cached)
+    loaded, read_bytes = reader.read_as_in_step(
+        stream, dataset_folder, stage, stream[step * stream.batch], is_cached=is_cached
+    )
     if loaded.failures:
         return None
 

@@ -27,12 +27,12 @@ CAPTIONS = ("txt", "caption", "json")
 
 
 def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
-    """A selection of every video in the tars below a folder. It walks the headers of the tars and opens each video once.
+    """Indexes the videos in a folder of plain WebDataset tars, and returns a clip table that training can sample from.
 
-    `before` is the selection of an earlier call: its rows are kept of tars that still have the same size. Raises InputError if
-    there is no video.
+    It reads the tars' headers and opens each video once. `before` is the result of an earlier call, whose rows are
+    reused for tars that still have the same size. Raises InputError if there is no video.
     """
-    known = {} if before is None else _by_tar(before)
+    previous_rows = {} if before is None else _by_tar(before)
     uris = list(files.list_files(folder, (".tar",)))
     sizes = {
         files.join(parent, name): size
@@ -40,24 +40,25 @@ def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
         for name, size in files.sizes(parent).items()
     }
 
-    def rows(uri: str) -> pa.Table:
-        return known[uri, sizes[uri]] if (uri, sizes[uri]) in known else _read_tar(folder, uri)
+    def index_tar(uri: str) -> pa.Table:
+        return previous_rows[uri, sizes[uri]] if (uri, sizes[uri]) in previous_rows else _read_tar(folder, uri)
 
     with ThreadPoolExecutor(_READERS) as readers:
-        tables = list(readers.map(rows, uris))
+        tables = list(readers.map(index_tar, uris))
     if not any(map(len, tables)):
         raise InputError(f"{folder}: no tar there holds a video ({', '.join(VIDEOS)})")
+
     tars = [(uri, sizes[uri], len(table)) for uri, table in zip(uris, tables)]
     return pa.concat_tables(tables).replace_schema_metadata({_TARS: json.dumps(tars)})
 
 
 def _by_tar(table: pa.Table) -> dict[tuple[str, int], pa.Table]:
-    """The rows of each tar, by its uri and size."""
+    """Splits a clip table into the rows of each tar file, keyed by the tar's URI and its size in bytes."""
     rows = {}
-    place = 0
+    first_row = 0
     for uri, size, count in json.loads((table.schema.metadata or {}).get(_TARS, "[]")):
-        rows[uri, size] = table.slice(place, count)
-        place += count
+        rows[uri, size] = table.slice(first_row, count)
+        first_row += count
     return rows
 
 
@@ -74,13 +75,14 @@ def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> A
     data = next((members[suffix] for suffix in VIDEOS if suffix in members), None)
     if data is None:
         raise InputError(f"clip {clip_id}: has no video among its files in the tar")
-    facts = _probe(io.BytesIO(data))
-    black = np.broadcast_to(np.uint8(0), (facts["num_frames"], facts["height"], facts["width"], 3))
+
+    video_info = _probe(io.BytesIO(data))
+    black = np.broadcast_to(np.uint8(0), (video_info["num_frames"], video_info["height"], video_info["width"], 3))
     rgb = codecs.decode_rgb(data) if pixels else black
     return AnnotatedClip(
         id=clip_id,
         rgb=rgb,
-        fps=facts["fps"],
+        fps=video_info["fps"],
         source=clip_id,
         frames=np.arange(len(rgb)),
         caption=_caption(clip_id, members),
@@ -88,19 +90,24 @@ def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> A
 
 
 def _caption(clip_id: str, members: dict[str, bytes]) -> str:
-    """The text beside the video, else what the JSON beside it calls a caption."""
+    """Returns a WebDataset sample's caption from its text file, or else from its JSON file, or "" if it has none."""
     suffix = next((suffix for suffix in CAPTIONS if suffix in members), None)
     if suffix is None:
         return ""
     text = tables.decode(members[suffix], f"clip {clip_id}: {suffix}")
     if suffix == "json":
-        facts = tables.parse_json(text, f"clip {clip_id}: {suffix}")
-        text = next((facts[name] for name in tables.CAPTIONS if facts.get(name)), "") if isinstance(facts, dict) else ""
+        metadata = tables.parse_json(text, f"clip {clip_id}: {suffix}")
+        if not isinstance(metadata, dict):
+            return ""
+        text = next((metadata[name] for name in tables.CAPTIONS if metadata.get(name)), "")
     return str(text).strip()
 
 
 def _read_caption(uri: str, clip_id: str, parts: list[dict[str, Any]]) -> str | None:
-    """Reads a video's caption from its tar. Returns None for a damaged one, which training reports when it samples the video."""
+    """Reads a video's caption from its tar.
+
+    Returns None for a damaged caption, which training reports when it samples the video.
+    """
     texts = (part for part in parts if part["name"] in CAPTIONS)
     members = {
         part["name"]: files.read_up_to(uri, part["offset"], part["size"]) if part["size"] else b"" for part in texts
@@ -112,17 +119,22 @@ def _read_caption(uri: str, clip_id: str, parts: list[dict[str, Any]]) -> str | 
 
 
 def _row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
+    """Builds the clip table's row for one sample of a plain WebDataset tar, or returns None if it has no video.
+
+    `row` lists the sample's files with their byte ranges in the tar `uri`.
+    """
     parts = [part for part in row["parts"] if part["name"] in (*VIDEOS, *CAPTIONS)]
     video = next((part for part in parts if part["name"] in VIDEOS), None)
     if video is None:
         return None
+
     with files.open_input(files.member(uri, video["name"], video["offset"], video["size"])) as file:
-        facts = _probe(file)
-    return dict.fromkeys(SELECTION.names) | facts | {
+        video_info = _probe(file)
+    return dict.fromkeys(SELECTION.names) | video_info | {
         "clip_id": row["clip_id"],
         "source": uri,
         "dataset": WORK_KEY,
-        "keep": facts["num_frames"] > 0,
+        "keep": video_info["num_frames"] > 0,
         "weight": 1.0,
         "outcome": "pass",
         "reasons": [],
@@ -135,7 +147,7 @@ def _row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def _probe(file: io.BufferedIOBase) -> dict[str, Any]:
-    """Number of frames, size and frame rate of a video; 0 frames if the file is none."""
+    """Reads a video's number of frames, size and frame rate. All are 0 if the file is not a readable video."""
     try:
         with av.open(file, "r", **ANY_METADATA) as container:
             stream = container.streams.video[0]

@@ -18,7 +18,7 @@ very rare augmentation can be missed in this way."""
 
 @dataclass(frozen=True)
 class StreamRange:
-    """The samples of consecutive steps of one phase."""
+    """A range of consecutive training steps, together with the stream from which they take their samples."""
 
     stream: Stream
     steps: range
@@ -37,7 +37,10 @@ class FirstUse:
 
 
 class UsedWindows:
-    """The windows that some ranges of steps sample from one share of the clips. Each item holds those of one clip."""
+    """Lists the distinct samples that training will use, clip by clip, so that their latents can be encoded ahead.
+
+    Item i holds the first use of each combination of a frame range and augmentations of the i-th clip.
+    """
 
     def __init__(self, ranges: Sequence[StreamRange], share: int = 0, num_shares: int = 1) -> None:
         """Every clip belongs to exactly one of `num_shares` shares, so ranks can divide the work among themselves."""
@@ -61,7 +64,10 @@ class UsedWindows:
 def _sort_samples_by_row(
     stream_range: StreamRange, share: int, num_shares: int
 ) -> tuple[Int64[np.ndarray, " n"], Int64[np.ndarray, " n"]]:
-    """Returns the selection row and the position of each sample in a share, sorted by row and then by position."""
+    """Groups the samples of a range of training steps by clip, for the clips with `row % num_shares == share`.
+
+    Returns each sample's row in the clip table and its position in the stream, sorted by row and then by position.
+    """
     row_chunks = []
     position_chunks = []
     for first in stream_range.positions[::_POSITIONS_AT_ONCE]:
@@ -77,7 +83,11 @@ def _sort_samples_by_row(
 
 
 def _distinct_samples(stream: Stream, positions: Int64[np.ndarray, " n"]) -> Iterator[SampledWindow]:
-    """Yields the first sample of each window, given the positions at which one clip is sampled."""
+    """Yields one clip's training samples, skipping those that repeat an earlier frame range and augmentation.
+
+    `positions` are the places in the stream at which the clip is sampled. The search ends early once all combinations
+    have appeared, or after many repeats in a row.
+    """
     num_variants = math.prod(1 + augmentation.variants for augmentation in stream.augmentations.values())
     seen_windows: set[Window] = set()
     num_possible = 0

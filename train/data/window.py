@@ -8,7 +8,7 @@ from ..inputs.augmentation import Variant
 
 @dataclass(frozen=True, kw_only=True)
 class Window:
-    """All that decides the tensors of a sample."""
+    """The cache key of a training sample: its clip, frame range, size, excluded labels and augmentations."""
 
     row: int
     """The clip's row number in the selection."""

@@ -56,9 +56,9 @@ class WorkerCount:
 
 
 def choose(reading: Reading, sizes: Sequence[Size], micro_batch: int, machine: Machine) -> WorkerCount:
-    """Returns the number of workers that the options state, or else the most that the machine has room for.
+    """Chooses the number of data loader workers of each rank: `reading.workers`, or else as many as fit the machine.
 
-    Raises InputError if a stated number does not fit into the shared memory.
+    Raises InputError if `reading.workers` needs more shared memory than there is.
     """
     if reading.keep:
         return WorkerCount(0)
@@ -74,7 +74,7 @@ def choose(reading: Reading, sizes: Sequence[Size], micro_batch: int, machine: M
 
 
 def _most_workers(reading: Reading, batch_bytes: float, machine: Machine) -> WorkerCount:
-    """Finds the scarcest resource of a rank, and the number of workers that it allows."""
+    """Returns the most data loader workers per rank that the machine's cores, RAM and shared memory allow."""
     by_cores = max(1, int(CORE_SHARE * machine.num_cores / machine.num_ranks))
 
     worker_bytes = _IDLE_WORKER_BYTES + reading.memory_gb * 2**30
@@ -97,6 +97,7 @@ def _most_workers(reading: Reading, batch_bytes: float, machine: Machine) -> Wor
 
 
 def _check_shared_memory(num_workers: int, bytes_per_worker: float, machine: Machine) -> None:
+    """Raises InputError if the batches that the data loader workers prefetch do not fit into /dev/shm."""
     needed_bytes = num_workers * bytes_per_worker
     if needed_bytes > machine.shared_memory_bytes:
         raise InputError(
