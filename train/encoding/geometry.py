@@ -22,7 +22,7 @@ SKY_DISTANCE = 1e6
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Ranges:
-    """Each clip's depth range and largest flow, which turn its geometry video back into depth and flow."""
+    """The ranges by which each clip's depth and optical flow were normalized to -1..1, kept to undo that."""
 
     depth_min: Float32[Tensor, " B"]
     depth_max: Float32[Tensor, " B"]
@@ -31,11 +31,14 @@ class Ranges:
 
 
 def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, "B T H W 3"], Ranges]:
-    """Depth and forward flow as one video in -1..1, with the ranges that turn it back.
+    """Packs depth and forward optical flow into a three-channel video in -1..1, which the video VAE can encode.
 
-    depth: 2 (z - min) / (max - min) - 1, clipped. min and max are quantiles of the clip's valid z. The sky is +1.
-    flow:  F / |F|max, clipped. |F|max is a quantile of max(|u|, |v|), and at least a part of the image's diagonal. The last frame
-    has no flow and repeats the one before.
+    Depth is mapped linearly between two quantiles of the clip's valid depth, and the sky is +1. Flow is divided by a
+    quantile of max(|u|, |v|), which is at least a fixed share of the image's diagonal. Both are clipped. The last frame
+    has no flow, and repeats that of the frame before.
+
+    Returns:
+        The video, and the ranges that undo the normalization.
     """
     height, width = batch.depth.shape[-2:]
     depth_min, depth_max = _depth_range(batch, config)
@@ -49,14 +52,19 @@ def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, 
     flow_max = flow_max.clamp_min(config.min_flow_diagonals * math.hypot(height, width))
     flow = (flow / _per_pixel(flow_max)[..., None]).clamp(-1, 1)
     flow = torch.cat((flow, flow[:, -1:]), dim=1)
+
     ranges = Ranges(depth_min=depth_min, depth_max=depth_max, flow_max=flow_max)
     return torch.cat((depth[..., None], flow), dim=-1), ranges
 
 
 def flow_target(batch: Batch, config: LatentConfig) -> Float32[Tensor, "B P H W 2"]:
-    """The flow that the geometry video holds, in pixels. On the static scene it agrees with depth and cameras."""
+    """Returns the optical flow to train on, in pixels.
+
+    With `config.rigid_flow`, static pixels get the flow that follows from depth and cameras instead of the estimate.
+    """
     if not config.rigid_flow:
         return batch.flow
+
     z = torch.where(batch.frame_sky, SKY_DISTANCE * _per_pixel(batch.scale), batch.depth)[:, :-1]
     intrinsics = batch.frame_intrinsics
     p_next = camera.pointmap(z.flatten(0, 1), batch.next_from_cam.flatten(0, 1), intrinsics[:, :-1].flatten(0, 1))
@@ -67,7 +75,7 @@ def flow_target(batch: Batch, config: LatentConfig) -> Float32[Tensor, "B P H W 
 
 
 def cell_weights(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B F 1 h w"]:
-    """The weight of each cell of the geometry latent: the mean weight of its pixels."""
+    """Averages the per-pixel loss weights of depth and flow down to the resolution of the latent."""
     frames, _, rows, columns = latent.shape[1:]
     return F.adaptive_avg_pool3d(batch.geometry_weight[:, None], (frames, rows, columns)).transpose(1, 2).float()
 
@@ -75,14 +83,20 @@ def cell_weights(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float32[Te
 def depth_and_flow(
     video: Float[Tensor, "B T H W 3"], ranges: Ranges
 ) -> tuple[Float[Tensor, "B T H W"], Float[Tensor, "B P H W 2"]]:
-    """The inverse of `geometry_video`. The sky gets the clip's largest depth."""
+    """Unpacks a normalized three-channel video into depth and optical flow, as the inverse of `geometry_video`.
+
+    The sky gets the clip's largest depth.
+    """
     span = _per_pixel(ranges.depth_max - ranges.depth_min)
     depth = (video[..., 0] + 1) / 2 * span + _per_pixel(ranges.depth_min)
     return depth, video[:, :-1, ..., 1:] * _per_pixel(ranges.flow_max)[..., None]
 
 
 def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " B"], Float32[Tensor, " B"]]:
-    """The smallest and the largest depth of each clip, by quantiles; 0 and 1 for clips without depth."""
+    """Returns robust near and far bounds of each clip's depth, from quantiles. A clip without depth gets 0 and 1.
+
+    The near bound is lowered to include moving objects.
+    """
     low, high = _quantiles(batch.depth, batch.depth_valid, config.depth_low, config.depth_high)
     (dynamic_low,) = _quantiles(
         batch.depth, batch.depth_valid & batch.frame_dynamic, DYNAMIC_OUTLIERS * config.depth_low
@@ -96,13 +110,15 @@ def _depth_range(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, " 
 def _quantiles(
     values: Float32[Tensor, " B *map"], valid: Bool[Tensor, " B *map"], *shares: float
 ) -> list[Float32[Tensor, " B"]]:
-    """Quantiles of each sample's valid values, by nearest rank; infinite without any. `torch.quantile` stops at 2^24 values.
+    """Computes quantiles of each sample's valid values, by nearest rank. They are infinite if no value is valid.
 
-    A GPU sorts faster than it selects, because selection uses one block of threads a row.
+    It replaces `torch.quantile`, which is limited to 2^24 values.
     """
     flat = values.masked_fill(~valid, torch.inf).flatten(1)
     last = (valid.flatten(1).sum(1) - 1).clamp_min(0)
     ranks = [(last.double() * share).round().long() for share in shares]
+
+    # A GPU sorts faster than it selects, because selection uses only one block of threads for each row.
     if flat.device.type != "cpu":
         ordered = flat.sort(dim=1).values
         return [ordered.gather(1, rank[:, None])[:, 0] for rank in ranks]

@@ -27,19 +27,19 @@ ImageLatent = Callable[[VideoVAE, Tensor, int], Tensor | None]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Moments:
-    """The VAE's posterior, in the transformer's scale."""
+    """The mean and standard deviation of the VAE's posterior, multiplied by the VAE's scaling factor."""
 
     mean: Float32[Tensor, "B F C h w"]
     std: Float32[Tensor, "B F C h w"]
 
     def sample(self, noise: Noise, purpose: str) -> Float32[Tensor, "B F C h w"]:
-        """A random latent for the transformer. The decoder is trained on the mean."""
+        """Samples a latent from the posterior, for the transformer. The decoder is trained on the mean instead."""
         return self.mean + self.std * noise.normal(purpose, tuple(self.mean.shape[1:]), self.mean)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Latents:
-    """The latents of a batch's RGB video and of its geometry video."""
+    """A batch's scaled VAE latents: those of its RGB videos, and those of its videos of depth and flow (`geometry`)."""
 
     rgb: Moments
     geometry: Moments
@@ -49,12 +49,12 @@ class Latents:
 
 
 def encode(vae: VideoVAE, video: Float[Tensor, "B T H W 3"]) -> Moments:
-    """The posterior of a video in -1..1. No gradient: the VAE is frozen."""
+    """Encodes a video in -1..1 with the frozen VAE, and returns its scaled posterior."""
     return _scaled_moments(vae, *_posterior(vae, video))
 
 
 def decode(vae: VideoVAE, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B T H W 3"]:
-    """The video of a latent, -1..1 or slightly beyond."""
+    """Decodes a latent into a video, whose values are in -1..1 or slightly beyond."""
     latent = latent.transpose(1, 2).to(vae.dtype) / _scaling_factor(vae)
     with _without_autocast(vae):
         return vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1)
@@ -68,31 +68,39 @@ def encode_batch(
     *,
     one_by_one: bool = False,
 ) -> Encoded:
-    """Encodes both videos, one after the other: together they would need twice the memory. Also the first frame, by `image_latent`.
+    """Encodes a batch's RGB videos, and its videos of depth and flow, with the VAE.
 
-    `one_by_one` encodes each sample alone, so that its bits do not depend on the others. The cache needs that.
+    Args:
+        image_latent: A function that encodes the first frame for image conditioning, if that is wanted too.
+        one_by_one: Whether to encode each sample alone, so that its bits do not depend on the other samples. The
+            latent cache needs that.
     """
     video, ranges = geometry_video(batch, config)
+
+    # Encoding both videos in one call would need twice the memory.
     rgb_mean, rgb_std = _posterior(vae, unit(batch.rgb), one_by_one)
-    mean, std = _posterior(vae, video, one_by_one)
+    geometry_mean, geometry_std = _posterior(vae, video, one_by_one)
+
     image = None
     if image_latent is not None:
         images = unit(batch.rgb[:, 0]).split(1 if one_by_one else len(video))
-        found = [one for one in (image_latent(vae, one, rgb_mean.shape[1]) for one in images) if one is not None]
-        image = torch.cat(found).to(rgb_mean.dtype) if found else None
+        results = [image_latent(vae, chunk, rgb_mean.shape[1]) for chunk in images]
+        image_latents = [latent for latent in results if latent is not None]
+        image = torch.cat(image_latents).to(rgb_mean.dtype) if image_latents else None
+
     return Encoded(
         rgb_mean=rgb_mean,
         rgb_std=rgb_std,
-        geometry_mean=mean,
-        geometry_std=std,
-        geometry_weight=cell_weights(batch, mean),
+        geometry_mean=geometry_mean,
+        geometry_std=geometry_std,
+        geometry_weight=cell_weights(batch, geometry_mean),
         image=image,
         **vars(ranges),
     )
 
 
 def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
-    """The latents in float32 and in the transformer's scale."""
+    """Converts the VAE's raw posteriors to float32, and applies the scaling factor that the transformer expects."""
     return Latents(
         rgb=_scaled_moments(vae, encoded.rgb_mean, encoded.rgb_std),
         geometry=_scaled_moments(vae, encoded.geometry_mean, encoded.geometry_std),
@@ -103,11 +111,12 @@ def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
 
 @torch.no_grad()
 def _posterior(vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False) -> tuple[Tensor, Tensor]:
-    """Mean and standard deviation of a video's latent, unscaled and in the VAE's own precision."""
+    """Encodes videos, and returns the posterior's mean and standard deviation, unscaled and in the VAE's precision."""
     parts = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
     with _without_autocast(vae):
         posteriors = [vae.encode(part.to(vae.dtype)).latent_dist for part in parts]
-    mean, std = torch.cat([one.mean for one in posteriors]), torch.cat([one.std for one in posteriors])
+    mean = torch.cat([posterior.mean for posterior in posteriors])
+    std = torch.cat([posterior.std for posterior in posteriors])
     return mean.transpose(1, 2).contiguous(), std.transpose(1, 2).contiguous()
 
 
@@ -129,9 +138,9 @@ def _scaling_factor(vae: VideoVAE) -> float:
 def image_condition(
     vae: VideoVAE, image: Float[Tensor, "B H W 3"], frames: int, noise: Noise, *, blur: bool
 ) -> Float32[Tensor, "B F C h w"]:
-    """The first frame's latent in latent frame 0, zeros elsewhere.
+    """Encodes the input image for image-to-video conditioning, and pads its latent with zeros to `frames` frames.
 
-    `blur` adds noise to the image, as the base was trained; never when sampling.
+    `blur` adds noise to the image first, as in the base model's training. Generation does not use it.
     """
     if blur:
         image = add_image_noise(image, noise)

@@ -22,7 +22,7 @@ from ..data.sample import sent
 
 @runtime_checkable
 class TextEncoder(Protocol):
-    """Captions -> embeddings of a fixed number of tokens, padding included."""
+    """Turns captions into embeddings with a fixed number of tokens, padding included."""
 
     width: int
 
@@ -47,30 +47,34 @@ class T5:
         return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
 
     def unknown_words(self, text: str) -> list[str]:
-        """The words of a text that have an unknown token, without punctuation around them."""
+        """Returns the words of a text that contain an unknown token, without the punctuation around them."""
         if self.tokenizer.unk_token_id not in self.tokenizer(text, verbose=False).input_ids:
             return []
         words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
         return [word for word in words if self.tokenizer.unk_token_id in self.tokenizer(word).input_ids]
 
     def cut_part(self, text: str) -> str:
-        """The part of a text that the encoder has no room for; empty if all of it fits."""
+        """Returns the part of a prompt that is lost to the text encoder's token limit, or "" if all of it fits."""
         if self.fits(text):
             return ""
-        if (short := prompts.shorten(text, self.fits)) != text:  # the end of the caption is cut, not what was appended
-            rest = os.path.commonprefix([text, short])  # noqa: RUF071 (they are no paths)
-            return text[len(rest) :].removesuffix(short[len(rest) :]).strip()
-        starts = [match.start() for match in re.finditer(r"[A-Za-z]+|\S", text)]
-        return text[starts[bisect.bisect(starts, False, key=lambda end: not self.fits(text[:end])) - 1] :]
+
+        shortened = prompts.shorten(text, self.fits)
+        if shortened != text:  # the end of the caption is cut, not what was appended
+            prefix = os.path.commonprefix([text, shortened])  # noqa: RUF071 (they are no paths)
+            return text[len(prefix) :].removesuffix(shortened[len(prefix) :]).strip()
+
+        word_starts = [match.start() for match in re.finditer(r"[A-Za-z]+|\S", text)]
+        first_lost_word = bisect.bisect(word_starts, False, key=lambda end: not self.fits(text[:end])) - 1
+        return text[word_starts[first_lost_word] :]
 
     def tokenize(self, captions: Sequence[str]) -> Any:
-        """The padded tokens of prompts. Those that are too long lose the end of their caption."""
+        """Tokenizes and pads prompts. Those that are too long lose the end of their caption."""
         texts = [prompts.shorten(caption, self.fits) for caption in captions]
         return self.tokenizer(texts, padding="max_length", max_length=self.length, truncation=True, return_tensors="pt")
 
 
 class CachedText:
-    """Reads the embeddings that `cache_text` wrote. Raises InputError for any other caption."""
+    """A text encoder that looks up precomputed embeddings in a folder. Raises InputError for an unknown caption."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -94,9 +98,9 @@ class CachedText:
 
 
 def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
-    """Writes the embeddings that `folder` lacks: of each caption, and of the empty one.
+    """Precomputes the text embeddings of the captions and of the empty prompt, and saves them in `folder`.
 
-    Those of long prompts are also written again if they were shortened in another way.
+    An existing file is kept, unless its prompt is too long and was truncated differently before.
     """
     for caption in ("", *captions):
         path = _text_path(folder, caption)
