@@ -24,7 +24,10 @@ USABLE_SHARE = 0.85
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """One way to generate, and the bytes that it needs at its peak."""
+    """The memory savings that generation uses, and the GPU memory in bytes that it then needs at its peak.
+
+    `swaps` offloads the transformer and the text encoder to the CPU while they are idle. `tiles` turns on VAE tiling.
+    """
 
     swaps: bool
     tiles: bool
@@ -32,11 +35,15 @@ class Plan:
 
 
 def place(models: Models, config: Parallel, sizes: Sequence[Size], device: torch.device) -> Models:
-    """Freezes a model in the precision of training, and moves it to a GPU. Raises InputError if one of the `sizes` cannot fit."""
+    """Freezes a model for generation and moves it to `device`, with CPU offloading and VAE tiling if memory is short.
+
+    The model keeps the precision of training. Raises InputError if the largest of `sizes` does not fit on the GPU.
+    """
     for module in models.modules:
         parallel.freeze(module, config, device)
     if device.type == "cpu":
         return models
+
     largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
     plan = choose(models, largest, torch.cuda.mem_get_info(device)[0])
     if plan.tiles:
@@ -48,17 +55,22 @@ def place(models: Models, config: Parallel, sizes: Sequence[Size], device: torch
 
 
 def choose(models: Models, size: Size, free: float) -> Plan:
-    """The fastest plan that fits into `free` bytes. `size` is that of the transformer's video."""
-    weights = {module: sum(tensor.nbytes for tensor in module.state_dict().values()) for module in models.modules}
-    resident = sum(count for module, count in weights.items() if module not in models.swapped)
+    """Decides whether generation needs CPU offloading, or also VAE tiling, to fit into `free` bytes of GPU memory.
+
+    `size` is that of the transformer's video. Raises InputError if even both are not enough.
+    """
+    weight_bytes = {module: sum(tensor.nbytes for tensor in module.state_dict().values()) for module in models.modules}
+    resident = sum(num_bytes for module, num_bytes in weight_bytes.items() if module not in models.swapped)
     denoising = activations.of_denoising(models, size)
-    large = max(weights[models.dit] + denoising, *(weights[module] for module in models.swapped))
+    swapped_peak = max(weight_bytes[models.dit] + denoising, *(weight_bytes[module] for module in models.swapped))
     decoding = _decoding_peak(models, size, tiles=False)
-    plan = Plan(swaps=False, tiles=False, peak=sum(weights.values()) + max(denoising, decoding))
+
+    # Try the plans from the fastest to the slowest.
+    plan = Plan(swaps=False, tiles=False, peak=sum(weight_bytes.values()) + max(denoising, decoding))
     if plan.peak > USABLE_SHARE * free:
-        plan = Plan(swaps=True, tiles=False, peak=resident + max(large, decoding))
+        plan = Plan(swaps=True, tiles=False, peak=resident + max(swapped_peak, decoding))
     if plan.peak > USABLE_SHARE * free and hasattr(models.vae, "tiled_decode"):
-        plan = Plan(swaps=True, tiles=True, peak=resident + max(large, _decoding_peak(models, size, tiles=True)))
+        plan = Plan(swaps=True, tiles=True, peak=resident + max(swapped_peak, _decoding_peak(models, size, tiles=True)))
     if plan.peak > USABLE_SHARE * free:
         raise InputError(
             f"generating {size} with this model needs {plan.peak / USABLE_SHARE / 2**30:.3g} GiB, but the GPU has "
@@ -68,13 +80,16 @@ def choose(models: Models, size: Size, free: float) -> Plan:
 
 
 def _decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
-    """Peak bytes that the DPT, and then the VAE for both videos, need beside their weights. Counted from shapes alone."""
+    """Estimates the peak activation memory, in bytes, of decoding the latents with the DPT and then with the VAE.
+
+    It is counted from shapes alone.
+    """
     with FakeTensorMode(), torch.no_grad():
         decoder, latent = dpt.example(models.dpt.config, size, models.base.channels, models.base.cell)
-        with activations.Peak() as of_decoder:  # in float32, which bounds what autocast takes
+        with activations.Peak() as dpt_memory:  # in float32, which bounds what autocast takes
             predicted = decoder(latent)
 
     # The DPT's output and the first video stay in memory while the VAE decodes the second video.
-    outputs = sum(value.nbytes for value in predicted.tensors().values()) + activations.of_video(size)
-    of_vae = activations.of_vae_decoder(models, size, models.vae.dtype, tiles=tiles)
-    return max(of_decoder.most, outputs + of_vae)
+    output_bytes = sum(value.nbytes for value in predicted.tensors().values()) + activations.of_video(size)
+    vae_bytes = activations.of_vae_decoder(models, size, models.vae.dtype, tiles=tiles)
+    return max(dpt_memory.most, output_bytes + vae_bytes)

@@ -18,7 +18,10 @@ from ..inputs.camera.condition import Camera
 
 
 def texts_of_row(cells: Mapping[str, Any], table: str) -> dict[str, str]:
-    """Returns the text that a table's row gives for each condition. File names are taken relative to the table."""
+    """Extracts the conditioning inputs, such as a camera file's path, from one row of a table of generation requests.
+
+    Returns the non-empty cells by the name of their condition. File paths are resolved relative to the file `table`.
+    """
     texts = {}
     for name, condition in registered_conditions().items():
         text = str(cells.get(name, "")).strip()
@@ -30,7 +33,7 @@ def texts_of_row(cells: Mapping[str, Any], table: str) -> dict[str, str]:
 
 
 def has_camera_paths(rows: Iterable[tables.Row], table: str) -> bool:
-    """Whether a table's column `camera` names files. Otherwise it holds the user's own notes, such as "pan left"."""
+    """Checks whether the column `camera` of a prompt table names trajectory files, and not notes such as "pan left"."""
     if registered_conditions()["camera"] is not Camera:
         return True  # a plug-in with this name decides what its texts mean
     texts = (texts_of_row(row.cells, table).get("camera", "") for row in rows)
@@ -46,7 +49,7 @@ def check_camera_scale(scale: object, subject: str) -> None:
 
 
 def identify(texts: Mapping[str, str]) -> dict[str, str]:
-    """Replaces each file name by a checksum of the file, so that a moved file is the same request and an edited one is not."""
+    """Replaces file names by checksums, so that a moved file is the same request and an edited one is not."""
     with_files = {name for name, condition in registered_conditions().items() if condition.names_file}
     return {name: _identify_file(text) if name in with_files else text for name, text in texts.items()}
 
@@ -58,7 +61,10 @@ def _identify_file(uri: str) -> str:
 
 
 def read(conditions: Conditions, name: str, text: str, frames: int, height: int, width: int) -> np.ndarray:
-    """Reads a condition's values for a clip of this size. Raises InputError if the model lacks the condition."""
+    """Parses the user's input for a condition, such as the path of a camera file, into one value for each frame.
+
+    Raises InputError if the model was trained without the condition.
+    """
     if name not in conditions.active:
         raise InputError(
             f"{files.printable(text)}: the model was trained without the condition `{name}`, so it cannot use this input. "

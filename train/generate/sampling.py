@@ -29,7 +29,7 @@ NOTHING: Requested = MappingProxyType({})
 
 @dataclass(frozen=True, kw_only=True)
 class Sampler:
-    """How a clip is generated. None stands for the model's own value, which `resolve` fills in."""
+    """The options for generating a clip. None stands for the model's default, which `resolve` fills in."""
 
     method: str | None = None
     """The solver. ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which is stochastic. scheduler is `Base.sample`."""
@@ -50,10 +50,10 @@ class Sampler:
     """The frame rate that the prompt asks for and the clip is written at."""
 
     def resolve(self, models: Models) -> "Sampler":
-        """The same options with the model's own values in place of None. Raises InputError for values out of range."""
+        """Fills the unset sampling options with the model's defaults. Raises InputError for values out of range."""
         config = models.config
         base = models.base
-        own = {
+        defaults = {
             "method": base.sampling_method(models.dit),
             "steps": config.sampling_steps,
             "guidance": config.guidance or base.guidance,
@@ -61,11 +61,14 @@ class Sampler:
             "gate_scene_flow": config.gate_scene_flow,
             "fps": models.fps,
         }
-        if self.method not in (None, "ddim", "dpm", own["method"]):
+
+        if self.method not in (None, "ddim", "dpm", defaults["method"]):
             raise InputError(f"the sampler is {self.method!r}, expected ddim or dpm")
-        if low := [name for name in ("steps", "guidance", "fps") if (getattr(self, name) or 1) < 1]:
-            raise InputError(f"{low[0]} is {getattr(self, low[0])}, expected 1 or more")
-        return replace(self, **{name: value for name, value in own.items() if getattr(self, name) is None})
+        for name in ("steps", "guidance", "fps"):
+            value = getattr(self, name)
+            if value and value < 1:
+                raise InputError(f"{name} is {value}, expected 1 or more")
+        return replace(self, **{name: value for name, value in defaults.items() if getattr(self, name) is None})
 
 
 POSTPROCESSING = Slot[Callable[[Models, Tensor, Tensor, str, Sampler], AnnotatedClip]]("the post-processing of clips")
@@ -84,11 +87,17 @@ def generate(
     conditions: Requested = NOTHING,
     **options: Any,
 ) -> AnnotatedClip:
-    """A clip that begins with `image` (resized and center-cropped). The same arguments give the same clip.
+    """Generates a video with depth, cameras and motion from an image and a prompt.
 
-    Lengths are in units of the scene, not metric. `options` are those of `Sampler`.
+    The same arguments give the same clip. Lengths are relative to the scene's scale, and not metric.
 
-    Raises InputError if the size is not one of the model's.
+    Args:
+        image: The first frame. It is resized and center-cropped.
+        conditions: Further inputs by name, such as a camera path, with one value for each frame.
+        options: The fields of `Sampler`, such as `steps`, `guidance` and `seed`.
+
+    Raises:
+        InputError: If the model cannot generate this size.
     """
     models.check_size(frames, height, width)
     sampler = Sampler(**options)
@@ -101,9 +110,9 @@ def generate(
 def decode(
     models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> AnnotatedClip:
-    """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT.
+    """Decodes denoised latents into a labeled clip: frames and flow with the VAE, and the other labels with the DPT.
 
-    It keeps the image `first`, and records the options and the post-processing.
+    The clip also stores the input image `first`, the sampling options, and the post-processing that was applied.
     """
     sampler = sampler.resolve(models)
     config = models.config
@@ -111,26 +120,27 @@ def decode(
         clip = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
     else:
         video, predicted = models.decode(z0)
-        keys = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
+        latent_frame_labels = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
         clip = unlabeled(models, video[0], prompt, sampler)
-        clip = outputs.annotate(clip, keys, models.geometry_video(z0), config.latent.min_flow_diagonals)
+        clip = outputs.annotate(clip, latent_frame_labels, models.geometry_video(z0), config.latent.min_flow_diagonals)
         clip = outputs.with_sky(clip, predicted.sky_logit[0])
+
     postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
     if models.renderer is None:  # a renderer makes the labels itself
         postprocessing += [f"{name}=true" for name in ("gate_scene_flow", "match_objects") if getattr(sampler, name)]
-    made = {"prompt": prompt, **vars(sampler), "postprocessing": postprocessing}
-    return clip.with_(input_image=pixels(first), provenance={"generate": made})
+    settings = {"prompt": prompt, **vars(sampler), "postprocessing": postprocessing}
+    return clip.with_(input_image=pixels(first), provenance={"generate": settings})
 
 
 def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:
-    """A generated video in -1..1 as a clip."""
+    """Wraps a generated video in -1..1 in a clip without labels."""
     fps = sampler.fps or models.fps
     frames = np.arange(len(rgb))
     return Clip(id="generated", rgb=pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
 
 
 def pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
-    """Colors in -1..1 as bytes."""
+    """Converts colors in -1..1 to 8 bits."""
     return ((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy()
 
 
@@ -143,14 +153,24 @@ def denoise(
     fixed: Float[Tensor, "1 M Z h w"] | None = None,
     conditions: Requested = NOTHING,
 ) -> Float[Tensor, "1 F Z h w"]:
-    """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
+    """Runs the diffusion sampling loop for an image and a prompt, and returns the denoised latents.
+
+    Args:
+        first: The first frame, in -1..1 and at the size of the finished clip.
+        frames: The number of frames of the finished clip.
+        fixed: Clean latents that the first latent frames must keep, for example to continue an earlier clip.
+        conditions: Further inputs by name, such as a camera path, with one value for each frame.
+    """
     sampler = sampler.resolve(models)
     assert sampler.steps is not None and sampler.guidance is not None  # noqa: PT018
+
+    # Draw the initial noise at the transformer's resolution, which may be below that of the finished clip.
     noise = Noise(seed=sampler.seed, positions=(0,))
     first = F.avg_pool2d(first.movedim(-1, 0), models.config.output_factor).movedim(0, -1)
     num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
-    cells = (side // models.base.cell for side in first.shape[:2])
-    xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
+    latent_size = (side // models.base.cell for side in first.shape[:2])
+    xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *latent_size), first)
+
     prompts = texts(models, prompt, sampler)
     guidance = sampler.guidance
     stride = KEY_STRIDE * models.config.output_factor
@@ -164,27 +184,28 @@ def denoise(
 
     if sampler.method == "scheduler" and fixed is None:  # with fixed frames, ddim takes its place
         return models.base.sample(models.dit, start, condition, text, sampler.steps, guide)
+
     times = diffusion.trailing(sampler.steps, len(models.alpha_bar)).tolist()
-    before = None
+    previous_step = None
     for t, t_next in zip(times, [*times[1:], None]):
         a = models.alpha_bar[t : t + 1].to(first.device)
         a_next = torch.ones_like(a) if t_next is None else models.alpha_bar[t_next : t_next + 1].to(first.device)
         xt = _keep_fixed(xt, fixed, start, a)
-        both = xt.expand(len(prompts), -1, -1, -1, -1)
-        v = dit.predict(models.dit, both, condition, text, torch.full((len(prompts),), t, device=first.device))
+        xt_per_prompt = xt.expand(len(prompts), -1, -1, -1, -1)
+        v = dit.predict(models.dit, xt_per_prompt, condition, text, torch.full((len(prompts),), t, device=first.device))
         v = guide(v)
         if sampler.method != "dpm":
             xt = diffusion.ddim(xt, v, a, a_next)
         else:
             x0 = diffusion.x0_of(xt, v, a)
-            fresh = noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
-            xt = diffusion.dpm(xt, x0, a, a_next, fresh, before)
-            before = (x0, a)
+            step_noise = noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
+            xt = diffusion.dpm(xt, x0, a, a_next, step_noise, previous_step)
+            previous_step = (x0, a)
     return _keep_fixed(xt, fixed, start, torch.ones_like(models.alpha_bar[:1]).to(first.device))
 
 
 def texts(models: Models, prompt: str, sampler: Sampler) -> list[str]:
-    """What the text encoder is given: the prompt with its frame rate, and with guidance also the negative prompt."""
+    """Returns the texts to encode: the prompt with its frame rate, and with guidance also the negative prompt."""
     prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
     return [prompt] if sampler.guidance == 1 else [prompt, sampler.negative_prompt or ""]
 
@@ -195,7 +216,10 @@ def _keep_fixed(
     start: Float[Tensor, "1 F Z h w"],
     a: Float[Tensor, " 1"],
 ) -> Float[Tensor, "1 F Z h w"]:
-    """Replaces the first latent frames by the fixed ones, noised like the others."""
+    """Overwrites the first frames of the noisy latent `xt` with the known latents `fixed`, as in inpainting.
+
+    They are first mixed with the noise `start`, to the noise level whose alpha_bar is `a`.
+    """
     if fixed is None:
         return xt
     num = fixed.shape[1]
@@ -203,7 +227,7 @@ def _keep_fixed(
 
 
 def clip_id_of(image: np.ndarray, *others: Any, conditions: Requested = NOTHING) -> str:
-    """A hash of the input image and of the other values that decide a clip."""
+    """Hashes the input image and the other inputs of generation into an ID for the clip."""
     requested = [(name, _hash(values)) for name, values in sorted(conditions.items())]
     return digest([_hash(image), image.shape, others, *requested], 12)
 
