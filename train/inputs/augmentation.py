@@ -12,7 +12,10 @@ from ..loss import LabelReader
 
 
 class Augmentation(LabelReader):
-    """Changes a clip in one of a few fixed ways. It must not use random numbers, because each variant is cached."""
+    """The base class of data augmentations, which change a clip and its labels in one of a few fixed ways.
+
+    An augmentation must not use random numbers, because the latents of each variant are cached.
+    """
 
     probability: Annotated[float, Field(ge=0, le=1)] = 0.5
     """The fraction of samples that this augmentation changes."""
@@ -41,14 +44,14 @@ class Augmentation(LabelReader):
 
 @dataclass(frozen=True, kw_only=True)
 class Variant:
-    """One way in which one augmentation changes a clip."""
+    """An augmentation as it is applied to one sample: `number` picks one of its fixed ways to change a clip."""
 
     name: str
     augmentation: Augmentation
     number: int
 
     def __str__(self) -> str:
-        """The variant's name in the latent cache. It includes what is read for the augmentation, which can change the result."""
+        """Returns the variant's key in the latent cache. It names the labels read, which can change the result."""
         augmentation = self.augmentation
         options = augmentation.model_dump_json(exclude={"probability"})
         name = f"{self.name}/{augmentation.version}/{options}/{self.number}"
@@ -59,7 +62,7 @@ class Variant:
 
 
 def reword(prompt: str, variants: Iterable[Variant]) -> str:
-    """The prompt of a clip that has been changed in these ways."""
+    """Adapts a prompt to the augmentations of its clip, for example by swapping "left" and "right"."""
     for variant in variants:
         prompt = variant.augmentation.reword(prompt, variant.number)
     return prompt

@@ -16,9 +16,10 @@ Maps = Any
 
 
 class Condition(LabelReader):
-    """Further input channels of the transformer. Their weights start at zero, and zeros in them stand for no request.
+    """The base class of conditioning inputs, such as a camera path, which the transformer gets as extra channels.
 
-    Values come from a batch in training, and from the user's text in generation. `maps` turns both into channels.
+    Values come from a batch in training, and from the user's text in generation. `maps` turns both into channels. The
+    weights of these channels start at zero, and all-zero channels mean that the condition is not given.
     """
 
     dropout: Annotated[float, Field(ge=0, le=1)] = 0.1
@@ -35,11 +36,11 @@ class Condition(LabelReader):
 
     @abstractmethod
     def read(self, text: str, frames: int, height: int, width: int) -> np.ndarray:
-        """The values that a user asks for, one for each frame of a clip of this size. Raises InputError for a bad text."""
+        """Parses the user's text into one value for each frame of a clip. Raises InputError if it is invalid."""
 
     @abstractmethod
     def maps(self, values: Values, rows: int, columns: int) -> Maps:
-        """The input channels for latents with this many cells."""
+        """Converts values into the input channels for a latent of this height and width."""
 
     def is_available(self, batch: Any) -> Any:
         """Returns a bool tensor `B` that is True for the samples from which `from_batch` gets meaningful values."""
@@ -51,9 +52,9 @@ class Condition(LabelReader):
         return f"clips with the labels {', '.join(self.labels)}, which `curate` must not have excluded"
 
     def dropout_of(self, prompt: str) -> float:
-        """The probability that a sample with this prompt is trained without the condition."""
+        """Returns the probability that a sample with this prompt is trained without the condition."""
         return self.dropout
 
     def describe(self, values: np.ndarray, clip: AnnotatedClip) -> str:
-        """A sentence that says how well a generated clip follows the values of `read`; empty if that cannot be measured."""
+        """Says how well a generated clip follows the values of `read`, or returns "" if that cannot be measured."""
         return ""

@@ -90,7 +90,11 @@ _PLAIN_PUNCTUATION = str.maketrans("_\u2019\u2013\u2014", " '--")
 
 
 def can_swap(prompt: str) -> bool:
-    """Whether the prompt is empty, or is English and depends on left and right only through words that `swap` replaces."""
+    """Checks whether swapping "left" and "right" in a prompt is sure to describe the horizontally flipped video.
+
+    That holds for an empty prompt, and for an English one that quotes no writing and refers to sides only in known
+    phrases, such as "pans left".
+    """
     text = _FRAME_RATE.sub("", " ".join(prompt.lower().translate(_PLAIN_PUNCTUATION).split()))
     if not text:
         return True

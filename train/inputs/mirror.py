@@ -23,17 +23,16 @@ class Mirror(Augmentation):
 
     def __call__(self, clip: AnnotatedClip, variant: int) -> AnnotatedClip:
         width = clip.shape[2]
-        of_maps = ("depth", "points", "flow", "key_flow", "motion", "raw_depth", "instances")
+        dense_labels = ("depth", "points", "flow", "key_flow", "motion", "raw_depth", "instances")
+        intrinsics = clip.known_intrinsics
         return replace(
             clip,
             rgb=_flip(clip.rgb),
             overlay=None if clip.overlay is None else _flip(clip.overlay),
-            **{slot: _mirror_maps(getattr(clip, slot)) for slot in of_maps},
+            **{name: _mirror_maps(getattr(clip, name)) for name in dense_labels},
             cameras=clip.cameras and _mirror_cameras(clip.cameras, width),
             tracks=clip.tracks and replace(clip.tracks, p_world=_negate_x(clip.tracks.p_world)),
-            known_intrinsics=None
-            if clip.known_intrinsics is None
-            else _mirror_intrinsics(clip.known_intrinsics, width),
+            known_intrinsics=None if intrinsics is None else _mirror_intrinsics(intrinsics, width),
             source_map=None,
         )
 
@@ -45,6 +44,7 @@ class Mirror(Augmentation):
 
 
 def _mirror_maps(label: Any) -> Any:
+    """Flips all per-pixel arrays of a label, such as depth or flow, horizontally, and negates the x of vectors."""
     if label is None:
         return None
     mirrored = {}
@@ -55,7 +55,7 @@ def _mirror_maps(label: Any) -> Any:
 
 
 def _mirror_cameras(cameras: Cameras, width: int) -> Cameras:
-    """The x axes of the world and of every camera change their sign, so that rotations stay proper."""
+    """Negates the x axes of both the world and every camera, so that the mirrored rotations stay proper."""
     signs = np.array((-1.0, 1.0, 1.0, 1.0))
     world_from_cam = cameras.world_from_cam * np.outer(signs, signs)
     return replace(cameras, world_from_cam=world_from_cam, intrinsics=_mirror_intrinsics(cameras.intrinsics, width))
@@ -66,7 +66,7 @@ def _mirror_intrinsics(intrinsics: np.ndarray, width: int) -> np.ndarray:
 
 
 def _flip(maps: np.ndarray) -> np.ndarray:
-    """Reverses the columns of maps `N H W ...`. One number stands for a label that was not read, and stays one number."""
+    """Reverses the columns of maps `N H W ...`. A broadcast value, which stands for an unread label, stays one."""
     return maps[:, :, ::-1].copy() if any(maps.strides) else maps
 
 

@@ -29,7 +29,7 @@ class Camera(Condition):
     names_file: ClassVar[bool] = True
 
     def is_available(self, batch: Any) -> Any:
-        """Depth gives translations their unit, so only a camera that stays in place can do without it."""
+        """Marks the samples with cameras and, unless the camera stays in place, with depth to scale its path."""
         translation = batch.world_from_cam[..., :3, 3].abs().amax(dim=(1, 2))
         return batch.has_cameras & (batch.has_depth | (translation < MAX_ROUNDING_ERROR))
 

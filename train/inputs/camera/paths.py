@@ -30,7 +30,7 @@ _PLAUSIBLE_FOV_DEG = (0.5, 160.0)
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class CameraPath:
-    """Cameras with OpenCV's axes, in any world frame and any unit."""
+    """A camera trajectory for a generated video to follow, with OpenCV's axes, in any world frame and any unit."""
 
     name: str
     """Where the path comes from, for messages."""
@@ -43,7 +43,7 @@ class CameraPath:
 
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "CameraPath":
-        """The path of a clip that has cameras."""
+        """Returns the camera trajectory of a clip that has cameras."""
         assert clip.cameras is not None
         return cls(
             name=clip.id,
@@ -55,11 +55,15 @@ class CameraPath:
 
 
 def read(uri: str) -> CameraPath:
-    """Reads an `npz` as `export` writes it, or a pose file of RealEstate10K. Raises InputError for anything else."""
+    """Reads a camera trajectory from an `npz` of `worldreel export`, or from a pose file of RealEstate10K.
+
+    Raises InputError for any other file, and for an implausible field of view.
+    """
     path = _read_npz(uri) if zips.is_zip(uri) else _read_pose_file(uri)
     fov_deg = np.degrees(2 * np.arctan(np.divide(path.size[::-1], 2 * path.intrinsics[:, :2])))
     lowest, highest = _PLAUSIBLE_FOV_DEG
-    if len(implausible := fov_deg[(fov_deg < lowest) | (fov_deg > highest)]):
+    implausible = fov_deg[(fov_deg < lowest) | (fov_deg > highest)]
+    if len(implausible):
         raise InputError(
             f"{uri}: its intrinsics give a field of view of {implausible[0]:.3g}°, expected {lowest:g}° to {highest:g}°. "
             "Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
@@ -75,6 +79,7 @@ def _read_pose_file(uri: str) -> CameraPath:
 
 
 def _read_npz(uri: str) -> CameraPath:
+    """Reads camera poses, intrinsics and any depth maps from an `npz` file as `worldreel export` writes it."""
     depth = depth_size = None
     with open_npz(uri) as arrays:
         world_from_cam, intrinsics = npz_formats.read_export_cameras(arrays)
@@ -89,9 +94,10 @@ def _read_npz(uri: str) -> CameraPath:
 def _convert_to_pixels(
     uri: str, intrinsics: Float64[np.ndarray, "T 4"], depth_size: tuple[int, int] | None
 ) -> tuple[Float64[np.ndarray, "T 4"], tuple[int, int]]:
-    """Returns the intrinsics in pixels, and the height and width of their images.
+    """Converts a camera file's intrinsics to pixels, and returns them with the height and width of their images.
 
-    A file does not state the unit of its intrinsics. The principal point reveals it, because it lies near the image's center.
+    A file does not say whether its intrinsics are normalized. The principal point reveals that, because it lies near
+    the image's center.
     """
     image_geometry.check_positive(uri, intrinsics)
     fx, fy, cx, cy = intrinsics[0].tolist()
@@ -105,6 +111,7 @@ def _convert_to_pixels(
         aspect = fy / fx if 0.1 < fy / fx < 10 else 1.0  # pixels are square
         height, width = depth_size or (_NOMINAL_HEIGHT, round(_NOMINAL_HEIGHT * aspect))
         return intrinsics * (width, height, width, height), (height, width)
+
     height, width = size = depth_size or (max(1, round(2 * cy)), max(1, round(2 * cx)))
     if (intrinsics[:, 2:] > (width, height)).any():
         raise InputError(
@@ -114,28 +121,35 @@ def _convert_to_pixels(
     relative_size = np.array((2 * cx / width, 2 * cy / height))
     if np.abs(relative_size - 1).max() <= image_geometry.MAX_OFF_CENTER:
         return intrinsics, size
-    found = (
+
+    # If the principal point is off by the same factor on both axes, the resolution is probably the cause.
+    problem = (
         f"{uri}: the principal point ({cx:.0f}, {cy:.0f}) is far from the center of the {height}x{width} depth maps."
     )
     if np.isclose(relative_size[0], relative_size[1], rtol=0.1):
         factor = 1 / relative_size.mean()
         log.warning(
-            f"{found} The intrinsics seem to be for another resolution, so they are multiplied by {factor:.3g}."
+            f"{problem} The intrinsics seem to be for another resolution, so they are multiplied by {factor:.3g}."
         )
         return intrinsics * factor, size
-    log.warning(f"{found} Unless the images were cropped, give the intrinsics in pixels of the depth maps.")
+    log.warning(f"{problem} Unless the images were cropped, give the intrinsics in pixels of the depth maps.")
     return intrinsics, size
 
 
 def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.ndarray, "T 20"]:
-    """Returns the condition's values for a clip that follows the whole path, and reports how the path was adapted."""
-    count = len(path.world_from_cam)
+    """Adapts a camera trajectory to the length and the size of a generated clip, and tells the user what was changed.
+
+    The poses become relative to the first camera and, if there is depth, are normalized by the scene's distance. Each
+    row of the result holds a frame's 4x4 pose and its four normalized intrinsics.
+    """
+    num_poses = len(path.world_from_cam)
     crop = Resize.covering(path.size, (height, width))
     first_from_cam = camera.invert(path.world_from_cam[0]) @ path.world_from_cam
     intrinsics = crop.intrinsics(path.intrinsics)
+
     notes = []
-    if count != frames:
-        notes.append(f"the camera path's {count} poses are resampled to {frames} frames")
+    if num_poses != frames:
+        notes.append(f"the camera path's {num_poses} poses are resampled to {frames} frames")
     if crop.resized != crop.size:
         notes.append(f"the camera's field of view is cropped to the clip's shape, {height}x{width}")
     if unit := _scene_distance(path, first_from_cam, intrinsics, crop):
@@ -147,10 +161,11 @@ def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.nd
         )
     if notes:
         messages.note(f"{path.name}: {'; '.join(notes)}.")
-    known = np.arange(count)
-    wanted = np.linspace(0, count - 1, frames)
-    first_from_cam = poses.interpolate(known, first_from_cam, wanted)
-    intrinsics = np.stack([np.interp(wanted, known, column) for column in intrinsics.T], axis=1)
+
+    pose_times = np.arange(num_poses)
+    frame_times = np.linspace(0, num_poses - 1, frames)
+    first_from_cam = poses.interpolate(pose_times, first_from_cam, frame_times)
+    intrinsics = np.stack([np.interp(frame_times, pose_times, column) for column in intrinsics.T], axis=1)
     return rays.pack(torch.from_numpy(first_from_cam), torch.from_numpy(intrinsics), height, width).numpy()
 
 
@@ -165,22 +180,25 @@ def scale_translations(values: Float64[np.ndarray, "T 20"], factor: float) -> Fl
 def _scene_distance(
     path: CameraPath, first_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"], crop: Resize
 ) -> float | None:
-    """The mean distance of the points in the crop from the first camera, as in a training sample; None without any depth."""
+    """Returns the mean distance of the scene's points from the first camera, or None if there is no depth.
+
+    Training normalizes translations by the same measure. Only the points inside the crop count.
+    """
     if path.depth is None:
         return None
-    chosen = np.linspace(0, len(path.depth) - 1, DEPTH_FRAMES).round().astype(int)
-    z = torch.from_numpy(crop.nearest_frames(path.depth[chosen])).double()
-    points = camera.pointmap(z, torch.from_numpy(first_from_cam[chosen]), torch.from_numpy(intrinsics[chosen]))
+    frames = np.linspace(0, len(path.depth) - 1, DEPTH_FRAMES).round().astype(int)
+    z = torch.from_numpy(crop.nearest_frames(path.depth[frames])).double()
+    points = camera.pointmap(z, torch.from_numpy(first_from_cam[frames]), torch.from_numpy(intrinsics[frames]))
     distances = points.norm(dim=-1)[z.isfinite() & (z > 0)]
     return float(distances.mean()) if len(distances) else None
 
 
 def describe_distance(values: Float64[np.ndarray, "T 20"], generated: Float64[np.ndarray, "T 4 4"]) -> str:
-    """A sentence that compares the cameras of a generated clip with those that were asked for."""
+    """Returns a sentence that says how far a generated clip's cameras deviate from the requested trajectory."""
     requested = rays.unpack(torch.from_numpy(values))[0]
     errors = camera.invert(requested) @ torch.from_numpy(generated)
-    angle, requested_angle = (float(metrics.angle_deg(one[:, :3, :3]).max()) for one in (errors, requested))
-    distance, requested_distance = (float(one[:, :3, 3].norm(dim=-1).max()) for one in (errors, requested))
+    angle, requested_angle = (float(metrics.angle_deg(pose[:, :3, :3]).max()) for pose in (errors, requested))
+    distance, requested_distance = (float(pose[:, :3, 3].norm(dim=-1).max()) for pose in (errors, requested))
     return (
         f"The path turns by {requested_angle:.1f}° and moves by {requested_distance:.2f} of the scene's distance; "
         f"the generated cameras are up to {angle:.1f}° and {distance:.2f} of the scene's distance away from it."
