@@ -18,12 +18,17 @@ SQUARED_WEIGHT = 4.0
 
 
 def reconstruction(stage: Autoencoder, models: Models, batch: Batch, noise: Noise) -> Float[Tensor, " B"]:
-    """Mean of |x - x̂| + 4 (x - x̂)² for each sample. x is its RGB or its geometry video, x̂ is decoded from a random latent."""
+    """Computes the VAE's reconstruction loss of each sample: the mean of |x - x̂| + 4 (x - x̂)², outside overlays.
+
+    x is chosen at random to be the sample's RGB video, or its video of depth and flow.
+    """
     geometry, _ = geometry_video(batch, models.config.latent)
     is_geometry = (noise.uniform("which", geometry) < stage.geometry_share) & batch.has(GEOMETRY)
     video = torch.where(is_geometry[:, None, None, None, None], geometry, unit(batch.rgb))
+
     posterior = models.vae.encode(video.permute(0, 4, 1, 2, 3)).latent_dist
     latent = posterior.mean + posterior.std * noise.normal("posterior", tuple(posterior.mean.shape[1:]), posterior.mean)
     error = models.vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1) - video
+
     overlay = batch.overlay.repeat_interleave(KEY_STRIDE, dim=1)[:, KEY_STRIDE - 1 :]
     return masked_mean(error.abs() + SQUARED_WEIGHT * error.square(), ~overlay[..., None].expand_as(error))

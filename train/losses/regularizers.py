@@ -26,10 +26,11 @@ def depth_consistency(
     max_depth_gap: float | None = 0.05,
     reduce: Reduce = root_mean,
 ) -> Float[Tensor, " B"]:
-    """Depth reprojection error: the mean over pairs of √mean r², with r = D_j(π(X)) - z(X) and X = T_j←i · D_i · K_i⁻¹ u.
+    """Penalizes predicted depth that disagrees between two frames when it is reprojected with the predicted poses.
 
-    It counts pixels u of frame i that are static in both frames, land inside frame j and are visible there: the label depths agree.
-    Depth and pose are predicted. Intrinsics are the label's, because the predicted camera has no principal point.
+    For each pair (i, j), the residual is D_j(π(X)) - z(X), with X = T_j←i · D_i · K_i⁻¹ u. It counts the pixels u that
+    land inside frame j and that, by the labels, are static and not occluded. The intrinsics come from the labels,
+    because the predicted camera has no principal point.
     """
     height, width = predicted.depth.shape[-2:]
     world_from_cam, _ = pose.decode(predicted.camera, height, width)
@@ -41,9 +42,10 @@ def depth_consistency(
 def smooth_flow(
     predicted: Predicted, moving: Bool[Tensor, "B K H W"], reduce: Reduce = root_mean
 ) -> Float[Tensor, " B"]:
-    """Roughness of scene flow: the mean over frames of √mean |∇x F3d|² + √mean |∇y F3d|², between neighbors that both move.
+    """Penalizes differences in the predicted scene flow between neighboring pixels that both move.
 
-    `moving` are dynamic pixels with valid scene flow. The true scene flow jumps at their boundary, so it does not count.
+    By default, it is the mean over frames of √mean |∇x F3d|² + √mean |∇y F3d|². The boundary of the mask `moving` does
+    not count, because the true scene flow jumps there.
     """
     flow = predicted.scene_flow
     along_x = (flow[:, :, :, 1:] - flow[:, :, :, :-1]).square().sum(-1)
@@ -54,7 +56,7 @@ def smooth_flow(
 
 
 def neighbors(num_frames: int, batch_size: int, device: torch.device) -> Int64[Tensor, "B N 2"]:
-    """The pairs (0, 1), (1, 2), ... for each sample."""
+    """Returns the frame pairs (0, 1), (1, 2), ... for each sample."""
     first = torch.arange(num_frames - 1, device=device)
     return torch.stack((first, first + 1), dim=-1).expand(batch_size, -1, -1)
 
@@ -65,9 +67,11 @@ def reproject(
     intrinsics: Float[Tensor, "B K 4"],
     pairs: Int64[Tensor, "B N 2"],
 ) -> tuple[Float[Tensor, "B N H W 2"], Float[Tensor, "B N H W"], Bool[Tensor, "B N H W"]]:
-    """Projects the pixels of frame i into frame j of a static scene: their coordinates, their z, and whether they are in the image.
+    """Projects the pixels of frame i into frame j for each pair (i, j), assuming a static scene.
 
-    Points at or behind the camera are not inside, and their pixel carries no gradient.
+    Returns:
+        Their pixel coordinates in frame j, their depth there, and whether they are inside its image. Points at or
+        behind the camera are not inside, and their coordinates carry no gradient.
     """
     height, width = depth.shape[-2:]
     source, target = pairs.unbind(-1)
@@ -75,6 +79,7 @@ def reproject(
     uv = camera.pixel_centers(height, width, like=depth)
     p_source = camera.unproject(uv, select(depth, source), select(intrinsics, source)[:, :, None, None])
     p_target = camera.transform(target_from_source[:, :, None, None], p_source)
+
     z = p_target[..., 2]
     in_front = z > 1e-3
     p_target = torch.where(in_front[..., None], p_target, torch.ones_like(p_target))
@@ -85,12 +90,12 @@ def reproject(
 def sample_frames(
     maps: Float[Tensor, "B K H W"], frames: Int64[Tensor, "B N"], uv: Float[Tensor, "B N H W 2"]
 ) -> Float[Tensor, "B N H W"]:
-    """The maps of the chosen frames, read bilinearly at `uv`."""
+    """Samples the maps of the chosen frames bilinearly at `uv`."""
     return warp.sample(select(maps, frames)[..., None], uv)[..., 0]
 
 
 def select(values: Tensor, frames: Int64[Tensor, "B N"]) -> Tensor:
-    """`B K ...` -> `B N ...`: the chosen frames of each sample."""
+    """Gathers the chosen frames of each sample, from `B K ...` to `B N ...`."""
     # The gradient of `values[rows, frames]` is summed in the order in which CPU threads arrive, so no two runs would be equal.
     return torch.stack([sample.index_select(0, chosen) for sample, chosen in zip(values, frames)])
 
@@ -98,11 +103,16 @@ def select(values: Tensor, frames: Int64[Tensor, "B N"]) -> Tensor:
 def _static_and_visible(
     batch: Batch, pairs: Int64[Tensor, "B N 2"], max_depth_gap: float | None
 ) -> Bool[Tensor, "B N H W"]:
-    """True where, by the labels alone, a pixel of frame i is static and, with `max_depth_gap`, frame j shows the same point."""
+    """Marks, for each frame pair (i, j), the pixels of frame i that the labels show to be static and visible in j.
+
+    A pixel is visible if its reprojected depth matches that of frame j within the fraction `max_depth_gap`. With None,
+    only frame i is checked.
+    """
     source, target = pairs.unbind(-1)
     static = batch.points_weight * batch.static_weight > 0
     if max_depth_gap is None:
         return select(static, source)
+
     depth = torch.where(static, batch.key_depth, 0)
     uv, z, inside = reproject(depth, batch.world_from_cam, batch.intrinsics, pairs)
     static_in_both = select(static, source) & (sample_frames(static.to(z.dtype), target, uv) > 0.999)

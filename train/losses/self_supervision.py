@@ -22,11 +22,11 @@ NEAR_PLANE = 0.05
 
 
 def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: float = 0.005) -> Float[Tensor, " B"]:
-    """mean huber(π_j(P + F3d) - (u + F2d)) / δ + (1 - z / near)⁺ over pixels with reliable flow; static pixels take F3d = 0.
+    """Penalizes predicted 3-D points that do not project to where the optical flow leads in the next latent frame.
 
-    Differences are in image diagonals. The flow says that frame j sees the point. If its predicted z there is below `near`, or
-    negative, it is projected as if it were at `near`, and the second term pulls it forward. Points predicted outside the image
-    count too: otherwise nothing would bring them back.
+    The loss is the mean of huber(π_j(P + F3d) - (u + F2d)) / δ + (1 - z / near)⁺ over pixels with reliable flow. Errors
+    are in image diagonals, and static pixels take the scene flow F3d = 0. Points that land outside the image count too,
+    because otherwise nothing would bring them back.
     """
     pairs, world_from_cam, intrinsics = _pairs_and_cameras(predicted, batch)
     moved = predicted.points + predicted.scene_flow * batch.dynamic[..., None]
@@ -34,14 +34,20 @@ def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: floa
     next_from_world = camera.invert(regularizers.select(world_from_cam, target))
     p_next = camera.transform(next_from_world[:, :, None, None], regularizers.select(moved, pairs[..., 0]))
     uv = camera.project(p_next, regularizers.select(intrinsics, target)[:, :, None, None], near=NEAR_PLANE)
+
     error = (uv - _flow_target(batch)) / math.hypot(*batch.key_flow.shape[2:4])
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
+
+    # A point that is too near, or behind the camera, was projected as if on the near plane. Pull it forward.
     too_near = (1 - p_next[..., 2] / NEAR_PLANE).clamp_min(0)
     return weighted_mean(loss / huber_delta_diagonals + too_near, batch.key_flow_weight)
 
 
 def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean |ln D_j(u + F2d) - ln z_j(X)| over static pixels with reliable flow: both views must place a point at the same depth."""
+    """Penalizes the log depth difference of static points that optical flow matches between consecutive latent frames.
+
+    The loss is the mean of |ln D_j(u + F2d) - ln z_j(X)| over static pixels with reliable flow.
+    """
     pairs, world_from_cam, intrinsics = _pairs_and_cameras(predicted, batch)
     _, z, _ = regularizers.reproject(predicted.depth, world_from_cam, intrinsics, pairs)
     z_next = regularizers.sample_frames(predicted.depth, pairs[..., 1], _flow_target(batch))
@@ -50,28 +56,33 @@ def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
 
 
 def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean |P - lift(D)|₁ + mean over static pixels |F3d|₁ + (ln mean |lift(D)|)² + mean (C_0 - 1)²: the outputs agree.
+    """Computes a self-supervised loss that makes the predicted depth, points, cameras and scene flow consistent.
 
-    The third term fixes the scale. The last makes the first camera the world; it leaves out the field of view.
+    Its four terms ask that the pointmap equals the unprojected depth, that static pixels have no scene flow, that the
+    scene's mean distance is 1, and that the first camera's pose is the identity.
     """
     _, world_from_cam, intrinsics = _pairs_and_cameras(predicted, batch)
     height, width = predicted.depth.shape[-2:]
     uv = camera.pixel_centers(height, width, like=predicted.depth)
     p_cam = camera.unproject(uv, predicted.depth, intrinsics[:, :, None, None])
     lifted = camera.transform(world_from_cam[:, :, None, None], p_cam)
-    scene = ~batch.overlay
-    points = masked_mean((predicted.points - lifted).abs().sum(-1), scene)
-    static = weighted_mean(predicted.scene_flow.abs().sum(-1), batch.static_weight)
-    scale = masked_mean(lifted.norm(dim=-1), scene).clamp_min(1e-6).log().square()
+
+    is_scene = ~batch.overlay
+    points_loss = masked_mean((predicted.points - lifted).abs().sum(-1), is_scene)
+    static_loss = weighted_mean(predicted.scene_flow.abs().sum(-1), batch.static_weight)
+    scale_loss = masked_mean(lifted.norm(dim=-1), is_scene).clamp_min(1e-6).log().square()
     identity = F.pad(predicted.camera.new_ones(1), (6, 0))
-    first = (predicted.camera[:, 0, :7] - identity).square().mean(-1)
-    return (points + static + scale + first) * batch.has_key_flow
+    first_pose_loss = (predicted.camera[:, 0, :7] - identity).square().mean(-1)
+    return (points_loss + static_loss + scale_loss + first_pose_loss) * batch.has_key_flow
 
 
 def _pairs_and_cameras(
     predicted: Predicted, batch: Batch
 ) -> tuple[Int64[Tensor, "B N 2"], Float[Tensor, "B K 4 4"], Float[Tensor, "B K 4"]]:
-    """Pairs of neighboring latent frames, predicted poses, and the clip's intrinsics, or the predicted ones if it has none."""
+    """Returns the index pairs of consecutive latent frames, the predicted camera poses, and the intrinsics.
+
+    The intrinsics come from the labels if the sample has cameras, and from the prediction otherwise.
+    """
     height, width = predicted.depth.shape[-2:]
     world_from_cam, intrinsics = pose.decode(predicted.camera, height, width)
     intrinsics = torch.where(batch.has_cameras[:, None, None], batch.intrinsics.to(intrinsics.dtype), intrinsics)
@@ -80,6 +91,6 @@ def _pairs_and_cameras(
 
 
 def _flow_target(batch: Batch) -> Float[Tensor, "B Q H W 2"]:
-    """u + F2d: the pixel of the next latent frame to which the flow leads."""
+    """Returns u + F2d, the position in the next latent frame to which each pixel's optical flow leads."""
     height, width = batch.key_flow.shape[2:4]
     return camera.pixel_centers(height, width, like=batch.key_flow) + batch.key_flow

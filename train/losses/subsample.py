@@ -11,13 +11,18 @@ from ..models import pose
 
 
 def halve(batch: Batch, noise: Noise) -> Batch:
-    """Keeps one pixel of every 2 x 2. Which one is random, so that all labels are used and no edge is shifted on average."""
+    """Downsamples a batch to half its height and width, and adapts its optical flow and intrinsics.
+
+    It keeps one pixel of every 2 x 2. Which one is random, so that all labels are used and no edge is shifted on
+    average.
+    """
     row, column = divmod(int(4 * noise.uniform("kept_pixel", torch.empty(0))[0]), 2)
     size = batch.key_depth.shape[2:]
     maps = {}
     for name, value in vars(batch).items():
         if isinstance(value, Tensor) and value.shape[2:4] == size:
             maps[name] = value[:, :, row::2, column::2]
+
     shift = pose.row(batch.intrinsics, 0, 0, 0.5 - column, 0.5 - row)
     halved = replace(batch, **maps)
     return replace(

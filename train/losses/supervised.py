@@ -36,42 +36,43 @@ def diffusion(
     overlay: Bool[Tensor, "B K H W"],
     weight: Float[Tensor, "B F 1 h w"] | float = 1.0,
 ) -> Float[Tensor, " B"]:
-    """mean w (v̂ - v)² of one latent, over the cells that have a weight and contain no pixel of the overlay.
+    """Computes the diffusion loss of each sample, as the weighted mean squared error of the v-prediction.
 
-    It equals the published form, mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
+    Latent pixels that touch an overlay, such as a logo, are ignored. The loss equals the published form, mean (ẑ0 -
+    z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
     """
     weight = weight * (1 - _cells(overlay, target_v))
     return weighted_mean((predicted_v - target_v).square(), weight.expand_as(target_v))
 
 
 def dynamic_cells(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
-    """1 for the cells that contain a dynamic pixel. A latent frame shows the time since the one before it, so both count."""
+    """Marks the latent cells that move in their own or the previous latent frame, since they show the time between."""
     cells = _cells(batch.dynamic & ~batch.unknown, latent)
     return torch.maximum(cells, torch.cat((cells[:, :1], cells[:, :-1]), dim=1))
 
 
 def _cells(mask: Bool[Tensor, "B K H W"], latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
-    """1 for the cells that contain a pixel of the mask."""
+    """Returns 1 for the latent cells that contain a pixel of the mask, and 0 for the others."""
     frames, _, rows, columns = latent.shape[1:]
     return F.adaptive_max_pool3d(mask[:, None].float(), (frames, rows, columns)).transpose(1, 2)
 
 
 def depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean w |D - D̂| over the latent frames."""
+    """Computes the weighted L1 loss of the depth, mean w |D - D̂|, over the latent frames."""
     return weighted_mean((predicted.depth - batch.key_depth).abs(), batch.depth_weight)
 
 
 def points(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean w |P - P̂|₁ over the latent frames; the norm sums the three coordinates."""
+    """Computes the weighted L1 loss of the pointmap, mean w |P - P̂|₁. The norm sums the three coordinates."""
     return weighted_mean((predicted.points - batch.points).abs().sum(-1), batch.points_weight)
 
 
 def cameras(
     predicted: Predicted, batch: Batch, huber_delta: float = 1.0, *, normalize: bool = True
 ) -> Float[Tensor, " B"]:
-    """mean w huber((C - Ĉ) / spread) over the nine numbers of each latent frame's camera (see `train.models.pose`).
+    """Computes the weighted Huber loss of the predicted cameras: their translations, quaternions and fields of view.
 
-    huber(d) = d²/2 for |d| < δ, else δ (|d| - δ/2). Without `normalize` the spread is 1.
+    `normalize` first divides the error of each of these nine numbers by its typical spread (see `train.models.pose`).
     """
     height, width = batch.key_depth.shape[-2:]
     target = pose.encode(batch.world_from_cam, batch.intrinsics, height, width).to(predicted.camera.dtype)
@@ -81,12 +82,12 @@ def cameras(
 
 
 def mask(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """The mean of the weighted binary cross entropy of the motion mask."""
+    """Computes the weighted binary cross entropy of the motion mask."""
     return weighted_mean(_cross_entropy(predicted.dynamic_logit, batch.dynamic), batch.dynamic_weight)
 
 
 def sky(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """The mean of the weighted binary cross entropy of the sky mask."""
+    """Computes the weighted binary cross entropy of the sky mask."""
     return weighted_mean(_cross_entropy(predicted.sky_logit, batch.sky), batch.sky_weight)
 
 
@@ -95,55 +96,62 @@ def _cross_entropy(logit: Float[Tensor, "B K H W"], target: Bool[Tensor, "B K H 
 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:
-    """Σ m |e|₁ / Σ m, where e is the `scene_flow_error`, and m is 1 + `foreground` · M_fg at pixels with a weight."""
+    """Computes the L1 loss of the scene flow, in which a moving pixel counts `1 + foreground` times."""
     error = scene_flow_error(predicted, batch)
-    counts = (batch.across_weight > 0) * (1 + foreground * batch.dynamic.to(error.dtype))
-    return masked_mean(error.abs().sum(-1), counts)
+    pixel_weight = (batch.across_weight > 0) * (1 + foreground * batch.dynamic.to(error.dtype))
+    return masked_mean(error.abs().sum(-1), pixel_weight)
 
 
 def balanced_scene_flow(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean |e / s|₁ over moving pixels + mean huber(e / s) over static ones, where s is the mean speed of the former.
+    """Computes a scene flow loss that averages moving and static pixels separately, so that small objects matter.
 
-    Under an L1 loss, static pixels pull with full force at the slightest noise. The head then reaches their exact zero
-    by switching off its ReLUs, and never learns any motion. The Huber loss lets go of a pixel that is nearly still.
+    Errors are divided by the mean speed of the moving pixels. These get an L1 loss, and static pixels a Huber loss.
+    Under L1, static pixels would pull with full force at the slightest noise. The head would then reach their exact
+    zero by switching off its ReLUs, and never learn any motion.
     """
     moving = batch.moving
     weigh = partial(weigh_by_ray, rays=viewing_rays(batch), across=batch.across_weight, along=batch.along_weight)
     speeds = weigh(batch.scene_flow).norm(dim=-1) / batch.across_weight
     speed = torch.where(moving.flatten(1).any(1), masked_mean(speeds, moving), USUAL_SPEED)
     error = (predicted.scene_flow - batch.scene_flow) / speed.clamp_min(MIN_SPEED)[:, None, None, None, None]
+
     huber = F.smooth_l1_loss(error, torch.zeros_like(error), reduction="none", beta=NEARLY_STILL)
-    of_moving = masked_mean(weigh(error).abs().sum(-1), moving)
-    of_static = weighted_mean(huber.sum(-1), batch.across_weight * ~batch.dynamic)
-    return USUAL_SPEED * (of_moving + of_static)
+    moving_loss = masked_mean(weigh(error).abs().sum(-1), moving)
+    static_loss = weighted_mean(huber.sum(-1), batch.across_weight * ~batch.dynamic)
+    return USUAL_SPEED * (moving_loss + static_loss)
 
 
 def flow(predicted: Float[Tensor, "B Q H W 2"], batch: Batch) -> Float[Tensor, " B"]:
-    """mean w |F̂ / ŝ - F / s|₁ + |log ŝ / s| / 2, where s is the RMS length of the flow F that points and scene flow imply.
+    """Compares the predicted optical flow with the flow that the labeled points, scene flow and cameras imply.
 
-    The geometry video holds the flow's shape, but hides its scale. With one term for both, a wrong scale would blur the shape.
+    The loss is mean w |F̂ / ŝ - F / s|₁ + |log ŝ / s| / 2, where s is the RMS length of the flow F. Shape and scale
+    have separate terms, because the decoder's input holds only normalized flow. With one term for both, a wrong scale
+    would blur the shape.
     """
-    some = (slice(None), slice(-1), slice(None, None, FLOW_STRIDE), slice(None, None, FLOW_STRIDE))
-    moved = (batch.points[some] + batch.scene_flow[some]).flatten(2, 3)
+    subset = (slice(None), slice(-1), slice(None, None, FLOW_STRIDE), slice(None, None, FLOW_STRIDE))
+    moved = (batch.points[subset] + batch.scene_flow[subset]).flatten(2, 3)
     uv, z = outputs.project(moved, batch.world_from_cam[:, 1:], batch.intrinsics[:, 1:], outputs.MIN_DEPTH)
-    grid = camera.pixel_centers(*predicted.shape[2:4], like=predicted)[some[2:]]
-    true = uv.unflatten(2, grid.shape[:2]) - grid
-    depth = batch.key_depth[some]
-    stays_in_front = (depth > 0) & (
-        z.view_as(depth) > depth / 2
-    )  # the flow of a point that passes the camera is boundless
-    label_weight = torch.minimum(batch.depth_weight[some], batch.along_weight[some])
-    weight = stays_in_front * label_weight * (1 + FLOW_FOREGROUND * batch.dynamic[some])
-    true = true * stays_in_front[..., None]
-    predicted = predicted[:, :, *some[2:]]
+    grid = camera.pixel_centers(*predicted.shape[2:4], like=predicted)[subset[2:]]
+    target = uv.unflatten(2, grid.shape[:2]) - grid
+
+    # The flow of a point that passes the camera is unbounded, so leave out points that come much closer.
+    depth = batch.key_depth[subset]
+    stays_in_front = (depth > 0) & (z.view_as(depth) > depth / 2)
+    label_weight = torch.minimum(batch.depth_weight[subset], batch.along_weight[subset])
+    weight = stays_in_front * label_weight * (1 + FLOW_FOREGROUND * batch.dynamic[subset])
+    target = target * stays_in_front[..., None]
+
+    predicted = predicted[:, :, *subset[2:]]
     floor = MIN_FLOW_DIAGONALS * math.hypot(*batch.key_depth.shape[2:])
-    length, true_length = ((masked_mean(one.square().sum(-1), weight) + floor**2).sqrt() for one in (predicted, true))
-    error = predicted / length.view(-1, 1, 1, 1, 1) - true / true_length.view(-1, 1, 1, 1, 1)
-    return weighted_mean(error.abs().sum(-1), weight) + (length / true_length).log().abs() / 2
+    length, target_length = (
+        (masked_mean(field.square().sum(-1), weight) + floor**2).sqrt() for field in (predicted, target)
+    )
+    error = predicted / length.view(-1, 1, 1, 1, 1) - target / target_length.view(-1, 1, 1, 1, 1)
+    return weighted_mean(error.abs().sum(-1), weight) + (length / target_length).log().abs() / 2
 
 
 def scene_flow_error(predicted: Predicted, batch: Batch) -> Float[Tensor, "B K H W 3"]:
-    """w⊥ e⊥ + w∥ e∥, where e⊥ and e∥ are the parts of F̂3d - F3d across and along the viewing ray."""
+    """Returns the scene flow's error vectors, weighted separately across and along the viewing ray."""
     error = predicted.scene_flow - batch.scene_flow
     return weigh_by_ray(error, viewing_rays(batch), batch.across_weight, batch.along_weight)
 
@@ -154,13 +162,13 @@ def weigh_by_ray(
     across: Float[Tensor, "*map"],
     along: Float[Tensor, "*map"],
 ) -> Float[Tensor, "*map 3"]:
-    """Multiplies the part of each vector that is along its unit ray by `along`, and the rest by `across`."""
+    """Scales each 3-D vector's component along its unit viewing ray by `along`, and the rest of it by `across`."""
     on_ray = (error * rays).sum(-1)
     return across[..., None] * error + ((along - across) * on_ray)[..., None] * rays
 
 
 def viewing_rays(batch: Batch) -> Float[Tensor, "B K H W 3"]:
-    """The unit vector from the camera through each pixel, in the coordinates of the first camera."""
+    """Returns the unit vector from the camera through each pixel, in the coordinates of the first camera."""
     ones = torch.ones_like(batch.key_depth).flatten(0, 1)
     rotations = F.pad(batch.world_from_cam[..., :3], (0, 1)).flatten(0, 1)
     rays = camera.pointmap(ones, rotations, batch.intrinsics.flatten(0, 1))

@@ -20,9 +20,13 @@ Terms = dict[str, Tensor]
 
 
 def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
-    """The terms of L_dpt (equation 2). A plug-in replaces the built-in loss of the same name."""
+    """Computes the enabled supervised losses of the geometry decoder (L_dpt, equation 2 of the paper).
+
+    Returns them by name, unweighted and for each sample. A plug-in replaces the built-in loss of the same name.
+    """
     plugins: dict[str, Any] = {name: term for name, term in config if callable(term)}
     config = config.model_copy(update=dict.fromkeys(plugins))
+
     terms: Terms = {}
     with _full_precision(predicted):
         if config.depth:
@@ -33,21 +37,22 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
             terms["cameras"] = supervised.cameras(predicted, batch, cameras.huber_delta, normalize=cameras.normalize)
         if config.mask:
             terms["mask"] = supervised.mask(predicted, batch)
-        if (term := config.scene_flow) and term.foreground is not None:
-            terms["scene_flow"] = supervised.scene_flow(predicted, batch, term.foreground)
-        elif term:
+        if config.scene_flow and config.scene_flow.foreground is not None:
+            terms["scene_flow"] = supervised.scene_flow(predicted, batch, config.scene_flow.foreground)
+        elif config.scene_flow:
             terms["scene_flow"] = supervised.balanced_scene_flow(predicted, batch)
         if config.sky:
             terms["sky"] = supervised.sky(predicted, batch)
         if config.flow and predicted.key_flow is not None:
             terms["flow"] = supervised.flow(predicted.key_flow, batch)
+
         for name, plugin in plugins.items():
             terms[name] = plugin(predicted, batch)
     return terms
 
 
 def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise: Noise) -> Terms:
-    """The terms of L_reg (equation 3)."""
+    """Computes the enabled regularizers by name: depth consistency and smooth scene flow (equation 3 of the paper)."""
     terms: Terms = {}
     reduce = root_mean if config.reduction == "mean" else sum_of_norms
     with _full_precision(predicted):
@@ -61,7 +66,7 @@ def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise
 
 
 def self_supervising(config: SelfSupervision, predicted: Predicted, batch: Batch) -> Terms:
-    """The terms that need no label of depth, points or scene flow."""
+    """Computes the enabled self-supervised losses by name. They need only optical flow and motion masks as labels."""
     terms: Terms = {}
     with _full_precision(predicted):
         if config.reprojection:
@@ -80,17 +85,21 @@ def self_supervising(config: SelfSupervision, predicted: Predicted, batch: Batch
 
 
 def weighted_sum(config: Decoding | Regularizing | SelfSupervision, terms: Mapping[str, Tensor]) -> Float[Tensor, " B"]:
-    """Σ weight · term for each sample."""
+    """Sums the losses of each sample, with the weights that `config` gives them."""
     weights: dict[str, float] = {name: term.weight for name, term in config if isinstance(term, Term)}
     return torch.stack([weights[name] * value for name, value in terms.items()]).sum(0)
 
 
 def some_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> Int64[Tensor, "B N 2"]:
-    """All pairs of neighboring latent frames, and `num_random` random pairs of two different ones. None: every ordered pair."""
+    """Chooses the pairs of latent frames that the depth consistency loss compares.
+
+    These are all consecutive pairs, and `num_random` random pairs of different frames. None chooses every ordered pair.
+    """
     batch_size, num_frames = predicted.depth.shape[:2]
     if num_random is None:
         pairs = torch.combinations(torch.arange(num_frames))
         return sent(torch.cat((pairs, pairs.flip(-1))), predicted.depth.device).expand(batch_size, -1, -1)
+
     pairs = regularizers.neighbors(num_frames, batch_size, predicted.depth.device)
     first = noise.integers("pair_first", num_frames, (num_random,), predicted.depth)
     step = noise.integers("pair_step", num_frames - 1, (num_random,), predicted.depth) + 1
