@@ -4,7 +4,7 @@ from enum import Enum
 
 
 class Change(Enum):
-    """What a new value of an option means for an existing run. `train.run.request` applies these rules."""
+    """Says whether a training option may get a new value when a run is resumed. `train.run.request` enforces that."""
 
     FREE = "It says how the run is carried out, and may change at any time."
     LATER = "It applies to the steps that remain, and the run's record says so."

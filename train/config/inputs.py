@@ -14,19 +14,24 @@ from ..inputs.mirror import Mirror
 
 
 class _Switches(Config):
+    """The base class of config sections in which each field is a condition or an augmentation, or None if it is off."""
+
     @property
     def active(self) -> dict[str, Any]:
-        """Those that are switched on, sorted by name, so that their order does not depend on what else is installed."""
+        """The enabled entries, sorted by name, so that their order does not depend on what else is installed."""
         return {name: value for name, value in sorted(self) if value is not None}
 
     def needed_parts(self) -> frozenset[str]:
-        """Returns the parts of a clip that must be read for those that are switched on."""
-        return frozenset[str]().union(*(one.needed_parts() for one in self.active.values()))
+        """Returns the names of the tar members that must be read from a clip for the enabled entries."""
+        return frozenset[str]().union(*(entry.needed_parts() for entry in self.active.values()))
 
     @model_validator(mode="before")
     @classmethod
     def _check_installed(cls, options: Any) -> Any:
-        for name in options if isinstance(options, dict) else ():
+        """Raises InputError if the options name a condition or an augmentation that is not installed."""
+        if not isinstance(options, dict):
+            return options
+        for name in options:
             if name not in cls.model_fields:
                 raise InputError(
                     f"`{name}` is not among the installed {cls.__name__.lower()} ({', '.join(cls.model_fields)}). "
@@ -36,7 +41,7 @@ class _Switches(Config):
 
     @model_serializer(mode="wrap")
     def _without_unused_plugins(self, serialize: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
-        """A model must load without the packages that it does not use."""
+        """Leaves disabled plug-ins out of the saved config, so that a model loads without their packages."""
         plugins = load_installed("conditions") | load_installed("augmentations")
         return {name: value for name, value in serialize(self).items() if value is not None or name not in plugins}
 
@@ -58,5 +63,5 @@ class Augmentations(_Switches):
 
 
 def registered_conditions() -> dict[str, type[Condition]]:
-    """Our conditions and those of installed packages, by name."""
+    """Returns the classes of the built-in conditions and of those from installed plug-ins, by name."""
     return {name: get_args(field.annotation)[0] for name, field in Conditions.model_fields.items()}

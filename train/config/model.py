@@ -22,9 +22,9 @@ SHIPPED = Path(__file__).parents[1] / "weights" / "rooms"
 
 
 def nearest_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> tuple[int, int, int]:
-    """The legal size closest to this one; of two equally close, the larger. Height and width are multiples of `side`.
+    """Rounds a video size to the nearest that the model accepts: 8N + 1 frames, and sides in multiples of `side`.
 
-    With `detail`, see `ModelConfig`, that holds for the size that the transformer generates.
+    Ties round up. If the output is upsampled by the factor `detail`, the rule holds for the size before upsampling.
     """
     side = side * detail
     step = 8 * detail
@@ -44,6 +44,7 @@ class Size(Config):
 
     @model_validator(mode="after")
     def _legal(self) -> "Size":
+        """Raises InputError unless the size has 8N + 1 frames, and sides that are multiples of 16."""
         legal = nearest_size(self.frames, self.height, self.width)
         if legal != (self.frames, self.height, self.width):
             shown = "x".join(map(str, legal))
@@ -89,6 +90,7 @@ class DecoderConfig(Config):
 
     @model_validator(mode="after")
     def _agree(self) -> "DecoderConfig":
+        """Raises InputError if the attention heads do not divide the channels, or `taps` names a missing block."""
         if self.width % self.num_heads or self.features % self.temporal_heads:
             raise InputError("the decoder's width must be divisible by num_heads, and its features by temporal_heads")
         if max(self.taps) >= self.depth:
@@ -235,6 +237,7 @@ class ModelConfig(Config):
 
     @model_validator(mode="after")
     def _agree(self) -> "ModelConfig":
+        """Raises InputError if the options for upsampling and sharpening generated videos contradict each other."""
         if self.detail > 1 and not self.renderer:
             raise InputError(f"detail={self.detail}: this option needs the learned renderer. Also set renderer=true")
         if (self.warp or self.upscale > 1) and (self.renderer or not self.geometry_latent):
@@ -246,7 +249,7 @@ class ModelConfig(Config):
 
     @property
     def output_factor(self) -> int:
-        """How many times as fine a generated clip is as the transformer's video, in time and in space."""
+        """The factor by which the transformer's video is upsampled to the generated clip, in time and in space."""
         return self.detail * self.upscale
 
     @property
@@ -257,7 +260,7 @@ class ModelConfig(Config):
 
     @property
     def decoder_config(self) -> DecoderConfig:
-        """The decoder's options, by name or as they are. It reads RGB if the model has no geometry latent."""
+        """The decoder's options, with a preset's name resolved. Without a geometry latent, the decoder reads RGB."""
         config = SIZES[self.decoder] if isinstance(self.decoder, str) else self.decoder
         return config if self.geometry_latent else config.model_copy(update={"reads": "rgb"})
 

@@ -37,14 +37,13 @@ class Phase(Config):
     """The number of samples in an optimizer step of this phase. With null, it is the recipe's `batch`."""
 
     def cooling(self, step: int) -> float:
-        """Returns the factor by which the cooldown multiplies the learning rate in a step of this phase, counted from
-        0."""
+        """Returns the cooldown's factor on the learning rate at a step of this phase, counted from 0."""
         return min(1.0, (self.steps - step) / (self.cooldown * self.steps)) if self.cooldown else 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
 class ScheduledPhase:
-    """A phase with its place in a run, and with the batch sizes that apply to it."""
+    """A training phase, together with the range of steps that it covers in the run and with its batch sizes."""
 
     options: Phase
     index: int
@@ -58,11 +57,11 @@ class ScheduledPhase:
         return self.options.stage
 
     def num_micro_batches(self, num_shares: int) -> int:
-        """The number of micro-batches of each rank in one step, if the batch is divided into so many shares."""
+        """Returns each rank's number of gradient accumulation steps, if the batch is divided into `num_shares`."""
         return self.batch // num_shares // self.micro_batch
 
     def num_samples_before(self, step: int) -> int:
-        """The number of samples that this phase has used before a step of the run."""
+        """Counts the samples that this phase has used before a step of the run."""
         return self.batch * len(range(self.steps.start, min(step, self.steps.stop)))
 
 
@@ -121,6 +120,7 @@ class Reading(Config):
 
     @model_validator(mode="after")
     def _check_keep(self) -> "Reading":
+        """Raises InputError if samples are to be kept on the training device, but loaded by worker processes."""
         if self.keep and self.workers:
             raise InputError(
                 f"keep=true with workers={self.workers} cannot work, because only the training process can keep samples "
@@ -157,6 +157,7 @@ class Parallel(Config):
 
     @model_validator(mode="after")
     def _check_combinations(self) -> "Parallel":
+        """Raises InputError for CPU offloading with DDP, and for sequence parallelism with torch.compile."""
         if self.offload and self.mode == "ddp":
             raise InputError(
                 "offload=true with mode=ddp cannot work, because only FSDP offloads weights. Set parallel.mode=fsdp."
@@ -275,6 +276,7 @@ class TrainRecipe(Config):
 
     @model_validator(mode="after")
     def _check_combinations(self) -> "TrainRecipe":
+        """Raises InputError if the recipe lacks phases or sizes, repeats a size, or has incompatible options."""
         if not self.phases or not self.sizes:
             raise InputError("A training recipe needs at least one phase and one size.")
         if len({str(size) for size in self.sizes}) < len(self.sizes):
@@ -290,7 +292,7 @@ class TrainRecipe(Config):
 
     @property
     def schedule(self) -> tuple[ScheduledPhase, ...]:
-        """The phases in their order, each with its steps and its batch sizes."""
+        """The training phases in their order, each with the range of steps that it covers and with its batch sizes."""
         ends = accumulate(phase.steps for phase in self.phases)
         return tuple(
             ScheduledPhase(
@@ -304,7 +306,7 @@ class TrainRecipe(Config):
         )
 
     def phase_at(self, step: int) -> ScheduledPhase:
-        """The phase to which a step belongs. Steps are counted from 0."""
+        """Returns the phase to which a step belongs. Steps are counted from 0."""
         for phase in self.schedule:
             if step < phase.steps.stop:
                 return phase
@@ -315,12 +317,12 @@ class TrainRecipe(Config):
         return max(phase.micro_batch for phase in self.schedule)
 
     def num_samples(self, num_steps: int) -> int:
-        """The number of samples in the first steps of the run."""
+        """Counts the samples in the first `num_steps` steps of the run."""
         return sum(phase.num_samples_before(num_steps) for phase in self.schedule)
 
     @property
     def clip_sizes(self) -> tuple[Size, ...]:
-        """The sizes of generated clips."""
+        """The sizes of the clips that the model generates: the training sizes, upsampled by `model.upscale`."""
         factor = self.model.upscale
         return tuple(
             Size(frames=(size.frames - 1) * factor + 1, height=size.height * factor, width=size.width * factor)

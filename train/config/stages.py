@@ -14,6 +14,8 @@ LABELS = LATENT | MOTION
 
 
 class _Stage(Config):
+    """The base class of training stages. It derives from a stage's losses which labels the data loader must read."""
+
     own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"diffusion_geometry": GEOMETRY}
     """The labels that each loss needs, for the losses that are not in `terms`. A loss that is not listed needs no
     label."""
@@ -25,11 +27,11 @@ class _Stage(Config):
         return {name: term for group in groups for name, term in group if isinstance(term, Term)}
 
     def labels_of(self, loss: str, model: ModelConfig) -> tuple[str, ...]:
-        """The labels without which a sample does not have this loss. A decoder also needs those of the latent that it reads."""
+        """Returns the labels that a sample needs for a loss, including those that the decoder's input encodes."""
         if loss not in self.terms:
             return self.own_losses.get(loss, ())
-        read = self.decoder_input if model.decoder_config.reads == "geometry" else ()
-        return tuple(sorted({*self.terms[loss].labels, *read}))
+        input_labels = self.decoder_input if model.decoder_config.reads == "geometry" else ()
+        return tuple(sorted({*self.terms[loss].labels, *input_labels}))
 
     @property
     def decoder_input(self) -> tuple[str, ...]:
@@ -37,8 +39,7 @@ class _Stage(Config):
         return GEOMETRY
 
     def needs(self, model: ModelConfig) -> tuple[tuple[str, ...], ...]:
-        """Returns the sets of labels with which a sample is useful for this stage, the best first. See
-        `shared.shards.kept.Needs`."""
+        """Returns the alternative sets of labels with which a sample is useful for this stage, the best first."""
         return GEOMETRY, ()
 
     @property
@@ -48,7 +49,7 @@ class _Stage(Config):
 
     @property
     def parts(self) -> frozenset[str]:
-        """Parts of a clip that the stage reads."""
+        """The names of the tar members that the stage reads from a clip whose latents are not cached."""
         return LATENT | self.parts_beside_latents
 
 
