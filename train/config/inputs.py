@@ -51,7 +51,8 @@ class Conditions(_Switches):
     """Inputs of the transformer in addition to the first frame and the prompt. The paper's model has none."""
 
     camera: Camera | None = None
-    """Train the model to follow a camera path, which `generate --camera` then takes. `{}` switches this on, and null off."""
+    """Train the model to follow a camera path, which `generate --camera` then takes. `{}` switches this on, and null
+    off."""
 
 
 @with_installed("augmentations", switched_on=False)
@@ -59,7 +60,8 @@ class Augmentations(_Switches):
     """How clips are changed before they become training samples. The paper names no augmentation."""
 
     mirror: Mirror | None = None
-    """Flip samples horizontally, with their labels and the directions in their captions. `{}` switches this on, and null off."""
+    """Flip samples horizontally, with their labels and the directions in their captions. `{}` switches this on, and
+    null off."""
 
 
 def registered_conditions() -> dict[str, type[Condition]]:

@@ -26,8 +26,8 @@ class CamerasTerm(SceneTerm):
     """A loss of the camera poses and fields of view."""
 
     normalize: bool = True
-    """Divide the error of each camera parameter by that parameter's typical range. Otherwise, camera errors are so small
-    compared with the other losses that a short training ignores them."""
+    """Divide the error of each camera parameter by that parameter's typical range. Otherwise, camera errors are so
+    small compared with the other losses that a short training ignores them."""
     huber_delta: Annotated[float, Field(gt=0)] = 1.0
     """The error of a camera parameter above which the Huber loss changes from quadratic to linear."""
 
@@ -47,9 +47,9 @@ class SceneFlowTerm(Term):
     weight: Weight = 5.0
     """The factor by which the scene flow loss is multiplied before the losses are summed."""
     foreground: Weight | None = None
-    """The extra weight of moving pixels in the scene flow loss: with 9, a moving pixel counts 10 times as much as a static
-    one. With null, moving and static pixels are averaged separately, and errors are divided by the objects' speed, so that
-    small or slow objects still matter."""
+    """The extra weight of moving pixels in the scene flow loss: with 9, a moving pixel counts 10 times as much as a
+    static one. With null, moving and static pixels are averaged separately, and errors are divided by the objects'
+    speed, so that small or slow objects still matter."""
 
     labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
@@ -61,23 +61,24 @@ class BranchFlowTerm(Term):
 
 
 L2_OVER_L1 = (480 * 720) ** -0.5
-"""‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt. Here both are
-means, and this factor on the weights of L_reg keeps the paper's balance. Without it, the depth error of a small model is 1.6 times
-as large (`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options that follow the paper literally."""
+"""‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt.
+Here both are means, and this factor on the weights of L_reg keeps the paper's balance. Without it, the depth error of a
+small model is 1.6 times as large (`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options that follow the
+paper literally."""
 
 
 class DepthConsistencyTerm(Term):
     """A loss that compares the depth of static surfaces between frames."""
 
     weight: Weight = 12 * L2_OVER_L1
-    """The factor by which the depth consistency loss is multiplied before the losses are summed. The default reproduces the
-    paper's balance of losses. A weight near 1 makes the predicted scenes flat."""
+    """The factor by which the depth consistency loss is multiplied before the losses are summed. The default reproduces
+    the paper's balance of losses. A weight near 1 makes the predicted scenes flat."""
     num_random_pairs: Annotated[int, Field(ge=0)] | None = 8
-    """The number of random pairs of frames whose depth is compared in each sample, in addition to all neighboring pairs. With
-    null, all pairs are compared."""
+    """The number of random pairs of frames whose depth is compared in each sample, in addition to all neighboring
+    pairs. With null, all pairs are compared."""
     max_depth_gap: Annotated[float, Field(gt=0)] | None = 0.05
-    """The depth consistency loss skips a point as occluded if its depth labels in the two frames disagree by more than this
-    fraction. With null, no point is skipped as occluded."""
+    """The depth consistency loss skips a point as occluded if its depth labels in the two frames disagree by more than
+    this fraction. With null, no point is skipped as occluded."""
 
     parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic"}
     labels: ClassVar[tuple[str, ...]] = ("depth", "cameras", "dynamic")
@@ -132,11 +133,11 @@ class Decoding(Config):
     scene_flow: SceneFlowTerm | None = SceneFlowTerm()
     """The loss on the predicted scene flow, which is the 3-D motion of each pixel. With null, this loss is off."""
     sky: SceneTerm | None = SceneTerm()
-    """The loss on the predicted sky mask, which keeps generated sky from becoming a surface. The paper does not have it. With
-    null, this loss is off."""
+    """The loss on the predicted sky mask, which keeps generated sky from becoming a surface. The paper does not have
+    it. With null, this loss is off."""
     flow: BranchFlowTerm | None = None
-    """The loss on the optical flow that the decoder predicts if `model.decoder.motion_branch` is above 0. It speeds up the
-    training of that branch. With null, this loss is off."""
+    """The loss on the optical flow that the decoder predicts if `model.decoder.motion_branch` is above 0. It speeds up
+    the training of that branch. With null, this loss is off."""
 
 
 class Regularizing(Config):
@@ -145,27 +146,27 @@ class Regularizing(Config):
     depth_consistency: DepthConsistencyTerm | None = DepthConsistencyTerm()
     """A loss that makes the predicted depth of static surfaces agree between frames. With null, this loss is off."""
     smooth_flow: SmoothFlowTerm | None = SmoothFlowTerm(weight=L2_OVER_L1)
-    """A loss that makes the predicted scene flow of moving objects vary smoothly between neighboring pixels. With null, this
-    loss is off."""
+    """A loss that makes the predicted scene flow of moving objects vary smoothly between neighboring pixels. With null,
+    this loss is off."""
     reduction: Literal["mean", "sum"] = "mean"
-    """Whether the regularizing losses are averaged or summed over pixels and frames. The paper sums them, but a mean lets the
-    same weights suit every sample size."""
+    """Whether the regularizing losses are averaged or summed over pixels and frames. The paper sums them, but a mean
+    lets the same weights suit every sample size."""
 
 
 class SelfSupervision(Config):
     """Losses that need only optical flow and motion masks, and no labels of depth, cameras or scene flow."""
 
     reprojection: ReprojectionTerm | None = ReprojectionTerm()
-    """A loss that makes the predicted 3-D points, projected into a later frame, agree with the optical flow. With null, this
-    loss is off."""
+    """A loss that makes the predicted 3-D points, projected into a later frame, agree with the optical flow. With null,
+    this loss is off."""
     static_depth: CorrespondenceTerm | None = CorrespondenceTerm()
-    """A loss that gives a static point the same predicted 3-D position in two frames. Optical flow matches the pixels. With
-    null, this loss is off."""
+    """A loss that gives a static point the same predicted 3-D position in two frames. Optical flow matches the pixels.
+    With null, this loss is off."""
     agreement: AgreementTerm | None = AgreementTerm()
-    """A loss that makes the decoder's outputs agree: points match the unprojected depth, static pixels have no scene flow,
-    and the scene's mean distance is 1. With null, this loss is off."""
+    """A loss that makes the decoder's outputs agree: points match the unprojected depth, static pixels have no scene
+    flow, and the scene's mean distance is 1. With null, this loss is off."""
     mask: MaskTerm | None = MaskTerm()
     """The loss on the predicted mask of moving objects. With null, this loss is off."""
     smooth_flow: FlowTerm | None = FlowTerm()
-    """A loss that makes the predicted scene flow of moving objects vary smoothly between neighboring pixels. With null, this
-    loss is off."""
+    """A loss that makes the predicted scene flow of moving objects vary smoothly between neighboring pixels. With null,
+    this loss is off."""

@@ -58,7 +58,8 @@ class Size(Config):
 
 
 class DecoderConfig(Config):
-    """The size of the decoder: a temporal DPT that predicts depth, points, cameras, masks and scene flow from a latent."""
+    """The size of the decoder: a temporal DPT that predicts depth, points, cameras, masks and scene flow from a
+    latent."""
 
     width: Count = 768
     """The number of channels of each token in the decoder's transformer."""
@@ -68,7 +69,8 @@ class DecoderConfig(Config):
     num_heads: Count = 12
     """The number of attention heads in each of the decoder's transformer blocks. It must divide `width`."""
     taps: tuple[int, int, int, int] = (2, 5, 8, 11)
-    """The four transformer blocks, counted from 0, whose outputs feed the decoder's feature pyramid, from fine to coarse."""
+    """The four transformer blocks, counted from 0, whose outputs feed the decoder's feature pyramid, from fine to
+    coarse."""
     features: Count = 256
     """The number of channels of the feature maps into which the decoder fuses its pyramid."""
     levels: tuple[int, int, int, int] = (256, 512, 1024, 1024)
@@ -78,15 +80,15 @@ class DecoderConfig(Config):
     head_features: Count = 32
     """The number of hidden channels in each of the decoder's output heads, such as the depth head."""
     patch: Literal[1, 2] = 2
-    """The decoder's patch size, in pixels of the latent. With 1 instead of 2, edges are sharper, but decoding takes four
-    times as long."""
+    """The decoder's patch size, in pixels of the latent. With 1 instead of 2, edges are sharper, but decoding takes
+    four times as long."""
     reads: Literal["geometry", "rgb"] = "geometry"
     """The decoder's input: the latent of depth and optical flow (`geometry`), or the latent of the video (`rgb`). With
     `model.geometry_latent=false`, it is always `rgb`."""
     motion_branch: Annotated[int, Field(ge=0, multiple_of=4)] = 0
-    """The number of channels of an extra network in the decoder, which predicts optical flow and computes cameras and scene
-    flow from it. It helps a small decoder with motions that it was not trained on. With 0, there is no such network, as in
-    the paper."""
+    """The number of channels of an extra network in the decoder, which predicts optical flow and computes cameras and
+    scene flow from it. It helps a small decoder with motions that it was not trained on. With 0, there is no such
+    network, as in the paper."""
 
     @model_validator(mode="after")
     def _agree(self) -> "DecoderConfig":
@@ -136,18 +138,19 @@ SIZES = {
 
 
 class LatentConfig(Config):
-    """How a clip's depth and optical flow are normalized to the range -1 to 1, so that the video VAE can encode them."""
+    """How a clip's depth and optical flow are normalized to the range -1 to 1, so that the video VAE can encode
+    them."""
 
     depth_low: Annotated[float, Field(ge=0, le=1)] = 0.02
-    """The quantile of a sample's depth that becomes -1 in the VAE's input. Nearer depth is clipped, but the range is extended
-    to include moving objects."""
+    """The quantile of a sample's depth that becomes -1 in the VAE's input. Nearer depth is clipped, but the range is
+    extended to include moving objects."""
     depth_high: Annotated[float, Field(ge=0, le=1)] = 0.98
     """The quantile of a sample's depth that becomes 1 in the VAE's input. Farther depth is clipped."""
     flow_high: Annotated[float, Field(gt=0, le=1)] = 0.999
     """The quantile of a sample's optical flow that becomes 1 in the VAE's input. Faster flow is clipped."""
     min_flow_diagonals: Annotated[float, Field(gt=0)] = 0.01
-    """The smallest optical flow that may be normalized to 1, as a fraction of the image diagonal. It keeps the noise in the
-    flow of a motionless clip from being amplified."""
+    """The smallest optical flow that may be normalized to 1, as a fraction of the image diagonal. It keeps the noise in
+    the flow of a motionless clip from being amplified."""
     rigid_flow: bool = True
     """For static pixels, train on the optical flow that follows from depth and cameras, instead of the estimated flow.
     Estimated flow is often wrong next to moving objects."""
@@ -157,15 +160,16 @@ class TextConfig(Config):
     """The text encoder, which turns a prompt into embeddings for the transformer."""
 
     kind: Literal["t5", "bytes", "cached"] = "t5"
-    """Which text encoder to use. `t5` is the base model's own encoder. `bytes` is a small encoder with random weights that
-    needs no download. `cached` saves GPU memory during training, by reading precomputed embeddings from `folder`."""
+    """Which text encoder to use. `t5` is the base model's own encoder. `bytes` is a small encoder with random weights
+    that needs no download. `cached` saves GPU memory during training, by reading precomputed embeddings from
+    `folder`."""
     length: Count = 226
     """The number of tokens to which every prompt is truncated or padded. Wan always uses 512."""
     width: Count = 32
     """The embedding size of a text encoder that starts from random weights. It does not affect a pretrained encoder."""
     skipped: tuple[str, ...] = ()
-    """Words that the text encoder drops from prompts, such as "the". It applies only to the bases `rooms` and `rooms2`, whose
-    small encoder sees five words at a time."""
+    """Words that the text encoder drops from prompts, such as "the". It applies only to the bases `rooms` and `rooms2`,
+    whose small encoder sees five words at a time."""
     folder: str = ""
     """The folder of precomputed text embeddings for `kind=cached`. Create it with `worldreel tools cache-text`."""
     dtype: Literal["float32", "bfloat16"] = "bfloat16"
@@ -173,50 +177,51 @@ class TextConfig(Config):
 
 
 class ModelConfig(Config):
-    """The model: a video diffusion transformer that also generates a latent of depth and optical flow, and that latent's
-    decoder."""
+    """The model: a video diffusion transformer that also generates a latent of depth and optical flow, and that
+    latent's decoder."""
 
     base: str = "tiny"
     """The model to start from: a folder in the diffusers layout, or a name on the Hugging Face Hub such as
     THUDM/CogVideoX-5b-I2V. Write `NAME@REVISION` to choose a revision. The names `tiny`, `small`, `medium`, `rooms` and
     `rooms2` build small networks with random weights, and need no download."""
     vae: str = ""
-    """The initial weights of the video VAE, for the bases `rooms` and `rooms2` only. Give the folder of a trained model, or
-    `dct` to start from a discrete cosine transform. If it is empty, the VAE starts from random weights, and learns far more
-    slowly."""
+    """The initial weights of the video VAE, for the bases `rooms` and `rooms2` only. Give the folder of a trained
+    model, or `dct` to start from a discrete cosine transform. If it is empty, the VAE starts from random weights, and
+    learns far more slowly."""
     geometry_latent: bool = True
-    """Generate a latent of depth and optical flow together with the video's latent. With false, the transformer generates
-    only video, and the decoder predicts geometry from the video's latent."""
+    """Generate a latent of depth and optical flow together with the video's latent. With false, the transformer
+    generates only video, and the decoder predicts geometry from the video's latent."""
     geometry_rows: Literal["zero", "copy"] = "zero"
-    """How the transformer's new output channels, which predict the latent of depth and flow, are initialized: with zeros
-    (`zero`), or with the weights of the video's channels (`copy`)."""
+    """How the transformer's new output channels, which predict the latent of depth and flow, are initialized: with
+    zeros (`zero`), or with the weights of the video's channels (`copy`)."""
     conditions: Conditions = Conditions()
     lora_rank: Annotated[int, Field(ge=0)] = 0
-    """The rank of LoRA adapters on the transformer's attention layers. Of the transformer, only the adapters and the first
-    and last layers are then trained, which saves memory. With 0, all weights are trained."""
+    """The rank of LoRA adapters on the transformer's attention layers. Of the transformer, only the adapters and the
+    first and last layers are then trained, which saves memory. With 0, all weights are trained."""
     decoder: DecoderConfig | Literal["tiny", "small", "medium", "paper"] = "tiny"
-    """The size of the decoder that predicts depth, cameras and motion from the generated latent. Give the name of a preset,
-    or a mapping of the decoder's options."""
+    """The size of the decoder that predicts depth, cameras and motion from the generated latent. Give the name of a
+    preset, or a mapping of the decoder's options."""
     warp: bool = False
-    """Sharpen generated videos by warping the input image into every frame, using the predicted depth, cameras and scene
-    flow. This post-processing needs no training, and is not part of the paper's model."""
+    """Sharpen generated videos by warping the input image into every frame, using the predicted depth, cameras and
+    scene flow. This post-processing needs no training, and is not part of the paper's model."""
     upscale: Literal[1, 2] = 1
-    """With 2, generated clips are interpolated to twice the frame rate, height and width of the training samples. Combine it
-    with `warp`, which restores the details of the input image."""
+    """With 2, generated clips are interpolated to twice the frame rate, height and width of the training samples.
+    Combine it with `warp`, which restores the details of the input image."""
     object_paths: Literal["straight", "flow"] = "straight"
-    """How moving objects are interpolated when `upscale` is 2. With `straight`, they move at a constant velocity between the
-    decoder's predictions. With `flow`, they follow the generated optical flow, which keeps curves and bounces."""
+    """How moving objects are interpolated when `upscale` is 2. With `straight`, they move at a constant velocity
+    between the decoder's predictions. With `flow`, they follow the generated optical flow, which keeps curves and
+    bounces."""
     renderer: bool = False
-    """Add a learned renderer, which sharpens generated videos by warping the input image with the predicted geometry. Train
-    it in a last phase with the stage `renderer`. It is not part of the paper's model."""
+    """Add a learned renderer, which sharpens generated videos by warping the input image with the predicted geometry.
+    Train it in a last phase with the stage `renderer`. It is not part of the paper's model."""
     detail: Literal[1, 2] = 1
-    """The factor by which the learned renderer increases the frame rate, height and width of the transformer's video. The
-    value 2 needs `renderer=true`, and `sizes` then gives the size of the renderer's output."""
+    """The factor by which the learned renderer increases the frame rate, height and width of the transformer's video.
+    The value 2 needs `renderer=true`, and `sizes` then gives the size of the renderer's output."""
     text: TextConfig = TextConfig(kind="bytes", length=16, dtype="float32")
     latent: LatentConfig = LatentConfig()
     dtype: Literal["float32", "bfloat16"] = "float32"
-    """The floating-point type of the weights of the transformer and the decoder. For mixed precision, leave it at float32 and
-    set `parallel.precision`."""
+    """The floating-point type of the weights of the transformer and the decoder. For mixed precision, leave it at
+    float32 and set `parallel.precision`."""
     seed: int = 0
     """The random seed for the weights that are not loaded from the base model."""
     export_dtype: Literal["float32", "float16"] = "float32"
@@ -227,11 +232,11 @@ class ModelConfig(Config):
     """The scale of classifier-free guidance that `generate` uses by default; 1 turns guidance off. With null, the base
     model's scale is used: 6 for CogVideoX, and 5 for Wan."""
     gate_scene_flow: Annotated[bool, FREE] = True
-    """In generated clips, set the scene flow to 0 wherever the predicted motion mask says that a pixel is static. The paper
-    does not do this."""
+    """In generated clips, set the scene flow to 0 wherever the predicted motion mask says that a pixel is static. The
+    paper does not do this."""
     fps: Annotated[float, Field(gt=0)] | None = None
-    """The frame rate that `generate` uses by default with this model. With null, it is the most common frame rate of the
-    training samples."""
+    """The frame rate that `generate` uses by default with this model. With null, it is the most common frame rate of
+    the training samples."""
 
     old_options: ClassVar[OldOptions] = OLD_MODEL_OPTIONS
 

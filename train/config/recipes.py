@@ -1,4 +1,5 @@
-"""Recipes that fine-tune a published video model. Those that start from random weights are in `train.experiments.recipes`."""
+"""Recipes that fine-tune a published video model. Those that start from random weights are in
+`train.experiments.recipes`."""
 
 from . import PAPER_MODEL, Decoder, Generator, Joint, Parallel, Phase, Size, TextConfig, TrainRecipe
 
@@ -23,7 +24,8 @@ def _sizes(height: int, width: int, *, frames: tuple[int, ...]) -> tuple[Size, .
 
 
 _WAN_LEARNING_RATE = 1e-5
-"""The rate at which DiffSynth-Studio trains all weights of both Wan models (its examples/wanvideo/model_training/full)."""
+"""The rate at which DiffSynth-Studio trains all weights of both Wan models (its
+examples/wanvideo/model_training/full)."""
 
 WAN_2_1 = PAPER.changed(
     model=PAPER_MODEL.changed(

@@ -1,4 +1,4 @@
-"""The options of a training run: phases, optimizer, data loading, parallelism and logging, and the recipe that holds them all."""
+"""The training recipe and its sections: phases, optimizer, data loading, parallelism and logging."""
 
 from dataclasses import dataclass
 from itertools import accumulate
@@ -79,8 +79,8 @@ class Adam(Config):
     """The number of steps, at the start of each phase, in which the learning rate rises to its full value. 0 means no
     warm-up."""
     skip_spikes: Annotated[float, Field(gt=1)] | None = None
-    """Skip a step if its gradient norm is this many times the median of the last 64 steps of its phase. After 4 such steps in a
-    row, the larger norm is accepted. With null, no step is skipped."""
+    """Skip a step if its gradient norm is this many times the median of the last 64 steps of its phase. After 4 such
+    steps in a row, the larger norm is accepted. With null, no step is skipped."""
     bits: Literal[8, 32] = 32
     """The number of bits of each value in the optimizer's state. 8 takes a quarter of the memory of 32, and needs the
     package torchao."""
@@ -140,11 +140,11 @@ class Parallel(Config):
     """The number of samples that each GPU processes at once. Gradients are accumulated until the GPU's share of
     `batch` is done."""
     offload: bool = False
-    """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the blocks that it
-    is computing."""
+    """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the
+    blocks that it is computing."""
     precision: Literal["auto", "bfloat16", "float32", "float8"] = "auto"
-    """The precision of the computation; weights and gradients are always float32. auto is bfloat16 on GPUs. float8 is bfloat16 with
-    8-bit matrix products in the transformer, and needs torchao and an H100 or newer GPU."""
+    """The precision of the computation; weights and gradients are always float32. auto is bfloat16 on GPUs. float8 is
+    bfloat16 with 8-bit matrix products in the transformer, and needs torchao and an H100 or newer GPU."""
     activation_checkpointing: Literal["none", "full", "selective"] = "selective"
     """How much the backward pass recomputes to save memory. `none` is fastest. `full` recomputes whole blocks, and
     needs the least memory. `selective` recomputes everything but attention and the last matrix product of each MLP."""
@@ -152,8 +152,8 @@ class Parallel(Config):
     """Use torch.compile on the transformer's blocks. Steps get faster on a GPU, but the first step at each sample
     size takes longer."""
     sequence_parallel: Count = 1
-    """The number of ranks that share the tokens of one sample, for clips that are too long for one GPU. It must divide the number
-    of attention heads."""
+    """The number of ranks that share the tokens of one sample, for clips that are too long for one GPU. It must divide
+    the number of attention heads."""
 
     @model_validator(mode="after")
     def _check_combinations(self) -> "Parallel":
@@ -187,7 +187,8 @@ class Logging(Config):
     """The number of steps between entries in the run folder's metrics.jsonl. Each entry has the mean losses of those
     steps."""
     validate_every: Annotated[int, Field(ge=0)] = 500
-    """The number of steps between evaluations on the validation split, which use fixed timesteps and noise; 0 turns them off."""
+    """The number of steps between evaluations on the validation split, which use fixed timesteps and noise; 0 turns
+    them off."""
     num_validation: Count = 16
     """The number of samples in each evaluation on the validation split."""
     sample_every: Annotated[int, Field(ge=0)] = 0
@@ -239,8 +240,8 @@ class TrainRecipe(Config):
     """Also train on partly usable clips, in which some labels failed a check of `curate`. The losses ignore the
     labels that failed."""
     motion_words: Annotated[Share, LATER] = 0.0
-    """The probability that a sample's caption is followed by its camera motion and object motion in words, such as "Camera: truck
-    left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
+    """The probability that a sample's caption is followed by its camera motion and object motion in words, such as
+    "Camera: truck left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
     augmentations: Annotated[Augmentations, LATER] = Augmentations()
     model: Annotated[ModelConfig, FIXED] = ModelConfig()
     phases: Annotated[tuple[Phase, ...], LATER]

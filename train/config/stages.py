@@ -122,7 +122,8 @@ class Joint(_Denoising):
     """Down-weight the decoder's losses and the regularizers at noisy timesteps, by multiplying them with alpha_bar.
     At high noise, the predicted latent is too blurred to have a meaningful geometry."""
     freeze_backbone: bool = False
-    """Freeze the decoder except for its heads, as one arm of the paper's ablation does. Gradients still reach the transformer."""
+    """Freeze the decoder except for its heads, as one arm of the paper's ablation does. Gradients still reach the
+    transformer."""
 
 
 class SelfSupervised(_DecoderOnly):
@@ -142,7 +143,8 @@ class Rendering(_Stage):
 
     kind: Literal["renderer"] = "renderer"
     track_weight: Weight = 0.04
-    """The weight of the renderer's loss on point tracks, which is measured in pixels, relative to its loss on colors."""
+    """The weight of the renderer's loss on point tracks, which is measured in pixels, relative to its loss on
+    colors."""
     mask_weight: Weight = 2.0
     """The weight of the renderer's loss on the mask of moving objects, relative to its loss on colors."""
     latent_weight: Weight = 0.0

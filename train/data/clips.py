@@ -49,7 +49,7 @@ MAX_CACHED_ROWS = 1000
 
 
 def find(folder: str) -> str:
-    """Returns the URI of a folder's selection, or `folder` if that is a Parquet file. Raises InputError if it is missing."""
+    """Returns the URI of a folder's selection, or `folder` if it is a Parquet file. Raises InputError if missing."""
     uri = folder if folder.endswith(".parquet") else selection_uri(folder)
     if not files.exists(uri):
         raise InputError(f"{uri} does not exist: run `worldreel curate {folder}` first")
@@ -230,7 +230,8 @@ class Clips:
     shapes: tuple[tuple[int, int, int], ...]
     """Frames, height and width. The frames are those of a clip's longest usable frame range; 0 if it has none."""
     digest: bytes
-    """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
+    """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into
+    batches."""
     num_partial: int
     """The number of clips that only `partial_clips` uses, whether it is set or not."""
     partial_ids: tuple[str, ...]

@@ -1,6 +1,7 @@
-"""Measures how many training samples get each condition and augmentation, and warns where the data is not what users expect.
+"""Measures how many training samples get each condition and augmentation, and warns about surprising shares.
 
-The samples come from the trainer's own stream. At most `MAX_SAMPLES` are inspected, so the time does not grow with the dataset.
+The samples come from the trainer's own stream. At most `MAX_SAMPLES` are inspected, so the time does not grow with the
+dataset.
 """
 
 import statistics

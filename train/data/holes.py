@@ -1,4 +1,4 @@
-"""Fills the holes of depth with the best estimate. A video VAE needs a value at every pixel, and mixes it with its neighbors."""
+"""Fills holes in depth maps, because a video VAE needs a value at every pixel and mixes it with its neighbors."""
 
 import cv2
 import numpy as np

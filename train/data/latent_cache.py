@@ -1,10 +1,11 @@
-"""The latent cache, on a disk or in a bucket: a window is encoded once, and then neither its pixels nor its flow are read.
+"""The latent cache, on a disk or in a bucket. Once a sample is encoded, neither its frames nor its flow are read.
 
-FOLDER/{identity}/{name}.clip holds one window: the posteriors of both videos, and the first frame. Some bases encode that again
-under fresh noise at every step; for the others its latent is there too. `identity` is a hash of the VAE's weights and precision,
-the geometry video's encoding and the pixel filter. `name` is a hash of the `Window` and of the clip's record, which has the
-checksum of every member (the overlay too). So a changed clip, verdict, augmentation, VAE or option leads to another file, and
-nothing stale can be read. Files are written atomically and have checksums. Ranks and runs may share the folder.
+FOLDER/{identity}/{name}.clip holds one window: the posteriors of both videos, and the first frame. Some bases encode
+that again under fresh noise at every step; for the others its latent is there too. `identity` is a hash of the VAE's
+weights and precision, the geometry video's encoding and the pixel filter. `name` is a hash of the `Window` and of the
+clip's record, which has the checksum of every member (the overlay too). So a changed clip, verdict, augmentation, VAE
+or option leads to another file, and nothing stale can be read. Files are written atomically and have checksums. Ranks
+and runs may share the folder.
 """
 
 import hashlib
@@ -108,8 +109,8 @@ class LatentCache:
 class LatentWriter:
     """Writes the latents that one rank encodes, from threads of its own.
 
-    It stops when the cache reaches its limit, when the disk is nearly full, or when a write fails. It deletes nothing: every
-    epoch has another order, so the oldest file is as likely to be needed next as any other.
+    It stops when the cache reaches its limit, when the disk is nearly full, or when a write fails. It deletes nothing:
+    every epoch has another order, so the oldest file is as likely to be needed next as any other.
     """
 
     def __init__(

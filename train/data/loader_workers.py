@@ -13,7 +13,8 @@ from ...shared.process import heap, spawning
 
 SHARED_MEMORY = Path("/dev/shm")
 _MAX_TMPDIR_BYTES = 64
-"""A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to 36."""
+"""A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to
+36."""
 _STARTED = b"started"
 """The first report of each decoding worker."""
 

@@ -43,7 +43,7 @@ class Schedule:
         return self.names[index], int(periods * self.count[index] + self.before[place, index])
 
     def at_turns(self, turns: Int64[np.ndarray, " n"]) -> tuple[Int64[np.ndarray, " n"], Int64[np.ndarray, " n"]]:
-        """Looks up many turns at once. Returns the index in `names` of each, and how many turns that name had before."""
+        """Returns, for many turns at once, the index in `names` and how many turns that name had before."""
         periods, places = np.divmod(turns, PERIOD)
         indices = self.slot[places]
         return indices, periods * self.count[indices] + self.before[places, indices]

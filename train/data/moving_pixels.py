@@ -1,7 +1,7 @@
 """Counts the moving pixels of a clip that reach each loss, and what becomes of the others.
 
-Counting reads the clip, and depends on no verdict except that of the check `occlusion`. So a caller can keep the counts,
-and try other thresholds without a shard.
+Counting reads the clip, and depends on no verdict except that of the check `occlusion`. So a caller can keep the
+counts, and try other thresholds without a shard.
 """
 
 from collections import Counter

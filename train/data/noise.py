@@ -1,8 +1,8 @@
-"""Random numbers that belong to a sample, not to a process: each draw is a pure function of (seed, position, purpose).
+"""Draws each sample's random numbers as a pure function of (seed, position, purpose), whichever process has it.
 
-`position` is the sample's place in the training stream. So one rank and sixteen ranks draw the same numbers, and a resumed run
-needs no saved generator state. Numbers are drawn on the CPU, whose generator is the same on every machine, and then copied to the
-device.
+`position` is the sample's place in the training stream. So one rank and sixteen ranks draw the same numbers, and a
+resumed run needs no saved generator state. Numbers are drawn on the CPU, whose generator is the same on every machine,
+and then copied to the device.
 """
 
 import hashlib

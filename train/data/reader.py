@@ -3,8 +3,8 @@
 If a window's latents are cached (`train.data.latent_cache`), its pixels and flow are neither read nor decoded, and
 its labels are decoded only at the latent frames. A plug-in that needs all frames turns this off by asking for `rgb`.
 
-There is no state to save: micro-batch i of a rank is a pure function of i. So the number of workers may change between any two
-starts, and a run can start in the middle at no cost.
+There is no state to save: micro-batch i of a rank is a pure function of i. So the number of workers may change between
+any two starts, and a run can start in the middle at no cost.
 """
 
 import hashlib
@@ -129,7 +129,8 @@ class Fetcher:
     def read_record(self, row: Mapping[str, Any]) -> Members:
         """Reads the members that identify a clip in the latent cache.
 
-        In a shard, these are the overlay and `json`, which has the checksums of all members. In other tars, it is everything.
+        In a shard, these are the overlay and `json`, which has the checksums of all members. In other tars, it is
+        everything.
         """
         return self._read(row, frozenset())
 
@@ -273,7 +274,7 @@ class ListedSamples(Samples):
         config: Reading,
         latents: LatentCache,
     ) -> None:
-        """Each row of `places` has the index of a stream and a position in it. All streams must have the same selection."""
+        """Each row of `places` has a stream's index and a position in it. The streams must share their selection."""
         config = config.changed(workers=min(config.workers or 0, len(places) // _MIN_SAMPLES_PER_WORKER))
         stream = streams[0].with_batch(1)
         super().__init__(

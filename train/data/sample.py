@@ -1,7 +1,7 @@
 """Samples and batches: torch tensors at training size, in units of the scene. `targets.py` makes them from clips.
 
-Units: depth, points, translations and scene flow are divided by `scale`, the mean distance of the latent frames' valid points from
-the first camera. Flow is in pixels of the training size. The world frame is the first camera of the window.
+Units: depth, points, translations and scene flow are divided by `scale`, the mean distance of the latent frames' valid
+points from the first camera. Flow is in pixels of the training size. The world frame is the first camera of the window.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -44,7 +44,7 @@ class Encoded:
     depth_max: Float32[Tensor, " B"]
     flow_max: Float32[Tensor, " B"]
     image: Float[Tensor, "B G C h w"] | None = None
-    """The first frame's latent as the transformer is shown it, see `train.bases.base.Base.image_latent`; not in every cache."""
+    """The first frame's latent for image conditioning (see `Base.image_latent`). Not every cache has it."""
 
     def tensors(self) -> dict[str, Tensor]:
         return {name: value for name, value in vars(self).items() if value is not None}
@@ -68,9 +68,9 @@ class Encoded:
 class _Tensors:
     """The tensors of a `Sample` (without the axis B) and of a `Batch`.
 
-    Every target has a weight from `shared.labels.weights`. A label that is missing or rejected is zero, with the weight 0, and its
-    `has_` flag is False. If the window's latents come from the cache, the inputs of the two videos are not read: they have one
-    frame (T = 1, P = 0), and only its `rgb` is filled in.
+    Every target has a weight from `shared.labels.weights`. A label that is missing or rejected is zero, with the weight
+    0, and its `has_` flag is False. If the window's latents come from the cache, the inputs of the two videos are not
+    read: they have one frame (T = 1, P = 0), and only its `rgb` is filled in.
     """
 
     rgb: UInt8[Tensor, "*B T H W 3"]
@@ -115,7 +115,8 @@ class _Tensors:
     instances: Int32[Tensor, "*B K H W"]
     """The instance ID of each pixel, 0 for none. It is read only if a loss names `motion.instances` in its `parts`."""
     overlay: Bool[Tensor, "*B K H W"]
-    """Pixels that do not show the scene in some frame of the latent frame. They are gray in `rgb`, and must get no loss."""
+    """Pixels that do not show the scene in some frame of the latent frame. They are gray in `rgb`, and must get no
+    loss."""
     scale: Float32[Tensor, "*B"]
     """The length of the sample's unit in the clip's unit."""
     weight: Float32[Tensor, "*B"]
@@ -220,7 +221,8 @@ class Batch(_Tensors):
     cache_names: tuple[str, ...] = ()
     """For each sample the name under which the cache should store its latents; an empty name: do not store them."""
     windows: tuple[Window, ...] = ()
-    """The key of each sample if the reader keeps them all in memory, and so returns them again unchanged; otherwise empty."""
+    """The key of each sample if the reader keeps them all in memory, and so returns them again unchanged; otherwise
+    empty."""
     unusable_in_step: tuple[frozenset[str], ...] = ()
     """The labels that each sample of the whole step lacks, on all ranks; empty if this batch stands alone."""
 

@@ -1,9 +1,9 @@
 """The training stream: a pure function of (seed, position). Its whole state is one integer, the step.
 
-    position -> step -> size (one per step, so that ranks do equal work) -> dataset -> number of the sample -> epoch -> clip
+    position -> step -> size (one per step, so ranks do equal work) -> dataset -> sample number -> epoch -> clip
 
-Every arrow is closed form. So a run can start at any step at no cost, and the samples of a step do not depend on the number of
-ranks or workers.
+Every arrow is closed form. So a run can start at any step at no cost, and the samples of a step do not depend on the
+number of ranks or workers.
 """
 
 import copy

@@ -1,7 +1,7 @@
 """Describes the supervision of a run: the share of the samples, and of the moving pixels, that reaches each loss.
 
-Samples come from the trainer's own stream, and pixels from its own weights. Both are counted on a sample, so that the time does not
-grow with the dataset.
+Samples come from the trainer's own stream, and pixels from its own weights. Both are counted on a sample, so that the
+time does not grow with the dataset.
 """
 
 from collections import Counter, defaultdict
@@ -99,9 +99,8 @@ def _tabulate(
         row_names = (loss, ALONG) if loss == "scene_flow" else (loss,)
         for name in row_names:
             cause = _largest_cause(pixel_outcomes[name]) or _largest_cause(sample_outcomes)
-            lines.append(
-                f"{name:26}{stage.kind:17}{_share(sample_outcomes):>7}{_share(pixel_outcomes[name]):>15}  {cause}".rstrip()
-            )
+            shares = f"{_share(sample_outcomes):>7}{_share(pixel_outcomes[name]):>15}"
+            lines.append(f"{name:26}{stage.kind:17}{shares}  {cause}".rstrip())
 
     if len(counts) == NUM_CLIPS:
         lines.append(f"Moving pixels were counted in a sample of {NUM_CLIPS} clips.")

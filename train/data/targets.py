@@ -22,7 +22,7 @@ from . import holes
 from .sample import FPS, Sample, check_size, prompt, resize_rgb
 
 VERSION = 2
-"""Raise it when the same clip gives other targets. It separates latent caches, and a run that resumes across it says so."""
+"""Increase it when a clip's targets change. That invalidates cached latents, and a resumed run reports the change."""
 GRAY = 128
 """The color that replaces an overlay: the middle of the VAE's range."""
 _KEYS = slice(None, None, KEY_STRIDE)

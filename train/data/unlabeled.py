@@ -1,4 +1,4 @@
-"""Plain WebDataset tars of videos, with or without captions, and without labels. They can train the RGB half of the generator."""
+"""Reads plain WebDataset tars of unlabeled videos and optional captions, which train only the RGB diffusion loss."""
 
 import io
 import json

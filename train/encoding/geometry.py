@@ -1,4 +1,4 @@
-"""The geometry video: depth and flow as three channels that a video VAE can encode. It holds values only, and no weights."""
+"""The geometry video: depth and flow, without their weights, as three channels that a video VAE can encode."""
 
 import math
 from dataclasses import dataclass
@@ -13,9 +13,11 @@ from ..config import LatentConfig
 from ..data.sample import Batch
 
 FARTHEST_HOLE = 0.9
-"""The largest value of a filled hole. The far value, 1, stands for the sky and for surfaces that are known to be far."""
+"""The largest value of a filled hole. The far value, 1, stands for the sky and for surfaces that are known to be
+far."""
 DYNAMIC_OUTLIERS = 0.05
-"""The factor on `depth_low` for dynamic pixels. Moving objects are often the nearest of a clip, and must keep their shape."""
+"""The factor on `depth_low` for dynamic pixels. Moving objects are often the nearest of a clip, and must keep their
+shape."""
 SKY_DISTANCE = 1e6
 """The depth at which the sky gets its flow, in units of the scene. No translation moves it there."""
 

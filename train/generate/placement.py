@@ -1,7 +1,7 @@
 """Fits generation into the memory of a GPU. It counts before the work what each network needs.
 
-If not everything fits, the transformer and the text encoder wait on the host while they are idle, which changes no result. If that
-is not enough, the VAE works in tiles, which changes the video slightly.
+If not everything fits, the transformer and the text encoder wait on the host while they are idle, which changes no
+result. If that is not enough, the VAE works in tiles, which changes the video slightly.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
+"""Generates a clip from an image and a prompt, with depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
 from collections.abc import Callable, Mapping
@@ -32,7 +32,8 @@ class Sampler:
     """The options for generating a clip. None stands for the model's default, which `resolve` fills in."""
 
     method: str | None = None
-    """The solver. ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which is stochastic. scheduler is `Base.sample`."""
+    """The solver. ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which is stochastic. scheduler is
+    `Base.sample`."""
     steps: int | None = None
     """The number of denoising steps."""
     guidance: float | None = None

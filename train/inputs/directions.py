@@ -1,7 +1,8 @@
 """Swaps left and right in a prompt, and decides whether the result is sure to describe the mirrored video.
 
-"Left" and "right" often name no direction, as in "he left right after lunch". They therefore count as directions only in known
-phrases. Mistaking a direction for something else costs one augmented sample, but the opposite mistake trains on a false caption.
+"Left" and "right" often name no direction, as in "he left right after lunch". They therefore count as directions only
+in known phrases. Mistaking a direction for something else costs one augmented sample, but the opposite mistake trains
+on a false caption.
 """
 
 import re

@@ -1,7 +1,7 @@
-"""Losses without labels of depth, points or scene flow: they need only optical flow between latent frames and the motion mask.
+"""Self-supervised losses, whose only labels are the optical flow between latent frames and the motion mask.
 
-Convention: without labels the scale of a scene is free, so `agreement` pulls the mean distance of its points to 1, the unit of all
-predictions. Poses, depth, points and scene flow are predicted; intrinsics are the clip's if it has them.
+Convention: without labels the scale of a scene is free, so `agreement` pulls the mean distance of its points to 1, the
+unit of all predictions. Poses, depth, points and scene flow are predicted; intrinsics are the clip's if it has them.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""A batch at half its height and width. The losses of a small network cost more than the network, and a quarter as much on this."""
+"""Halves a batch's resolution, which quarters the cost of the losses. They cost more than a small network."""
 
 from dataclasses import replace
 

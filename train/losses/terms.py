@@ -1,4 +1,4 @@
-"""Computes the losses that a recipe switches on: one number for each sample, unweighted, under the loss's option name."""
+"""Computes the losses that a recipe enables: one unweighted number for each sample, by the name of the loss."""
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
@@ -107,5 +107,5 @@ def some_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> In
 
 
 def _full_precision(predicted: Predicted) -> AbstractContextManager[Any]:
-    """Turns autocast off for the losses, because poses that are multiplied in half precision would move every surface."""
+    """Turns autocast off for the losses, because multiplying poses in half precision would move every surface."""
     return torch.autocast(predicted.depth.device.type, enabled=False)

@@ -1,7 +1,7 @@
 """The options of the camera condition, and what it does in training and in generation.
 
-Its value at a frame is 20 numbers: `world_from_cam` row by row, then the intrinsics as shares of the image's width and height.
-Translations are in the unit of a training sample: the mean distance of the scene from the first camera.
+Its value at a frame is 20 numbers: `world_from_cam` row by row, then the intrinsics as shares of the image's width and
+height. Translations are in the unit of a training sample: the mean distance of the scene from the first camera.
 """
 
 from typing import Annotated, Any, ClassVar
@@ -20,8 +20,8 @@ class Camera(Condition):
     """Gives the transformer the camera path of each sample, so that `generate --camera` can steer the trained model."""
 
     dropout_with_words: Annotated[float, Field(ge=0, le=1)] = 0.5
-    """The fraction of samples that are trained without their camera path if their prompt contains the word "camera". It is
-    higher than `dropout`, so that the model also learns to follow prompts such as "the camera pans left"."""
+    """The fraction of samples that are trained without their camera path if their prompt contains the word "camera". It
+    is higher than `dropout`, so that the model also learns to follow prompts such as "the camera pans left"."""
 
     channels: ClassVar[int] = 15
     labels: ClassVar[tuple[str, ...]] = ("cameras",)
