@@ -39,16 +39,19 @@ def stream(root):
 
 @pytest.fixture(scope="module")
 def by_hand(root, stream):
-    """The sample at a position, and its latents; with `start`, of that window instead."""
+    """Returns a function that builds the expected batch and latents for a sample, without the data loader.
+
+    Its argument `start` overrides the sample's first frame.
+    """
     models = examples.built()
 
     @cache
     def make(position, start=None):
-        draw = stream[position]
-        start = draw.start if start is None else start
-        clip = shards.read_clip(root, stream.row(draw)).cut(start, start + SIZE.frames - 1)
-        caption = draw.motion_prompt or sample.prompt(clip.caption, clip.fps)
-        for variant in draw.variants:
+        sampled = stream[position]
+        start = sampled.start if start is None else start
+        clip = shards.read_clip(root, stream.row(sampled)).cut(start, start + SIZE.frames - 1)
+        caption = sampled.motion_prompt or sample.prompt(clip.caption, clip.fps)
+        for variant in sampled.variants:
             clip = variant.augmentation(clip, variant.number)
             caption = variant.augmentation.reword(caption, variant.number)
         batch = sample.collate([targets.from_clip(clip, SIZE.frames, SIZE.height, SIZE.width)])
@@ -66,18 +69,19 @@ def read(root, stream, config, *, first=0, rank=0, world=1, cached=None):
     return [(loaded.positions[0], loaded.batch) for loaded in reader.batches(samples)]
 
 
-def assert_same_labels(found, expected):
-    assert found.captions == expected.captions
+def assert_same_labels(actual, expected):
+    assert actual.captions == expected.captions
     for name in LABELS:
-        assert torch.equal(getattr(found, name), getattr(expected, name)), name
+        assert torch.equal(getattr(actual, name), getattr(expected, name)), name
 
 
-def test_the_draws_cover_windows_and_variants(stream):
-    draws = [stream[position] for position in range(BATCH * STEPS)]
-    assert {draw.start for draw in draws} == {0, 4, 8}
-    assert len({draw.window for draw in draws}) < len(draws)
-    counts = Counter((variant.name, variant.number) for draw in draws for variant in draw.variants)
-    assert counts["mirror", 0] == len(draws) / 2
+def test_stream_covers_all_start_frames_and_augmentation_variants(stream):
+    samples = [stream[position] for position in range(BATCH * STEPS)]
+
+    assert {sampled.start for sampled in samples} == {0, 4, 8}
+    assert len({sampled.window for sampled in samples}) < len(samples)
+    counts = Counter((variant.name, variant.number) for sampled in samples for variant in sampled.variants)
+    assert counts["mirror", 0] == len(samples) / 2
     assert all(4 <= counts["darken", number] <= 6 for number in range(3))
 
 
@@ -93,13 +97,19 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", slow_except(list(WAYS), "memory"))
-def test_every_way_to_read_gives_the_same_samples_and_latents(root, stream, by_hand, way):
-    config, place = WAYS[way]
+def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(root, stream, by_hand, way):
+    config, loader_options = WAYS[way]
     models = replace(examples.built(), clean_latents={})
-    found = read(root, stream, config, **place)
-    positions = range(place.get("first", 0) * BATCH + place.get("rank", 0), BATCH * STEPS, place.get("world", 1))
-    assert [position for position, _ in found] == list(positions)
-    for position, batch in found:
+
+    batches = read(root, stream, config, **loader_options)
+
+    positions = range(
+        loader_options.get("first", 0) * BATCH + loader_options.get("rank", 0),
+        BATCH * STEPS,
+        loader_options.get("world", 1),
+    )
+    assert [position for position, _ in batches] == list(positions)
+    for position, batch in batches:
         expected, encoded = by_hand(position, 0) if way == "keep" else by_hand(position)
         assert_same_labels(batch, expected)
         assert torch.equal(batch.rgb, expected.rgb)
@@ -108,12 +118,13 @@ def test_every_way_to_read_gives_the_same_samples_and_latents(root, stream, by_h
 
 
 @pytest.mark.slow
-def test_cached_latents_are_those_of_the_sample(root, stream, by_hand, tmp_path):
+def test_cached_latents_of_augmented_samples_equal_freshly_encoded_ones(root, stream, by_hand, tmp_path):
     cached = LatentCache(folder=tmp_path, identity="vae")
     models = replace(examples.built(), cache=LatentWriter(cached, 1))
     for _, batch in read(root, stream, {}, cached=cached):
         models.latents(batch)
     models.cache.finish()
+
     for position, batch in read(root, stream, {}, cached=cached):
         expected, encoded = by_hand(position)
         assert_same_labels(batch, expected)

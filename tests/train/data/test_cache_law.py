@@ -33,6 +33,7 @@ key_activity = key_activity:KeyActivity
 
 @pytest.fixture(scope="module")
 def trained_cases(tmp_path_factory):
+    """Trains every case with and without a latent cache, in a process that has the condition plug-ins installed."""
     folder = tmp_path_factory.mktemp("cache_law")
     package = folder / "site" / "conditions-1.dist-info"
     package.mkdir(parents=True)
@@ -48,14 +49,14 @@ def trained_cases(tmp_path_factory):
 
 
 def hash_last_checkpoint(run_folder):
-    """A checkpoint has the weights in full precision, which an exported model may not have."""
+    """Hashes the last checkpoint's weights. They have full precision, which an exported model may not have."""
     tensor_files = sorted(max((run_folder / "checkpoints").glob("0*")).glob("*.safetensors"))
     assert tensor_files
     return [hashlib.sha256(path.read_bytes()).hexdigest() for path in tensor_files]
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_cache_changes_no_loss_and_no_weight(trained_cases, case):
+def test_latent_cache_changes_neither_losses_nor_trained_weights(trained_cases, case):
     plain = trained_cases / case / "plain"
     cached = trained_cases / case / "cached"
     conditions = yaml.safe_load((cached / "recipe.yaml").read_text())["model"]["conditions"]
@@ -65,7 +66,7 @@ def test_a_cache_changes_no_loss_and_no_weight(trained_cases, case):
     assert hash_last_checkpoint(cached) == hash_last_checkpoint(plain)
 
 
-def test_the_cases_fill_their_cache_unless_they_keep_samples_or_need_pixels(trained_cases):
+def test_recipes_fill_the_latent_cache_unless_they_keep_samples_in_memory_or_need_pixels(trained_cases):
     without_entries = {case.partition("+")[0] for case in CASES if not any((trained_cases / case).rglob("*.clip"))}
 
     assert without_entries == {"medium", "rooms-vae", "rooms-renderer"}

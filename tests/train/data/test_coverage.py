@@ -12,7 +12,7 @@ NO_DEPTH = ["video", "flow", "cameras"]
 
 
 def measure(root, labels=(ALL, ALL), captions=("", ""), camera=None, mirror=None, stage=Generator, new=()):
-    """Both cameras travel, so they need depth."""
+    """Returns the coverage report for two clips. Both cameras translate, so their condition needs depth."""
     table = pq.read_table(root / "selection.parquet").slice(0, 2).drop_columns("caption")
     table = table.append_column("trusted", [list(labels)]).append_column("caption", [list(captions)])
     model = ModelConfig(conditions=Conditions(camera=camera))
@@ -30,21 +30,25 @@ def measure(root, labels=(ALL, ALL), captions=("", ""), camera=None, mirror=None
         ((ALL, ALL), "", 1, "0%", "Lower the dropout"),
     ],
 )
-def test_the_samples_that_get_a_condition_are_counted(small, labels, caption, dropout, share, warning):
-    found = measure(small, labels, (caption, caption), camera={"dropout": dropout})
-    assert found.rows["Condition camera"].startswith(share)
-    assert warning in found.warnings["condition_camera"] if warning else not found.warnings
+def test_report_gives_the_share_of_camera_conditioned_samples_and_warns_at_zero(
+    small, labels, caption, dropout, share, warning
+):
+    report = measure(small, labels, (caption, caption), camera={"dropout": dropout})
+
+    assert report.rows["Condition camera"].startswith(share)
+    assert warning in report.warnings["condition_camera"] if warning else not report.warnings
 
 
 @pytest.mark.parametrize("new", [[], ["camera"]])
-def test_a_new_condition_needs_a_phase_that_trains_the_transformer(small, new):
+def test_report_warns_about_a_new_condition_if_no_phase_trains_the_transformer(small, new):
     assert bool(measure(small, camera={}, stage=Decoder, new=new).warnings) == bool(new)
 
 
 @pytest.mark.parametrize(
     ("captions", "share"), [(("", "a dog"), "50%"), (("", "he left"), "25%"), ((None, "he left"), "0%")]
 )
-def test_the_mirrored_samples_are_counted(small, captions, share):
-    found = measure(small, captions=captions, mirror={})
-    assert found.rows["Augmentation mirror"].startswith(share)
-    assert bool(found.warnings) == (share == "0%")
+def test_report_gives_the_share_of_mirrored_samples_and_warns_at_zero(small, captions, share):
+    report = measure(small, captions=captions, mirror={})
+
+    assert report.rows["Augmentation mirror"].startswith(share)
+    assert bool(report.warnings) == (share == "0%")

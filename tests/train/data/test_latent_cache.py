@@ -1,4 +1,4 @@
-"""Latents on disk: the same losses to the last bit, and neither pixels nor flow touched for them."""
+"""Cached latents give bit-identical losses, and save reading the frames and the optical flow."""
 
 import shutil
 from copy import deepcopy
@@ -30,27 +30,30 @@ SIZE = Size(frames=9, height=32, width=48)
 
 @pytest.fixture
 def decoded(monkeypatch):
-    """Names of what the steps decode. The image of the first samples needs their pixels, cached or not."""
+    """Records the names of the arrays that training decodes.
+
+    It turns off the preview of the first samples, which decodes their frames even if latents are cached.
+    """
     monkeypatch.setattr("worldreel.train.run.monitoring.first_samples.write", lambda *_: None)
-    found = []
-    plain = codecs.decode_rgb
-    monkeypatch.setattr(codecs, "decode_rgb", lambda *a: found.append("rgb") or plain(*a))
-    pairs = {name: (pair[0], _noted(found, name, pair[1])) for name, pair in members._COMPACT.items()}
+    names = []
+    decode_rgb = codecs.decode_rgb
+    monkeypatch.setattr(codecs, "decode_rgb", lambda *a: names.append("rgb") or decode_rgb(*a))
+    pairs = {name: (pair[0], _noted(names, name, pair[1])) for name, pair in members._COMPACT.items()}
     monkeypatch.setattr(members, "_COMPACT", pairs)
-    return found
+    return names
 
 
-def _noted(found, name, decode):
-    return lambda *given: found.append(name) or decode(*given)
+def _noted(names, name, decode):
+    return lambda *args: names.append(name) or decode(*args)
 
 
 @pytest.fixture
 def ranges(monkeypatch):
-    """Bytes asked for of each file."""
-    found = []
-    plain = files.read_up_to
-    monkeypatch.setattr(files, "read_up_to", lambda *a: found.append(a) or plain(*a))
-    return found
+    """Records the URI, offset and length of every ranged read."""
+    reads = []
+    read_up_to = files.read_up_to
+    monkeypatch.setattr(files, "read_up_to", lambda *a: reads.append(a) or read_up_to(*a))
+    return reads
 
 
 def records(run):
@@ -64,42 +67,51 @@ def train(root, run, cache="", **changes):
 
 
 @pytest.mark.slow
-def test_all_stages_train_the_same_bits_from_kept_latents(root, tmp_path, decoded, monkeypatch):
-    """Live, while the cache is filled, and from the cache: losses of every term and lengths of gradients."""
-    live = train(root, tmp_path / "live")
-    assert train(root, tmp_path / "filling", tmp_path / "cache") == live
+def test_cached_latents_give_identical_losses_in_all_stages_without_decoding_frames_or_flow(
+    root, tmp_path, decoded, monkeypatch
+):
+    """It compares losses and gradient norms without a cache, while the cache is filled, and with a full cache."""
+    uncached = train(root, tmp_path / "live")
+    assert train(root, tmp_path / "filling", tmp_path / "cache") == uncached
     assert {"rgb", "flow.forward"} < set(decoded)
+
+    # The third run finds all latents in the cache.
     decoded.clear()
     # validation decodes a few clips after the last step
     monkeypatch.setattr("worldreel.train.run.callbacks.validation.Validation.on_run_end", lambda _: None)
-    assert train(root, tmp_path / "kept", tmp_path / "cache") == live
-    assert len(live) == 3
+    assert train(root, tmp_path / "kept", tmp_path / "cache") == uncached
+    assert len(uncached) == 3
     assert not {"rgb", "flow.forward"} & set(decoded)
     assert "motion.dynamic" in decoded  # the decoder's labels are still read
 
 
 @pytest.mark.slow
-def test_what_one_stage_keeps_serves_the_others(root, tmp_path):
-    """The first stage knows no cameras, and so another unit of length; its latents are those of the later stages to the bit."""
-    one = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"]]
-    train(root, tmp_path / "first", tmp_path / "cache", phases=[one[0]])
-    kept = sorted(path.name for path in (tmp_path / "cache").glob("*/*.clip"))
-    assert len(kept) == 4  # the batch of the step, and the next one, on which the last weights are measured
-    assert train(root, tmp_path / "live", phases=[one[2]]) == train(
-        root, tmp_path / "joint", tmp_path / "cache", phases=[one[2]]
+def test_joint_training_reuses_latents_that_the_generator_stage_cached(root, tmp_path):
+    """The stages read different labels, but their latents must be bit-identical."""
+    phases = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"]]
+    train(root, tmp_path / "first", tmp_path / "cache", phases=[phases[0]])
+    cached_names = sorted(path.name for path in (tmp_path / "cache").glob("*/*.clip"))
+    assert len(cached_names) == 4  # the batch of the step, and the next one, on which the last weights are measured
+
+    assert train(root, tmp_path / "live", phases=[phases[2]]) == train(
+        root, tmp_path / "joint", tmp_path / "cache", phases=[phases[2]]
     )
-    assert sorted(path.name for path in (tmp_path / "cache").glob("*/*.clip")) == kept
+    assert sorted(path.name for path in (tmp_path / "cache").glob("*/*.clip")) == cached_names
 
 
 @pytest.mark.slow
-def test_a_batch_of_which_only_some_is_kept_is_decoded_whole(root, tmp_path):
-    both = {"parallel": Parallel(activation_checkpointing="none", micro_batch=2), "phases": ranks.generator(2).phases}
-    live = train(root, tmp_path / "live", **both)
-    assert train(root, tmp_path / "filling", tmp_path / "cache", **both) == live
+def test_partly_cached_batches_give_the_same_losses_as_uncached_ones(root, tmp_path):
+    options = {
+        "parallel": Parallel(activation_checkpointing="none", micro_batch=2),
+        "phases": ranks.generator(2).phases,
+    }
+    uncached = train(root, tmp_path / "live", **options)
+    assert train(root, tmp_path / "filling", tmp_path / "cache", **options) == uncached
+
     for path in sorted((tmp_path / "cache").glob("*/*.clip"))[::2]:
-        path.write_bytes(path.read_bytes()[:-3000])  # torn: as good as not there
-    assert train(root, tmp_path / "half", tmp_path / "cache", **both) == live
-    assert train(root, tmp_path / "kept", tmp_path / "cache", **both) == live
+        path.write_bytes(path.read_bytes()[:-3000])  # a truncated file counts as missing
+    assert train(root, tmp_path / "half", tmp_path / "cache", **options) == uncached
+    assert train(root, tmp_path / "kept", tmp_path / "cache", **options) == uncached
 
 
 def samples(root, stage, cache, **config):
@@ -109,7 +121,7 @@ def samples(root, stage, cache, **config):
 
 
 def kept(folder, root, gates="") -> LatentCache:
-    """A cache that holds the first sample of `samples`."""
+    """Returns a latent cache that holds the latents of the first training sample."""
     models = examples.built()
     cache = LatentCache(folder=folder, identity=latent_cache.identity(models.vae, "options", gates))
     loaded = samples(root, Generator(), cache)[0]
@@ -129,45 +141,56 @@ def kept(folder, root, gates="") -> LatentCache:
     ],
     ids=lambda value: getattr(value, "kind", ""),
 )  # fmt: skip
-def test_only_what_is_needed_beside_latents_is_read(root, tmp_path, ranges, stage, more):
-    """Of the first stage: the clip's record, and not a byte else of its shard."""
+def test_loader_reads_only_metadata_and_loss_targets_if_latents_are_cached(root, tmp_path, ranges, stage, more):
+    """`more` lists the tar members that the stage's losses need. The generator stage needs none."""
     cache = kept(tmp_path, root)
-    of = samples(root, stage, cache)
+    dataset = samples(root, stage, cache)
     ranges.clear()
-    loaded = of[0]
-    row = of.stream.row(of.stream[0])
+
+    loaded = dataset[0]
+
+    row = dataset.stream.row(dataset.stream[0])
     size_of = {part["name"]: part["size"] for part in row["parts"]}
-    read = sum(length for uri, _, length in ranges if uri.endswith(".tar"))
-    assert read == sum(size_of[name] for name in more) + (2 if more else 1) * size_of["json"]
+    bytes_read = sum(length for uri, _, length in ranges if uri.endswith(".tar"))
+    assert bytes_read == sum(size_of[name] for name in more) + (2 if more else 1) * size_of["json"]
     assert loaded.failures == ()
     assert loaded.batch.encoded is not None
     assert loaded.batch.rgb.shape == (1, 1, 32, 48, 3)
 
 
-def test_the_first_frame_and_the_flags_come_from_the_cache(root, tmp_path):
-    live = samples(root, Joint(), None)[0].batch
-    found = samples(root, Joint(), kept(tmp_path, root))[0].batch
-    assert torch.equal(found.rgb[:, 0], live.rgb[:, 0])
+def test_cached_sample_has_the_same_first_frame_and_labels_as_an_uncached_one(root, tmp_path):
+    uncached = samples(root, Joint(), None)[0].batch
+    cached = samples(root, Joint(), kept(tmp_path, root))[0].batch
+
+    assert torch.equal(cached.rgb[:, 0], uncached.rgb[:, 0])
     for name in ("has_depth", "has_flow", "has_cameras", "weight", "points", "key_depth", "dynamic", "scene_flow"):
-        assert torch.equal(getattr(found, name), getattr(live, name)), name
-    assert found.captions == live.captions
+        assert torch.equal(getattr(cached, name), getattr(uncached, name)), name
+    assert cached.captions == uncached.captions
 
 
-def test_every_change_has_another_name(root, tmp_path):
+def test_cache_key_depends_on_clip_content_start_and_size_but_not_on_the_row_number(root, tmp_path):
     models = examples.built()
     cache = LatentCache(folder=tmp_path, identity=latent_cache.identity(models.vae, "options", "gates"))
     window = Window(row=0, start=4, size=SIZE)
+
     name = cache.name({"json": b"abc"}, window)
+
     assert name == cache.name({"json": b"abc"}, replace(window, row=1))
     assert name != cache.name({"json": b"abd"}, window)
     assert name != cache.name({"json": b"abc"}, replace(window, start=8))
     assert name != cache.name({"json": b"abc"}, replace(window, size=Size(frames=9, height=48, width=32)))
+
+
+def test_cache_identity_depends_on_vae_weights_precision_options_and_pixel_filter():
+    models = examples.built()
+
     identities = {
-        latent_cache.identity(vae, config, repr(gates))
+        latent_cache.identity(vae, config, repr(pixel_filter))
         for vae in (models.vae, _changed(models.vae), _half(models.vae))
         for config in ("a", "b")
-        for gates in (PixelFilter(), PixelFilter(edge_px=2.0))
+        for pixel_filter in (PixelFilter(), PixelFilter(edge_px=2.0))
     }
+
     assert len(identities) == 12
 
 
@@ -183,80 +206,87 @@ def _changed(vae):
 
 
 @pytest.mark.slow
-def test_half_precision_is_kept_to_the_bit(tmp_path):
+def test_bfloat16_latents_round_trip_through_the_cache_exactly(tmp_path):
     batch = examples.batch("orbit", "lateral")
     vae = _half(examples.built().vae)
     encoded = encode_batch(vae, batch, examples.built().config.latent)
     assert encoded.rgb_mean.dtype == torch.bfloat16
+
     writer = LatentWriter(LatentCache(folder=tmp_path, identity="x"), 1.0)
     writer.put(replace(batch, cache_names=("a", "b")), encoded)
     writer.finish()
     windows = [window for name in ("a", "b") if (window := writer.cache.read(name))]
-    again = Encoded.cat([window.encoded for window in windows])
-    assert again.tensors().keys() == encoded.tensors().keys()
-    assert all(torch.equal(value, getattr(again, name)) for name, value in encoded.tensors().items())
+    restored = Encoded.cat([window.encoded for window in windows])
+
+    assert restored.tensors().keys() == encoded.tensors().keys()
+    assert all(torch.equal(value, getattr(restored, name)) for name, value in encoded.tensors().items())
     assert torch.equal(windows[1].first_frame, batch.rgb[1, 0])
 
 
-def test_ranks_divide_the_limit_among_themselves(tmp_path):
+def test_ranks_together_may_fill_exactly_the_cache_size_limit(tmp_path):
     writer = LatentWriter(LatentCache(folder=tmp_path, identity="x"), 2**-10, num_writers=4)
 
     assert writer.room_bytes() == 2**20
 
 
-def test_a_full_folder_takes_no_more_and_keeps_what_it_has(tmp_path):
+def test_latent_cache_stops_growing_at_its_size_limit_without_evicting(tmp_path):
     batch = examples.batch("orbit")
     encoded = encode_batch(examples.built().vae, batch, examples.built().config.latent)
     cache = LatentCache(folder=tmp_path, identity="x")
-    one = cache.write(
+    entry_bytes = cache.write(
         "probe",
         "orbit",
         CachedWindow(
             encoded=encoded, first_frame=batch.rgb[0, 0], has_depth=batch.has_depth[0], has_flow=batch.has_flow[0]
         ),
     )
-    writer = LatentWriter(cache, 3.5 * one / 2**30)
+    writer = LatentWriter(cache, 3.5 * entry_bytes / 2**30)
+
     for number in range(9):
         writer.put(replace(batch, cache_names=(f"{number}",)), encoded)
         writer.finish()
+
     assert cache.read("0") is not None
     assert 3 <= len(list(tmp_path.glob("x/*.clip"))) <= 4
 
 
 @pytest.mark.slow
-def test_a_disk_that_cannot_be_written_does_not_stop_the_run(root, tmp_path, caplog):
+def test_training_continues_with_a_warning_if_the_latent_cache_is_unwritable(root, tmp_path, caplog):
     (tmp_path / "cache").write_text("a file where the folder should be")
     assert train(root, tmp_path / "run", tmp_path / "cache", phases=ranks.generator(2).phases)
     assert "nothing more is written to latent_cache" in caplog.text
 
 
-def test_a_torn_label_beside_kept_latents_weighs_nothing(root, tmp_path):
-    """The sample's latents are there, its labels are not: it keeps its place, with weight 0."""
+def test_sample_with_cached_latents_but_corrupt_depth_gets_zero_loss(root, tmp_path):
     cache = kept(tmp_path / "cache", root)
     copy = tmp_path / "copy"
     shutil.copytree(root, copy)
-    of = samples(copy, Decoder(), cache)
-    row = of.stream.row(of.stream[0])
+    dataset = samples(copy, Decoder(), cache)
+    row = dataset.stream.row(dataset.stream[0])
     depth = next(part for part in row["parts"] if part["name"].startswith("depth"))
     with (copy / row["shard"]).open("r+b") as file:
         file.seek(depth["offset"] + depth["size"] // 2)
         file.write(b"####")
-    loaded = of[0]
+
+    loaded = dataset[0]
+
     assert len(loaded.failures) == 1
     assert loaded.batch.weight.tolist() == [0]
-    found = stages.loss(Decoder(), examples.built(), loaded.batch, Noise(seed=0, positions=(0,)), torch.ones(()))
-    assert found["total"] == 0
+    losses = stages.loss(Decoder(), examples.built(), loaded.batch, Noise(seed=0, positions=(0,)), torch.ones(()))
+    assert losses["total"] == 0
 
 
 @pytest.mark.slow
-def test_unlabeled_videos_are_kept_too(tmp_path, decoded):
+def test_unlabeled_videos_train_identically_from_cached_latents_without_decoding(tmp_path, decoded):
     rgb = scene.clip("orbit", frames=9, height=32, width=48, focal=40.0).rgb
     (tmp_path / "tars").mkdir()
     with webdataset.TarWriter(str(tmp_path / "tars" / "x.tar")) as writer:
         writer.write({"__key__": "one", "mp4": codecs.encode_rgb(rgb, 8.0, 0), "txt": "a room"})
     config = {"unlabeled": True, "phases": ranks.generator(1).phases, "batch": 1}
-    live = train(tmp_path / "tars", tmp_path / "live", **config)
-    assert train(tmp_path / "tars", tmp_path / "filling", tmp_path / "cache", **config) == live
+
+    uncached = train(tmp_path / "tars", tmp_path / "live", **config)
+    assert train(tmp_path / "tars", tmp_path / "filling", tmp_path / "cache", **config) == uncached
+
     decoded.clear()
-    assert train(tmp_path / "tars", tmp_path / "kept", tmp_path / "cache", **config) == live
+    assert train(tmp_path / "tars", tmp_path / "kept", tmp_path / "cache", **config) == uncached
     assert decoded == []

@@ -60,7 +60,7 @@ def _clip() -> AnnotatedClip:
 
 @cache
 def _models() -> world_model.Models:
-    """With noise on the layers that start at zero, which would otherwise hide what depends on them."""
+    """Builds a model with noise on its zero-initialized layers, which would otherwise block gradients."""
     models = world_model.build(ModelConfig(renderer=True))
     with torch.no_grad():
         for weight in (*models.dit.proj_out.parameters(), *models.renderer.parameters()):
@@ -69,7 +69,7 @@ def _models() -> world_model.Models:
 
 
 def _write(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | None = None) -> str:
-    """A run with one clip. Its selection lists the clip once for each of `rows`, with these columns."""
+    """Writes a dataset of one clip. Its selection lists the clip once for each of `rows`, which override columns."""
     members = shards.encode(clip, shards.Store(codec="plain"))
     shards.write_shard(root / "shards", "a", [(clip.id, members, shards.index_row(clip, dataset="a", work_key="a"))])
     (row,) = shards.read_index(root / "shards").to_pylist()
@@ -94,17 +94,18 @@ def _batch(root: str) -> sample.Batch:
 
 
 def _gradient(stage, batch: sample.Batch, *, learns: bool = True) -> torch.Tensor:
+    """Returns a stage's flattened gradient, and asserts that it is finite, and nonzero exactly if `learns`."""
     modules = stages.trainable(stage, _models()).values()
     weights = [weight for module in modules for weight in module.requires_grad_(True).parameters()]
     total = stages.loss(stage, _models(), batch, Noise(seed=0, positions=(0,)))["total"]
-    gradient = torch.cat([one.flatten() for one in torch.autograd.grad(total, weights, materialize_grads=True)])
+    gradient = torch.cat([grad.flatten() for grad in torch.autograd.grad(total, weights, materialize_grads=True)])
     assert gradient.isfinite().all()
     assert gradient.any() == learns
     return gradient
 
 
 def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedClip:
-    """The clip with wrong values of this label at the pixels `where` (T H W)."""
+    """Returns a copy of the clip with wrong values of one label at the pixels `where` (T H W)."""
     motion = clip.motion
     keys = where[::4]
     match label:
@@ -112,8 +113,8 @@ def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedC
             return clip.with_(rgb=np.where(where[..., None], 255 - clip.rgb, clip.rgb))
         case "flow":
             flow, key_flow = (
-                replace(one, forward=one.forward + 9 * at[:-1, ..., None].astype(np.float32))
-                for one, at in ((clip.flow, where), (clip.key_flow, keys))
+                replace(field, forward=field.forward + 9 * mask[:-1, ..., None].astype(np.float32))
+                for field, mask in ((clip.flow, where), (clip.key_flow, keys))
             )
             return clip.with_(flow=flow, key_flow=key_flow)
         case "cameras":
@@ -129,7 +130,7 @@ def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedC
 
 @pytest.mark.slow
 @pytest.mark.parametrize("label", LABELS[1:])
-def test_an_excluded_label_changes_no_gradient(label, tmp_path):
+def test_corrupting_a_label_that_curate_excluded_changes_no_gradient(label, tmp_path):
     """The pixel filter is on, because it compares labels with each other."""
     pair = (_clip(), _corrupted(_clip(), label, np.ones(_clip().shape, bool)))
     pixels = PixelFilter(residual_px=5)
@@ -137,8 +138,10 @@ def test_an_excluded_label_changes_no_gradient(label, tmp_path):
     def batches(name: str, row: dict) -> list[sample.Batch]:
         return [_batch(_write(tmp_path / f"{name}{i}", clip, row, pixels=pixels)) for i, clip in enumerate(pair)]
 
+    # As a control, the corruption matters while the label is not excluded.
     right, wrong = batches("trusted", {})
     assert not torch.equal(_gradient(Decoder(), right), _gradient(Decoder(), wrong))
+
     right, wrong = batches("untrusted", _partial(label))
     for stage in STAGES:
         learns = (stage.kind, label) not in (("decoder", "depth"), ("decoder", "flow"), ("self_supervised", "flow"))
@@ -159,16 +162,20 @@ def test_an_excluded_label_changes_no_gradient(label, tmp_path):
 def test_exactly_the_losses_that_need_an_excluded_label_are_zero(excluded, masked, tmp_path):
     batch = _batch(_write(tmp_path, _clip(), _partial(excluded)))
     noise = Noise(seed=0, positions=(0,))
+
     losses = stages.loss(Joint(), _models(), batch, noise) | stages.loss(SelfSupervised(), _models(), batch, noise)
+
     assert {name for name, loss in losses.items() if loss == 0} - {"smooth_flow"} == masked
 
 
-def test_without_depth_a_translation_has_no_unit_and_gets_no_loss(tmp_path):
+def test_camera_translation_is_not_supervised_without_depth_to_give_it_a_scale(tmp_path):
     batch = _batch(_write(tmp_path, _clip(), _partial("depth")))
     farther = batch.world_from_cam.clone()
     farther[..., :3, 3] *= 100
     moved = replace(batch, world_from_cam=farther)
+
     predicted = _models().dpt(stages.clean(_models(), batch))
+
     assert supervised.cameras(predicted, batch) == supervised.cameras(predicted, moved) > 0
     assert torch.equal(_gradient(Rendering(), batch), _gradient(Rendering(), moved))
 
@@ -182,19 +189,23 @@ def _with_overlay() -> AnnotatedClip:
 
 
 @pytest.mark.slow
-def test_nothing_under_an_overlay_changes_a_gradient():
+def test_corrupting_frames_and_labels_under_an_overlay_changes_no_gradient():
+    """An overlay is a region that does not show the scene, such as a logo or a subtitle."""
     right = wrong = _with_overlay()
     for label in ("video", "flow", "depth", "dynamic", "scene_flow"):
         wrong = _corrupted(wrong, label, right.overlay)
     right, wrong = (sample.collate([targets.from_clip(clip, **SIZE.model_dump())]) for clip in (right, wrong))
+
     for stage in (Autoencoder(geometry_share=0), *STAGES):
         assert torch.equal(_gradient(stage, right), _gradient(stage, wrong)), stage.kind
 
 
-def test_latent_cells_with_a_pixel_of_the_overlay_get_no_loss():
+def test_diffusion_loss_ignores_latent_cells_that_touch_an_overlay():
     batch = sample.collate([targets.from_clip(_with_overlay(), 9, 48, 64)])
     predicted = torch.ones(1, 3, 2, 6, 8, requires_grad=True)
+
     supervised.diffusion(predicted, torch.zeros_like(predicted), batch.overlay).backward()
+
     expected = torch.zeros(3, 6, 8, dtype=torch.bool)
     expected[:, -2:] = True
     expected[1, 0, 0] = True
@@ -202,7 +213,7 @@ def test_latent_cells_with_a_pixel_of_the_overlay_get_no_loss():
 
 
 @pytest.mark.slow
-def test_the_latent_cache_knows_of_overlays_and_verdicts(tmp_path):
+def test_latent_cache_preserves_overlay_masking_and_keys_entries_by_excluded_labels(tmp_path):
     def losses(root: str, name: str, cached: bool) -> dict:
         recipe = ranks.generator(1, batch=1, partial_clips=True, latent_cache=str(tmp_path / "cache") * cached)
         loop.train(recipe, root, str(tmp_path / name))
@@ -210,46 +221,62 @@ def test_the_latent_cache_knows_of_overlays_and_verdicts(tmp_path):
 
     kept = _write(tmp_path / "kept", _with_overlay(), {})
     assert losses(kept, "filling", cached=True) == losses(kept, "cached", cached=True)
+
+    # The same clip with its depth excluded must not reuse the first entry.
     partial = _write(tmp_path / "partial", _with_overlay(), _partial("depth"))
     assert "loss.diffusion_geometry" not in losses(partial, "other-verdict", cached=True)
     assert len(list(tmp_path.glob("cache/*/*.clip"))) == 2
 
 
 @pytest.mark.parametrize("rows_in_memory", [100, 0])
-def test_partial_clips_are_sampled_by_their_weight_if_asked_for(rows_in_memory, tmp_path, monkeypatch):
+def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_is_set(
+    rows_in_memory, tmp_path, monkeypatch
+):
+    """A partly usable clip is one of which `curate` excluded some labels."""
     monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", rows_in_memory)
     rejected = _partial() | {"partial_weight": 0.0, "trusted": []}
     root = _write(tmp_path / "new", _clip(), {"trusted": LABELS[:3]}, _partial("depth"), _partial("video"), rejected)
+
     off, on = (Stream(root, partial_clips=option) for option in (False, True))
     assert [off[position].row for position in range(3)] == [0, 0, 0]
     assert "Training skips 1 partly usable clip" in off.describe_partial()
     assert sorted(on[position].row for position in range(3)) == [0, 0, 1]
+
+    # The option changes the stream's hash only if it adds clips.
     old = _write(tmp_path / "old", _clip(), {})
     assert Stream(old).hash == Stream(old, partial_clips=True).hash == off.hash != on.hash
+
+    # If there are no other clips, the error suggests the option.
     with pytest.raises(InputError, match="set partial_clips=true"):
         Stream(_write(tmp_path / "none", _clip(), _partial("depth")))
 
 
 @pytest.mark.parametrize("keep", [False, True])
-def test_motion_words_follow_the_caption_with_their_probability(keep, tmp_path):
+def test_motion_descriptions_are_appended_to_captions_with_the_configured_probability(keep, tmp_path):
     root = _write(tmp_path, _clip(), MOTION)
 
-    def sampled(**options) -> list[bool]:
+    def has_motion_prompt(**options) -> list[bool]:
         stream = Stream(root, sizes=[SIZE], **options)
         return [stream[position].motion_prompt is not None for position in range(200)]
 
-    assert not any(sampled())
-    assert 40 < sum(sampled(motion_words=0.3)) < 80
-    assert sampled(motion_words=0.3) == sampled(motion_words=0.3) != sampled(motion_words=0.3, seed=1)
+    assert not any(has_motion_prompt())
+    assert 40 < sum(has_motion_prompt(motion_words=0.3)) < 80
+    assert (
+        has_motion_prompt(motion_words=0.3)
+        == has_motion_prompt(motion_words=0.3)
+        != has_motion_prompt(motion_words=0.3, seed=1)
+    )
+
     stream = Stream(root, sizes=[SIZE], motion_words=0.5)
     config = HERE.changed(keep=keep)
     samples = reader.Samples(stream, root, [Generator()], config, first_step=0, last_step=6, micro_batch=1)
     assert {samples[item].batch.captions[0] for item in range(6)} == {"A room", WITH_WORDS}
 
 
-def test_motion_words_of_untrusted_labels_are_left_out(tmp_path):
+def test_prompts_omit_motion_descriptions_that_rest_on_excluded_labels(tmp_path):
     root = _write(tmp_path, _clip(), MOTION | _partial("depth") | {"fps": 24.0}, MOTION | _partial("cameras"))
     stream = Stream(root, partial_clips=True, motion_words=1)
+
     assert {stream[position].row: stream[position].motion_prompt for position in range(2)} == {
         0: "A room. Camera: truck left, slow, steady. (24 frames a second)",
         1: None,
@@ -257,12 +284,14 @@ def test_motion_words_of_untrusted_labels_are_left_out(tmp_path):
 
 
 @pytest.mark.slow
-def test_cached_text_has_every_prompt_of_the_run(tmp_path):
+def test_text_embedding_cache_covers_every_prompt_that_training_samples(tmp_path):
     root = _write(tmp_path / "out", _clip(), MOTION, MOTION | _partial("depth") | {"caption": "A hall"})
     recipe = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5)
     folder = tmp_path / "text"
+
     training.cache_text(root, str(folder), recipe)
     assert len(list(folder.glob("*.safetensors"))) == 5  # both captions with and without words, and the empty prompt
+
     model = recipe.model.changed(text=recipe.model.text.changed(kind="cached", folder=str(folder)))
     assert loop.train(recipe.changed(model=model), root, str(tmp_path / "run")).finished
 
@@ -273,22 +302,26 @@ def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
     assert "CC-BY-4.0" in publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"), dry_run=True)
 
 
-def test_a_run_says_which_text_is_missing(tmp_path):
+def test_training_warns_if_clips_lack_captions_or_motion_descriptions(tmp_path):
     root = _write(tmp_path / "out", _clip(), {"caption": ""})
     loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))
+
     events = (tmp_path / "run" / "events.jsonl").read_text()
     assert f"worldreel tools caption {root}" in events
     assert "no selected clip has a description of its motion" in events
 
 
 @pytest.mark.parametrize("excluded", [(), ("scene_flow",)])
-def test_unknown_pixels_are_stored_and_reach_the_batch(excluded, tmp_path):
+def test_mask_of_pixels_with_unknown_motion_survives_from_shard_to_batch(excluded, tmp_path):
     unknown = np.zeros(_clip().shape, bool)
     unknown[4] = ~_clip().motion.dynamic[4]
     clip = _clip().with_(motion=replace(_clip().motion, unknown=unknown))
     root = _write(tmp_path, clip, _partial(*excluded))
+
     batch = _batch(root)
     assert torch.equal(batch.unknown[0, 1], ~batch.dynamic[0, 1])
     assert not batch.unknown[0, ::2].any()
+
+    # Reading only the motion mask brings this mask along.
     (read_for_mask,) = shards.read_clips(f"{root}/shards", ["motion.dynamic"])
     assert (read_for_mask.motion.unknown == unknown).all()

@@ -1,4 +1,4 @@
-"""A plug-in gets the labels that it declares, with and without cached latents. The expected values come from whole clips."""
+"""A plug-in gets the labels that it declares, with and without cached latents, as they are in the whole clip."""
 
 from dataclasses import replace
 
@@ -66,7 +66,7 @@ def read_in_every_way(root, stream, stage, folder):
 
 @pytest.mark.parametrize("kind", ["condition", "loss"])
 @pytest.mark.parametrize("label", FIELDS)
-def test_a_declared_label_arrives(small, tmp_path, kind, label):
+def test_plugin_receives_the_labels_it_declares_with_and_without_cached_latents(small, tmp_path, kind, label):
     class OwnCondition(Condition):
         labels = (label,)
         from_batch = read = maps = lambda *_: None
@@ -79,6 +79,7 @@ def test_a_declared_label_arrives(small, tmp_path, kind, label):
     stream = stream_of(small, conditions=WithCondition(own=OwnCondition()) if kind == "condition" else None)
     stage = Generator() if kind == "condition" else Decoder(decoding=WithLoss(own=OwnLoss()))
     expected = sample.collate([targets.from_clip(shards.read_clip(small, stream.row(stream[0])), 9, 16, 32)])
+
     for batch in read_in_every_way(small, stream, stage, tmp_path):
         for name in (*FIELDS[label], "rgb"):
             assert getattr(expected, name).any(), name
@@ -93,13 +94,13 @@ def test_an_augmentation_gets_both_directions_of_the_flow(small, tmp_path):
         assert torch.equal(batch.flow[0], backward)
 
 
-def test_built_in_inputs_decode_no_video_beside_cached_latents(small, tmp_path):
+def test_camera_condition_and_mirror_need_no_video_decoding_if_latents_are_cached(small, tmp_path):
     stream = stream_of(small, conditions=Conditions(camera={}), augmentations=Augmentations(mirror={}))
     *_, batch = read_in_every_way(small, stream, Decoder(), tmp_path)
     assert batch.rgb.shape[1] == 1
 
 
-def test_an_unknown_label_is_refused(small):
+def test_plugin_that_declares_an_unknown_label_is_rejected(small):
     class Mistaken(SwapFlow):
         labels = ("normals",)
 
@@ -107,21 +108,22 @@ def test_an_unknown_label_is_refused(small):
         stream_of(small, augmentations=WithAugmentation(own=Mistaken(names=[])))
 
 
-def test_a_model_asks_for_the_package_of_its_condition():
+def test_model_config_with_an_unknown_condition_asks_to_install_its_plugin():
     with pytest.raises(InputError, match=r"first_depth.*install"):
         config.load(ModelConfig, {"conditions": {"first_depth": {}}})
 
 
 @pytest.mark.parametrize("trusted", [["video"], ["video", "flow"]])
-def test_an_augmentation_skips_a_clip_without_its_labels(small, trusted):
+def test_augmentation_is_skipped_if_the_clip_lacks_a_label_that_it_needs(small, trusted):
     class NeedsFlow(SwapFlow):
         labels = ("flow",)
 
     table = pq.read_table(small / "selection.parquet").slice(3, 1).append_column("trusted", [[trusted]])
     stream = Stream(table, sizes=[SIZE], augmentations=WithAugmentation(own=NeedsFlow(probability=1, names=[])))
+
     assert bool(stream[0].variants) == ("flow" in trusted)
 
 
-def test_latents_that_were_cached_from_unread_labels_are_not_reused():
+def test_augmentation_cache_key_differs_from_the_old_key_that_ignored_its_labels():
     earlier_name = 'own/1/{"names":[]}/0'
     assert str(Variant(name="own", augmentation=SwapFlow(names=[]), number=0)) != earlier_name

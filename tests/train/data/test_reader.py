@@ -1,4 +1,4 @@
-"""What the reader hands out, against reading each clip by hand."""
+"""The data loader's batches are compared with clips that are read directly."""
 
 import multiprocessing
 import os
@@ -41,6 +41,7 @@ ALL = ("train", "validation")
 
 
 def samples(root, stream, *, stage=None, config=HERE, first=0, last=3, micro=1, rank=0, world=1):
+    """Builds the dataset of one rank's micro-batches for the steps from `first` up to `last`."""
     return reader.Samples(
         stream,
         str(root),
@@ -55,13 +56,17 @@ def samples(root, stream, *, stage=None, config=HERE, first=0, last=3, micro=1, 
 
 
 def everything(loaded):
-    """(position, id, all tensors) of every sample."""
-    found = {}
-    for one in loaded:
-        for row, position in enumerate(one.positions):
-            tensors = [v for f in fields(one.batch) if isinstance(v := getattr(one.batch, f.name), torch.Tensor)]
-            found[position] = (one.batch.ids[row], [tensor[row] for tensor in tensors])
-    return found
+    """Returns the clip ID and all tensors of every sample in the batches, by its position in the stream."""
+    by_position = {}
+    for micro_batch in loaded:
+        for row, position in enumerate(micro_batch.positions):
+            tensors = [
+                v
+                for f in fields(micro_batch.batch)
+                if isinstance(v := getattr(micro_batch.batch, f.name), torch.Tensor)
+            ]
+            by_position[position] = (micro_batch.batch.ids[row], [tensor[row] for tensor in tensors])
+    return by_position
 
 
 def assert_same(left, right):
@@ -71,15 +76,17 @@ def assert_same(left, right):
         assert all(torch.equal(a, b) for a, b in zip(tensors, right[position][1], strict=True))
 
 
-def test_a_sample_is_its_clip_cut_to_size(root):
+def test_loaded_samples_equal_those_built_directly_from_their_clips(root):
     stream = Stream(root, batch=6, sizes=[SIZE], splits=ALL)
     rows = {row["clip_id"]: row for row in pq.read_table(root / "selection.parquet").to_pylist()}
+
     (loaded,) = reader.batches(samples(root, stream, last=1, micro=6))
+
     assert sorted(loaded.batch.ids) == sorted(rows)
     for row, name in enumerate(loaded.batch.ids):
-        truth = from_clip(shards.read_clip(root, rows[name], Joint().parts), 17, 48, 64)
-        assert torch.equal(loaded.batch.points[row], truth.points)
-        assert torch.equal(loaded.batch.rgb[row], truth.rgb)
+        expected = from_clip(shards.read_clip(root, rows[name], Joint().parts), 17, 48, 64)
+        assert torch.equal(loaded.batch.points[row], expected.points)
+        assert torch.equal(loaded.batch.rgb[row], expected.rgb)
         assert loaded.batch.captions[row] == prompt(rows[name]["caption"], rows[name]["fps"])
 
 
@@ -91,23 +98,24 @@ class WithThings(Decoding):
     instances: Instances = Instances()
 
 
-def test_a_loss_that_asks_for_instances_gets_them(root):
-    """As they are stored, and nobody else reads them."""
+def test_instance_ids_are_loaded_only_if_a_loss_asks_for_them(root):
     stream = Stream(root, batch=1, sizes=[SIZE], splits=ALL)
     rows = {row["clip_id"]: row for row in pq.read_table(root / "selection.parquet").to_pylist()}
-    asking, other = (
+
+    with_loss, without_loss = (
         samples(root, stream, stage=Decoder(decoding=decoding))[0].batch for decoding in (WithThings(), Decoding())
     )
-    truth = shards.read_clip(root, rows[asking.ids[0]]).motion.instances[::4]
+
+    truth = shards.read_clip(root, rows[with_loss.ids[0]]).motion.instances[::4]
     assert truth.any()
-    assert sorted(asking.instances.unique().tolist()) == sorted(set(truth.ravel().tolist()))
-    assert asking.has_instances
-    assert not other.has_instances
-    assert not other.instances.any()
-    assert torch.equal(asking.points, other.points)
+    assert sorted(with_loss.instances.unique().tolist()) == sorted(set(truth.ravel().tolist()))
+    assert with_loss.has_instances
+    assert not without_loss.has_instances
+    assert not without_loss.instances.any()
+    assert torch.equal(with_loss.points, without_loss.points)
 
 
-def test_a_caption_that_was_corrected_since_the_tar_was_written_counts(root):
+def test_corrected_caption_in_the_selection_overrides_the_one_in_the_shard(root):
     table = pq.read_table(root / "selection.parquet")
     corrected = pa.array(["corrected"] * len(table))
     table = table.set_column(table.column_names.index("caption"), "caption", corrected)
@@ -124,52 +132,57 @@ def test_a_selection_knows_whether_any_clip_has_a_caption(root):
         assert not Selection(table.set_column(column, "caption", captions)).has("caption")
 
 
-def test_a_prompt_tells_a_rate_that_is_not_the_base_models():
+def test_prompt_names_the_frame_rate_unless_it_is_the_default():
     assert prompt("a room", 8.0) == "a room"
     assert prompt("a room", 23.976) == "a room (24 frames a second)"
     assert prompt("", 15.0) == "(15 frames a second)"
 
 
 @pytest.mark.parametrize(("world", "micro"), [(2, 1), (4, 1), (2, 2), (1, 2)])
-def test_the_global_batch_does_not_depend_on_ranks(root, world, micro):
-    """Every rank its own samples; together the ones that a single rank would have had, bit for bit."""
+def test_global_batch_does_not_depend_on_world_size_or_micro_batch_size(root, world, micro):
     stream = Stream(root, seed=5, batch=4, sizes=[SHORT], splits=ALL)
-    alone = everything(reader.batches(samples(root, stream)))
+
+    single_rank = everything(reader.batches(samples(root, stream)))
     ranks = [everything(reader.batches(samples(root, stream, micro=micro, rank=r, world=world))) for r in range(world)]
-    assert sum(len(mine) for mine in ranks) == len(alone) == 12
-    assert_same({position: sample for mine in ranks for position, sample in mine.items()}, alone)
+
+    assert sum(len(rank_samples) for rank_samples in ranks) == len(single_rank) == 12
+    assert_same({position: sample for rank_samples in ranks for position, sample in rank_samples.items()}, single_rank)
 
 
 @pytest.mark.slow
-def test_workers_change_nothing_and_no_epoch_is_short(root):
-    """Three epochs of six clips through two processes, started in the middle."""
+def test_worker_processes_yield_the_same_samples_as_in_process_loading(root):
+    """Loading starts within the first of three epochs, and no sample may be lost at an epoch's end."""
     stream = Stream(root, seed=5, batch=2, sizes=[SHORT], splits=ALL)
-    here = everything(reader.batches(samples(root, stream, first=1, last=9)))
+    in_process = everything(reader.batches(samples(root, stream, first=1, last=9)))
+
     config = Reading(workers=2, threads=2, prefetch=2, ahead=2)
-    there = everything(reader.batches(samples(root, stream, first=1, last=9, config=config)))
-    assert list(there) == list(range(2, 18))
-    assert_same(there, here)
+    from_workers = everything(reader.batches(samples(root, stream, first=1, last=9, config=config)))
+
+    assert list(from_workers) == list(range(2, 18))
+    assert_same(from_workers, in_process)
 
 
-def test_only_what_the_stage_needs_is_read(root, monkeypatch):
+def test_fetcher_reads_only_the_byte_ranges_of_the_requested_labels(root, monkeypatch):
     ranges = []
-    plain = files.read_up_to
-    monkeypatch.setattr(files, "read_up_to", lambda *a: ranges.append(a[1:]) or plain(*a))
+    read_up_to = files.read_up_to
+    monkeypatch.setattr(files, "read_up_to", lambda *a: ranges.append(a[1:]) or read_up_to(*a))
     stream = Stream(root, batch=1, sizes=[SIZE], splits=ALL)
     row = stream.row(stream[0])
     size_of = {part["name"]: part["size"] for part in row["parts"]}
-    asked = {}
+
+    bytes_by_member_count = {}
     for parts in (Generator().parts, Joint().parts, {"cameras"}):
         ranges.clear()
         members = reader.Fetcher(str(root), HERE, frozenset(parts))(stream[0], row).members
-        asked[len(members)] = sum(length for _, length in ranges)
-    assert min(asked) == 2  # cameras and json
-    assert asked[2] <= size_of["cameras.npz"] + size_of["json"] + 2 * 1024 < sum(size_of.values()) / 5
+        bytes_by_member_count[len(members)] = sum(length for _, length in ranges)
+
+    assert min(bytes_by_member_count) == 2  # cameras and json
+    assert bytes_by_member_count[2] <= size_of["cameras.npz"] + size_of["json"] + 2 * 1024 < sum(size_of.values()) / 5
 
 
 @pytest.fixture
 def damaged(root, tmp_path):
-    """The run, with a byte of one clip's depth changed; and that clip's id."""
+    """Returns a copy of the dataset in which one byte of a clip's depth is flipped, and that clip's ID."""
     copy = tmp_path / "damaged"
     shutil.copytree(root, copy)
     row = pq.read_table(copy / "selection.parquet").to_pylist()[1]
@@ -182,121 +195,144 @@ def damaged(root, tmp_path):
     return copy, row["clip_id"]
 
 
-def test_a_corrupt_sample_keeps_its_place(root, damaged):
+def test_corrupt_sample_gets_zero_weight_and_leaves_the_other_samples_unchanged(root, damaged):
     folder, clip_id = damaged
     stream = Stream(folder, seed=5, batch=3, sizes=[SHORT], splits=ALL)
-    whole = everything(reader.batches(samples(root, stream, last=4)))
+    undamaged = everything(reader.batches(samples(root, stream, last=4)))
+
     loaded = list(reader.batches(samples(folder, stream, last=4)))
-    failures = [failure for one in loaded for failure in one.failures]
+
+    failures = [failure for micro_batch in loaded for failure in micro_batch.failures]
     assert [failure.clip_id for failure in failures] == [clip_id, clip_id]  # twelve draws are two epochs of six
     assert all(folder.name in f.reason or "depth" in f.reason for f in failures)
     assert all("corrupt" in failure.reason for failure in failures)
-    bad = {failure.position for failure in failures}
-    weights = {one.positions[0]: float(one.batch.weight[0]) for one in loaded}
-    assert weights == {position: float(position not in bad) for position in range(12)}
-    good = {position: sample for position, sample in everything(loaded).items() if position not in bad}
-    assert_same(good, {position: whole[position] for position in good})
+
+    bad_positions = {failure.position for failure in failures}
+    weights = {micro_batch.positions[0]: float(micro_batch.batch.weight[0]) for micro_batch in loaded}
+    assert weights == {position: float(position not in bad_positions) for position in range(12)}
+
+    good_samples = {
+        position: sample for position, sample in everything(loaded).items() if position not in bad_positions
+    }
+    assert_same(good_samples, {position: undamaged[position] for position in good_samples})
 
 
-def test_a_missing_shard_is_recorded_too(root, tmp_path):
+def test_samples_of_a_missing_shard_are_reported_and_get_zero_weight(root, tmp_path):
     copy = tmp_path / "torn"
     shutil.copytree(root, copy)
     (copy / "shards" / "a-000000.tar").unlink()
     stream = Stream(copy, batch=6, sizes=[SHORT], splits=ALL)
+
     (loaded,) = reader.batches(samples(copy, stream, last=1, micro=6))
+
     assert len(loaded.failures) == 3
     assert float(loaded.batch.weight.sum()) == 3
 
 
-def test_a_fault_of_the_program_is_not_taken_for_bad_data(root, monkeypatch):
+def test_loader_raises_programming_errors_instead_of_treating_them_as_bad_data(root, monkeypatch):
     monkeypatch.setattr(reader, "from_clip", lambda *_, **__: {}["no such thing"])
     with pytest.raises(KeyError, match="no such thing"):
         next(reader.batches(samples(root, Stream(root, batch=1, sizes=[SHORT], splits=ALL))))
 
 
 @pytest.mark.slow
-def test_a_longer_clip_is_entered_at_its_samples_own_dice(root):
-    """17 frames give three windows of 9; all of them are drawn, and the same at every look."""
+def test_long_clips_are_sampled_at_every_valid_start_frame(root):
+    """A sample of 9 frames can start at frame 0, 4 or 8 of a clip of 17."""
     stream = Stream(root, seed=1, batch=1, sizes=[SHORT], splits=ALL)
     rows = {row["clip_id"]: row for row in pq.read_table(root / "selection.parquet").to_pylist()}
+
     starts = []
     for position, (name, tensors) in everything(reader.batches(samples(root, stream, last=18))).items():
         clip = shards.read_clip(root, rows[name], Joint().parts)
-        matching = [s for s in (0, 4, 8) if torch.equal(from_clip(clip, 9, 32, 48, start=s).rgb, tensors[0])]
+        matching = [
+            start for start in (0, 4, 8) if torch.equal(from_clip(clip, 9, 32, 48, start=start).rgb, tensors[0])
+        ]
         assert len(matching) == 1, position
         starts.extend(matching)
+
     assert set(starts) == {0, 4, 8}
 
 
-def test_what_is_kept_is_the_same_and_read_once(root, monkeypatch):
-    stream = Stream(root, batch=2, sizes=[SIZE], splits=ALL)  # clips as long as the size: no dice
-    plain = everything(reader.batches(samples(root, stream, last=9)))
+def test_keeping_samples_in_memory_reads_each_clip_once_and_changes_no_batch(root, monkeypatch):
+    stream = Stream(root, batch=2, sizes=[SIZE], splits=ALL)  # clips as long as the size, so all start at frame 0
+    expected = everything(reader.batches(samples(root, stream, last=9)))
     reads: list[str] = []
     read = reader.Fetcher.__call__
     monkeypatch.setattr(
         reader.Fetcher, "__call__", lambda self, draw, row: reads.append(row["clip_id"]) or read(self, draw, row)
     )
     keeping = HERE.model_copy(update={"keep": True})
-    assert_same(everything(reader.batches(samples(root, stream, config=keeping, last=9))), plain)
+
+    assert_same(everything(reader.batches(samples(root, stream, config=keeping, last=9))), expected)
     assert len(reads) == len(set(reads)) == stream.num_clips
+
+
+def test_keeping_samples_on_the_device_is_rejected_with_worker_processes():
     with pytest.raises(ValueError, match="set workers=0"):
         Reading(keep=True, workers=1)
 
 
 @pytest.mark.parametrize(("memory_gb", "fits"), [(1.0, True), (1e-6, False)])
-def test_cached_windows_are_the_same_and_decoded_once_if_they_fit(root, monkeypatch, memory_gb, fits):
+def test_memory_cache_changes_no_batch_and_decodes_each_clip_once_if_all_fit(root, monkeypatch, memory_gb, fits):
     stream = Stream(root, batch=2, sizes=[SHORT], splits=ALL)
-    plain = everything(reader.batches(samples(root, stream, last=9)))
+    expected = everything(reader.batches(samples(root, stream, last=9)))
     decoded: list[str] = []
     decode = shards.decode
     monkeypatch.setattr(shards, "decode", lambda name, *rest: decoded.append(name) or decode(name, *rest))
     cached = samples(root, stream, config=HERE.changed(memory_gb=memory_gb), last=9)
-    assert_same(everything(reader.batches(cached)), plain)
+
+    assert_same(everything(reader.batches(cached)), expected)
     assert len(decoded) == (stream.num_clips if fits else 18)
 
 
-def test_the_cache_spares_the_shards(root, tmp_path):
+def test_disk_cache_repairs_truncated_entries_and_works_after_the_shards_are_deleted(root, tmp_path):
     copy = tmp_path / "copy"
     shutil.copytree(root, copy)
     stream = Stream(copy, batch=6, sizes=[SHORT], splits=ALL)
     config = HERE.model_copy(update={"cache": str(tmp_path / "cache")})
     first = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+
     for path in sorted((tmp_path / "cache").iterdir())[:1]:
         path.write_bytes(path.read_bytes()[:-2000])  # a torn file is read again from its shard
-    again = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+    after_truncation = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+
     for tar in (copy / "shards").glob("*.tar"):
         tar.unlink()
-    without = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
-    assert_same(first, again)
-    assert_same(first, without)
+    without_shards = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+
+    assert_same(first, after_truncation)
+    assert_same(first, without_shards)
 
 
-def test_the_cache_keeps_to_its_size(tmp_path):
+def test_disk_cache_evicts_least_recently_used_files_to_stay_within_its_limit(tmp_path):
     cache = ShardCache(tmp_path, 100_000)
+
     for number in range(30):
         cache.put(f"{number:02d}.clip", "x", {"json": bytes(7000)})
         cache.get("00.clip")
-    left = sorted(path.name for path in tmp_path.iterdir())
+
+    remaining = sorted(path.name for path in tmp_path.iterdir())
     assert 70_000 < sum(path.stat().st_size for path in tmp_path.iterdir()) <= 100_000
-    assert "00.clip" in left  # used last, though written first
-    assert "29.clip" in left
+    assert "00.clip" in remaining  # used last, though written first
+    assert "29.clip" in remaining
 
 
-def test_bytes_are_fetched_ahead_by_threads(root, monkeypatch):
-    """While item 0 is made, items 1 to `ahead` are already asked for, each once, and not by this thread."""
-    asked = []
-    plain = reader.shards.read_members
+def test_loading_a_batch_prefetches_the_next_ones_once_each_in_background_threads(root, monkeypatch):
+    reads = []
+    read_members = reader.shards.read_members
 
     def spy(root, row, parts):
-        asked.append((row["clip_id"], threading.current_thread() is threading.main_thread()))
-        return plain(root, row, parts)
+        reads.append((row["clip_id"], threading.current_thread() is threading.main_thread()))
+        return read_members(root, row, parts)
 
     monkeypatch.setattr(reader.shards, "read_members", spy)
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     dataset = samples(root, stream, last=6, config=Reading(workers=0, threads=3, ahead=3))
+
     dataset[0]
     dataset._pool.shutdown(wait=True)
-    assert sorted(asked) == sorted((stream[position].clip_id, False) for position in range(4))
+
+    assert sorted(reads) == sorted((stream[position].clip_id, False) for position in range(4))
 
 
 class Dying(reader.Samples):
@@ -305,7 +341,7 @@ class Dying(reader.Samples):
 
 
 class Unsendable(reader.Samples):
-    """A worker that makes a batch, and cannot send it: as where shared memory is full."""
+    """A dataset whose items a worker cannot send to the trainer, as if shared memory were full."""
 
     def __getitem__(self, item):
         return threading.Lock()
@@ -322,13 +358,14 @@ def forked_workers(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root, forked_workers):
+def test_loader_raises_instead_of_hanging_if_a_worker_cannot_send_its_batch(root, forked_workers):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
-    lost = Unsendable(
+    dataset = Unsendable(
         stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=3, micro_batch=1
     )
+
     with pytest.raises(InputError, match=r"a decoding worker could not send a batch .*cannot pickle '_thread.lock'"):
-        next(reader.batches(lost))
+        next(reader.batches(dataset))
 
 
 class HungUp(reader.Samples):
@@ -345,12 +382,12 @@ def one_batch(kind, root):
 
 
 @pytest.mark.slow
-def test_a_worker_outlives_its_terminal(root, forked_workers):
+def test_loader_worker_survives_sighup(root, forked_workers):
     assert [loaded.failures for loaded in reader.batches(one_batch(HungUp, root))] == [()]
 
 
 @pytest.mark.slow
-def test_workers_send_batches_whatever_the_length_of_tmpdir(root, tmp_path, monkeypatch):
+def test_loader_workers_send_batches_even_if_tmpdir_is_too_long_for_a_socket(root, tmp_path, monkeypatch):
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
     monkeypatch.setenv("TMPDIR", str(folder))
@@ -359,27 +396,29 @@ def test_workers_send_batches_whatever_the_length_of_tmpdir(root, tmp_path, monk
 
 
 @pytest.mark.slow
-def test_a_worker_that_dies_while_it_starts_is_a_sentence(root, tmp_path, monkeypatch):
+def test_loader_suggests_a_main_guard_if_a_worker_dies_at_startup(root, tmp_path, monkeypatch):
     script = tmp_path / "script.py"
     script.write_text("raise SystemExit(3)")
     monkeypatch.setitem(sys.modules, "__main__", SimpleNamespace(__spec__=None, __file__=str(script)))
-    large = one_batch(reader.Samples, root)
-    large.ballast = bytes(2 << 20)  # more than a pipe holds
+    dataset = one_batch(reader.Samples, root)
+    dataset.ballast = bytes(2 << 20)  # more than a pipe holds
+
     with pytest.raises(InputError, match=r"a decoding worker died.* while it started: .*__main__"):
-        next(reader.batches(large))
+        next(reader.batches(dataset))
 
 
 @pytest.mark.slow
-def test_a_worker_that_dies_is_a_sentence(root, forked_workers):
+def test_loader_raises_a_clear_error_if_a_worker_dies(root, forked_workers):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     config = Reading(workers=1, threads=1)
     dying = Dying(stream, str(root), [Joint()], config, first_step=0, last_step=3, micro_batch=1)
+
     with pytest.raises(InputError, match="a decoding worker died"):
         next(reader.batches(dying))
 
 
 @pytest.mark.parametrize("min_confidence", [0.0, 0.5])
-def test_the_confidence_of_depth_reaches_the_batch_as_a_weight(tmp_path, min_confidence):
+def test_low_depth_confidence_lowers_the_loss_weight_and_zeroes_it_below_the_threshold(tmp_path, min_confidence):
     clip = scene.tiny("orbit")
     confidence = np.ones_like(clip.depth.z)
     confidence[:, :10] = 0.25
@@ -388,6 +427,8 @@ def test_the_confidence_of_depth_reaches_the_batch_as_a_weight(tmp_path, min_con
     (row,) = shards.read_index(tmp_path).to_pylist()
     schema = SELECTION.with_metadata(PixelFilter(min_confidence=min_confidence).metadata())
     stream = Stream(pa.Table.from_pylist([row | {"keep": True, "weight": 1.0, "split": "train"}], schema=schema))
+
     batch = reader.read(stream, str(tmp_path), Joint().parts, Reading(), [0]).batch
+
     assert (batch.depth_weight[0, :, 10:] == 1).all()
     assert (batch.depth_weight[0, :, :10] == (0 if min_confidence else 0.5)).all()

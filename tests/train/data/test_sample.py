@@ -1,4 +1,4 @@
-"""A sample holds what its clip holds, at another size and in units of the scene. Projections are written out in numpy here."""
+"""A sample holds its clip's labels, resized and scale-normalized. The reference projections are written in NumPy."""
 
 from dataclasses import replace
 
@@ -27,42 +27,47 @@ def _without(clip: AnnotatedClip, *slots: str) -> AnnotatedClip:
     return replace(clip, **dict.fromkeys(slots))
 
 
-def test_at_its_own_size_nothing_is_resampled():
+def test_sample_at_native_resolution_keeps_the_clips_frames_and_labels():
     clip = scene.tiny("orbit")
-    found = targets.from_clip(clip, 9, 48, 64)
-    assert np.array_equal(found.rgb, clip.rgb)
-    assert np.array_equal(found.depth, clip.depth.z)
-    assert np.allclose(found.key_depth * found.scale, clip.depth.z[::4], rtol=1e-6)
-    assert np.array_equal(found.flow, clip.flow.forward)
-    assert np.allclose(found.intrinsics, clip.cameras.intrinsics[::4])
-    assert np.allclose(found.scene_flow[:-1] * found.scale, clip.motion.key_scene_flow, atol=1e-5)
-    assert not found.scene_flow_valid[-1].any()
+
+    result = targets.from_clip(clip, 9, 48, 64)
+
+    assert np.array_equal(result.rgb, clip.rgb)
+    assert np.array_equal(result.depth, clip.depth.z)
+    assert np.allclose(result.key_depth * result.scale, clip.depth.z[::4], rtol=1e-6)
+    assert np.array_equal(result.flow, clip.flow.forward)
+    assert np.allclose(result.intrinsics, clip.cameras.intrinsics[::4])
+    assert np.allclose(result.scene_flow[:-1] * result.scale, clip.motion.key_scene_flow, atol=1e-5)
+    assert not result.scene_flow_valid[-1].any()
 
 
-def test_the_mean_point_is_one_unit_away():
-    found = targets.from_clip(scene.tiny("handheld"), 9, 48, 64)
-    assert found.points[found.key_valid].norm(dim=-1).mean() == pytest.approx(1, abs=1e-4)
+def test_sample_points_have_a_mean_distance_of_one():
+    result = targets.from_clip(scene.tiny("handheld"), 9, 48, 64)
+    assert result.points[result.key_valid].norm(dim=-1).mean() == pytest.approx(1, abs=1e-4)
 
 
 @pytest.mark.parametrize(("height", "width", "start"), [(48, 64, 0), (32, 64, 0), (48, 48, 4), (80, 96, 0)])
-def test_points_cameras_flow_and_scene_flow_agree_at_any_size(height, width, start):
-    found = targets.from_clip(scene.tiny("many_moving", frames=17), 9, height, width, start=start)
-    lens = found.intrinsics.numpy()
-    pose = found.world_from_cam.double().numpy()
+def test_points_cameras_flow_and_scene_flow_stay_consistent_after_resizing_and_cropping(height, width, start):
+    result = targets.from_clip(scene.tiny("many_moving", frames=17), 9, height, width, start=start)
+    intrinsics = result.intrinsics.numpy()
+    pose = result.world_from_cam.double().numpy()
+
     assert np.allclose(pose[0], np.eye(4))
     for k in range(2):
-        here = _project(found.points[k].numpy(), pose[k], lens[k])
-        assert np.abs(here - _centers(height, width)).max() < 0.01
-        moved = (found.points[k] + found.scene_flow[k]).numpy()
-        error = np.abs(_project(moved, pose[k + 1], lens[k + 1]) - here - found.key_flow[k].numpy())
+        projected = _project(result.points[k].numpy(), pose[k], intrinsics[k])
+        assert np.abs(projected - _centers(height, width)).max() < 0.01
+
+        moved = (result.points[k] + result.scene_flow[k]).numpy()
+        error = np.abs(_project(moved, pose[k + 1], intrinsics[k + 1]) - projected - result.key_flow[k].numpy())
         limit = 0.01 if (height, width) == (48, 64) else 0.6  # a nearest pixel is up to half a pixel aside
         assert np.quantile(error, 0.9) < limit
 
 
-def test_a_resized_image_shows_the_same():
+def test_cropping_and_upscaling_preserve_the_image_content():
     clip = scene.tiny("static")
     small = targets.from_clip(clip, 9, 32, 64).rgb
     assert torch.equal(small, torch.tensor(clip.rgb)[:, 8:40])
+
     large = targets.from_clip(clip, 9, 96, 128).rgb.float()
     back = large.unflatten(1, (48, 2)).unflatten(3, (64, 2)).mean((2, 4))
     assert (back - torch.tensor(clip.rgb)).abs().mean() < 6
@@ -83,47 +88,51 @@ def test_illegal_sizes_are_refused_with_the_nearest_legal_one(size, nearest):
         sample.check_size(*size)
 
 
-def test_a_window_beyond_the_clip_is_refused():
+def test_frame_range_beyond_the_end_of_the_clip_is_rejected():
     with pytest.raises(InputError, match="9 frames from frame 4"):
         targets.from_clip(scene.tiny("static"), 9, 48, 64, start=4)
 
 
-def test_what_is_missing_is_flagged_and_finite():
+def test_samples_flag_their_missing_labels_and_contain_only_finite_values():
     clip = scene.tiny("orbit")
-    bare = targets.from_clip(_without(clip, "depth", "cameras", "flow", "key_flow", "motion"), 9, 48, 64)
+    unlabeled = targets.from_clip(_without(clip, "depth", "cameras", "flow", "key_flow", "motion"), 9, 48, 64)
     flags = ("has_depth", "has_cameras", "has_flow", "has_key_flow", "has_motion")
-    assert not any(getattr(bare, flag) for flag in flags)
-    full = targets.from_clip(clip, 9, 48, 64)
-    assert all(getattr(full, flag) for flag in flags)
-    batch = sample.collate([bare, full, targets.placeholder(9, 48, 64, id="torn")])
+    assert not any(getattr(unlabeled, flag) for flag in flags)
+
+    labeled = targets.from_clip(clip, 9, 48, 64)
+    assert all(getattr(labeled, flag) for flag in flags)
+
+    batch = sample.collate([unlabeled, labeled, targets.placeholder(9, 48, 64, id="torn")])
     assert batch.weight.tolist() == [1, 1, 0]
     values = [value for value in vars(batch).values() if isinstance(value, torch.Tensor)]
     assert all(torch.isfinite(value).all() for value in values)
     assert batch.key_valid.flatten(1).any(1).tolist() == [False, True, False]
 
 
-def test_a_camera_that_only_turns_has_no_depth_and_unit_scale():
+def test_rotation_only_clip_without_valid_depth_keeps_its_cameras_and_gets_unit_scale():
     clip = scene.tiny("pure_rotation")
-    nowhere = np.zeros_like(clip.depth.z)
-    clip = replace(
-        clip, depth=Depth(z=nowhere, valid=nowhere > 0, metric=False, source="x"), motion=None, key_flow=None
-    )
-    found = targets.from_clip(clip, 9, 48, 64)
-    assert found.scale == 1
-    assert not found.has_depth
-    assert found.has_cameras
+    zeros = np.zeros_like(clip.depth.z)
+    clip = replace(clip, depth=Depth(z=zeros, valid=zeros > 0, metric=False, source="x"), motion=None, key_flow=None)
+
+    result = targets.from_clip(clip, 9, 48, 64)
+
+    assert result.scale == 1
+    assert not result.has_depth
+    assert result.has_cameras
 
 
-def test_the_sky_is_no_depth():
+def test_depth_targets_are_invalid_on_sky_pixels():
     clip = scene.tiny("static")
     sky = np.zeros(clip.shape, bool)
     sky[:, :10] = True
-    found = targets.from_clip(replace(clip, motion=replace(clip.motion, sky=sky)), 9, 48, 64)
-    assert not found.depth_valid[:, :10].any()
-    assert not found.key_valid[:, :10].any()
-    assert found.depth_valid[:, 10:].all()
+
+    result = targets.from_clip(replace(clip, motion=replace(clip.motion, sky=sky)), 9, 48, 64)
+
+    assert not result.depth_valid[:, :10].any()
+    assert not result.key_valid[:, :10].any()
+    assert result.depth_valid[:, 10:].all()
 
 
-def test_a_batch_has_one_size():
+def test_collate_rejects_samples_of_different_sizes():
     with pytest.raises(InputError, match="expected one size"):
         sample.collate([targets.placeholder(9, 48, 64, id="a"), targets.placeholder(9, 64, 64, id="b")])

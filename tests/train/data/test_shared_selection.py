@@ -15,7 +15,7 @@ from worldreel.train.run.preflight import checks
 
 @pytest.fixture
 def dataset(small, tmp_path, monkeypatch):
-    """A dataset whose six rows count as many."""
+    """Returns a dataset of six clips, with the thresholds lowered so that its selection counts as large."""
     monkeypatch.setattr(clips, "MIN_SHARED_ROWS", 0)
     monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", 0)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -26,7 +26,7 @@ def rows_of(selection):
     return [selection.row(number) for number in range(selection.num_rows)]
 
 
-def test_a_second_rank_reads_no_row_from_the_parquet_file(dataset, monkeypatch):
+def test_second_rank_reads_the_shared_clip_table_instead_of_the_parquet_file(dataset, monkeypatch):
     expected = rows_of(clips.Selection(dataset))
     clips.Selection(dataset, is_shared=True)
     for method in "read", "iter_batches", "read_row_group":
@@ -35,7 +35,7 @@ def test_a_second_rank_reads_no_row_from_the_parquet_file(dataset, monkeypatch):
     assert rows_of(clips.Selection(dataset, is_shared=True)) == expected
 
 
-def test_a_copy_that_a_killed_run_left_is_not_used_for_a_changed_selection(dataset):
+def test_stale_shared_copy_is_not_used_after_the_selection_has_changed(dataset):
     path = dataset / "selection.parquet"
     table = pq.read_table(path)
     for caption in "a cat", "a dog":  # both files have the same size
@@ -44,7 +44,7 @@ def test_a_copy_that_a_killed_run_left_is_not_used_for_a_changed_selection(datas
         assert clips.Selection(dataset, is_shared=True).row(0)["caption"] == caption
 
 
-def test_a_machine_does_not_delete_the_copy_of_another_in_a_shared_temporary_folder(dataset, tmp_path, monkeypatch):
+def test_cleanup_keeps_another_machines_copy_of_the_clip_table_in_a_common_tmpdir(dataset, tmp_path, monkeypatch):
     clips.Selection(dataset, is_shared=True)
     (first_copy,) = tmp_path.glob("worldreel-tables-*/*.arrow")
     monkeypatch.setattr(socket, "gethostname", lambda: "another-machine")
@@ -68,7 +68,7 @@ def test_an_unusable_temporary_folder_only_warns(dataset, tmp_path, monkeypatch,
 
 
 @pytest.mark.slow
-def test_a_worker_loads_samples_without_the_parquet_file(dataset):
+def test_loader_worker_uses_the_shared_clip_table_after_the_parquet_file_is_deleted(dataset):
     stream = checks.open_stream(ranks.BASE, checks.open_selection(ranks.BASE, [str(dataset)]))
     (dataset / "selection.parquet").unlink()
     reading = ranks.BASE.reading.changed(workers=1)

@@ -1,4 +1,4 @@
-"""From scores to losses: what each stage draws, how losses are averaged, and what the user is told of it."""
+"""Checks which clips each training stage samples, how losses are averaged, and how that is reported."""
 
 import re
 from dataclasses import replace
@@ -35,6 +35,7 @@ SCORES = {"good": {}, "dancer": {"unseen_share": 0.9}, "flat": {"is_planar": 1.0
 
 
 def curated(out: Path, clips: list, *options: str) -> str:
+    """Writes the clips as a dataset, runs `curate` on it with these options, and returns its folder."""
     items = [
         (clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, dataset="a", work_key="a"))
         for clip in clips
@@ -46,7 +47,10 @@ def curated(out: Path, clips: list, *options: str) -> str:
 
 @pytest.fixture(scope="module")
 def out(tmp_path_factory) -> str:
-    """Four clips with the same moving pixels. Two are kept, one of them without motion in depth; two lack depth and cameras."""
+    """Builds a dataset of four clips with the same moving pixels, but with different usable labels.
+
+    `curate` keeps two, one of them without scene flow along the viewing ray. The other two lack depth and cameras.
+    """
     clip = scene.tiny("many_moving")
     clip = clip.with_(motion=replace(clip.motion, key_scene_flow_valid=np.ones_like(clip.motion.key_scene_flow_valid)))
     clips = [
@@ -60,84 +64,89 @@ def out(tmp_path_factory) -> str:
     ("stage", "geometry_latent", "sampled"),
     [(Generator(), True, set(SCORES)), (Decoder(), True, {"good", "dancer"}), (Decoder(), False, set(SCORES))],
 )
-def test_a_stage_samples_the_clips_that_have_its_labels(out, stage, geometry_latent, sampled):
+def test_training_stage_samples_only_clips_with_the_labels_it_needs(out, stage, geometry_latent, sampled):
     stream = Stream(out, partial_clips=True).with_labels(stage.needs(ModelConfig(geometry_latent=geometry_latent)))
     assert {stream[position].clip_id for position in range(10)} == sampled
 
 
-def test_windows_seek_the_geometry_even_if_no_frame_has_all_labels(tmp_path):
+def test_sampling_prefers_frame_ranges_with_usable_depth_and_flow_even_without_scene_flow(tmp_path):
     scores = {"score_unseen_share": 0.9, "score_rigid_flow_px": 99.0, "score_rigid_flow_px@1": 99.0}
     row = curation.row("clip", annotators=dict.fromkeys(("flow", "cameras", "depth", "motion"), "x"), **scores)
     out = curation.write(tmp_path, [row])
     select.curate(out, curation.curate_recipe(curation.ALL, OPTIONS))
+
     stream = Stream(out, sizes=[SIZE.changed(frames=49), SIZE.changed(frames=25)], partial_clips=True)
-    draws = [stream[position] for position in range(30)]
-    assert {draw.start for draw in draws} == {16, 20, 24}
-    assert {draw.unusable_labels for draw in draws} == {frozenset({"scene_flow"})}
+    samples = [stream[position] for position in range(30)]
+
+    assert {sample.start for sample in samples} == {16, 20, 24}
+    assert {sample.unusable_labels for sample in samples} == {frozenset({"scene_flow"})}
 
 
 @pytest.mark.parametrize("micro_batch", [1, 5])
 @torch.no_grad()
-def test_a_loss_is_the_mean_over_the_samples_of_the_step_that_have_it(out, micro_batch):
+def test_accumulated_loss_is_the_mean_over_only_the_samples_that_have_its_labels(out, micro_batch):
     stream = Stream(out, batch=5, sizes=[SIZE.changed(height=16, width=32)], partial_clips=True)
     samples = reader.Samples(
         stream, out, [Decoder()], Reading(workers=0), first_step=0, last_step=1, micro_batch=micro_batch
     )
     models = examples.built()
+
     total = 0.0
-    alone = []
+    labeled_losses = []
     for loaded in map(samples.__getitem__, range(len(samples))):
         batch = loaded.batch
-        total += stages.loss(Decoder(), models, batch, Noise(seed=0, positions=loaded.positions), torch.tensor(5.0))[
-            "mask"
-        ].item()
-        each = supervised.mask(models.dpt(stages.clean(models, batch)), batch).tolist()
-        alone += [loss for loss, name in zip(each, batch.ids) if name in ("good", "dancer")]
-    assert len(alone) == 3
-    assert total == pytest.approx(np.mean(alone))
+        noise = Noise(seed=0, positions=loaded.positions)
+        total += stages.loss(Decoder(), models, batch, noise, torch.tensor(5.0))["mask"].item()
+        sample_losses = supervised.mask(models.dpt(stages.clean(models, batch)), batch).tolist()
+        labeled_losses += [loss for loss, name in zip(sample_losses, batch.ids) if name in ("good", "dancer")]
+
+    assert len(labeled_losses) == 3
+    assert total == pytest.approx(np.mean(labeled_losses))
 
 
-def table(said: str) -> dict[str, list[str]]:
-    cells = (re.split(r"\s{2,}", line.strip()) for line in said.splitlines())
+def table(output: str) -> dict[str, list[str]]:
+    cells = (re.split(r"\s{2,}", line.strip()) for line in output.splitlines())
     return {name: rest for name, *rest in cells}
 
 
 @pytest.mark.parametrize("command", ["curate", "train"])
-def test_the_user_is_told_what_reaches_each_loss(out, command, tmp_path):
+def test_verbose_output_lists_the_share_of_samples_and_moving_pixels_that_each_loss_uses(out, command, tmp_path):
     options = (
         [tmp_path / "run", "--dry-run", "--verbose", "--set=partial_clips=true"]
         if command == "train"
-        else ["--verbose", *(f"--set={one}" for one in OPTIONS)]
+        else ["--verbose", *(f"--set={option}" for option in OPTIONS)]
     )
-    said = worldreel(command, out, *options)
-    assert table(said)["diffusion_rgb"] == ["generator", "100%", "100%"]
-    assert table(said)["diffusion_geometry"] == [
+
+    output = worldreel(command, out, *options)
+
+    assert table(output)["diffusion_rgb"] == ["generator", "100%", "100%"]
+    assert table(output)["diffusion_geometry"] == [
         "generator",
         "66%",
         "50%",
         "their clips were rejected by the check degenerate (50%)",
     ]
-    assert table(said)["scene_flow"][:3] == ["decoder", "100%", "50%"]
-    assert table(said)["scene_flow along the ray"][2] == "25%"
-    assert "without a caption: 3 of 4" in said
+    assert table(output)["scene_flow"][:3] == ["decoder", "100%", "50%"]
+    assert table(output)["scene_flow along the ray"][2] == "25%"
+    assert "without a caption: 3 of 4" in output
 
 
 @pytest.mark.slow
-def test_curate_leaves_the_table_to_the_report(out):
-    said = worldreel("curate", out, "--set=report.previews=1")
-    assert "diffusion_rgb" not in said
+def test_curate_writes_the_loss_table_to_the_html_report_and_not_to_the_terminal(out):
+    output = worldreel("curate", out, "--set=report.previews=1")
+    assert "diffusion_rgb" not in output
     assert "diffusion_rgb" in Path(out, "report", "index.html").read_text()
 
 
 @pytest.mark.slow
-def test_the_user_is_told_what_a_pixel_filter_costs(tmp_path):
+def test_dry_run_names_the_pixel_filter_as_the_cause_of_unsupervised_pixels(tmp_path):
     out = curated(tmp_path / "out", [unreliable.make().clip], "pixels.min_confidence=0.9")
     assert table(worldreel("train", out, tmp_path / "run", "--dry-run", "--verbose"))["depth"][3].startswith(
         "the pixel filter"
     )
 
 
-def test_a_training_draws_its_first_samples(trained):
+def test_training_saves_an_image_of_the_targets_of_its_first_samples(trained):
     image = cv2.imread(str(trained / "run" / "targets.png"))
     columns = np.array_split(image, 8, axis=1)
     assert len({column.tobytes() for column in columns}) == 8
@@ -145,18 +154,20 @@ def test_a_training_draws_its_first_samples(trained):
 
 
 @pytest.mark.parametrize("open_clips", [ClipDataset, stream_clips])
-def test_the_api_offers_the_weights_of_the_trainer(open_clips, tmp_path):
-    made = unreliable.make()
-    out = curated(tmp_path, [made.clip], "pixels.min_confidence=0.3")
+def test_python_api_returns_the_same_per_pixel_loss_weights_as_the_trainer(open_clips, tmp_path):
+    example = unreliable.make()
+    out = curated(tmp_path, [example.clip], "pixels.min_confidence=0.3")
+
     item = next(iter(open_clips(out, labels=["depth", "motion"], weights=True)))
     batch = reader.read(Stream(out), out, LABELS, Reading(workers=0), [0]).batch
+
     assert torch.equal(item["depth_weight"][::4], batch.depth_weight[0])
     assert torch.equal(item["dynamic_weight"][::4], batch.dynamic_weight[0])
-    assert not item["across_weight"][made.unknown[:-1]].any()
-    np.testing.assert_allclose(item["depth"], made.clip.depth.z, rtol=1e-3)
+    assert not item["across_weight"][example.unknown[:-1]].any()
+    np.testing.assert_allclose(item["depth"], example.clip.depth.z, rtol=1e-3)
 
 
-def test_latents_of_other_targets_have_a_folder_of_their_own(monkeypatch):
+def test_latent_cache_identity_changes_with_the_version_of_the_targets(monkeypatch):
     today = latent_cache.identity(examples.built().vae, "", "")
     monkeypatch.setattr(targets, "VERSION", 1)
     assert latent_cache.identity(examples.built().vae, "", "") != today

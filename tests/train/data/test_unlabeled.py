@@ -1,4 +1,4 @@
-"""Tars that another tool wrote: here webdataset's own writer."""
+"""Training on plain tars of videos, which the library webdataset writes here."""
 
 import shutil
 
@@ -19,7 +19,7 @@ from worldreel.train.run.monitoring.log import read
 
 @pytest.fixture(scope="module")
 def tars(tmp_path_factory):
-    """Three videos with captions in two tars, one of them no video, and a sample that only has an image."""
+    """Writes two tars with three captioned videos and one image. Returns their folder and the videos' frames."""
     folder = tmp_path_factory.mktemp("foreign")
     rgb = scene.clip("orbit", frames=9, height=16, width=48, focal=40.0).rgb
     for number, names in enumerate((("one", "two"), ("three", "image"))):
@@ -30,7 +30,7 @@ def tars(tmp_path_factory):
     return folder, rgb
 
 
-def test_videos_and_captions_become_samples(tars):
+def test_plain_webdataset_videos_load_as_samples_with_captions_and_without_depth(tars):
     folder, rgb = tars
     table = unlabeled.selection(str(folder))
     assert sorted(zip(table["clip_id"].to_pylist(), table["num_frames"].to_pylist())) == [
@@ -38,31 +38,34 @@ def test_videos_and_captions_become_samples(tars):
         ("three", 9),
         ("two", 9),
     ]
+
     stream = Stream(table, batch=3, sizes=ranks.BASE.sizes)
     loaded = reader.read(stream, str(folder), Generator().parts, ranks.BASE.reading, range(3))
     assert loaded.failures == ()
     assert sorted(loaded.batch.captions) == ["this is one", "this is three", "this is two"]
     assert not loaded.batch.has_depth.any()
-    found = loaded.batch.rgb[0].numpy().astype(float)
-    assert np.abs(found - rgb).max() < 8  # 4:2:0 colors, otherwise exact
+    frames = loaded.batch.rgb[0].numpy().astype(float)
+    assert np.abs(frames - rgb).max() < 8  # 4:2:0 colors, otherwise exact
 
 
-def test_a_tar_is_looked_through_once(tars, monkeypatch):
+def test_reindexing_a_folder_reads_only_the_new_tars(tars, monkeypatch):
     folder, _ = tars
     table = unlabeled.selection(str(folder))
-    read = []
-    plain = unlabeled._read_tar
-    monkeypatch.setattr(unlabeled, "_read_tar", lambda folder, uri: read.append(uri) or plain(folder, uri))
+    read_uris = []
+    read_tar = unlabeled._read_tar
+    monkeypatch.setattr(unlabeled, "_read_tar", lambda folder, uri: read_uris.append(uri) or read_tar(folder, uri))
+
     assert unlabeled.selection(str(folder), table).equals(table)
-    assert not read
+    assert not read_uris
+
     shutil.copy(folder / "other-0.tar", folder / "another.tar")
     assert len(unlabeled.selection(str(folder), table)) == 5
-    assert read == [str(folder / "another.tar")]
+    assert read_uris == [str(folder / "another.tar")]
     (folder / "another.tar").unlink()
 
 
 @pytest.mark.slow
-def test_the_generators_rgb_half_trains_on_them(tars, tmp_path):
+def test_unlabeled_videos_train_only_the_rgb_diffusion_loss(tars, tmp_path):
     folder, _ = tars
     assert loop.train(ranks.generator(1, unlabeled=True), str(folder), str(tmp_path)).finished
     (record,) = read(tmp_path / "metrics.jsonl")
@@ -83,7 +86,7 @@ def test_a_broken_video_is_not_kept(tmp_path):
     assert unlabeled.selection(str(tmp_path))["keep"].to_pylist() == [False]
 
 
-def test_the_mirror_reads_the_captions_in_the_tars(tars, tmp_path):
+def test_mirror_augmentation_skips_unlabeled_videos_with_ambiguous_captions(tars, tmp_path):
     with webdataset.TarWriter(str(tmp_path / "videos.tar")) as writer:
         for name, caption in {"clear": "The man turns left.", "unclear": "The man left."}.items():
             writer.write({"__key__": name, "mp4": codecs.encode_rgb(tars[1], 8.0, 0), "txt": caption})

@@ -31,7 +31,7 @@ def random_stream(dataset_folder, seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_rows_of_many_positions_equal_those_of_single_positions(small, seed):
+def test_vectorized_clip_lookup_equals_indexing_the_stream(small, seed):
     stream = random_stream(small, seed)
     positions = np.concatenate([np.arange(40), np.random.default_rng(seed).integers(10**10, size=40)])
 
@@ -39,7 +39,8 @@ def test_rows_of_many_positions_equal_those_of_single_positions(small, seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_shares_list_each_sampled_window_once_at_its_first_use(small, seed):
+def test_ranks_together_list_each_distinct_sample_once_at_its_first_use(small, seed):
+    """Three ranks divide the clips among themselves, to encode the samples' latents before training."""
     stream = random_stream(small, seed)
     ranges = [StreamRange(stream, range(5, 15)), StreamRange(stream.with_batch(2), range(15, 50))]
     expected = {}
@@ -47,12 +48,12 @@ def test_the_shares_list_each_sampled_window_once_at_its_first_use(small, seed):
         for position in positions:
             expected.setdefault(ranges[range_index].stream[position].window, (range_index, position))
 
-    uses = [use for share in range(3) for of_clip in UsedWindows(ranges, share, 3) for use in of_clip]
+    uses = [use for share in range(3) for clip_uses in UsedWindows(ranges, share, 3) for use in clip_uses]
 
     assert sorted((use.range_index, use.sample.position) for use in uses) == sorted(expected.values())
 
 
-def test_a_long_run_on_few_clips_looks_at_few_positions(small, monkeypatch):
+def test_listing_the_distinct_samples_of_a_long_run_stops_early_on_a_small_dataset(small, monkeypatch):
     stream = Stream(small, sizes=SIZES, augmentations=Augmentations(mirror={"probability": 0}))
     positions = []
     look_up = Stream.__getitem__

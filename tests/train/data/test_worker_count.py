@@ -27,7 +27,7 @@ SMALL = Size(frames=9, height=32, width=48)
         (CONTAINER, 0, "--shm-size"),
     ],
 )
-def test_the_scarcest_resource_decides(machine, count, remedy):
+def test_loader_worker_count_is_limited_by_cores_ram_or_shared_memory(machine, count, remedy):
     """A sample of 49x480x720 takes about 0.65 GB."""
     workers = choose(Reading(), [SMALL, Size()], 1, machine)
 
@@ -36,11 +36,11 @@ def test_the_scarcest_resource_decides(machine, count, remedy):
 
 
 @pytest.mark.parametrize("count", [0, 2, 20])
-def test_a_stated_number_is_kept(count):
+def test_explicit_worker_count_is_used_unchanged(count):
     assert choose(Reading(workers=count), [Size()], 1, SERVER).count == count
 
 
-def test_too_few_stated_workers_get_the_advice_to_start_more():
+def test_low_explicit_worker_count_gets_the_advice_to_start_more():
     assert "reading.workers=12" in choose(Reading(workers=2), [Size()], 1, SERVER).remedy
 
 
@@ -48,7 +48,7 @@ def test_samples_that_stay_on_the_device_need_no_workers():
     assert choose(Reading(keep=True), [SMALL], 1, SERVER).count == 0
 
 
-def test_a_stated_number_that_exceeds_the_shared_memory_is_refused():
+def test_explicit_worker_count_that_exceeds_the_shared_memory_is_rejected():
     choose(Reading(workers=2), [SMALL], 1, CONTAINER)
     choose(Reading(workers=0), [Size()], 1, CONTAINER)
     with pytest.raises(InputError, match=r"has 64 MB free, but 2 data loading workers need \d{4} MB.*--shm-size=8g"):

@@ -32,12 +32,13 @@ def video_of(batch: sample.Batch) -> np.ndarray:
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("option", PixelFilter.model_fields)
-def test_a_pixel_filter_changes_weights_and_nothing_else(option, seed):
+def test_pixel_filter_changes_only_loss_weights_and_no_target_values(option, seed):
     clip = unreliable.make(seed).clip
-    plain = unreliable.batch(clip)
+    unfiltered = unreliable.batch(clip)
     filtered = unreliable.batch(clip, WindowExclusions(pixels=PixelFilter(**{option: FILTERS[option]})))
-    assert np.array_equal(video_of(plain), video_of(filtered))
-    tensors = {name: value for name, value in vars(plain).items() if isinstance(value, torch.Tensor)}
+
+    assert np.array_equal(video_of(unfiltered), video_of(filtered))
+    tensors = {name: value for name, value in vars(unfiltered).items() if isinstance(value, torch.Tensor)}
     changed = [name for name, value in tensors.items() if not torch.equal(value, getattr(filtered, name))]
     assert changed
     assert all(name.endswith("_weight") for name in changed)
@@ -45,16 +46,18 @@ def test_a_pixel_filter_changes_weights_and_nothing_else(option, seed):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("unusable_labels", [(), ("dynamic",), ("cameras",)])
-def test_only_sky_or_distance_gives_the_far_value(seed, unusable_labels):
-    made = unreliable.make(seed)
-    z = np.where(made.clip.overlay, 0, made.clip.depth.z)
+def test_normalized_depth_is_one_only_on_the_sky_and_on_the_farthest_pixels(seed, unusable_labels):
+    example = unreliable.make(seed)
+    z = np.where(example.clip.overlay, 0, example.clip.depth.z)
     is_distant = z >= np.quantile(z[z > 0], 0.979)
-    is_far = video_of(unreliable.batch(made.clip, WindowExclusions(labels=frozenset(unusable_labels))))[..., 0] == 1
-    assert is_far[made.sky].all()
-    assert not is_far[~made.sky & ~is_distant].any()
+
+    is_far = video_of(unreliable.batch(example.clip, WindowExclusions(labels=frozenset(unusable_labels))))[..., 0] == 1
+
+    assert is_far[example.sky].all()
+    assert not is_far[~example.sky & ~is_distant].any()
 
 
-def test_a_hole_gets_the_nearest_known_depth():
+def test_depth_hole_is_filled_from_the_nearest_valid_pixel():
     clip = scene.tiny("orbit")
     valid = clip.depth.valid.copy()
     valid[:, 10:14] = False
@@ -71,7 +74,10 @@ def test_a_frame_without_depth_takes_that_of_its_neighbor():
 
 
 def with_object(z_of_object: np.ndarray) -> tuple[sample.Batch, tuple]:
-    """A ground that recedes from 5 to 15, and on it a moving object of 8 x 4 pixels, 1 % of the frame."""
+    """Builds a batch with a moving object of 8 x 4 pixels (1 % of the frame) on a ground that recedes from 5 to 15.
+
+    Returns the batch and the object's slices.
+    """
     clip = scene.tiny("orbit")
     box = np.s_[:, 20:28, 30:34]
     z = np.broadcast_to(np.linspace(15, 5, 48, dtype=np.float32)[:, None], clip.shape).copy()
@@ -82,35 +88,37 @@ def with_object(z_of_object: np.ndarray) -> tuple[sample.Batch, tuple]:
     return unreliable.batch(clip), box
 
 
-def test_an_object_without_depth_stands_on_the_ground():
+def test_moving_object_without_depth_gets_the_depth_of_the_ground_at_its_foot():
     batch, box = with_object(np.zeros(4))
     assert (batch.depth[0][box] == batch.depth[0, 0, 28, 0]).all()
 
 
-def test_a_small_near_object_keeps_its_shape():
+def test_depth_normalization_does_not_clip_a_small_near_moving_object():
     batch, box = with_object(np.linspace(1, 2, 4))
     assert (np.diff(video_of(batch)[..., 0][box], axis=-1) > 0).all()
 
 
-def test_static_pixels_get_the_true_flow_and_others_keep_their_own():
-    made = unreliable.make()
-    flow = flow_target(unreliable.batch(made.clip), LatentConfig())[0].numpy()
-    others = (made.clip.motion.dynamic | made.unknown | made.holes)[:-1]
-    scene_pixels = ~(made.sky | made.clip.overlay)[:-1]
+def test_flow_target_is_the_rigid_flow_on_static_pixels_and_the_estimate_elsewhere():
+    example = unreliable.make()
+    flow = flow_target(unreliable.batch(example.clip), LatentConfig())[0].numpy()
+    others = (example.clip.motion.dynamic | example.unknown | example.holes)[:-1]
+    scene_pixels = ~(example.sky | example.clip.overlay)[:-1]
+
     assert np.abs(flow - scene.tiny("many_moving").flow.forward)[scene_pixels & ~others].max() < 1e-3
-    assert (flow == made.clip.flow.forward)[scene_pixels & others].all()
+    assert (flow == example.clip.flow.forward)[scene_pixels & others].all()
 
 
-def test_untrusted_cameras_give_no_flow():
+def test_flow_target_is_the_estimated_flow_if_cameras_are_excluded():
     batch = unreliable.batch(unreliable.make().clip, WindowExclusions(labels=frozenset({"cameras"})))
     assert torch.equal(flow_target(batch, LatentConfig()), batch.flow)
 
 
-def test_a_latent_cell_has_the_mean_weight_of_its_pixels_and_frames():
+def test_loss_weight_of_a_latent_cell_is_the_mean_over_its_pixels_and_frames():
     clip = scene.tiny("orbit")
     valid = clip.depth.valid.copy()
     valid[2, 8:12, 16:24] = False
     batch = unreliable.batch(clip.with_(depth=replace(clip.depth, valid=valid)))
+
     expected = torch.ones(1, 3, 1, 6, 8)
     expected[0, 1, 0, 1, 2] = 7 / 8
     assert torch.equal(cell_weights(batch, expected), expected)

@@ -23,7 +23,7 @@ SIZE = Size(frames=9, height=16, width=32)
 
 
 @needs_gpu
-def test_a_small_gpu_gives_the_same_clip_or_refuses():
+def test_low_gpu_memory_triggers_offloading_with_the_same_result_or_else_an_error():
     config = Parallel()
     device = torch.device("cuda", 0)
 
@@ -36,11 +36,13 @@ def test_a_small_gpu_gives_the_same_clip_or_refuses():
                 clip = generate(models, np.full((16, 32, 3), 90, np.uint8), "a room", steps=1, **SIZE.model_dump())
             return clip.rgb, models.swaps_on, counted.peak - before
 
-    whole, swaps_on, peak = run()
+    expected, swaps_on, peak = run()
     assert swaps_on is None
+
     swapped, swaps_on, _ = run(free=peak - 1)
     assert swaps_on == device
-    assert np.array_equal(swapped, whole)
+    assert np.array_equal(swapped, expected)
+
     with pytest.raises(InputError, match=r"needs .* GiB, but the GPU has"):
         run(free=peak / 10)
 
@@ -52,8 +54,8 @@ def _transformer(num_layers):
 
 
 @pytest.mark.release
-def test_the_papers_model_fits_into_20_gib():
-    """Counted on tensors without numbers. With -s it prints the figures of the manual."""
+def test_generation_with_the_papers_model_needs_less_than_20_gib_of_gpu_memory():
+    """Memory is counted on meta and fake tensors. With -s, the test prints the figures of the manual."""
     with torch.device("meta"):
         t5 = T5Config(d_model=4096, d_ff=10240, num_layers=24, num_heads=64, feed_forward_proj="gated-gelu")
         networks = {"vae": AutoencoderKLCogVideoX(), "dit": _transformer(42), "dpt": TemporalDPT()}
@@ -63,12 +65,14 @@ def test_the_papers_model_fits_into_20_gib():
     )
     for module in models.modules:
         parallel.freeze(module, Parallel(precision="bfloat16"), torch.device("cpu"))
+
     plans = {gib: placement.choose(models, Size(), (gib - 0.5) * 2**30) for gib in (24, 80)}
     print({gib: (plan.swaps, plan.tiles, round(plan.peak / 2**30, 1)) for gib, plan in plans.items()})
     assert plans[24].peak < 20 * 2**30
     assert not plans[80].swaps
     assert placement.choose(models, Size(frames=9, height=768, width=1360), 23.5 * 2**30).tiles
 
+    # The plan's estimate must cover a traced denoising step.
     with FakeTensorMode(allow_non_fake_inputs=True), torch.no_grad(), torch.autocast("cpu", torch.bfloat16):
         two_blocks = _transformer(2)
         inputs = torch.empty(2, 13, 32, 60, 90), torch.empty(2, 13, 16, 60, 90), torch.empty(2, 226, 4096)

@@ -18,7 +18,7 @@ from worldreel.train.models import world_model
 
 @pytest.fixture(scope="module")
 def fitted():
-    """A model whose decoder has seen one clip with sky, and the latents of that clip."""
+    """Overfits a model's decoder to the sky mask of one clip, and returns the model and that clip's latents."""
     models = world_model.build(ModelConfig())
     batch = unreliable.batch(unreliable.make().clip)
     latents = models.latents(batch)
@@ -32,13 +32,15 @@ def fitted():
 
 @pytest.mark.parametrize("warp", [False, True])
 @torch.no_grad()
-def test_a_generated_clip_marks_the_sky_that_it_was_trained_on(fitted, warp):
+def test_generated_clip_has_the_learned_sky_mask_and_no_depth_or_scene_flow_there(fitted, warp):
     models, z0 = fitted
     models = replace(models, config=models.config.changed(warp=warp))
+
     clip = sampling.decode(models, z0, torch.zeros(48, 64, 3), "", sampling.Sampler())
+
     sky = clip.motion.sky
-    true = unreliable.make().sky
-    assert (sky & true).sum() / (sky | true).sum() > 0.7
+    true_sky = unreliable.make().sky
+    assert (sky & true_sky).sum() / (sky | true_sky).sum() > 0.7
     assert np.array_equal(clip.depth.valid, ~sky)
     assert not clip.depth.z[sky].any()
     assert not clip.motion.key_scene_flow[sky[:-1:4]].any()

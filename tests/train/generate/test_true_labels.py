@@ -1,4 +1,4 @@
-"""A property test: if the networks give the ground truth, exactly or with slight noise, every generated frame has true labels.
+"""If the networks give the ground truth, exactly or with slight noise, every generated frame has true labels.
 
 The expected labels come from ray casting, which shares no code with generation.
 """
@@ -46,12 +46,12 @@ TOLERANCES = {
 
 
 def hall(scene: str, speed: str, camera: str) -> AnnotatedClip:
-    """A box crosses the view, a ball comes closer, and a pillar stands behind them."""
+    """Ray-casts a labeled clip with a box that crosses the view, an approaching ball, and a pillar behind them."""
     t = np.arange(FRAMES) - 4.0
-    one = np.ones(FRAMES)
+    ones = np.ones(FRAMES)
     moved = SPEEDS[speed] * t
-    box = raycast.poses(moved, 0.6 * one, 4.5 * one, yaw_deg=20.0)
-    ball = raycast.poses(-2 - moved / 3, -1.2 * one, 7 - moved / 2)
+    box = raycast.poses(moved, 0.6 * ones, 4.5 * ones, yaw_deg=20.0)
+    ball = raycast.poses(-2 - moved / 3, -1.2 * ones, 7 - moved / 2)
     travel = t * (camera == "moving")
     far = SCENES[scene]
     world = raycast.World(
@@ -60,11 +60,12 @@ def hall(scene: str, speed: str, camera: str) -> AnnotatedClip:
         bodies=(
             raycast.Body(half_m=np.full(3, 0.45), stage_from_body=box, instance=1),
             raycast.Body(half_m=np.full(3, 0.6), stage_from_body=ball, instance=2, round=True),
-            raycast.Body(half_m=np.array([0.5, 1.6, 0.5]), stage_from_body=raycast.poses(2 * one, 0 * one, 9 * one)),
+            raycast.Body(half_m=np.array([0.5, 1.6, 0.5]), stage_from_body=raycast.poses(2 * ones, 0 * ones, 9 * ones)),
         ),
-        stage_from_cam=raycast.poses(-0.06 * travel, 0 * one, 0.08 * travel, yaw_deg=0.7 * travel),
+        stage_from_cam=raycast.poses(-0.06 * travel, 0 * ones, 0.08 * travel, yaw_deg=0.7 * travel),
         intrinsics=(100.0, 100.0, WIDTH / 2, HEIGHT / 2),
     )
+
     hits = [raycast.cast(world, frame, raycast.centers(HEIGHT, WIDTH)) for frame in range(FRAMES)]
     clip = raycast.annotated(world, hits, np.zeros((FRAMES, HEIGHT, WIDTH, 3), np.uint8), "hall", "hall", "")
     sky = clip.depth.z > 1e3
@@ -73,8 +74,11 @@ def hall(scene: str, speed: str, camera: str) -> AnnotatedClip:
     )
 
 
-def generate(true: AnnotatedClip, noise: float) -> tuple[AnnotatedClip, float]:
-    """The clip of a model whose VAE and decoder give the targets with smooth noise, and its unit in meters."""
+def generate(truth: AnnotatedClip, noise: float) -> tuple[AnnotatedClip, float]:
+    """Generates a clip with a mocked VAE and decoder, which return the ground truth plus smooth noise.
+
+    Returns the clip, and the length of its unit in meters.
+    """
     random = torch.Generator().manual_seed(0)
 
     def smooth_noise(frames: int) -> torch.Tensor:
@@ -83,7 +87,7 @@ def generate(true: AnnotatedClip, noise: float) -> tuple[AnnotatedClip, float]:
         return noise * fine / fine.std()
 
     models = examples.built()
-    batch = sample.collate([targets.from_clip(true, FRAMES, HEIGHT, WIDTH)])
+    batch = sample.collate([targets.from_clip(truth, FRAMES, HEIGHT, WIDTH)])
     video = geometry_video(batch, models.config.latent)[0][0] + smooth_noise(FRAMES)
     exact = examples.truth(batch)
     depth = exact.depth.masked_fill(batch.sky, 0.1)  # no loss decides the depth of the sky
@@ -92,13 +96,12 @@ def generate(true: AnnotatedClip, noise: float) -> tuple[AnnotatedClip, float]:
     )
     rgb = sample.unit(batch.rgb)
     with patch.multiple(Models, decode=lambda *_: (rgb, predicted), geometry_video=lambda *_: video):
-        return sampling.decode(models, torch.zeros(1, 3, 32, 1, 1), rgb[0, 0], "", sampling.Sampler()), float(
-            batch.scale
-        )
+        clip = sampling.decode(models, torch.zeros(1, 3, 32, 1, 1), rgb[0, 0], "", sampling.Sampler())
+    return clip, float(batch.scale)
 
 
-def worst_errors(made: AnnotatedClip, true: AnnotatedClip, meters: float) -> dict[str, float]:
-    """Each label's error in its worst frame. Scene flow that is not valid counts as none."""
+def worst_errors(generated: AnnotatedClip, truth: AnnotatedClip, meters: float) -> dict[str, float]:
+    """Returns each generated label's error in its worst frame. Invalid scene flow counts as zero motion."""
 
     def means(values: np.ndarray, masks: np.ndarray) -> np.ndarray:
         return np.array([frame[mask].mean() for frame, mask in zip(values, masks)])
@@ -106,32 +109,32 @@ def worst_errors(made: AnnotatedClip, true: AnnotatedClip, meters: float) -> dic
     def lengths(vectors: np.ndarray, masks: np.ndarray) -> np.ndarray:
         return means(np.linalg.norm(vectors, axis=-1), masks)
 
-    moving = true.motion.dynamic
-    poses = made.cameras.world_from_cam.copy()
+    moving = truth.motion.dynamic
+    poses = generated.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= meters
-    log_error = np.abs(np.log((made.depth.z * meters).clip(1e-3) / true.depth.z.clip(1e-3)))
-    steps = meters * made.motion.scene_flow * made.motion.scene_flow_valid[..., None]
-    speed = lengths(true.motion.scene_flow, moving)
+    log_error = np.abs(np.log((generated.depth.z * meters).clip(1e-3) / truth.depth.z.clip(1e-3)))
+    steps = meters * generated.motion.scene_flow * generated.motion.scene_flow_valid[..., None]
+    speed = lengths(truth.motion.scene_flow, moving)
     errors = {
-        "cameras": np.abs(poses - true.cameras.world_from_cam),
-        "depth": means(log_error, true.depth.valid & made.depth.valid),
-        "object depth": means(log_error, moving & made.depth.valid),
-        "sky": (made.depth.valid != true.depth.valid).mean((1, 2)),
-        "mask": means(made.motion.dynamic != moving, made.motion.dynamic | moving),
-        "object flow": np.abs(lengths(made.flow.forward, moving) / lengths(true.flow.forward, moving) - 1),
-        "flow px": lengths(made.flow.forward - true.flow.forward, np.ones_like(moving)),
-        "backward flow": lengths(made.flow.backward - true.flow.backward, moving[1:])
-        / lengths(true.flow.backward, moving[1:]),
-        "scene flow": lengths(steps - true.motion.scene_flow, moving) / speed,
+        "cameras": np.abs(poses - truth.cameras.world_from_cam),
+        "depth": means(log_error, truth.depth.valid & generated.depth.valid),
+        "object depth": means(log_error, moving & generated.depth.valid),
+        "sky": (generated.depth.valid != truth.depth.valid).mean((1, 2)),
+        "mask": means(generated.motion.dynamic != moving, generated.motion.dynamic | moving),
+        "object flow": np.abs(lengths(generated.flow.forward, moving) / lengths(truth.flow.forward, moving) - 1),
+        "flow px": lengths(generated.flow.forward - truth.flow.forward, np.ones_like(moving)),
+        "backward flow": lengths(generated.flow.backward - truth.flow.backward, moving[1:])
+        / lengths(truth.flow.backward, moving[1:]),
+        "scene flow": lengths(steps - truth.motion.scene_flow, moving) / speed,
         "static scene flow": lengths(steps, ~moving) / speed,
     }
     return {name: float(error.max()) for name, error in errors.items()}
 
 
 @pytest.mark.parametrize("case", slow_except(CASES, ("deep", "fast", "fixed", 0.01)), ids=str)
-def test_true_predictions_give_true_labels(case):
+def test_ground_truth_network_outputs_give_accurate_labels_in_every_generated_frame(case):
     *world, noise = case
-    true = hall(*world)
-    made, meters = generate(true, noise)
-    errors = worst_errors(made, true, meters)
+    truth = hall(*world)
+    generated, meters = generate(truth, noise)
+    errors = worst_errors(generated, truth, meters)
     assert {name: error for name, error in errors.items() if not error <= TOLERANCES[name][noise > 0]} == {}

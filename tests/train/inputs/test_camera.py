@@ -31,10 +31,10 @@ def save(path, tour, **changes):
     return str(path)
 
 
-def test_the_channels_are_the_rays_of_the_ray_caster():
+def test_plucker_channels_match_the_rays_of_an_independent_ray_caster():
     world = rooms.build(2, frames=3, height=32, width=48, path=0)[0]
     values = rays.pack(torch.tensor(world.stage_from_cam), torch.tensor([world.intrinsics] * 3), 32, 48)
-    found = rays.channels(values[None].double(), 4, 6)[0].numpy()
+    channels = rays.channels(values[None].double(), 4, 6)[0].numpy()
 
     def pluecker(t, axes):
         origin, direction = raycast.rays(world, t, 8 * raycast.centers(4, 6))
@@ -47,15 +47,17 @@ def test_the_channels_are_the_rays_of_the_ray_caster():
         total = pluecker(t, 0) - pluecker(0, 0)
         step = pluecker(later, earlier) - pluecker(earlier, earlier)
         expected = np.concatenate((pluecker(0, 0)[:3], rays.GAIN * total, rays.GAIN * step))
-        np.testing.assert_allclose(found[t], expected, atol=1e-5)
-    assert np.abs(found[2, 3:]).max() > 1
+        np.testing.assert_allclose(channels[t], expected, atol=1e-5)
+    assert np.abs(channels[2, 3:]).max() > 1
 
 
-def test_a_file_asks_for_what_training_shows_in_any_frame_unit_and_size(tour, tmp_path, caplog):
+def test_camera_file_gives_the_training_condition_in_any_world_frame_scale_and_resolution(tour, tmp_path, caplog):
     trained = Camera().from_batch(sample.collate([targets.from_clip(tour, *SIZE)]))[0]
     plain = Camera().read(save(tmp_path / "plain.npz", tour), *SIZE)
     np.testing.assert_allclose(plain[::4], trained, atol=3e-3)
     assert not caplog.text
+
+    # Save the same path in another world frame, 50 times as large, and with wider images at twice the resolution.
     poses = ELSEWHERE @ tour.cameras.world_from_cam
     poses[:, :3, 3] *= 50
     depth = 50 * np.pad(tour.depth.z, ((0, 0), (0, 0), (8, 8)), constant_values=100).repeat(2, 1).repeat(2, 2)
@@ -65,14 +67,16 @@ def test_a_file_asks_for_what_training_shows_in_any_frame_unit_and_size(tour, tm
     assert "other.npz: the camera's field of view is cropped to the clip's shape, 32x48" in caplog.text
 
 
-def test_a_pose_file_has_the_opposite_matrices_and_no_unit(tour, tmp_path, caplog):
+def test_realestate10k_poses_are_inverted_and_resampled_but_not_rescaled(tour, tmp_path, caplog):
     lines = ["https://example.com/video"]
     for t, pose in enumerate(ELSEWHERE @ tour.cameras.world_from_cam):
         numbers = (1000 * t, *tour.cameras.intrinsics[t] / (48, 32, 48, 32), 0, 0, *np.linalg.inv(pose)[:3].ravel())
         lines.append(" ".join(f"{number:.9f}" for number in numbers))
     (tmp_path / "path.txt").write_text("\r\n".join(lines), "utf-8-sig")
+
     values = Camera().read(str(tmp_path / "path.txt"), 17, 32, 48)
     poses, intrinsics = rays.unpack(torch.tensor(values))
+
     np.testing.assert_allclose(poses[::2], tour.cameras.world_from_cam, atol=1e-6)
     np.testing.assert_allclose(poses[1, :3, 3], tour.cameras.world_from_cam[1, :3, 3] / 2, atol=1e-6)
     np.testing.assert_allclose(intrinsics[0], tour.cameras.intrinsics[0] / (48, 32, 48, 32), atol=1e-6)
@@ -95,7 +99,7 @@ def test_a_pose_file_has_the_opposite_matrices_and_no_unit(tour, tmp_path, caplo
         ({"depth": np.ones((3, 32, 48))}, "`depth` has the shape"),
     ],
 )
-def test_a_bad_path_gets_one_sentence(tour, tmp_path, changes, sentence):
+def test_malformed_camera_file_is_rejected_with_an_error_that_names_the_problem(tour, tmp_path, changes, sentence):
     with pytest.raises(InputError, match=f"bad.npz: .*{sentence}"):
         Camera().read(save(tmp_path / "bad.npz", tour, **changes), *SIZE)
 
@@ -106,14 +110,15 @@ def test_a_trajectory_in_another_format_is_refused(tmp_path):
         Camera().read(str(tmp_path / "tum.txt"), *SIZE)
 
 
-def test_the_distance_from_the_request_is_measured(tour, tmp_path):
+def test_deviation_of_generated_cameras_from_the_requested_path_is_reported(tour, tmp_path):
     values = Camera().read(save(tmp_path / "path.npz", tour, depth=None), *SIZE)
     wrong = tour.cameras.world_from_cam @ raycast.poses(np.array([0.3]), np.zeros(1), np.array([0.4]), pitch_deg=2)
     sentence = Camera().describe(values, tour.with_(cameras=replace(tour.cameras, world_from_cam=wrong)))
     assert "up to 2.0° and 0.50 of the scene's distance" in sentence
 
 
-def test_excluded_cameras_are_not_given_and_words_drop_them_more_often():
+def test_camera_condition_is_zero_without_cameras_or_depth_or_after_caption_based_dropout():
+    """`dropout_with_words` applies to the last sample, because its caption mentions the camera."""
     models = examples.built(conditions=Conditions(camera=Camera(dropout=0, dropout_with_words=1)))
     batch = replace(
         examples.batch("orbit", "orbit", "orbit", "orbit"),
@@ -122,16 +127,20 @@ def test_excluded_cameras_are_not_given_and_words_drop_them_more_often():
         has_depth=torch.tensor([True, True, False, True]),
     )
     noise = Noise(seed=0, positions=(0, 1, 2, 3))
+
     channels, _ = conditioning.assemble(models, conditioning.from_batch(models, batch, noise), 3, noise, blur=False)
+
     assert channels[:, :, models.base.image_channels :].flatten(1).any(1).tolist() == [True, False, False, False]
 
 
 @pytest.mark.parametrize(("flag", "step", "is_given"), [(None, 0, True), ("rotation_only", 1, True), (None, 1, False)])
-def test_without_depth_only_a_camera_that_stays_in_place_is_given(tour, flag, step, is_given):
+def test_sample_without_depth_is_camera_conditioned_only_if_its_camera_does_not_translate(tour, flag, step, is_given):
     poses = tour.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= step
     cameras = replace(tour.cameras, world_from_cam=ELSEWHERE @ poses, degenerate=flag)
     batch = sample.collate([targets.from_clip(tour.with_(cameras=cameras, depth=None), *SIZE)])
     models = examples.built(conditions=Conditions(camera=Camera(dropout=0, dropout_with_words=0)))
+
     inputs = conditioning.from_batch(models, batch, Noise(seed=0, positions=(0,)))
+
     assert inputs.shown["camera"].item() == is_given

@@ -1,4 +1,4 @@
-"""The mirror against the ray caster, which renders the mirrored world."""
+"""The mirror augmentation is compared with a ray caster that renders the mirrored world."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ FLIP = np.diag([-1.0, 1, 1, 1])
 
 
 def labeled(world):
-    """With every kind of label. Colors, overlay and confidence follow the depth, so that they are not symmetric."""
+    """Renders a world as a clip with every kind of label, and derives the extra ones so that they are asymmetric."""
     hits = [raycast.cast(world, t, raycast.centers(HEIGHT, WIDTH)) for t in range(5)]
     z = np.stack([hit.z for hit in hits]).astype(np.float32)
     rgb = np.stack([hit.body * 20 for hit in hits]).astype(np.uint8)[..., None].repeat(3, -1)
@@ -29,7 +29,7 @@ def labeled(world):
     u, v = raycast.centers(HEIGHT, WIDTH)
     p_cam = (np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), -1) * z[..., None]).astype(np.float32)
     centers = (np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_body)[..., :3, 3].swapaxes(0, 1)
-    known = np.ones(centers.shape[:2], bool)
+    all_true = np.ones(centers.shape[:2], bool)
     return clip.with_(
         overlay=z > 6,
         known_intrinsics=np.array(world.intrinsics),
@@ -37,7 +37,7 @@ def labeled(world):
         flow=replace(clip.flow, uncertainty=z[:-1]),
         motion=replace(clip.motion, sky=z > 6.5, unknown=z < 3),
         points=Points(p_cam=p_cam, valid=z < 7, metric=True, source="rooms"),
-        tracks=Tracks(p_world=centers.astype(np.float32), visible=known, valid=known, source="rooms"),
+        tracks=Tracks(p_world=centers.astype(np.float32), visible=all_true, valid=all_true, source="rooms"),
     )
 
 
@@ -49,7 +49,7 @@ def arrays(value, path=""):
 
 
 @pytest.mark.parametrize("number", [0, 2])
-def test_every_label_is_that_of_the_mirrored_world(number):
+def test_mirroring_a_clip_gives_the_same_labels_as_rendering_the_mirrored_scene(number):
     world = rooms.build(number, frames=5, height=HEIGHT, width=WIDTH, path=0)[0]
     world = replace(world, intrinsics=(30.0, 31.0, 16.25, 13.0))
     mirrored = replace(
@@ -60,11 +60,13 @@ def test_every_label_is_that_of_the_mirrored_world(number):
         stage_from_cam=FLIP @ world.stage_from_cam @ FLIP,
         intrinsics=(30.0, 31.0, WIDTH - 16.25, 13.0),
     )
-    found = arrays(Mirror()(labeled(world), 0))
+
+    actual = arrays(Mirror()(labeled(world), 0))
     expected = arrays(labeled(mirrored))
-    assert found.keys() == expected.keys()
+
+    assert actual.keys() == expected.keys()
     for name, array in expected.items():
-        np.testing.assert_allclose(found[name], array, atol=1e-4, err_msg=name)
+        np.testing.assert_allclose(actual[name], array, atol=1e-4, err_msg=name)
 
 
 @pytest.mark.parametrize(
@@ -76,11 +78,11 @@ def test_every_label_is_that_of_the_mirrored_world(number):
         ("a bright, upright cleft; leftovers", "a bright, upright cleft; leftovers"),
     ],
 )
-def test_words_for_directions_are_swapped(prompt, expected):
+def test_mirroring_swaps_left_right_and_rotation_directions_in_the_prompt(prompt, expected):
     assert Mirror().reword(prompt, 0) == expected
 
 
-def test_mirrored_prompts_are_among_those_that_are_cached(root):
+def test_prompts_for_the_text_cache_include_the_mirrored_ones(root):
     table = pq.read_table(root / "selection.parquet").slice(0, 1).drop_columns(["caption", "fps"])
     table = table.append_column("caption", [["to the left"]]).append_column("fps", [[8.0]])
     mirrored = PAPER.changed(augmentations=Augmentations(mirror=Mirror()))
@@ -89,12 +91,12 @@ def test_mirrored_prompts_are_among_those_that_are_cached(root):
 
 
 def prompts_in_training(root, caption):
-    """The prompts of four samples of one clip, each with whether its frames are mirrored."""
+    """Samples one clip four times with mirroring on, and returns the set of (prompt, whether frames were flipped)."""
     table = pq.read_table(root / "selection.parquet").slice(0, 1).drop_columns(["caption", "fps"])
     table = table.append_column("caption", [[caption]]).append_column("fps", [[24.0]])
     plain, batch = (
-        reader.read(Stream(table, augmentations=one), str(root), ["rgb"], Reading(), range(4)).batch
-        for one in (None, Augmentations(mirror=Mirror()))
+        reader.read(Stream(table, augmentations=augmentations), str(root), ["rgb"], Reading(), range(4)).batch
+        for augmentations in (None, Augmentations(mirror=Mirror()))
     )
     texts = (text.removesuffix("(24 frames a second)").strip() for text in batch.captions)
     return set(zip(texts, (batch.rgb != plain.rgb).flatten(1).any(1).tolist()))
@@ -144,10 +146,10 @@ def test_a_sample_is_not_mirrored_if_its_caption_could_become_false(small, capti
         "Camera: truck {0}, slow, steady. Objects: dog moves {1}, cat moves {0}.",
     ],
 )
-def test_a_sample_with_clear_directions_is_mirrored_with_its_caption(small, caption):
+def test_sample_with_unambiguous_directions_is_mirrored_together_with_its_caption(small, caption):
     original = caption.format("left", "right")
     assert prompts_in_training(small, original) == {(original, False), (caption.format("right", "left"), True)}
 
 
-def test_every_caption_of_a_room_can_be_mirrored():
+def test_all_captions_of_the_synthetic_rooms_can_be_mirrored():
     assert all(Mirror().applies_to(rooms.build(number, frames=5, height=16, width=16)[2]) for number in range(40))

@@ -12,7 +12,7 @@ from worldreel.train.losses import supervised
 from worldreel.train.step import stages
 
 
-def test_a_cell_is_dynamic_in_the_latent_frame_of_the_object_and_in_the_next():
+def test_moving_pixel_marks_its_latent_cell_in_its_own_and_the_next_latent_frame():
     batch = examples.batch("orbit")
     dynamic = torch.zeros_like(batch.dynamic)
     dynamic[0, 1, 9, 17] = True
@@ -21,16 +21,18 @@ def test_a_cell_is_dynamic_in_the_latent_frame_of_the_object_and_in_the_next():
 
 
 @pytest.mark.parametrize(("is_dynamic", "factor"), [(True, 5), (False, 1)])
-def test_only_the_geometry_of_dynamic_cells_weighs_more(is_dynamic, factor):
+def test_foreground_weight_scales_only_the_geometry_diffusion_loss_of_moving_regions(is_dynamic, factor):
     batch = examples.batch("orbit")
     noise = Noise(seed=0, positions=(0,))
     batch = replace(batch, dynamic=torch.full_like(batch.dynamic, is_dynamic))
+
     with torch.no_grad():
         plain, weighted = (stages.loss(Generator(foreground=w), examples.built(), batch, noise) for w in (0.0, 4.0))
+
     assert weighted["diffusion_geometry"].item() == pytest.approx(factor * plain["diffusion_geometry"].item(), rel=1e-5)
     assert weighted["diffusion_rgb"] == plain["diffusion_rgb"]
 
 
-def test_masks_are_read_only_if_they_weigh():
+def test_generator_stage_needs_motion_masks_only_with_a_foreground_weight():
     assert not Generator().parts_beside_latents
     assert Generator(foreground=4.0).parts_beside_latents == {"motion.dynamic"}

@@ -34,24 +34,27 @@ EXCLUDED_BY_MARK = WindowExclusions(labels=frozenset({"scene_flow"}), pixels=Pix
 
 
 def right_and_wrong(seed: int) -> tuple[sample.Batch, sample.Batch]:
-    """A batch, and the same with nonsense wherever it must not count. Those places come from the clip, not from the weights."""
-    made = unreliable.make(seed)
-    clip = made.clip
+    """Returns a batch, and a copy whose targets are corrupted wherever the losses must ignore them.
+
+    Those pixels are derived from the clip, independently of the batch's loss weights.
+    """
+    example = unreliable.make(seed)
+    clip = example.clip
     right = unreliable.batch(clip, EXCLUDED_BY_MARK)
 
     def at_keys(mask: np.ndarray) -> torch.Tensor:
         return torch.tensor(mask[None, ::4])
 
-    unknown = at_keys(made.unknown | clip.overlay)
+    unknown = at_keys(example.unknown | clip.overlay)
     no_depth = unknown | at_keys(clip.depth.confidence < MIN_CONFIDENCE)
-    no_motion = unknown | at_keys(made.holes)
+    no_motion = unknown | at_keys(example.holes)
     no_motion[:, -1] = True
     rays = right.points - right.world_from_cam[:, :, None, None, :3, 3]
     wrong = replace(
         right,
         key_depth=right.key_depth + 3 * no_depth,
         dynamic=right.dynamic ^ unknown,
-        sky=right.sky ^ at_keys(made.holes | clip.overlay),
+        sky=right.sky ^ at_keys(example.holes | clip.overlay),
         key_flow=right.key_flow + 3 * unknown[:, :-1, ..., None],
         scene_flow=right.scene_flow + no_motion[..., None] + rays * right.dynamic[..., None],
     )
@@ -60,7 +63,7 @@ def right_and_wrong(seed: int) -> tuple[sample.Batch, sample.Batch]:
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize(("family", "name"), LOSSES)
-def test_a_loss_of_the_decoder_ignores_targets_without_weight(family, name, seed):
+def test_decoder_losses_and_gradients_ignore_targets_with_zero_weight(family, name, seed):
     random = torch.Generator().manual_seed(seed)
     truth = examples.truth(examples.batch("many_moving"))
     leaves = {
@@ -91,10 +94,12 @@ def test_the_losses_of_the_renderer_ignore_targets_without_weight():
     torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
 
 
-def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
+def test_geometry_diffusion_loss_ignores_depth_holes_but_not_the_sky(monkeypatch):
     predicted = torch.zeros(1, 3, 32, 6, 8, requires_grad=True)
     monkeypatch.setattr("worldreel.train.models.dit.predict", lambda *_: predicted)
+
     stages.loss(Generator(), examples.built(), unreliable.batch(unreliable.make().clip), NOISE)["total"].backward()
+
     rgb, geometry = predicted.grad[0].chunk(2, dim=1)
     assert not geometry[..., 2, 0].any()  # a hole in all frames
     assert geometry[..., 0, :].all()  # the sky
@@ -112,11 +117,12 @@ def test_the_diffusion_loss_ignores_geometry_cells_without_weight(monkeypatch):
         ("across along", "scene_flow"),
     ],
 )
-def test_a_weight_scales_its_own_loss_and_no_other(weights, loss):
+def test_per_label_weight_scales_only_the_loss_of_that_label(weights, loss):
     batch = examples.batch("orbit")
     predicted = Predicted(**{name: torch.ones_like(value) for name, value in examples.truth(batch).tensors().items()})
     down_weighted = replace(
         batch, **{f"{name}_weight": getattr(batch, f"{name}_weight") / 4 for name in weights.split()}
     )
+
     full = terms.decoding(Decoding(), predicted, batch)
     torch.testing.assert_close(terms.decoding(Decoding(), predicted, down_weighted), full | {loss: full[loss] / 4})
