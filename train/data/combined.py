@@ -32,7 +32,7 @@ class CombinedSelection(Selection):
             for folder in folders
         ]
         for index, folder in enumerate(folders):
-            # Rooms are rendered into run/data. If a dataset folder has that name too, it is the one that the mixture means.
+            # Rooms are rendered into run/data. If a dataset folder has that name too, the mixture means that folder.
             if self._names.count(self._names[index]) > 1 and output.kind_of(folder) is kinds.ROOMS:
                 self._names[index] = None
 
@@ -43,8 +43,8 @@ class CombinedSelection(Selection):
         for folder, part, name in zip(folders, self._parts, self._names):
             if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
                 raise InputError(
-                    f"{folder}: was curated with other `pixels` options than {folders[0]}, but a run can have only one pixel filter. "
-                    "Run `worldreel curate` on both with the same `pixels` options."
+                    f"{folder}: was curated with other `pixels` options than {folders[0]}, but a run can have only one "
+                    "pixel filter. Run `worldreel curate` on both with the same `pixels` options."
                 )
 
             datasets = (
