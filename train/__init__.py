@@ -2,13 +2,13 @@
 
 Start with `loop`. The other entries are listed here in the order in which a run meets them.
 
-    what is asked       config, inputs
-    what is read        data, encoding
-    what is trained     bases, models
-    one step            loss, losses, step
-    around the steps    run
-    afterwards          generate; weights has the model that ships
-    beside the paper    experiments, which fill the slots of extensions
+    options               config, inputs
+    data loading          data, encoding
+    networks              bases, models
+    one optimizer step    loss, losses, step
+    checkpoints and logs  run
+    sampling              generate; weights has the included model
+    beyond the paper      experiments, which plug into extensions
 """
 
 if __name__ == "train":  # imported by its old name, from the root of a checkout

@@ -14,7 +14,7 @@ providers: list[Callable[[], None]] = []
 
 
 class Slot(Generic[T]):
-    """A place for one part that an extension provides."""
+    """An extension point: it holds one component that an experiment provides, and loads it on first use."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -24,7 +24,7 @@ class Slot(Generic[T]):
         self.value = value
 
     def get(self) -> T:
-        """Returns the part. Raises LookupError if no provider has it."""
+        """Returns the component, after running the providers if needed. Raises LookupError if none provides it."""
         if self.value is None:
             for provide in providers:
                 provide()

@@ -30,7 +30,10 @@ _PARTS_OF_LABEL = {
 
 
 class LabelReader(Config):
-    """A loss, a condition or an augmentation. Training reads from the shards what it declares."""
+    """The base class of losses, conditions and augmentations, with which each declares the labels that it needs.
+
+    The data loader uses these declarations to decide which members of a shard to read.
+    """
 
     labels: ClassVar[tuple[str, ...]] = ()
     """The labels that it needs, among `depth`, `flow`, `cameras` and `dynamic`. It is not applied to a sample that lacks one."""
@@ -41,17 +44,21 @@ class LabelReader(Config):
     frames."""
 
     def declared(self, name: str) -> Any:
-        """Returns `labels` or `parts`. If a plug-in has an option of that name, it declares nothing by it."""
+        """Returns the class attribute `labels` or `parts`, or () if a plug-in uses that name for an option."""
         return () if name in type(self).model_fields else getattr(self, name)
 
     def needed_parts(self) -> frozenset[str]:
-        """Returns the parts that must be read even if a sample's latents are cached. Raises InputError for an unknown label."""
+        """Returns the shard members that the loader must read for this object, even if the latents are cached.
+
+        Raises InputError if `labels` has an unknown name.
+        """
         labels = self.declared("labels")
         if not _PARTS_OF_LABEL.keys() >= set(labels):
             raise InputError(
                 f"The plug-in {type(self).__name__} has labels = {labels!r}, but `labels` must be a tuple of names among "
                 f"{', '.join(_PARTS_OF_LABEL)}. To read another member of a shard, list it in `parts`."
             )
+
         parts = frozenset[str](self.declared("parts")).union(*(_PARTS_OF_LABEL[label] for label in labels))
         return parts | LATENT if self.needs_all_frames else parts
 

@@ -1,1 +1,1 @@
-"""Manages a run folder: what a request means for it, the checks before its first step, its checkpoints and its logs."""
+"""Starts and resumes a training run, checks it before the first step, and writes its checkpoints and logs."""

@@ -47,26 +47,28 @@ def check_reachable(latent_cache: str) -> None:
 
 
 def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: World) -> Path | None:
-    """Returns the cache that an earlier release kept on each machine for a run in a bucket, if any machine still has it.
+    """Finds the latent cache that earlier releases kept on each machine's disk when the run folder was in a bucket.
 
-    Every rank must call it.
+    Returns None if no machine has such a cache. Every rank must call it.
     """
     is_relative = latent_cache and not files.is_remote(latent_cache) and not Path(latent_cache).is_absolute()
     if not is_relative or not files.is_remote(run_folder):
         return None
+
     folder = local_copy.place(run_folder) / latent_cache
     has_entries = any(folder.glob("*/*.clip"))
     return folder if any(world.gather(has_entries)) else None
 
 
 def find_sharing_ranks(folder: AnyPath, world: World) -> list[int]:
-    """Returns the ranks for which a path leads to the same folder as for this rank. Every rank must call it.
+    """Returns the ranks that share `folder` with this rank. Every rank must call it.
 
-    The same path can be a shared file system, or each machine's own disk. To find out, each rank leaves a marker there.
-    A rank that cannot write one is assumed to share the folder.
+    The same path can be on a shared file system, or on each machine's own disk. To find out, each rank writes a marker
+    file there and looks for those of the others. A rank that cannot write one is assumed to share the folder.
     """
     if world.size == 1 or files.is_remote(folder):
         return list(range(world.size))
+
     own_marker = f".rank-{uuid.uuid4().hex}"
     try:
         files.write_whole(folder / own_marker, b"")

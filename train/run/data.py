@@ -21,7 +21,7 @@ from ..step.step import MicroBatch
 
 @dataclass(frozen=True, kw_only=True)
 class Data:
-    """The clips of a run, and the order in which they are sampled."""
+    """The training data of a run: its clips, the order in which they are sampled, and the options of the loader."""
 
     folders: tuple[str, ...]
     """The dataset folders. The selection gives the paths of shards relative to the first one."""
@@ -98,7 +98,7 @@ class Loader:
         return (self._next_batch(phase, loaded) for _ in steps)
 
     def open_cache(self, vae: torch.nn.Module) -> None:
-        """Opens the latent cache for the VAE's current weights and precision, unless it is open."""
+        """Opens the latent cache that matches the VAE's current weights and precision, unless it is already open."""
         if self.cache_folder is not None and self.latents is None:
             options = self.data.model.latent.model_dump_json()
             identity = latent_cache.identity(vae, options, repr(self.data.stream.pixel_filter))
@@ -113,6 +113,7 @@ class Loader:
         self.latents = None
 
     def _samples(self, phase: ScheduledPhase, steps: range, reading: Reading) -> reader.Samples:
+        """Builds the dataset that loads this rank's micro-batches for the given steps of a phase."""
         stages = self.stages if reading.keep else [phase.stage]  # samples that stay in memory serve all phases
         needs_pixels = any(isinstance(stage, Rendering) for stage in stages)
         return reader.Samples(
@@ -131,15 +132,18 @@ class Loader:
         )
 
     def _next_batch(self, phase: ScheduledPhase, source: Iterator[reader.LoadedBatch]) -> Iterator[MicroBatch]:
+        """Yields this rank's micro-batches of one optimizer step from `source`, moved to the training device."""
         world = self.world
         for num_left in reversed(range(phase.num_micro_batches(world.data_size))):
             started = time.perf_counter()
             with world.together():  # so that all ranks can save a checkpoint if one cannot read
                 loaded = next(source)
+
             samples = loaded.batch
             is_intact = torch.tensor([clip not in self.damaged for clip in samples.ids])
             if not is_intact.all():  # a damaged clip gets no weight, even if a cache or another stage can still read it
                 samples = replace(samples, weight=samples.weight * is_intact.to(samples.weight.device))
+
             yield MicroBatch(
                 waited_seconds=time.perf_counter() - started,
                 samples=samples.to(world.device),

@@ -20,40 +20,45 @@ MAX_LEARNING_RATE = 5e-4
 
 
 def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
-    """The recipe for the `model.base` among these `--set` options, by default for the included model.
+    """Builds the fine-tuning recipe from the recipe with which the base model was trained.
 
-    It has the options and sizes of that model, and a short phase of each of its stages. The VAE stays as it is.
-    Raises InputError if worldreel has not trained the base.
+    The base is the `model.base` among the `--set` options in `overrides`, or else the included model. The new recipe
+    keeps its options and sizes, and has a short phase for each of its stages, but leaves the VAE frozen. Raises
+    InputError if worldreel has not trained the base.
     """
-    chosen = [option.removeprefix("model.") for option in overrides if option.startswith("model.base=")]
-    base = config.load(ModelConfig, ModelConfig(base=str(SHIPPED / "model")), chosen).base
+    base_overrides = [option.removeprefix("model.") for option in overrides if option.startswith("model.base=")]
+    base = config.load(ModelConfig, ModelConfig(base=str(SHIPPED / "model")), base_overrides).base
     trained = origin.find(base)
     path = trained and snapshot.find_file(base, record.TRAINING)
-    done = path and record.of_model(path.parent)
-    if not trained or not done:
+    history = path and record.of_model(path.parent)
+    if not trained or not history:
         raise InputError(
             f"{base}: is not a model that worldreel trained, which the recipe finetune needs; "
             "set model.base to the folder `model` of a run, or start from a published video model with --recipe paper"
         )
-    before = done.recipe
-    phases = {phase.stage.kind: phase for phase in before.phases if not isinstance(phase.stage, Autoencoder)}
+
+    base_recipe = history.recipe
+    phases = {phase.stage.kind: phase for phase in base_recipe.phases if not isinstance(phase.stage, Autoencoder)}
     if not phases:
         raise InputError(f"{base}: has only a trained VAE, so there is nothing to fine-tune; use it as model.vae")
-    batch = min(before.batch, MAX_BATCH)
-    micro_batch = math.gcd(before.parallel.micro_batch, batch)
+
+    batch = min(base_recipe.batch, MAX_BATCH)
+    micro_batch = math.gcd(base_recipe.parallel.micro_batch, batch)
     return TrainRecipe(
         batch=batch,
-        sizes=before.sizes,
+        sizes=base_recipe.sizes,
         partial_clips=True,
-        motion_words=before.motion_words,
+        motion_words=base_recipe.motion_words,
         # the frame rate is that of the new clips
         model=trained[1].changed(base=base, fps=None, conditions=origin.with_dropout(trained[1].conditions)),
         phases=tuple(map(_shorten, phases.values())),
-        adam=before.adam,
+        adam=base_recipe.adam,
         # A model that was too small for loader workers still is. Otherwise, their number depends on this machine.
-        reading=Reading(workers=0 if before.reading.workers == 0 else None),
+        reading=Reading(workers=0 if base_recipe.reading.workers == 0 else None),
         # these suited the machine on which the base was trained
-        parallel=before.parallel.changed(precision="auto", compile=False, sequence_parallel=1, micro_batch=micro_batch),
+        parallel=base_recipe.parallel.changed(
+            precision="auto", compile=False, sequence_parallel=1, micro_batch=micro_batch
+        ),
         checkpoints=Saving(every=MAX_STEPS // 2, keep=2),
         latent_cache="latents",
     )
@@ -75,11 +80,13 @@ def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
 
 
 def _shorten(phase: Phase) -> Phase:
+    """Turns a phase of the base model's training into a fine-tuning phase, with capped steps and learning rate."""
     stage = phase.stage
     if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):
         # a fixed weight of dynamic pixels may have suited the base's objects, but fails on smaller ones
         stage = stage.changed(decoding=stage.decoding.changed(scene_flow=term.changed(foreground=None)))
     if isinstance(stage, Decoder):
         stage = stage.changed(trains="all")
+
     learning_rate = min(phase.learning_rate, MAX_LEARNING_RATE)
     return phase.changed(stage=stage, steps=min(phase.steps, MAX_STEPS), learning_rate=learning_rate, batch=None)

@@ -52,7 +52,10 @@ def phases_sharing_latents(phases: Sequence[ScheduledPhase], reading: Reading) -
 
 @dataclass(frozen=True, kw_only=True)
 class PreEncoder:
-    """Encodes the windows that the coming steps need and the cache lacks. Every rank must make every call."""
+    """Fills the latent cache before training, by running the VAE on the clip windows that the steps will sample.
+
+    Every rank must make every call.
+    """
 
     state: RunState
     data: Data
@@ -62,7 +65,11 @@ class PreEncoder:
     writer: latent_cache.LatentWriter
 
     def run(self, phases: Sequence[ScheduledPhase]) -> None:
-        """Says how much the remaining steps of these phases add to the cache, and adds it now if that pays."""
+        """Encodes the uncached clip windows that the remaining steps of these phases need, if that saves time.
+
+        It first reports how much the latent cache will grow. If the cache has no room, or if most windows are sampled
+        only once, the encoding is left to the training steps.
+        """
         ranges = [
             StreamRange(self.data.stream_of(phase), range(max(self.state.step, phase.steps.start), phase.steps.stop))
             for phase in phases
@@ -87,6 +94,7 @@ class PreEncoder:
         if not pays(len(missing), sum(len(stream_range.positions) for stream_range in ranges)):
             self.state.log.note("caching", f"{growth} They are encoded during the steps.", windows=len(missing))
             return
+
         self.state.log.note("encoding", f"{growth} They are encoded now, before the steps.", windows=len(missing))
         self.state.log.upload_in_background()
         self.state.checkpoints.finish()  # that of the previous phase must not stay uncommitted for hours
@@ -94,7 +102,10 @@ class PreEncoder:
         self.state.log.event("encoded", windows=num_encoded)
 
     def _find_missing(self, ranges: Sequence[StreamRange]) -> np.ndarray | None:
-        """Returns the missing windows in the same order on every rank, or None if the run was asked to stop."""
+        """Lists the clip windows that these steps will sample, and whose latents are not cached yet.
+
+        The ranks share the search, and all get the same array. Returns None if the run was asked to stop.
+        """
         world = self.state.world
         used = UsedWindows(ranges, world.rank, world.size)
         clips_per_rank = world.gather(len(used))
@@ -116,7 +127,7 @@ class PreEncoder:
         return np.sort(missing[first_of_each_name], order=["num_bytes", "range_index", "position"])
 
     def _look_up_clips(self, used: UsedWindows, indices: range) -> np.ndarray:
-        """Returns the missing windows of some clips. Threads wait for the storage, while this one lists the windows."""
+        """Returns the windows of the clips at `indices` that are not in the latent cache, using a pool of threads."""
         fetcher = reader.Fetcher(self.data.folders[0], Reading(), frozenset())
         pool = ThreadPoolExecutor(_LOOKUP_THREADS, thread_name_prefix="lookup")
         try:
@@ -131,6 +142,11 @@ class PreEncoder:
     def _look_up_clip(
         self, fetcher: reader.Fetcher, row: Mapping[str, Any], uses: Sequence[FirstUse]
     ) -> list[tuple[int, int, int, str]]:
+        """Returns the sampled windows of one clip that are not in the latent cache.
+
+        Each is a tuple of its size in bytes, the index of its range of steps, its position in the stream, and its name
+        in the cache.
+        """
         try:
             record = fetcher.read_record(row)
         except reader.DATA_ERRORS:
@@ -149,9 +165,10 @@ class PreEncoder:
         return parallel.computes_in(self.networks.config, self.state.world.device)
 
     def _encode(self, ranges: Sequence[StreamRange], missing: np.ndarray) -> int:
-        """Encodes one window on each rank at a time, until all are done, the cache is full, or the run must stop.
+        """Encodes the missing clip windows into the latent cache, one window on each rank at a time.
 
-        Returns the number of windows that all ranks together have processed.
+        It ends early if the cache is full or the run must stop. Returns the number of windows that all ranks together
+        have processed.
         """
         world = self.state.world
         own_windows = missing[world.rank :: world.size]
@@ -163,6 +180,7 @@ class PreEncoder:
             self.writer.cache,
         )
         batches = reader.batches(samples, pin=world.device.type == "cuda")
+
         started = time.monotonic()
         num_done = 0
         with world.stepping(), closing(batches):
@@ -172,6 +190,7 @@ class PreEncoder:
                 with world.together():
                     self._encode_window(next(batches, None))
                 num_done = min(num_done + world.size, len(missing))
+
                 num_stopping, num_full = world.sum([float(self.state.stop.is_set()), float(self.writer.is_full)])
                 self.state.is_stopping = num_stopping > 0
                 if num_stopping or num_full:

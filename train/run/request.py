@@ -1,8 +1,8 @@
-"""Decides whether a command starts, resumes, extends or rewinds a run. A refusal advises the command that was
-probably meant.
+"""Decides whether a command starts, resumes, extends or rewinds a run.
 
-A change must not alter the meaning of the steps that are done. Each option declares with a `Change` whether it may
-have another value in the remaining steps. No decision writes to the run folder, so a refusal changes nothing.
+A change must not alter the meaning of the steps that are done. Each option declares with a `Change` whether it may have
+another value in the remaining steps. If a command is refused, the error suggests the command that was probably meant.
+No decision writes to the run folder, so a refusal changes nothing.
 """
 
 import os
@@ -34,8 +34,10 @@ WENT_BACK = "went-back.json"
 
 
 class Command(BaseModel):
-    """A command as the user gave it. Nothing in it depends on the run folder or the data, so a requeued job has an
-    equal one."""
+    """The arguments of a `worldreel train` command, as the user gave them.
+
+    Nothing in it depends on the run folder or the data, so a requeued job has an equal command.
+    """
 
     outs: list[str]
     places: list[str] = []
@@ -58,8 +60,11 @@ class Command(BaseModel):
         back_to: int | None,
         launch: Sequence[str] = (),
     ) -> "Command":
-        """Builds the command from its arguments. A recipe file is identified by its content, except for the run's own
-        recipe.yaml, which training rewrites."""
+        """Builds a `Command` from the arguments of `worldreel train`, in a form that can be stored and compared.
+
+        A recipe file is identified by a hash of its content, except for the run's own recipe.yaml, which training
+        rewrites. `outs` are the dataset folders, and `options` are the values of `--set`.
+        """
         if config.is_file_name(recipe) and not paths.is_same(recipe, files.join(run, "recipe.yaml")):
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
         return cls(
@@ -72,7 +77,7 @@ class Command(BaseModel):
         )
 
     def repeats(self, earlier: "Command") -> bool:
-        """Whether this is the earlier request, however its paths are spelled."""
+        """Checks whether this command is the same as an earlier one, however their paths are spelled."""
         if self.back_to != earlier.back_to or len(self.options) != len(earlier.options):
             return False
         both_name_the_runs_recipe = config.is_file_name(self.recipe) and config.is_file_name(earlier.recipe)
@@ -83,24 +88,27 @@ class Command(BaseModel):
         )
 
     def _has_outs_of(self, earlier: "Command") -> bool:
-        """Whether both commands name the same dataset folders. Equal spellings count too, because a job may be
-        requeued on a machine that mounts them elsewhere."""
+        """Checks whether this command names the same dataset folders as an earlier one.
+
+        Equal spellings count too, because a job may be requeued on a machine that mounts the folders elsewhere.
+        """
         if self.outs == earlier.outs or self.places == (earlier.places or _places(earlier.outs)):
             return True
         if earlier.places or len(self.outs) != len(earlier.outs):
             return False
-        # the folder in which the earlier command ran is not known
+
+        # An earlier release stored only relative paths, without the working directory.
         return all(any(place.endswith(f"/{out}") for place in self.places) for out in earlier.outs)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Start:
-    """Where and how a run continues."""
+    """The checkpoint from which a run starts or resumes, and the options that have changed since it was saved."""
 
     checkpoint: AnyPath | None
     """The checkpoint to restore; None to start at step 0."""
     record: TrainingHistory
-    """The checkpoint's record, with the options and the data of the remaining steps."""
+    """The checkpoint's training history, with the options and the data of the remaining steps."""
     goes_back: bool = False
     changes: str = ""
     """What differs from the checkpoint, in words."""
@@ -110,7 +118,7 @@ class Start:
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """A call of `train`."""
+    """The arguments of a call of `train`, with the logic that compares them with an existing run."""
 
     recipe: TrainRecipe
     outs: tuple[str, ...]
@@ -123,6 +131,7 @@ class Request:
 
     @cached_property
     def command(self) -> Command:
+        """The user's command line, or an equivalent one if `train` was called from Python."""
         return self.typed or Command(
             outs=_names(self.outs),
             places=_places(self.outs),
@@ -136,53 +145,67 @@ class Request:
             files.write_whole(self.run / WENT_BACK, self.command.model_dump_json(indent=1).encode())
 
     def describe_repetition(self) -> str:
-        """The sentence for a request whose `--back-to` was carried out before."""
+        """Explains to the user that `--back-to` is ignored, because the same command has rewound the run before."""
         return (
             f"The same command has gone back to step {self.back_to} before, so `--back-to` is ignored this time. "
             f"To go back again, change the command, for example by adding `{terminal.command(*self._no_change())}`."
         )
 
     def is_done(self) -> bool:
-        """Whether the run's exported model is the one that is asked for. Raises InputError if the request contradicts
-        that model."""
-        model = record.of_model(self.run / "model")
-        if model is None or max(self._steps(), default=0) > model.step or self._goes_back():
+        """Checks whether the run has already exported the requested model, so that there is nothing to train.
+
+        Raises InputError if the request conflicts with that model's training, or asks for more steps without a
+        checkpoint to continue from.
+        """
+        history = record.of_model(self.run / "model")
+        if history is None or max(self._steps(), default=0) > history.step or self._goes_back():
             return False
-        self._check(model)
-        if model.step < self.recipe.num_steps and not any(self.run.glob(f"checkpoints/*/{checkpoints.STATE}")):
-            raise InputError(f"{self.run}: this run has no checkpoint to continue from. {self._advise_new_run(model)}")
-        return model.step == self.recipe.num_steps
+
+        self._check(history)
+        if history.step < self.recipe.num_steps and not any(self.run.glob(f"checkpoints/*/{checkpoints.STATE}")):
+            raise InputError(
+                f"{self.run}: this run has no checkpoint to continue from. {self._advise_new_run(history)}"
+            )
+        return history.step == self.recipe.num_steps
 
     def start(self, world: World | None = None) -> Start:
-        """Decides where the run continues. Raises InputError if it cannot. With a `world`, every rank must call it."""
+        """Chooses the checkpoint to resume from, if any, and applies the requested options to its training history.
+
+        Raises InputError if the options conflict with the steps that are done. With a `world`, every rank must call it.
+        """
         goes_back = self._goes_back()
         path = self._find_checkpoint(goes_back, world)
         if path is None:
-            new = TrainingHistory(
+            new_history = TrainingHistory(
                 recipe=self._first_recipe(),
                 selection=self.selection,
                 pins=pins.read(self.run),
                 base_replaces_defaults=False,
                 encodes_whole_batches=False,
             )
-            return Start(checkpoint=None, record=new, goes_back=goes_back)
-        done = record.of_checkpoint(path)
-        self._check(done)
-        changes = self._changes(done)
-        amendments = self._amendments(done)
-        index = done.recipe.phase_at(done.step - 1).index
-        health = done.health
-        now: dict[str, Any] = {"recipe": self._recipe_for(done), "selection": self.selection, "back_to": None}
+            return Start(checkpoint=None, record=new_history, goes_back=goes_back)
+
+        history = record.of_checkpoint(path)
+        self._check(history)
+        changes = self._changes(history)
+        amendments = self._amendments(history)
+
+        index = history.recipe.phase_at(history.step - 1).index
+        health = history.health
+        updates: dict[str, Any] = {"recipe": self._recipe_for(history), "selection": self.selection, "back_to": None}
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
-            now |= {"damaged": {}}
-        if self.recipe.divergence > done.recipe.divergence:  # the next step is judged by the new threshold
+            updates |= {"damaged": {}}
+        if self.recipe.divergence > history.recipe.divergence:  # the next step is judged by the new threshold
             health.num_diverged = 0
+
+        # Other data or another loss function makes the earlier losses useless for detecting divergence.
         if any(option.startswith(f"phases.{index}.stage") or _declared(option) is Change.DATA for option in amendments):
-            kind = done.recipe.phases[index].stage.kind
+            kind = history.recipe.phases[index].stage.kind
             health = health.for_other_loss(kind, kind)
+
         return Start(
             checkpoint=path,
-            record=done.model_copy(update=now | {"health": health, "pins": pins.read(self.run) | done.pins}),
+            record=history.model_copy(update=updates | {"health": health, "pins": pins.read(self.run) | history.pins}),
             goes_back=goes_back,
             changes=_in_words(changes),
             amendments=_in_words(amendments),
@@ -198,8 +221,11 @@ class Request:
         return f"To go back to step {step} with a tenth of the learning rate, run `{self._command(str(self.run), *words)}`."
 
     def _find_checkpoint(self, goes_back: bool, world: World | None) -> AnyPath | None:
-        if not (self.back_to if goes_back else self._steps()):
+        """Returns the checkpoint to resume from: that of `--back-to`, or the newest intact one. None means step 0."""
+        needs_checkpoint = bool(self.back_to if goes_back else self._steps())
+        if not needs_checkpoint:
             return None
+
         try:
             return checkpoints.find(self.run / "checkpoints", self.back_to if goes_back else None, world)
         except checkpoints.AllDamaged as error:
@@ -214,25 +240,31 @@ class Request:
         return Command.model_validate_json(path.read_bytes()) if path.exists() else None
 
     def _goes_back(self) -> bool:
-        """True for `--back-to`, unless the same command has gone back already, as that of a requeued job has."""
+        """Decides whether to rewind the run to the step given by `--back-to`.
+
+        A command rewinds the run only once, so that a requeued job does not discard its own progress.
+        """
         if self.back_to is None:
             return False
-        if went_back := self._went_back():
-            return not self.command.repeats(went_back)
-        for path in checkpoints.committed(self.run / "checkpoints")[-1:]:
-            with suppress(InputError):  # release 2dfab80 recorded only the step
-                done = record.of_checkpoint(path)
-                return done.back_to != self.back_to or bool(self._changes(done).keys() - {"the selection"})
+        if last_rewind := self._went_back():
+            return not self.command.repeats(last_rewind)
+
+        # Release 2dfab80 recorded only the step, in its checkpoints.
+        saved_checkpoints = checkpoints.committed(self.run / "checkpoints")
+        if saved_checkpoints:
+            with suppress(InputError):
+                history = record.of_checkpoint(saved_checkpoints[-1])
+                return history.back_to != self.back_to or bool(self._changes(history).keys() - {"the selection"})
         return True
 
     def _back_to_words(self, step: int, options: Sequence[str]) -> list[str]:
-        """The words that take a command with these `--set` options back, even if such a command has gone back before."""
-        before = self._went_back()
-        is_repeated = before is not None and (before.back_to, before.options) == (step, list(options))
+        """Returns the arguments that rewind the run to `step`, even if a command with these options already has."""
+        last_rewind = self._went_back()
+        is_repeated = last_rewind is not None and (last_rewind.back_to, last_rewind.options) == (step, list(options))
         return ["--back-to", str(step), *(self._no_change() if is_repeated else ())]
 
     def _no_change(self) -> tuple[str, str]:
-        """A `--set` without effect, which makes a command differ from its earlier self."""
+        """Returns a `--set` argument without effect, which keeps a command from counting as a repetition."""
         return "--set", f"seed={self.recipe.seed}"
 
     @cached_property
@@ -240,129 +272,174 @@ class Request:
         return pins.locate(self.recipe, self.run, pins.read(self.run)).model.base
 
     def _first_recipe(self) -> TrainRecipe:
-        """The recipe of step 0. An earlier start from the same base has decided what is inherited."""
+        """Returns the recipe for step 0. It inherits the same options as an earlier start from this base did."""
         saved = saved_options.read_recipe(self.run)
         has_same_base = saved is not None and saved.model.base == self.recipe.model.base
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
-    def _recipe_for(self, done: TrainingHistory) -> TrainRecipe:
+    def _recipe_for(self, history: TrainingHistory) -> TrainRecipe:
+        """Returns the requested recipe for a resumed run, with the model options that it inherited from its base."""
         recipe = self.recipe
-        if recipe.model == done.recipe.model:
+        if recipe.model == history.recipe.model:
             return recipe
-        if done.base_replaces_defaults:
-            typed = {option.partition("=")[0].removeprefix("model.") for option in self.command.options}
-            recipe = origin.unset_defaults(recipe, {*origin.SAMPLING, *origin.WARPING}.difference(typed))
+
+        # Earlier releases also inherited the options that a recipe had set to their default value.
+        if history.base_replaces_defaults:
+            explicit_options = {option.partition("=")[0].removeprefix("model.") for option in self.command.options}
+            recipe = origin.unset_defaults(recipe, {*origin.SAMPLING, *origin.WARPING}.difference(explicit_options))
             recipe = origin.unset_defaults(recipe, origin.INHERITED)
-        return origin.inherit(recipe, self._base, done.recipe.model)
+        return origin.inherit(recipe, self._base, history.recipe.model)
 
-    def _changes_data(self, done: TrainingHistory) -> bool:
-        return any(_declared(option) is Change.DATA for option in self._changes(done))
+    def _changes_data(self, history: TrainingHistory) -> bool:
+        return any(_declared(option) is Change.DATA for option in self._changes(history))
 
-    def _changes(self, done: TrainingHistory) -> dict[str, tuple[Any, Any]]:
-        """Each option that differs from the record, and the selection, with both values."""
-        changes = config.differences(_options(done.recipe), _options(self._recipe_for(done)))
-        if done.selection not in (None, self.selection):
-            changes["the selection"] = (done.selection[:8], self.selection[:8])
+    def _changes(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
+        """Returns the saved and the requested value of each changed option, and of the selection if it changed."""
+        changes = config.differences(_options(history.recipe), _options(self._recipe_for(history)))
+        if history.selection not in (None, self.selection):
+            changes["the selection"] = (history.selection[:8], self.selection[:8])
         return changes
 
-    def _amendments(self, done: TrainingHistory) -> dict[str, tuple[Any, Any]]:
-        return {option: pair for option, pair in self._changes(done).items() if _declared(option) is not Change.FREE}
+    def _amendments(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
+        """Returns the changes that affect what the model learns."""
+        return {option: pair for option, pair in self._changes(history).items() if _declared(option) is not Change.FREE}
 
-    def _conflicts(self, done: TrainingHistory) -> Iterator[tuple[str, str]]:
-        """Each changed option that would change the meaning of a step that is done, or apply to no step, with the reason."""
-        current = done.recipe.phase_at(done.step - 1)
-        for option in self._amendments(done):
+    def _conflicts(self, history: TrainingHistory) -> Iterator[tuple[str, str]]:
+        """Yields each changed option that cannot be applied to the resumed run, together with the reason.
+
+        A change is refused if it would alter the meaning of a step that is done, or if it would apply to no step.
+        """
+        current = history.recipe.phase_at(history.step - 1)
+        for option in self._amendments(history):
             change = _declared(option)
             if option.startswith("phases."):
                 index = int(option.split(".")[1])
-                steps = done.step - current.steps.start
+                steps_done = history.step - current.steps.start
                 if index > current.index:
                     continue
                 if index < current.index or index >= len(self.recipe.phases):
-                    yield option, f"the run is at step {done.step}, past that phase"
+                    yield option, f"the run is at step {history.step}, past that phase"
                     continue
-                old = done.recipe.phases[index]
-                new = self.recipe.phases[index]
-                if change is Change.FIXED or old.stage.kind != new.stage.kind or new.steps < steps:
-                    yield option, f"that phase has already run for {terminal.number(steps, 'step')}"
-                elif old.cooling(steps - 1) != new.cooling(steps - 1):
+
+                # The option belongs to the phase of the last finished step.
+                old_phase = history.recipe.phases[index]
+                new_phase = self.recipe.phases[index]
+                if (
+                    change is Change.FIXED
+                    or old_phase.stage.kind != new_phase.stage.kind
+                    or new_phase.steps < steps_done
+                ):
+                    yield option, f"that phase has already run for {terminal.number(steps_done, 'step')}"
+                elif old_phase.cooling(steps_done - 1) != new_phase.cooling(steps_done - 1):
                     yield option, "it would change the learning rate cooldown of steps that are already done"
-                elif new.steps == steps and not option.endswith(".steps"):
+                elif new_phase.steps == steps_done and not option.endswith(".steps"):
                     yield option, "no step of that phase remains"
             elif change is Change.FIXED:
                 yield option, "that option is fixed once a run has started"
-            elif self.recipe.num_steps <= done.step:
+            elif self.recipe.num_steps <= history.step:
                 yield option, "no step remains"
             elif change is Change.DATA and not self.recipe.allow_other_selection:
                 yield option, "a run keeps its data unless you set allow_other_selection=true"
 
-    def _check(self, done: TrainingHistory) -> None:
-        """Raises InputError for the first conflict, with the command that does what was probably meant."""
-        conflicts = dict(self._conflicts(done))
+    def _check(self, history: TrainingHistory) -> None:
+        """Raises InputError if the requested options conflict with those that the run was trained with.
+
+        The message names one conflict, and suggests the command that the user probably meant.
+        """
+        conflicts = dict(self._conflicts(history))
         if not conflicts:
             return
-        fixed = [
+
+        # Options that can never change come first, because only a new run can apply them.
+        fixed_options = [
             option for option in conflicts if _declared(option) is Change.FIXED and not option.startswith("phases.")
         ]
-        option = (fixed or list(conflicts))[0]
-        old, new = self._changes(done)[option]
-        found = f"with {option}={to_inline_yaml(old)}, and the command asks for {to_inline_yaml(new)}"
+        option = (fixed_options or list(conflicts))[0]
+
+        old, new = self._changes(history)[option]
+        difference = f"with {option}={to_inline_yaml(old)}, and the command asks for {to_inline_yaml(new)}"
         if option == "the selection":
-            found = f"on another selection of clips than the one that is now in {', '.join(self.outs)}"
-        advice = self._advise_new_run(done) if fixed else self._advise_in_place(done, option)
+            difference = f"on another selection of clips than the one that is now in {', '.join(self.outs)}"
+        advice = self._advise_new_run(history) if fixed_options else self._advise_in_place(history, option)
         raise InputError(
-            f"{self.run}: this run was trained {found}. The change cannot be applied, because {conflicts[option]}. {advice}"
+            f"{self.run}: this run was trained {difference}. The change cannot be applied, because {conflicts[option]}. {advice}"
         )
 
-    def _advise_in_place(self, done: TrainingHistory, option: str) -> str:
-        recipe = self.recipe
-        parts = option.split(".")
-        index = int(parts[1]) if parts[0] == "phases" else len(done.recipe.phases) - 1
-        more = recipe.phases[min(index, len(recipe.phases) - 1)]
-        if option.endswith(".steps") and more.steps > done.recipe.phases[index].steps:
-            more = more.changed(steps=more.steps - done.recipe.phases[index].steps)
-        stage = more.stage.model_dump(mode="json", include={"kind"} if more.stage == type(more.stage)() else None)
-        phase = more.model_dump(mode="json", exclude_defaults=True) | {"stage": stage}
+    def _advise_in_place(self, history: TrainingHistory, option: str) -> str:
+        """Tells the user how to apply a refused change of `option` without starting a new run.
+
+        The advice is to allow the new data, or else to append a phase or to rewind to an earlier checkpoint.
+        """
+        phase = self._suggest_extra_phase(history, option)
+
         # The advised command starts from the options of the run's last start, which may be newer than the checkpoint.
-        saved = (
-            config.load(TrainRecipe, self.run / "recipe.yaml") if (self.run / "recipe.yaml").exists() else done.recipe
-        )
-        options = self._as_options(done, saved)
+        recipe_file = self.run / "recipe.yaml"
+        saved = config.load(TrainRecipe, recipe_file) if recipe_file.exists() else history.recipe
+        options = self._as_options(history, saved)
         append = ["--set", f"phases.{len(saved.phases)}={to_inline_yaml(phase)}"]
-        if self._changes_data(done):
+        if self._changes_data(history):
             options += ["--set", "allow_other_selection=true"]
+
         if _declared(option) is Change.DATA:
-            if saved.num_steps <= max(done.step, *self._steps(), 0):
+            if saved.num_steps <= max(history.step, *self._steps(), 0):
                 options += append
             return f"To continue on the new data, run `{self._command(str(self.run), *options)}`."
-        step = 0
-        for path in checkpoints.committed(self.run / "checkpoints"):
-            with suppress(InputError):  # it is damaged
-                step = step if any(self._conflicts(record.of_checkpoint(path))) else int(path.name)
+
+        step = self._find_last_compatible_step()
         return (
             f"To train further, append a phase with `{self._command(str(self.run), *options, *append)}`. "
             f"To discard the steps after step {step} instead, add "
             f"`{terminal.command(*self._back_to_words(step, self.command.options))}` to your command."
         )
 
-    def _advise_new_run(self, done: TrainingHistory) -> str:
+    def _suggest_extra_phase(self, history: TrainingHistory, option: str) -> dict[str, Any]:
+        """Returns the options of a training phase that the user can append, instead of changing an earlier one.
+
+        For example, a request to lengthen a finished phase from 100 to 150 steps gives a phase of 50 steps.
+        """
+        keys = option.split(".")
+        index = int(keys[1]) if keys[0] == "phases" else len(history.recipe.phases) - 1
+        phase = self.recipe.phases[min(index, len(self.recipe.phases) - 1)]
+        if option.endswith(".steps") and phase.steps > history.recipe.phases[index].steps:
+            phase = phase.changed(steps=phase.steps - history.recipe.phases[index].steps)
+
+        is_default_stage = phase.stage == type(phase.stage)()
+        stage = phase.stage.model_dump(mode="json", include={"kind"} if is_default_stage else None)
+        return phase.model_dump(mode="json", exclude_defaults=True) | {"stage": stage}
+
+    def _find_last_compatible_step(self) -> int:
+        """Returns the step of the newest checkpoint that can be resumed with the requested options, or else 0."""
+        step = 0
+        for path in checkpoints.committed(self.run / "checkpoints"):
+            with suppress(InputError):  # the checkpoint is damaged
+                if not any(self._conflicts(record.of_checkpoint(path))):
+                    step = int(path.name)
+        return step
+
+    def _advise_new_run(self, history: TrainingHistory) -> str:
+        """Tells the user how to start a new run from this run's weights, with the requested options."""
         model = f"{self.run}/model"
-        before = ""
+        export_advice = ""
+
+        # An unfinished run must first export a checkpoint as a model.
         if not paths.of(model).exists():
             model = _unused(f"{self.run}-model")
-            step = checkpoints.kept(self.run / "checkpoints")[-1:] if done.health.num_diverged else []
-            words = "publish", str(self.run), model, *(f"--step={number}" for number in step)
-            before = f"`{terminal.command('worldreel', *words)}`, then "
-        options = "--recipe", f"{self.run}/recipe.yaml", "--set", f"model.base={model}", *self._as_options(done)
-        return (
-            f"You can start a new run from its model with {before}`{self._command(_unused(str(self.run)), *options)}`."
-        )
+            healthy_steps = checkpoints.kept(self.run / "checkpoints")[-1:] if history.health.num_diverged else []
+            words = "publish", str(self.run), model, *(f"--step={number}" for number in healthy_steps)
+            export_advice = f"`{terminal.command('worldreel', *words)}`, then "
 
-    def _as_options(self, done: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
-        """Returns the `--set` arguments for the changes outside the phases, relative to `saved` or else to the
-        record."""
-        options = _options(self._recipe_for(done))
-        changes = config.differences(_options(saved or done.recipe), options)
+        options = "--recipe", f"{self.run}/recipe.yaml", "--set", f"model.base={model}", *self._as_options(history)
+        return f"You can start a new run from its model with {export_advice}`{self._command(_unused(str(self.run)), *options)}`."
+
+    def _as_options(self, history: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
+        """Returns the `--set` arguments that turn a saved recipe into the requested one, apart from its phases.
+
+        The saved recipe is `saved`, or else the one in `history`.
+        """
+        options = _options(self._recipe_for(history))
+        changes = config.differences(_options(saved or history.recipe), options)
+
+        # Model options are set one by one, and other sections as a whole.
         names = {option.partition(".")[0] for option in changes} - {"phases", "model", "allow_other_selection"}
         changed = {name: options[name] for name in options if name in names}
         changed |= {option: new for option, (_, new) in changes.items() if option.startswith("model.")}
@@ -372,14 +449,16 @@ class Request:
         return terminal.command("worldreel", "train", *self.outs, *words, *self.command.launch)
 
 
-def _names(outs: Sequence[str]) -> list[str]:
-    """Normalizes and sorts the dataset folders of a command. Credentials are removed from addresses, because they may
-    be renewed."""
-    return sorted(files.absolute(out).rstrip("/") if "://" in out else os.path.normpath(out) for out in outs)
+def _names(dataset_folders: Sequence[str]) -> list[str]:
+    """Normalizes and sorts dataset folders. Credentials are removed from URLs, because they may be renewed."""
+    return sorted(
+        files.absolute(folder).rstrip("/") if "://" in folder else os.path.normpath(folder)
+        for folder in dataset_folders
+    )
 
 
-def _places(outs: Sequence[str]) -> list[str]:
-    return sorted(map(paths.canonical, outs))
+def _places(dataset_folders: Sequence[str]) -> list[str]:
+    return sorted(map(paths.canonical, dataset_folders))
 
 
 def _is_same_option(left: str, right: str) -> bool:
@@ -389,34 +468,42 @@ def _is_same_option(left: str, right: str) -> bool:
 
 
 def _unused(path: str) -> str:
-    """The path if nothing is there, or else the first of PATH-2, PATH-3, ... that is free."""
+    """Returns the first of PATH, PATH-2, PATH-3 and so on that does not exist."""
     names = (f"{path}-{number}" if number > 1 else path for number in count(1))
     return next(name for name in names if not paths.of(name).exists())
 
 
 def _declared(option: str) -> Change:
-    """The mark on an option of a phase or of the model, or on the group of any other option. Without a mark it is fixed."""
+    """Looks up whether an option, such as `phases.0.steps`, may change when a run is resumed.
+
+    Each option of a phase or of the model has its own `Change` annotation. Other options have that of their section in
+    the recipe. An option without one is fixed.
+    """
     if option == "the selection":
         return Change.DATA
-    name, *below = option.split(".")
+
+    name, *subkeys = option.split(".")
     field = TrainRecipe.model_fields[name]
-    if name == "phases" and below[1:]:
-        field = Phase.model_fields[below[1]]
-    elif name == "model" and below:
-        field = ModelConfig.model_fields[below[0]]
+    if name == "phases" and subkeys[1:]:
+        field = Phase.model_fields[subkeys[1]]
+    elif name == "model" and subkeys:
+        field = ModelConfig.model_fields[subkeys[0]]
     return next((mark for mark in field.metadata if isinstance(mark, Change)), Change.FIXED)
 
 
 def _options(recipe: TrainRecipe) -> dict[str, Any]:
-    """The recipe as a dictionary with its phases keyed by index, so that lists of different lengths are compared phase by phase."""
+    """Converts a recipe to a dictionary with the phases keyed by index, so that they can be compared one by one."""
     options = recipe.model_dump(mode="json")
     return options | {"phases": {str(index): phase for index, phase in enumerate(options["phases"])}}
 
 
 def _in_words(changes: dict[str, tuple[Any, Any]]) -> str:
-    return "; ".join(
-        f"{option} is {'new' if new else 'gone'}"
-        if option.startswith("phases.") and option.count(".") == 1
-        else f"{option} was {old}, is {new}"
-        for option, (old, new) in changes.items()
-    )
+    """Describes changed options for the log, as in "batch was 8, is 16; phases.3 is new"."""
+    descriptions = []
+    for option, (old, new) in changes.items():
+        is_whole_phase = option.startswith("phases.") and option.count(".") == 1
+        if is_whole_phase:
+            descriptions.append(f"{option} is {'new' if new else 'gone'}")
+        else:
+            descriptions.append(f"{option} was {old}, is {new}")
+    return "; ".join(descriptions)

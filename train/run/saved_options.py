@@ -15,34 +15,34 @@ from ..config import TrainRecipe
 log = logging.getLogger(__name__)
 
 
-def find_recipe(run: str | AnyPath) -> AnyPath | None:
-    """The file with the options of the run's last start; None if the folder holds no training."""
-    path = paths.of(run) / "recipe.yaml"
-    return path if path.exists() and output.kind_of(run) is kinds.TRAINING else None
+def find_recipe(run_folder: str | AnyPath) -> AnyPath | None:
+    """Returns the path of the run's saved recipe.yaml, or None if the folder holds no training run."""
+    path = paths.of(run_folder) / "recipe.yaml"
+    return path if path.exists() and output.kind_of(run_folder) is kinds.TRAINING else None
 
 
-def read_recipe(run: str | AnyPath) -> TrainRecipe | None:
-    """The options of the run's last start; None also if they are damaged, so that a recipe file can stand in for them."""
-    if path := find_recipe(run):
+def read_recipe(run_folder: str | AnyPath) -> TrainRecipe | None:
+    """Loads the run's saved recipe. Returns None if it is missing or damaged, so that another file can replace it."""
+    if path := find_recipe(run_folder):
         with suppress(InputError):
             return config.load(TrainRecipe, path)
     return None
 
 
-def fill(recipe: TrainRecipe, run: str) -> TrainRecipe:
+def fill(recipe: TrainRecipe, run_folder: str) -> TrainRecipe:
     """Returns the recipe with an existing run's saved values for all options that the recipe does not set."""
-    saved = read_recipe(run)
+    saved = read_recipe(run_folder)
     if saved is None:
         return recipe
+
     values = dict(saved)
     del values["allow_other_selection"]  # that permission was given for one change
     filled = precedence.fill(recipe, values)
-    if kept := precedence.describe_kept(run, recipe, filled):
-        say(kept)
+    if note := precedence.describe_kept(run_folder, recipe, filled):
+        say(note)
     return filled
 
 
 def say(sentence: str) -> None:
-    """Logs a note once for all ranks."""
     if os.environ.get("RANK", "0") == "0":
         log.info(sentence)

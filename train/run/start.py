@@ -67,20 +67,27 @@ def start_run(
     signals set `stop`. Raises InputError if the run cannot work.
     """
     spawning.check_main_guard()
-    folder = paths.of(run)
+    run_folder = paths.of(run)
     recipe = saved_options.fill(recipe, run)
-    outs = (root,) if isinstance(root, str) else tuple(root)
+    dataset_folders = (root,) if isinstance(root, str) else tuple(root)
     # Clusters send SIGTERM some time before they take a machine back.
     with parallel.join() as world, signals.asked_to_end(stop.set), buckets.hurried_by(stop), ExitStack() as stack:
         checks.check_machine(recipe, world.size)
         checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
-        world.on_first(lambda: checks.check_folders(outs, run, unlabeled=recipe.unlabeled))
-        world.on_first(lambda: export.settle(folder))
+        world.on_first(lambda: checks.check_folders(dataset_folders, run, unlabeled=recipe.unlabeled))
+        world.on_first(lambda: export.settle(run_folder))
 
-        data = checks.open_data(recipe, outs, checks.open_selection(recipe, outs, folder, world))
+        data = checks.open_data(
+            recipe, dataset_folders, checks.open_selection(recipe, dataset_folders, run_folder, world)
+        )
         request = Request(
-            recipe=recipe, outs=outs, selection=data.stream.hash, run=folder, back_to=back_to, typed=typed
+            recipe=recipe,
+            outs=dataset_folders,
+            selection=data.stream.hash,
+            run=run_folder,
+            back_to=back_to,
+            typed=typed,
         )
         if request.is_done():
             repeated = "" if back_to is None else f" {request.describe_repetition()}"
@@ -91,10 +98,12 @@ def start_run(
             return
 
         world.on_first(lambda: cache_folder.check_reachable(recipe.latent_cache))
-        target = world.on_first(lambda: stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING)))
-        world.on_first(lambda: checkpoints.upgrade_all(folder / "checkpoints"))
-        checkpoints.send_unsent(folder / "checkpoints", world)
-        trainer = _build_trainer(request, data, world, target, stop, show)
+        locked_folder = world.on_first(
+            lambda: stack.enter_context(output.write(run_folder, kinds.TRAINING, working=WORKING))
+        )
+        world.on_first(lambda: checkpoints.upgrade_all(run_folder / "checkpoints"))
+        checkpoints.send_unsent(run_folder / "checkpoints", world)
+        trainer = _build_trainer(request, data, world, locked_folder, stop, show)
         stack.callback(trainer.close)
         try:
             # Until now, Ctrl-C has ended the process at once, because there was nothing to save.
@@ -109,11 +118,14 @@ def _build_trainer(
     request: Request,
     data: Data,
     world: parallel.World,
-    target: output.Output | None,
+    locked_folder: output.Output | None,
     stop: threading.Event,
     show: previews.Show | None,
 ) -> Trainer:
-    """Loads the networks and the checkpoint. The history in the run folder is changed only after that has succeeded."""
+    """Builds the trainer with its networks, data loader and callbacks, and restores the checkpoint if there is one.
+
+    Checkpoints and logs in the run folder are changed only after the networks have loaded.
+    """
     start = request.start(world)
     recipe = start.record.recipe  # it includes the options that are inherited from the base model
     data = data.for_model(recipe.model)
@@ -121,7 +133,7 @@ def _build_trainer(
     examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
     networks = _load_networks(start, request.run, data, world)
 
-    state = RunState(request, start, world, target, stop, data.describe())
+    state = RunState(request, start, world, locked_folder, stop, data.describe())
     world.on_first(lambda: lineage.remember(state.record, state.folder, data.folders))
     trainer = Trainer(state, networks, _build_loader(state, data, networks.models), recipe.adam)
     validation_stream = data.open_validation_stream(recipe.sizes)
@@ -146,7 +158,7 @@ def _build_trainer(
 
 
 def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
-    """Builds the loader, and finds the place of its latent cache."""
+    """Builds the data loader and sets up its latent cache. Warns if the machines do not share that cache."""
     recipe = state.record.recipe
     world = state.world
     folder = cache_folder.locate(recipe.latent_cache, state.folder)
@@ -176,24 +188,24 @@ def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
     return loader
 
 
-def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
-    """Builds the networks from the base model. Then it tests a new run, or restores the checkpoint of a resumed run."""
-    record = start.record
-    recipe = record.recipe
-    _complete_record(record, folder, data, world)
-    checks.check_sizes(pins.locate(recipe, folder, record.pins))
+def _load_networks(start: Start, run_folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
+    """Builds the networks from the base model, then runs the preflight checks or restores the run's checkpoint."""
+    history = start.record
+    recipe = history.recipe
+    _complete_record(history, run_folder, data, world)
+    checks.check_sizes(pins.locate(recipe, run_folder, history.pins))
     with nullcontext() if world.is_first else torch.device("meta"):  # the first rank sends its weights to the others
-        models = export.build(folder, record)
+        models = export.build(run_folder, history)
 
     needs_preflight = recipe.preflight and start.checkpoint is None
     if needs_preflight:
         checks.check_data(recipe.schedule, data, world)
         checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
-        checks.check_disk(recipe, models, folder, world)
+        checks.check_disk(recipe, models, run_folder, world)
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
     if needs_preflight:
         checks.check_gradients(recipe, data, networks)
-        checks.check_checkpoint(networks, folder / "preflight")
+        checks.check_checkpoint(networks, run_folder / "preflight")
 
     if recipe.adam.ema_decay is not None:
         networks.ema = networks.copy_parameters()
@@ -202,20 +214,24 @@ def _load_networks(start: Start, folder: paths.AnyPath, data: Data, world: paral
     return networks
 
 
-def _complete_record(record: TrainingHistory, folder: paths.AnyPath, data: Data, world: parallel.World) -> None:
-    """Pins the base model, and records what the trained model will inherit from it and from the data."""
-    model = record.recipe.model
-    record.pins = world.gather(world.on_first(lambda: pins.secure(model, folder, record.pins)))[0]
-    record.ancestry = world.on_first(lambda: lineage.ancestry_of(record))
-    record.fps = model.fps or data.stream.fps
-    if record.step == 0 or record.used_sizes:
-        record.used_sizes = [size for size in record.recipe.sizes if size in (*record.used_sizes, *data.sizes)]
-    if record.step == 0 and "camera" in model.conditions.active:
-        record.camera_range = camera_range.inherit(pins.locate(record.recipe, folder, record.pins).model.base)
+def _complete_record(history: TrainingHistory, run_folder: paths.AnyPath, data: Data, world: parallel.World) -> None:
+    """Pins the version of the base model, and stores the metadata that the trained model will need in `history`.
+
+    That is the origin of the weights, the frame rate, the sample sizes, and the base's range of camera motion.
+    """
+    model = history.recipe.model
+    history.pins = world.gather(world.on_first(lambda: pins.secure(model, run_folder, history.pins)))[0]
+    history.ancestry = world.on_first(lambda: lineage.ancestry_of(history))
+
+    history.fps = model.fps or data.stream.fps
+    if history.step == 0 or history.used_sizes:
+        history.used_sizes = [size for size in history.recipe.sizes if size in (*history.used_sizes, *data.sizes)]
+    if history.step == 0 and "camera" in model.conditions.active:
+        history.camera_range = camera_range.inherit(pins.locate(history.recipe, run_folder, history.pins).model.base)
 
 
 def _announce(state: RunState, data: Data, models: Models) -> None:
-    """Writes the event `start`, describes the run, and warns about its data."""
+    """Logs the start of training, and prints an overview of the run with warnings about its data."""
     step = state.step
     request = state.request
     origin = f"resuming at step {step}" if step else models.describe_origin()
@@ -231,6 +247,7 @@ def _announce(state: RunState, data: Data, models: Models) -> None:
         loading_advice=waiting.advise(state.record.recipe, data.folders, data.how_to_add_workers),
         message=f"{origin}\ndata: {data.describe()}",
     )
+
     rows, findings = overview.describe(state.record.recipe, data, models)
     base = models.config.base if bases.is_published(models.config.base) else "random weights"
     log.info("\n".join([f"Resuming at step {step}:" if step else f"Training from {base}:", *messages.table(rows)]))
@@ -238,6 +255,7 @@ def _announce(state: RunState, data: Data, models: Models) -> None:
     for finding in findings:
         report = state.log.warn if finding.is_warning else state.log.note
         report(finding.event, finding.text)
+
     if state.start.goes_back:
         state.log.note("went_back", f"The run went back to step {step}, and all later steps were discarded.", step=step)
     elif request.back_to is not None:

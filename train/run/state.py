@@ -18,7 +18,10 @@ from .request import Request, Start
 
 @dataclass
 class RunState:
-    """What the loop and its callbacks share. Creating it, which every rank must do, prepares the run folder."""
+    """The progress, checkpoints and log of a run, which the training loop shares with its callbacks.
+
+    Every rank must create it, because doing so prepares the run folder.
+    """
 
     request: Request
     start: Start
@@ -39,6 +42,7 @@ class RunState:
         recipe = self.record.recipe
         self.schedule = recipe.schedule
         self.num_steps = recipe.num_steps
+
         self.checkpoints = checkpoints.Checkpoints(
             self.folder / "checkpoints",
             self.world,
@@ -48,6 +52,7 @@ class RunState:
         )
         self.checkpoints.healthy_step = self.record.healthy_step
         newest_step = self._prepare_folder()
+
         self.log = Log(
             self.folder,
             recipe.logging,
@@ -56,6 +61,7 @@ class RunState:
             writes=self.world.is_first,
             check_lock=self.target.lock.check if self.target else lambda: None,
         )
+
         if newest_step > self.step:
             self._warn_missing(newest_step)
         if self.step and self.record.targets < targets.VERSION:
@@ -76,7 +82,10 @@ class RunState:
         return any(self.step == phase.steps.stop for phase in self.schedule)
 
     def remaining_phases(self) -> Iterator[ScheduledPhase]:
-        """Yields each phase that has steps left and enters it into the record, until the run is stopping."""
+        """Yields each training phase that has steps left, until the run is asked to stop.
+
+        A phase that begins, or that resumes with changed options, gets a new entry in the training history.
+        """
         changes = self.start.amendments
         for phase in self.schedule:
             if self.step in phase.steps and not self.is_stopping:
@@ -98,7 +107,11 @@ class RunState:
         self.is_stopping = step.stops_run
 
     def _prepare_folder(self) -> int:
-        """Goes back if that is asked for, and stores the options. Returns the newest step that was ever saved and not discarded."""
+        """Prepares the run folder for training: rewinds it if `--back-to` asks for that, and saves the recipe.
+
+        Returns the newest step that was ever saved and not discarded. If that is after the current step, its checkpoint
+        is missing or damaged.
+        """
         goes_back = self.start.goes_back
         if self.world.is_first:
             if goes_back:
@@ -106,11 +119,15 @@ class RunState:
                 export.abandon_after(self.folder, self.step, self.target)
             export.set_aside_abandoned(self.folder, self.target)
         self.checkpoints.start_at(self.step, goes_back=goes_back)
+
         newest_step = max(history.list_steps(self.target, checkpoints.STATE), default=0)
         metrics = self.folder / "metrics.jsonl"
-        copy = self.folder / f"metrics-to-{newest_step}.jsonl"
-        if newest_step > self.step and metrics.exists() and not copy.exists():
-            files.write_whole(copy, metrics.read_bytes())  # the log drops the metrics of a checkpoint that is missing
+        metrics_backup = self.folder / f"metrics-to-{newest_step}.jsonl"
+        if newest_step > self.step and metrics.exists() and not metrics_backup.exists():
+            files.write_whole(
+                metrics_backup, metrics.read_bytes()
+            )  # the log drops the metrics of a checkpoint that is missing
+
         if self.world.is_first:
             pins.commit(self.folder, self.record.pins)
             if goes_back or not newest_step:  # otherwise, a checkpoint that is missing may need another copy
@@ -130,7 +147,10 @@ class RunState:
         self.log.warn("checkpoint_missing", sentence, step=self.step)
 
     def _begin_corrected_targets(self) -> None:
-        """Warns that a run of an earlier release resumes with the current targets, and resets its loss level."""
+        """Warns that the training targets were corrected since the release that started this run.
+
+        The losses may therefore jump, so the reference loss for detecting divergence is reset.
+        """
         kind = self.phase_of_last_step.stage.kind
         self.record.health = self.record.health.for_other_loss(kind, kind)
         sentence = (

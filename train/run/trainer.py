@@ -20,7 +20,7 @@ from .state import RunState
 
 @dataclass(frozen=True, kw_only=True)
 class Outcome:
-    """How a call of `train` ended."""
+    """The result of `train`: the step that was reached, whether the run is finished, and a message for the user."""
 
     step: int
     """The number of optimizer steps done."""
@@ -33,7 +33,7 @@ class Outcome:
 
 
 class Trainer:
-    """A run that is ready for its next step. Every rank has one, and must make every call."""
+    """Holds the state, networks, data loader and callbacks of a run. Every rank has one, and must make every call."""
 
     def __init__(self, state: RunState, networks: Networks, loader: Loader, adam: Adam) -> None:
         self.state = state
@@ -57,11 +57,12 @@ class Trainer:
         return Optimizer(self._prepare_models(phase), self.networks, phase, self.adam)
 
     def fill_cache(self, phase: ScheduledPhase) -> None:
-        """Encodes the windows of this phase and of the later ones in advance, if that saves time."""
+        """Precomputes the VAE latents for this phase and the later ones, if that saves time."""
         loader = self.loader
         is_shared = loader.num_cache_writers == self.state.world.size
         if loader.latents is None or not is_shared or phase.index <= self._last_cached_phase:
             return
+
         phases = pre_encoding.phases_sharing_latents(self.state.schedule[phase.index :], loader.data.reading)
         if phases:
             encoder = pre_encoding.PreEncoder(
@@ -71,10 +72,11 @@ class Trainer:
             self._last_cached_phase = phases[-1].index
 
     def measure_losses(self, phase: ScheduledPhase, num_steps: int) -> Iterator[float]:
-        """Yields a phase's loss for the batches of the next steps. It changes no weight and no running statistics."""
+        """Yields a phase's loss on each of the next `num_steps` batches, without changing weights or buffers."""
         if self.models is self.networks.models:  # no phase has started yet
             self._prepare_models(phase)
         buffers = [(buffer, buffer.clone()) for buffer in torch.nn.ModuleDict(self.networks.trained).buffers()]
+
         for batch in self.loader.peek(phase, range(self.state.step, self.state.step + num_steps)):
             step = Step(phase, self.state.step)
             try:
@@ -83,13 +85,13 @@ class Trainer:
                         losses = stages.loss(phase.stage, self.models, micro.samples, micro.noise, micro.loss_divisor)
                     step.add(micro, losses)
             finally:
-                for buffer, before in buffers:
-                    buffer.copy_(before)
+                for buffer, saved_value in buffers:
+                    buffer.copy_(saved_value)
             step.sum_over_ranks(self.state.world)
             yield step.loss
 
     def finish(self) -> Outcome:
-        """Waits for the last checkpoint. If no step remains, it also exports the model."""
+        """Ends training: waits for the last checkpoint, and exports the model if all steps are done."""
         state = self.state
         state.checkpoints.finish()
         if state.step < state.num_steps:
@@ -97,11 +99,13 @@ class Trainer:
             action = "Saved a checkpoint and stopped" if state.step else "Stopped"
             message = f"{action} at step {state.step} of {state.num_steps}. To resume, run the same command again."
             return Outcome(step=state.step, finished=False, message=message)
+
         self.callbacks.on_run_end()
         path = export.save(
             self.networks.trained, self.networks.ema, state.folder, state.record, state.world, state.target
         )
         state.log.event("finished", step=state.step, model=str(path))
+
         skipped = sum(span.skipped for span in state.record.spans)
         steps = number(state.step, "step") + (f" ({skipped} skipped)" if skipped else "")
         message = " ".join([f"Trained {steps}. The model is in {path}.", *state.results])
@@ -113,7 +117,7 @@ class Trainer:
         self.state.log.close()
 
     def _prepare_models(self, phase: ScheduledPhase) -> list[torch.nn.Parameter]:
-        """Sets `models` for a phase, and returns the parameters that the phase trains."""
+        """Connects the models to the latent caches, and unfreezes and returns the parameters that the phase trains."""
         world = self.state.world
         clean_latents = {} if self.loader.data.reading.memory_gb else None
         self.models = replace(
@@ -122,6 +126,7 @@ class Trainer:
             clean_latents=clean_latents,
             encodes_whole_batches=self.state.record.encodes_whole_batches,
         )
+
         if world.size > 1 and "vae" in self.networks.trained and not isinstance(phase.stage, Autoencoder):
             # A rank that has a sample's latents skips the VAE, and would leave the others waiting for its shards.
             self.models = replace(self.models, vae=parallel.copy_unsharded(self.models.vae, world.device))

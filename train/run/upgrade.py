@@ -46,13 +46,13 @@ _ALLOWED_GLOBALS = {
 
 
 def rename_checkpoint_tensor(stored: str) -> str:
-    """Today's name of a tensor in a checkpoint."""
+    """Returns the current name of a tensor that a checkpoint may have stored under an older name."""
     group, is_old, weight = stored.partition("/painter.")
     return f"{group}/renderer.{rename_renderer_weight(weight)}" if is_old else stored
 
 
 def may_be_missing(name: str) -> bool:
-    """True for tensors that checkpoints of earlier releases lack: the buffers of layers, and the head of the sky."""
+    """Checks whether checkpoints of earlier releases lack this tensor, as they do buffers and the sky head."""
     return name.startswith("statistics/") or SKY_HEAD in name
 
 
@@ -63,28 +63,38 @@ def fill_missing(name: str, tensor: Tensor) -> None:
         tensor.fill_(value)
 
 
-def add_record(state: dict[str, Any], run: AnyPath) -> dict[str, Any]:
-    """The state of a checkpoint of the releases up to 53f2311, with the spans that its recipe and the run's events describe."""
-    events = log.read(run / "events.jsonl")
+def add_record(state: dict[str, Any], run_folder: AnyPath) -> dict[str, Any]:
+    """Adds the list of trained phases to the metadata of a checkpoint that is too old to have one.
+
+    Releases up to 53f2311 did not store it, so it is reconstructed from the recipe and the run's event log.
+    """
+    events = log.read(run_folder / "events.jsonl")
     skipped = {int(event["step"]) for event in events if event["event"] == "spike_skipped"}
     data = next((Path(str(event["data"])).name for event in reversed(events) if "data" in event), "unknown data")
+
     spans = []
-    first = 0
+    first_step = 0
     for phase in state["recipe"].phases:
-        if steps := range(first, min(first + phase.steps, state["step"])):
-            counts = {"first": first, "steps": len(steps), "skipped": len(skipped.intersection(steps))}
+        steps = range(first_step, min(first_step + phase.steps, state["step"]))
+        if steps:
+            counts = {"first": first_step, "steps": len(steps), "skipped": len(skipped.intersection(steps))}
             spans.append(counts | {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "data": data})
-        first += phase.steps
+        first_step += phase.steps
     return state | {"spans": spans, "healthy_step": state["step"]}
 
 
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
-    """The tensors of a checkpoint of b531e8c by today's names, and its state; None if the checkpoint is not an old one."""
+    """Reads a legacy checkpoint, which release b531e8c wrote with `torch.distributed.checkpoint`.
+
+    Returns its tensors and its metadata, both converted to the current format, or None for any other checkpoint.
+    """
     if not (path / ".metadata").exists():
         return None
+
     state = json.loads((path / "state.json").read_text())
     state["recipe"] = load(TrainRecipe, state["recipe"]).model_dump(mode="json")
     state["selection"] = None  # that release hashed selections differently
+
     reader = _Reader(path)
     entries = {
         name: torch.empty(entry.size, dtype=entry.properties.dtype)
@@ -93,13 +103,14 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
     }
     with warnings.catch_warnings(action="ignore"):  # torch warns that there is only one process
         dcp.load(entries, storage_reader=reader, no_dist=True)
+
     tensors = {_rename_old_tensor(name): value if value.ndim else value.view(1) for name, value in entries.items()}
     _upgrade_decoder_in(tensors, load(TrainRecipe, state["recipe"]).model.decoder_config)
     return tensors, state
 
 
 def _rename_old_tensor(old: str) -> str:
-    """`optimizer.state.dpt.embed.weight.exp_avg` is `optimizer/dpt.embed.weight/exp_avg` today."""
+    """Converts a legacy name such as `optimizer.state.dpt.bias.exp_avg` to `optimizer/dpt.bias/exp_avg`."""
     if old.startswith("optimizer.state."):
         parameter, _, part = old.removeprefix("optimizer.state.").rpartition(".")
         return f"optimizer/{parameter}/{part}"
@@ -107,22 +118,28 @@ def _rename_old_tensor(old: str) -> str:
 
 
 def _upgrade_decoder_in(tensors: dict[str, Tensor], config: DecoderConfig) -> None:
-    """Upgrades the decoder's weights, their averages and the state of their optimizer in a checkpoint."""
+    """Converts the decoder's weights, EMA weights and Adam moments in a legacy checkpoint to today's, in place."""
     for group in ("model/dpt.", "ema/dpt."):
         weights = {name.removeprefix(group): value for name, value in tensors.items() if name.startswith(group)}
         if weights:
             tensors.update({group + name: value for name, value in upgrade_decoder(weights, config).items()})
+
+    # The camera head now predicts in another unit, which rescales its gradients and so their moments.
     unit = torch.tensor(pose.SPREAD)
-    for part, factor in ("exp_avg", unit), ("exp_avg_sq", unit**2):  # of gradients, which change with the unit
+    for part, factor in ("exp_avg", unit), ("exp_avg_sq", unit**2):
         for name, shape in (f"{CAMERA_OUTPUT_LAYER}weight", (-1, 1)), (f"{CAMERA_OUTPUT_LAYER}bias", (-1,)):
             if (moment := tensors.get(f"optimizer/dpt.{name}/{part}")) is not None:
                 moment *= factor.view(shape)
 
 
 class _Reader(dcp.FileSystemReader):
-    """Torch's checkpoint reader with a restricted unpickler: its own would unpickle whatever the metadata names."""
+    """Reads a torch distributed checkpoint with a restricted unpickler, so that its metadata cannot run code."""
 
     def read_metadata(self, *args: Any, **kwargs: Any) -> Any:
+        """Unpickles the checkpoint's metadata safely.
+
+        Raises InputError if it is damaged or names unexpected objects.
+        """
         path = Path(self.path) / ".metadata"
         try:
             with path.open("rb") as file:

@@ -45,7 +45,7 @@ class Callback:
 
 
 class Callbacks:
-    """Has the hooks of `Callback`, and passes each call on to several callbacks in their order."""
+    """Combines several training callbacks into one, which forwards each hook call to all of them in order."""
 
     def __init__(self, *callbacks: Callback) -> None:
         self._callbacks = callbacks

@@ -10,7 +10,10 @@ from . import Callback, MicroBatch, Optimizer, ScheduledPhase, Step
 
 @dataclass
 class CameraStatistics(Callback):
-    """Adds the camera path of each sample that trains the transformer to the record's `camera_range`."""
+    """Tracks how far the cameras move and turn in the samples that train the transformer.
+
+    The range is saved with the model, so that `generate` can warn about a camera path that goes beyond it.
+    """
 
     models: Models
     _range: camera_range.CameraRange | None = None

@@ -40,24 +40,30 @@ class Checkpointing(Callback):
             self._optimizer = None  # frees its memory for the next phase
 
     def on_error(self, error: Exception) -> None:
-        """Records the error, and saves the steps since the last checkpoint if the weights are sound on all ranks."""
+        """Logs the error that ends the run, and tries to save a last checkpoint.
+
+        Nothing new is saved if the run has diverged, or if any rank failed in the middle of a weight update.
+        """
         state = self.state
         state.log.event("failed", step=state.step, reason=str(error), diverged=isinstance(error, Diverged))
         has_diverged = isinstance(error, Diverged) or state.record.health.num_diverged
-        is_sound = self._updating_step != state.step and not has_diverged
+        can_save = self._updating_step != state.step and not has_diverged
+
         try:
-            if not state.world.all_failed_at(state.step if is_sound else -1):
+            if not state.world.all_failed_at(state.step if can_save else -1):
                 return
+
             is_uploaded = state.checkpoints.finish_or_keep()
-            if is_sound and state.step > self._saved_step:
+            if can_save and state.step > self._saved_step:
                 parallel.recover(self.networks.trained.values())
                 self._save(wait=False)
                 is_uploaded = state.checkpoints.finish_or_keep()
+
             if not is_uploaded:
                 where = f"The upload failed, but step {self._saved_step} is saved in {state.checkpoints.unsent}"
                 state.log.warn("saved_locally", f"{where}. To resume from it, repeat the command on the same machines.")
-        except Exception as second:  # the first error is the one to report
-            state.log.warn("not_saved", f"The checkpoint of step {state.step} could not be saved: {second}")
+        except Exception as save_error:  # the first error is the one to report
+            state.log.warn("not_saved", f"The checkpoint of step {state.step} could not be saved: {save_error}")
 
     def _save(self, *, wait: bool) -> None:
         record = self.state.record.model_dump(mode="json")

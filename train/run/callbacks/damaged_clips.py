@@ -20,20 +20,24 @@ class DamagedClips(Callback):
     """Raises a more helpful error if the cause is that a dataset folder has changed during the run."""
 
     def on_step_end(self, step: Step) -> None:
+        """Marks the clips that could not be read in this step as damaged, and warns once about each."""
         damaged = self.state.record.damaged
         for failure in step.failures:
-            if failure.clip_id not in damaged:
-                damaged[failure.clip_id] = self.state.step
-                sentence = (
-                    f"Training cannot read the clip {failure.clip_id}, and skips it from now on. "
-                    f"The error was: {failure.reason}"
-                )
-                self.state.log.warn(
-                    "corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason
-                )
-                self._check_count(len(damaged), failure.reason)
+            if failure.clip_id in damaged:
+                continue
+
+            damaged[failure.clip_id] = self.state.step
+            sentence = (
+                f"Training cannot read the clip {failure.clip_id}, and skips it from now on. "
+                f"The error was: {failure.reason}"
+            )
+            self.state.log.warn(
+                "corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason
+            )
+            self._check_count(len(damaged), failure.reason)
 
     def _check_count(self, num_damaged: int, last_reason: str) -> None:
+        """Raises InputError if the share of unreadable clips exceeds `reading.max_corrupt`, unless they are few."""
         num_clips = self.data.stream.num_clips
         num_read = min(sum(phase.num_samples_before(self.state.step) for phase in self.state.schedule), num_clips)
         max_corrupt = self.data.reading.max_corrupt

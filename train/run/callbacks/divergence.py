@@ -20,17 +20,19 @@ class Diverged(InputError):
 
 @dataclass
 class LossLevel(Callback):
-    """Measures the loss at the start of a phase. `Divergence` compares the steps of the phase with that level."""
+    """Measures a reference loss at the start of a phase, with which later losses are compared to detect divergence."""
 
     measure_losses: MeasureLosses
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        """Updates the statistics for detecting divergence to a new phase, and measures a reference loss if needed."""
         record = self.state.record
         if self.state.is_at_end_of_phase:
             previous = self.state.phase_of_last_step.stage
             if previous != phase.stage:
                 record.health = record.health.for_other_loss(previous.kind, phase.stage.kind)
             record.health.norms = []  # another batch size gives other norms
+
         if record.health.level is None and len(phase.steps) >= 2 * health.WINDOW:  # a short phase is not worth the time
             record.health.set_level(list(self.measure_losses(phase, health.WINDOW)))
 
@@ -48,14 +50,17 @@ class Divergence(Callback):
             self._check_last_weights()
 
     def before_update(self, step: Step) -> None:
+        """Ends the run if the gradient is not finite, skips the update if its norm spikes, and tracks divergence."""
         state = self.state
         if not math.isfinite(step.grad_norm):
             self._stop_not_finite(step)
+
         if not step.is_skipped and state.record.health.is_spike(step.grad_norm, self.skip_spikes):
             step.is_skipped = True
             state.log.event(
                 "spike_skipped", step=step.number, norm=step.grad_norm, samples=step.gather_clip_ids(state.world)
             )
+
         if state.record.health.add(step.loss, step.grad_norm, self.threshold):
             self._confirm_healthy()
 
@@ -68,7 +73,10 @@ class Divergence(Callback):
             self._stop_diverged()
 
     def _check_last_weights(self) -> None:
-        """Measures the loss of the weights at the end of a phase, which no training step has used yet."""
+        """Checks that the last update of a phase has not made the model diverge, and ends the run if it has.
+
+        No training step has used these weights yet, so their loss is measured on a few extra batches.
+        """
         record = self.state.record
         if record.healthy_step == record.step:
             return
@@ -86,11 +94,14 @@ class Divergence(Callback):
         self.state.checkpoints.confirm(self.state.step)
 
     def _warn_diverged(self) -> None:
+        """Warns that training has diverged, and names the healthy checkpoint that is kept for going back."""
         folder = self.state.checkpoints.folder
         sentence = (
             f"{self._describe_divergence()} Training continues for up to {health.PATIENCE} steps, in case it recovers."
         )
-        for step in checkpoints.kept(folder)[-1:]:
+        kept_steps = checkpoints.kept(folder)
+        if kept_steps:
+            step = kept_steps[-1]
             release = checkpoints.release_command(folder, step)
             sentence += f" The checkpoint of step {step} is kept until you go back to it, or run `{release}`."
         self.state.log.warn("diverged", sentence, step=self.state.step)
@@ -107,12 +118,16 @@ class Divergence(Callback):
         raise InputError(f"{problem} Either a label of these clips is damaged, or training has diverged. {advice}")
 
     def _report_not_finite(self, step: Step) -> str:
-        """Logs and describes the losses that are not finite and their clips, or else all clips of the step."""
+        """Logs which losses are NaN or infinite and for which clips, and returns that as text for an error message.
+
+        If only the gradient is not finite, all clips of the step are listed.
+        """
         world = self.state.world
-        bad = [(losses, ids) for losses, ids in step.micro_batches if not losses["total"].isfinite()]
-        names = [name for losses, _ in bad for name, loss in losses.items() if not loss.isfinite()]
+        failed_batches = [(losses, ids) for losses, ids in step.micro_batches if not losses["total"].isfinite()]
+        names = [name for losses, _ in failed_batches for name, loss in losses.items() if not loss.isfinite()]
         names = sorted(set(world.gather_samples(names)))
-        clips = world.gather_samples([clip for _, ids in bad for clip in ids]) or step.gather_clip_ids(world)
+        clips = world.gather_samples([clip for _, ids in failed_batches for clip in ids]) or step.gather_clip_ids(world)
+
         self.state.log.event("gradient_not_finite", step=step.number, samples=clips, losses=names)
         if names:
             return f"the losses {', '.join(names)} are not finite for the clips {', '.join(clips)}"

@@ -45,6 +45,7 @@ class PredictionsImage(Callback):
     held_out: Stream | None
 
     def on_run_end(self) -> None:
+        """Saves an image that compares the decoder's predictions with the labels, if only the decoder was trained."""
         if all(isinstance(phase.stage, Decoder) for phase in self.state.schedule):
             streams = {"from the training data": self.data.stream, "held out": self.held_out}
             with self.networks.using_ema():
@@ -54,6 +55,7 @@ class PredictionsImage(Callback):
             self.state.results.append(f"{path} shows its predictions.")
 
     def _draw(self, stream: Stream, origin: str) -> Iterator[np.ndarray]:
+        """Runs the decoder on a few clips, and yields an image for each with its labels above the predictions."""
         models = self.networks.models
         stream = self.data.stream_of(self.state.schedule[-1], stream)
         positions = {stream[position].clip_id: position for position in range(NUM_CANDIDATES)}

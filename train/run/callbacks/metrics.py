@@ -51,8 +51,10 @@ class Metrics(Callback):
             self._add_by_timestep(summed["diffusion_rgb"], micro, stage.least_time)
 
     def on_step_end(self, step: Step) -> None:
+        """Updates the progress bar, and logs the mean losses, gradient norm and throughput every `every` steps."""
         state = self.state
         self._meter.step(self.data.stream_of(step.phase).size(step.number), step.phase.batch)
+
         if state.step % self.every == 0:
             losses = self._sums.take_means(state.world)
             line = {
@@ -69,6 +71,7 @@ class Metrics(Callback):
             log.debug(
                 f"Losses at step {state.step}: " + ", ".join(f"{name} {loss:.4g}" for name, loss in losses.items())
             )
+
         self._show_progress(step)
 
     def _warn_if_waiting(self) -> None:
@@ -82,9 +85,13 @@ class Metrics(Callback):
             self._has_warned_of_waiting = True
 
     def _show_progress(self, step: Step) -> None:
-        """The time left covers only this phase, because a step of another phase may take many times as long."""
+        """Shows the loss and the estimated time left in the progress bar.
+
+        The estimate covers only this phase, because a step of another phase may take many times as long.
+        """
         kind = step.phase.stage.kind
         text = f"{kind} loss {step.loss:.4g}" if step.weight else f"{kind} step without a readable sample"
+
         self._step_ends.append(time.monotonic())
         num_left = step.phase.steps.stop - self.state.step
         if len(self._step_ends) > 1 and num_left:
@@ -93,7 +100,7 @@ class Metrics(Callback):
         self.state.log.show_progress(self.state.step, text)
 
     def _add_by_timestep(self, loss: Tensor, micro: MicroBatch, least_time: float) -> None:
-        """Adds the loss of a single sample to the range of its timestep. The other ranges get zeros."""
+        """Adds one sample's diffusion loss to the bin of its timestep, so that the loss is logged by noise level."""
         num_times = len(self.models.alpha_bar)
         time_range = micro.noise.times(num_times, loss, least_time)[0] * NUM_TIME_RANGES // num_times
         for index in range(NUM_TIME_RANGES):

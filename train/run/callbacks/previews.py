@@ -31,7 +31,7 @@ Show = Callable[[AnnotatedClip, str], object]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Example:
-    """The inputs from which one preview is generated."""
+    """The first frame, prompt and settings from which one preview video is generated during training."""
 
     image: UInt8[np.ndarray, "H W 3"]
     prompt: str
@@ -54,25 +54,26 @@ class Previews(Callback):
     show: Show | None
 
     def on_step_end(self, step: Step) -> None:
+        """Generates the preview videos if they are due. Running out of GPU memory only causes a warning."""
         state = self.state
         is_due = state.step % self.every == 0 or state.step == state.num_steps
-        if self.examples and is_due and not step.stops_run:
-            state.checkpoints.finish()  # whatever ends the run in the next minutes, no step is lost
-            try:
-                with self.networks.using_ema():
-                    self._write_previews()
-            except torch.OutOfMemoryError as error:
-                sentence = (
-                    f"A preview at step {state.step} ran out of memory, so training continues without it ({error})."
-                )
-                state.log.warn("no_sample", sentence, step=state.step)
+        if not self.examples or not is_due or step.stops_run:
+            return
+
+        state.checkpoints.finish()  # whatever ends the run in the next minutes, no step is lost
+        try:
+            with self.networks.using_ema():
+                self._write_previews()
+        except torch.OutOfMemoryError as error:
+            sentence = f"A preview at step {state.step} ran out of memory, so training continues without it ({error})."
+            state.log.warn("no_sample", sentence, step=state.step)
 
     def on_run_end(self) -> None:
         if self.examples:
             self._write_page(self.state.record.outputs)
 
     def _write_previews(self) -> None:
-        """Writes one preview after the other, until any rank is asked to stop."""
+        """Generates, saves and logs a preview video for each example. It ends early if any rank is asked to stop."""
         state = self.state
         videos = []
         for example in self.examples:
@@ -85,11 +86,12 @@ class Previews(Callback):
                 videos.append((example.prompt, path.parent / f"{path.name}.mp4"))
                 if self.show is not None:
                     self.show(clip, str(path))
+
         self._write_page()
         state.log.videos(state.step, videos)
 
     def _generate(self, example: Example) -> AnnotatedClip:
-        """Raises OutOfMemoryError on all ranks if the clip does not fit into the memory of one."""
+        """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError."""
         models = self.networks.models
         clip, reason = None, ""
         try:
@@ -107,7 +109,9 @@ class Previews(Callback):
                 )
         except torch.OutOfMemoryError as error:
             reason = str(error)
-        if reasons := list(filter(None, self.state.world.gather(reason))):
+
+        reasons = list(filter(None, self.state.world.gather(reason)))
+        if reasons:
             raise torch.OutOfMemoryError(reasons[0])
         assert clip is not None
         return clip
@@ -118,7 +122,10 @@ class Previews(Callback):
 
 
 def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example]:
-    """Returns an example for each row of a table. Without a table, the only example is the first training sample."""
+    """Reads the first frame, prompt and conditions of each preview video from the table file `table`.
+
+    Without a table, there is one preview, which starts from the first training sample.
+    """
     stream = data.stream
     if not table:
         batch = data.read(stream, [0], {"rgb"}).batch
@@ -129,6 +136,7 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
                 image=image, prompt=batch.captions[0], size=size, seed=stream.seed, fps=stream.row(stream[0])["fps"]
             )
         ]
+
     examples = []
     rows = list(tables.rows(table, ("image", "prompt", *registered_conditions())))
     has_paths = requests.has_camera_paths(rows, table)
@@ -137,6 +145,7 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
             raise InputError(
                 f"{row.where}: this row has no `image`. Give the path of the video's first frame in that column."
             )
+
         image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
         size = size_for(image.shape, sizes)
         conditions = {

@@ -36,18 +36,19 @@ class Validation(Callback):
             self.state.log.metrics(self.state.step, {"phase": step.phase.stage.kind} | means)
 
     def on_run_end(self) -> None:
+        """Compares the trained decoder with trivial baselines on training and held-out clips, and stores a summary."""
         phase = next((phase for phase in reversed(self.state.schedule) if phase.stage.terms), None)
         lines = []
         with self.networks.using_ema():
-            for clips, stream in ("training", self.data.stream.with_batch(1)), ("held-out", self.held_out):
+            for split_name, stream in ("training", self.data.stream.with_batch(1)), ("held-out", self.held_out):
                 if phase is not None and stream is not None:
                     num_samples = min(self.config.num_validation, len(phase.steps))  # so that a short run stays short
-                    lines += baseline.describe(self._relative_errors(stream, phase.stage, num_samples), clips)
+                    lines += baseline.describe(self._relative_errors(stream, phase.stage, num_samples), split_name)
         self.state.record.outputs = lines
 
     @torch.no_grad()
     def _validate(self, stream: Stream, stage: Stage) -> dict[str, float]:
-        """Returns the mean of each loss of the stage, and of each error of the decoder."""
+        """Returns the mean losses on the validation samples, and the decoder's errors if the stage trains it."""
         models = self.networks.models
         sums = Sums()
         for batch, noise in self._read(stream, stage, self.config.num_validation):
@@ -74,7 +75,10 @@ class Validation(Callback):
             sums.add({name: (errors * weight).sum()}, {name: weight.sum()})
 
     def _read(self, stream: Stream, stage: Stage, num_samples: int) -> Iterator[tuple[Batch, Noise]]:
-        """Yields this rank's share of a stream's first samples. Samples of weight 0 give all ranks equally many."""
+        """Yields this rank's share of the first `num_samples` samples of a stream, each with fixed noise.
+
+        The samples are padded with ones of weight 0, so that all ranks run equally many forward passes.
+        """
         world = self.state.world
         data = self.data
         num_padded = -(-num_samples // world.data_size) * world.data_size
@@ -82,6 +86,7 @@ class Validation(Callback):
         samples = Samples(
             stream, data.folders[0], [stage], data.reading, first_step=0, last_step=num_padded, micro_batch=1
         )
+
         for index in range(world.data_rank, num_padded, world.data_size):
             loaded = samples[index]
             weight = loaded.batch.weight * float(index < num_samples)

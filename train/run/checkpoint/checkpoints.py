@@ -1,7 +1,7 @@
 """Checkpoints: every rank writes its part while training continues, and any number of ranks can load them.
 
 run/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
-run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
+run's `TrainingHistory`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
 checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
 Other files in a checkpoint's folder are the user's, and stay there when the checkpoint is deleted.
 
@@ -47,7 +47,7 @@ _START = ".start"
 """This file in a bucket has a random name for the run's last start. Unsent checkpoints of other starts are outdated."""
 
 Pieces = dict[str, list[tuple[int, Any, str]]]
-"""For each tensor: the first row of each of its pieces, the open file that holds the piece, and its name there."""
+"""The saved shards of each tensor. A shard is given by its first row, its open file, and its name in that file."""
 
 
 class AllDamaged(InputError):
@@ -66,9 +66,12 @@ class Checkpoints:
         target: Output | None = None,
         before_commit: Callable[[], None] = lambda: None,
     ) -> None:
-        """`target` is the locked run folder, which the first rank has, and in whose record it enters the checkpoints.
+        """Prepares the checkpoint folder, and removes checkpoints that a killed process left half written.
 
-        `before_commit` is called on the first rank. If it raises an error, the checkpoint does not count.
+        Args:
+            keep: The number of recent checkpoints to keep.
+            target: The locked run folder, in which checkpoints are registered. Only the first rank has it.
+            before_commit: A function that the first rank calls. If it raises an error, the checkpoint does not count.
         """
         self._target = target
         self._before_commit = before_commit
@@ -81,11 +84,13 @@ class Checkpoints:
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
         self._pending: tuple[AnyPath, dict[str, Any], Future[None]] | None = None
         self._has_surplus = world.is_first
+
         if world.is_first:
             _prepare(folder, history.list_steps(target, STATE, with_abandoned=True))
         if isinstance(folder, BucketPath):
             shutil.rmtree(local_copy.place(folder / "unsent"), ignore_errors=True)
         world.wait()
+
         self.unsent = _unsent_folder(folder)
         """The folder of this machine in which checkpoints wait for their upload; None for a run on a disk."""
         self.is_cut_off = False
@@ -97,14 +102,16 @@ class Checkpoints:
         """The step of the checkpoint that the run last started from or committed."""
 
     def start_at(self, step: int, *, goes_back: bool = False) -> None:
-        """Clears the way for the steps after this one. Going back deletes their checkpoints, the newest first.
+        """Clears away the checkpoints that would be in the way when training continues from `step`.
 
-        Checkpoints that the run has abandoned are renamed, and so are damaged ones after this step.
+        With `goes_back`, the checkpoints of later steps are deleted, the newest first. Damaged later checkpoints are
+        only renamed, and so are those of steps that the run discarded earlier.
         """
         self._newest_step = step
         if self.world.is_first:
             if goes_back and self._target is not None:
                 history.abandon_after(self._target, STATE, step, _list_sealed(self.folder))
+
             abandoned = history.find_abandoned(self.folder.parent, STATE, _list(self.folder))
             for path in reversed(_list(self.folder)):
                 is_later = int(path.name) > step
@@ -121,15 +128,14 @@ class Checkpoints:
         self.world.wait()
 
     def confirm(self, step: int) -> None:
-        """Records that the weights after this step were healthy, and prunes a checkpoint that was kept only as the last
-        healthy one."""
+        """Records that the run had not diverged at `step`, and prunes an old checkpoint that was kept as a fallback."""
         self.healthy_step = step
         if self._has_surplus and not self.is_cut_off:
             with self._noting_outage():
                 self._prune()
 
     def keep_healthy(self) -> int:
-        """Keeps the newest healthy checkpoint until it is released, and returns its step; 0 if there is none."""
+        """Protects the last checkpoint before a divergence from pruning. Returns its step, or 0 if there is none."""
         self.finish()
         step = 0
         if self.world.is_first and (healthy := self._newest_healthy(self._list_reached())):
@@ -150,9 +156,10 @@ class Checkpoints:
         *,
         wait: bool = False,
     ) -> None:
-        """Copies weights and optimizer to the host, and writes them while training continues.
+        """Saves a checkpoint: copies weights, EMA and optimizer state to the CPU, and writes them in the background.
 
-        `state["step"]` names the checkpoint. `wait` returns only when all is written.
+        `state` is stored as JSON, and its "step" names the checkpoint. With `wait`, the call blocks until all is
+        written.
         """
         self.finish()
         partial = self.folder / f"{state['step']:08d}"
@@ -160,17 +167,19 @@ class Checkpoints:
             partial = partial.with_suffix(".partial")
         elif state["step"] == self._last_step:  # writing it again would endanger it
             return
-        rows = dict[str, int]()
+
+        first_rows = dict[str, int]()
         tensors = dict[str, Tensor]()
         for name, tensor in _named_tensors(trained, optimizer, ema):
             if _is_writer(tensor, self.world):
-                rows[name], local = _local_rows(tensor)
+                first_rows[name], local = _local_rows(tensor)
                 if _is_quantized(local):
                     tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)  # pyright: ignore
                     local = local.dequantize()
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
+
         state = {**state, "ranks": self.world.size}
-        self._pending = (partial, state, self._writer.submit(self._write_part, partial, tensors, rows, state))
+        self._pending = (partial, state, self._writer.submit(self._write_part, partial, tensors, first_rows, state))
         self._is_committed = False
         if wait:
             self.finish()
@@ -184,7 +193,10 @@ class Checkpoints:
 
     @contextmanager
     def _noting_outage(self) -> Iterator[None]:
-        """The failure of a bucket only sets `is_cut_off`, because the ranks must stop at the same step to save it."""
+        """Catches an outage of the bucket, warns about it and sets `is_cut_off`.
+
+        The error is not raised, because all ranks must stop at the same step to save a local checkpoint.
+        """
         try:
             yield
         except StorageError as error:
@@ -203,16 +215,18 @@ class Checkpoints:
         partial, state, written = self._pending
         with self.world.transferring(), self.world.together():
             written.result()
+
         with self.world.together():
             self._commit()
             if self.world.is_first and not self._is_committed:
                 advice = "The run folder must be in a bucket, or on a file system that all machines share."
                 raise InputError(f"{partial}: this checkpoint lacks files of other ranks. {advice}")
+
         self._last_step = state["step"]
         self._pending = None
 
     def finish_or_keep(self) -> bool:
-        """Like `finish`, but returns False if only the upload has failed, and the machines keep all parts."""
+        """Waits for the pending checkpoint. Returns False if its upload failed, but it is safe on the local disks."""
         try:
             self.finish()
         except StorageError:
@@ -222,19 +236,23 @@ class Checkpoints:
             return False
         return True
 
-    def _write_part(self, to: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int], state: dict[str, Any]) -> None:
+    def _write_part(
+        self, checkpoint: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int], state: dict[str, Any]
+    ) -> None:
+        """Writes this rank's file of a checkpoint. For a bucket, it writes to the local disk first and then uploads."""
         name = _part_name(self.world.rank)
         self._is_kept = False
-        if isinstance(to, Path):
-            _write(to / name, tensors, rows)
+        if isinstance(checkpoint, Path):
+            _write(checkpoint / name, tensors, rows)
             return
+
         assert self.unsent is not None
-        local = self.unsent / to.name
+        local = self.unsent / checkpoint.name
         _write(local / name, tensors, rows)
         if self.world.is_first:
             _write_state(local, state)
         self._is_kept = True
-        _send(local / name, to)
+        _send(local / name, checkpoint)
 
     @staticmethod
     def restore(
@@ -243,42 +261,50 @@ class Checkpoints:
         optimizer: torch.optim.Optimizer | None,
         ema: Mapping[str, Tensor],
     ) -> None:
-        """Loads weights, averages and the state of the optimizer, if one is given, in place.
+        """Loads a checkpoint in place into the networks, the EMA weights and, if one is given, the optimizer.
 
-        A network that the checkpoint lacks stays as it is, and a missing average starts from the weights. Raises
+        A network that the checkpoint lacks stays as it is, and missing EMA weights start from the saved weights. Raises
         InputError if the checkpoint lacks anything else.
         """
         with ExitStack() as open_files, torch.no_grad():
-            pieces: Pieces = defaultdict(list)
+            shards: Pieces = defaultdict(list)
             for rank in range(read_state(path)["ranks"]):  # a mirror may have kept the parts of more ranks
                 file: Any = open_files.enter_context(tensor_files.open_file(path / _part_name(rank)))
                 for name, row in json.loads(file.metadata()["rows"]).items():
-                    pieces[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
+                    shards[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
+
+            # A new optimizer has no state tensors to load into yet.
             if optimizer is not None:
-                named = nn.ModuleDict(dict(trained)).named_parameters()
-                create_state(optimizer, [value for name, value in named if f"optimizer/{name}/step" in pieces])
-            networks = {_network(name) for name in pieces}
+                parameters = nn.ModuleDict(dict(trained)).named_parameters()
+                create_state(optimizer, [value for name, value in parameters if f"optimizer/{name}/step" in shards])
+
+            saved_networks = {_network(name) for name in shards}
             for name, tensor in _named_tensors(trained, optimizer, ema):
-                stored = name if name in pieces else re.sub("^ema/", "model/", name)
-                if stored in pieces or (_network(name) in networks and not upgrade.may_be_missing(name)):
-                    _read_rows(tensor, stored, pieces, path)
-                elif _network(name) in networks:
+                stored_name = name if name in shards else re.sub("^ema/", "model/", name)
+                if stored_name in shards or (_network(name) in saved_networks and not upgrade.may_be_missing(name)):
+                    _read_rows(tensor, stored_name, shards, path)
+                elif _network(name) in saved_networks:
                     upgrade.fill_missing(name, tensor)
 
     def _commit(self) -> None:
-        """On the first rank, once all ranks' files are there: writes the state, names the checkpoint, removes old ones."""
+        """Finalizes the pending checkpoint once all ranks have written their files, and prunes old checkpoints.
+
+        Only the first rank does this. It writes state.json and, on a disk, gives the folder its final name.
+        """
         assert self._pending is not None
         partial, state, _ = self._pending
         if not self.world.is_first or self._is_committed:
             return
         if len(list(partial.glob("rank-*.sha256"))) < state["ranks"]:
             return
+
         self._before_commit()
         if self._target is not None:
             history.enter(self._target, STATE, _to_json(state), range(self._newest_step + 1, state["step"] + 1))
         _write_state(partial, state)
         if self.unsent is not None:
             shutil.rmtree(self.unsent / partial.name, ignore_errors=True)
+
         if isinstance(partial, Path):
             path = partial.with_suffix("")
             _remove(path)  # the same step is saved again if the run is asked to stop
@@ -286,13 +312,14 @@ class Checkpoints:
                 _move(partial, path)
             else:
                 partial.rename(path)
+
         self._is_committed = True
         self._newest_step = state["step"]
         self._prune()
         log.debug("Saved the checkpoint of step %d in %s.", state["step"], self.folder)
 
     def _list_reached(self) -> list[AnyPath]:
-        """The checkpoints that lead to the present weights. Others may have come back while the run trains."""
+        """Lists the checkpoints up to the run's newest one, without later ones that were restored during training."""
         return [path for path in committed(self.folder) if int(path.name) <= self._newest_step]
 
     def _newest_healthy(self, paths: list[AnyPath]) -> AnyPath | None:
@@ -300,6 +327,7 @@ class Checkpoints:
         return healthy[-1] if healthy else None
 
     def _prune(self) -> None:
+        """Deletes all but the newest `keep` checkpoints, sparing the last healthy one and any with a `keep` file."""
         reached = self._list_reached()
         old = reached[: -self.keep]
         healthy = self._newest_healthy(reached)
@@ -310,19 +338,23 @@ class Checkpoints:
 
 
 def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPath:
-    """The undamaged checkpoint of this step, or the newest one. With a `world`, all ranks share the work, and must call it.
+    """Returns the checkpoint of `step`, or without a step the newest intact one, after verifying its checksums.
 
-    Raises InputError, listing the available steps, if there is none.
+    With a `world`, the ranks share the verification, and all must call it. Raises InputError if there is no such
+    checkpoint.
     """
     paths = committed(folder)
     damage = list[str]()
-    for path in (path for path in reversed(paths) if step in (None, int(path.name))):
-        found = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
-        if not any(found):
+    for path in reversed(paths):
+        if step not in (None, int(path.name)):
+            continue
+        damage_by_rank = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
+        if not any(damage_by_rank):
             if damage and (world is None or world.is_first):
                 log.warning("%s, so the older checkpoint %s is used.", "; ".join(damage), path.name)
             return path
-        damage.append(next(filter(None, found)))
+        damage.append(next(filter(None, damage_by_rank)))
+
     if damage and step is None:
         raise AllDamaged(f"{damage[0]}, and no older checkpoint is intact")
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
@@ -332,26 +364,26 @@ def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPa
 
 
 def read_state(path: AnyPath) -> dict[str, Any]:
-    """The state of a checkpoint. Raises InputError if it is damaged."""
+    """Reads a checkpoint's state.json. Raises InputError if it is damaged."""
     if not _is_whole(path / STATE):
         raise InputError(f"{path / STATE} is damaged")
     return json.loads((path / STATE).read_text())
 
 
 def checksum(path: AnyPath) -> str:
-    """A hash of all that a checkpoint holds."""
+    """Returns one hash for all files of a checkpoint."""
     return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(path.glob("*.sha256"), key=str))).hexdigest()
 
 
 def committed(folder: AnyPath) -> list[AnyPath]:
-    """Checkpoints that were written completely and not abandoned, oldest first."""
+    """Lists the checkpoints that were written completely and not abandoned, oldest first."""
     sealed = _list_sealed(folder)
     abandoned = history.find_abandoned(folder.parent, STATE, sealed)
     return [path for path in sealed if path not in abandoned]
 
 
 def kept(folder: AnyPath) -> list[int]:
-    """The steps of the checkpoints that stay until the user releases them, by deleting their `keep_file`."""
+    """Lists the steps of the checkpoints that a `keep` file protects from pruning."""
     return [int(path.name) for path in committed(folder) if keep_file(folder, int(path.name)).exists()]
 
 
@@ -360,7 +392,7 @@ def keep_file(folder: AnyPath, step: int) -> AnyPath:
 
 
 def release_command(folder: AnyPath, step: int) -> str:
-    """The shell command that deletes a checkpoint's `keep_file`."""
+    """Returns the shell command that deletes a checkpoint's `keep` file."""
     program = {"file": (), "s3": ("aws", "s3"), "gs": ("gcloud", "storage")}[files.split(folder)[0]]
     return terminal.command(*program, "rm", str(keep_file(folder, step)))
 
@@ -374,9 +406,9 @@ def _list_sealed(folder: AnyPath) -> list[AnyPath]:
 
 
 def _list_own(path: AnyPath) -> list[AnyPath]:
-    """The files of a checkpoint that training wrote. The last one is that which makes it whole."""
-    own = (file for file in path.glob("*") if _OWN_FILE.fullmatch(file.name))
-    return sorted(own, key=lambda file: (file == _checksum_file(path / STATE), file.name))
+    """Lists the files that training wrote into a checkpoint, ending with the one that marks it as complete."""
+    checkpoint_files = (file for file in path.glob("*") if _OWN_FILE.fullmatch(file.name))
+    return sorted(checkpoint_files, key=lambda file: (file == _checksum_file(path / STATE), file.name))
 
 
 def _part_name(rank: int) -> str:
@@ -384,17 +416,23 @@ def _part_name(rank: int) -> str:
 
 
 def send_unsent(folder: AnyPath, world: World) -> None:
-    """Completes the checkpoints that the last start left on the disks of these ranks. Every rank must call it."""
+    """Uploads the checkpoints that an outage of the bucket has left on the local disks. Every rank must call it."""
     unsent = _unsent_folder(folder)
     if unsent is None:
         return
-    found = world.gather({path.relative_to(unsent).with_suffix("") for path in unsent.glob("*/*.sha256")})
-    own = sorted(found[world.rank].difference(*found[: world.rank]))  # the ranks of a machine share its disk
+
+    # The ranks of a machine share its disk, so the first rank that sees a file uploads it.
+    files_by_rank = world.gather({path.relative_to(unsent).with_suffix("") for path in unsent.glob("*/*.sha256")})
+    to_upload = sorted(files_by_rank[world.rank].difference(*files_by_rank[: world.rank]))
     with world.together():
-        for name in (name for name in own if name.name != STATE):
-            _send(unsent / name, folder / name.parent.name)
+        for file in to_upload:
+            if file.name != STATE:
+                _send(unsent / file, folder / file.parent.name)
+
+    # state.json comes last, because it marks a checkpoint as complete.
+    steps = [file.parent.name for file in to_upload if file.name == STATE]
     with world.together():
-        for step in (name.parent.name for name in own if name.name == STATE):
+        for step in steps:
             if len(list((folder / step).glob("rank-*.sha256"))) < read_state(unsent / step)["ranks"]:
                 log.warning(
                     f"{unsent / step}: this checkpoint was never uploaded completely, and these machines lack "
@@ -406,7 +444,7 @@ def send_unsent(folder: AnyPath, world: World) -> None:
 
 
 def upgrade_all(folder: AnyPath) -> None:
-    """Writes the checkpoints of an earlier release anew, each in its own folder, and removes their old files."""
+    """Converts all legacy checkpoints in a folder to the current format, in place."""
     for path in _list(folder):
         if _checksum_file(path / STATE).exists():
             continue
@@ -417,9 +455,11 @@ def upgrade_all(folder: AnyPath) -> None:
                     "Copy the run folder to a disk, and resume it there once."
                 )
             continue
-        if (old := upgrade.read_checkpoint(path)) is None:
+
+        legacy_checkpoint = upgrade.read_checkpoint(path)
+        if legacy_checkpoint is None:
             continue
-        tensors, state = old
+        tensors, state = legacy_checkpoint
         _write(path / _part_name(0), tensors, dict.fromkeys(tensors, 0))
         _write_state(path, state | {"ranks": 1})
         for file in (path / ".metadata", *path.glob("*.distcp")):
@@ -429,7 +469,7 @@ def upgrade_all(folder: AnyPath) -> None:
 def _named_tensors(
     trained: Mapping[str, nn.Module], optimizer: torch.optim.Optimizer | None, ema: Mapping[str, Tensor]
 ) -> Iterator[tuple[str, Tensor]]:
-    """Every tensor of a checkpoint under its name there."""
+    """Yields the parameters, optimizer state, buffers and EMA weights, each with its name in a checkpoint."""
     for name, parameter in nn.ModuleDict(dict(trained)).named_parameters():
         yield f"model/{name}", parameter
         if optimizer is not None:
@@ -442,24 +482,28 @@ def _named_tensors(
 
 
 def _network(name: str) -> str:
-    """The network that a tensor belongs to, such as `dpt` for `model/dpt.embed.weight`."""
+    """Returns the network that a tensor belongs to, such as `dpt` for `model/dpt.embed.weight`."""
     return name.partition("/")[2].partition(".")[0]
 
 
 def _local_rows(tensor: Tensor) -> tuple[int, Tensor]:
-    """The index of this rank's first row in the full tensor, and its rows. A scalar counts as one row."""
+    """Returns the row at which this rank's FSDP shard of a tensor begins, and the shard itself.
+
+    An unsharded tensor is returned whole, and a scalar counts as one row.
+    """
     if not isinstance(tensor, DTensor):
         return 0, tensor if tensor.ndim else tensor.view(1)
-    first = 0
+
+    first_row = 0
     for axis, placement in enumerate(tensor.placements):
         if placement.is_shard():  # FSDP cuts the first axis into equal parts, the last of which may be short
             num_rows = -(-len(tensor) // tensor.device_mesh.size(axis))
-            first = min(num_rows * tensor.device_mesh.get_local_rank(axis), len(tensor))
-    return first, tensor.to_local()
+            first_row = min(num_rows * tensor.device_mesh.get_local_rank(axis), len(tensor))
+    return first_row, tensor.to_local()
 
 
 def _is_writer(tensor: Tensor, world: World) -> bool:
-    """Whether this rank writes its rows of a tensor: of the ranks with the same rows, the first does."""
+    """Decides whether this rank saves its shard of a tensor. Of the ranks that hold replicas, only the first does."""
     if not isinstance(tensor, DTensor):
         return world.is_first
     mesh = tensor.device_mesh
@@ -468,26 +512,33 @@ def _is_writer(tensor: Tensor, world: World) -> bool:
     )
 
 
-def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: AnyPath) -> None:
-    """Reads this rank's rows of a tensor from the pieces, which another number of ranks may have written."""
+def _read_rows(tensor: Tensor, name: str, shards: Pieces, path: AnyPath) -> None:
+    """Loads this rank's shard of a tensor in place, from a checkpoint that any number of ranks may have written.
+
+    Raises InputError if the saved shards do not cover all of its rows.
+    """
     first, local = _local_rows(tensor)
     rows = torch.empty(local.shape) if _is_quantized(local) else local
-    missing = len(rows)
+
+    # Copy the overlapping rows of each saved shard.
+    num_missing = len(rows)
     scale = None
-    for piece_first, file, stored in pieces.get(name, ()):
-        piece = file.get_slice(stored)
-        start, stop = max(first, piece_first), min(first + len(rows), piece_first + piece.get_shape()[0])
+    for shard_first, file, stored_name in shards.get(name, ()):
+        shard = file.get_slice(stored_name)
+        start, stop = max(first, shard_first), min(first + len(rows), shard_first + shard.get_shape()[0])
         if start < stop:
-            rows[start - first : stop - first].copy_(piece[start - piece_first : stop - piece_first])
-            missing -= stop - start
-            same_rows = (piece_first, piece.get_shape()[0]) == (first, len(rows))
-            if rows is not local and same_rows and f"{stored}/scale" in file.keys():  # noqa: SIM118
-                scale = file.get_tensor(f"{stored}/scale")
-    if missing:
+            rows[start - first : stop - first].copy_(shard[start - shard_first : stop - shard_first])
+            num_missing -= stop - start
+            same_rows = (shard_first, shard.get_shape()[0]) == (first, len(rows))
+            if rows is not local and same_rows and f"{stored_name}/scale" in file.keys():  # noqa: SIM118
+                scale = file.get_tensor(f"{stored_name}/scale")
+    if num_missing:
         raise InputError(
-            f"{path}: this checkpoint lacks {missing} of {len(rows)} rows of the tensor {name}. "
+            f"{path}: this checkpoint lacks {num_missing} of {len(rows)} rows of the tensor {name}. "
             "Was it saved with a different model?"
         )
+
+    # An 8-bit optimizer moment is restored exactly only if it was saved with the same sharding.
     if scale is not None:
         restore_quantized(local, rows, scale)
     elif rows is not local:
@@ -495,7 +546,7 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: AnyPath) -> None
 
 
 def _is_quantized(tensor: Tensor) -> bool:
-    """Whether a tensor is an optimizer moment in 8 bits.
+    """Checks whether a tensor is an optimizer moment in 8 bits.
 
     Files hold its dequantized values, which any number of ranks can load, and the scales of its blocks, with which the same
     number of ranks restores it exactly.
@@ -526,7 +577,7 @@ def _send(local: Path, to: AnyPath) -> None:
 
 
 def _unsent_folder(folder: AnyPath) -> Path | None:
-    """Where this machine keeps the unsent checkpoints of the last start of a run in a bucket."""
+    """Returns the local folder in which checkpoints wait for their upload to a bucket, if the run has one."""
     if isinstance(folder, Path) or not (folder / _START).exists():
         return None
     return local_copy.place(folder / "unsent" / (folder / _START).read_text())
@@ -548,7 +599,7 @@ def _checksum_file(path: AnyPath) -> AnyPath:
 
 
 def _find_damage(path: AnyPath, rank: int = 0, num_ranks: int = 1) -> str:
-    """Names the first file that differs from its checksum; empty if none does. Each rank checks its share of the files."""
+    """Names the first file of a checkpoint that fails its checksum, or returns "". Each rank checks its share."""
     if not _is_whole(path / STATE):
         return f"{path / STATE} is damaged"
     ranks = json.loads((path / STATE).read_text())["ranks"]
@@ -577,8 +628,11 @@ def _move(path: AnyPath, to: AnyPath) -> None:
     _remove(path)
 
 
-def _prepare(folder: AnyPath, entered: set[int]) -> None:
-    """Makes the folder, and deletes the checkpoints whose writers were killed. Those of the `entered` steps may have been whole."""
+def _prepare(folder: AnyPath, registered_steps: set[int]) -> None:
+    """Creates the checkpoint folder, and deletes the checkpoints that a killed process left half written.
+
+    In a bucket, those of `registered_steps` are spared, because they may once have been complete.
+    """
     if isinstance(folder, Path):
         folder.mkdir(parents=True, exist_ok=True)
         for path in folder.glob(f"{'[0-9]' * 8}.partial"):
@@ -586,7 +640,7 @@ def _prepare(folder: AnyPath, entered: set[int]) -> None:
     else:
         files.write_whole(folder / _START, uuid.uuid4().hex.encode())
         for path in set(_list(folder)) - set(_list_sealed(folder)):
-            if int(path.name) not in entered:
+            if int(path.name) not in registered_steps:
                 _remove(path)
 
 

@@ -35,78 +35,98 @@ from .record import TRAINING, TrainingHistory
 log = logging.getLogger(__name__)
 
 
-def folder(run: AnyPath, step: int | None = None) -> Path:
-    """The local folder of the run's model: the finished one, or that of a checkpoint, which is written when it is first asked for.
+def folder(run_folder: AnyPath, step: int | None = None) -> Path:
+    """Returns a local folder with the run's trained model, and exports it from a checkpoint if necessary.
 
-    Without a step it is the newest checkpoint, if the run is not finished. Raises InputError if that one has diverged.
-    `run` may also be the folder of a model.
+    Without a `step`, that is the final model, or the newest checkpoint of an unfinished run. Raises InputError if the
+    run had diverged at that newest checkpoint. `run_folder` may also be the folder of a model.
     """
-    if kinds.holds_model(str(run)):
+    if kinds.holds_model(str(run_folder)):
         if step is not None:
-            raise InputError(f"{run}: has no checkpoints; leave out --step, or name a training run")
-        return snapshot.fetch(str(run), ["*"])
-    finished = run / "model"
+            raise InputError(f"{run_folder}: has no checkpoints; leave out --step, or name a training run")
+        return snapshot.fetch(str(run_folder), ["*"])
+
+    finished = run_folder / "model"
     if step is None and not record.is_abandoned(finished):
         if isinstance(finished, Path) and finished.exists():
             return finished
         if (finished / TRAINING).exists():
             return snapshot.fetch(str(finished), ["*"])
-    with local_copy.alone(run):
-        return _of_checkpoint(run, step)
+
+    with local_copy.alone(run_folder):
+        return _of_checkpoint(run_folder, step)
 
 
-def _of_checkpoint(run: AnyPath, step: int | None) -> Path:
-    checkpoints.upgrade_all(run / "checkpoints")
-    checkpoint = checkpoints.find(run / "checkpoints", step)
-    path = local_copy.place(run) / f"model-{int(checkpoint.name)}"
+def _of_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
+    """Exports the checkpoint of `step`, by default the newest, as the model folder `model-STEP`, and returns it.
+
+    An existing export of the same checkpoint is reused.
+    """
+    checkpoints.upgrade_all(run_folder / "checkpoints")
+    checkpoint = checkpoints.find(run_folder / "checkpoints", step)
+    path = local_copy.place(run_folder) / f"model-{int(checkpoint.name)}"
     checksum = checkpoints.checksum(checkpoint)
-    done = record.of_checkpoint(checkpoint)
-    if step is None and done.health.num_diverged:
-        advice = "".join(
-            f", such as the last healthy one: --step {n}" for n in checkpoints.kept(checkpoint.parent)[-1:]
-        )
+    training = record.of_checkpoint(checkpoint)
+
+    if step is None and training.health.num_diverged:
+        healthy_steps = checkpoints.kept(checkpoint.parent)
+        advice = f", such as the last healthy one: --step {healthy_steps[-1]}" if healthy_steps else ""
         raise InputError(
-            f"{run}: had diverged at its newest checkpoint, that of step {done.step}. Choose an earlier step{advice}"
+            f"{run_folder}: had diverged at its newest checkpoint, that of step {training.step}. "
+            f"Choose an earlier step{advice}"
         )
-    if not (path / TRAINING).exists() or json.loads((path / TRAINING).read_text()).get("checkpoint") != checksum:
-        recipe = done.recipe
-        if known := pins.read(run) | done.pins:
-            done.pins = pins.secure(recipe.model, run, known)
-        models = build(run, done)
-        trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
-        # passing the weights as the averages loads the averaged values into them
-        averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
-        checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
-        _write(models, path, done, checkpoint=checksum)
+    if _read_about(path).get("checkpoint") == checksum:
+        return path
+
+    recipe = training.recipe
+    saved_pins = pins.read(run_folder) | training.pins
+    if saved_pins:
+        training.pins = pins.secure(recipe.model, run_folder, saved_pins)
+    models = build(run_folder, training)
+
+    # Passing the parameters as the EMA tensors loads the averaged values into them.
+    trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
+    averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
+    checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
+    _write(models, path, training, checkpoint=checksum)
     return path
 
 
-def build(run: AnyPath, done: TrainingHistory) -> Models:
+def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
     """Builds the model with which the run started, from the base that it pinned."""
-    models = world_model.build(pins.locate(done.recipe, run, done.pins).model.changed(fps=done.fps))
-    return replace(models, config=done.recipe.model.changed(fps=done.fps))
+    models = world_model.build(pins.locate(training.recipe, run_folder, training.pins).model.changed(fps=training.fps))
+    return replace(models, config=training.recipe.model.changed(fps=training.fps))
 
 
-def abandon_after(run: AnyPath, step: int, target: Output | None) -> None:
-    """For going back: deletes the models of later steps. `target` is the locked run folder."""
+def abandon_after(run_folder: AnyPath, step: int, target: Output | None) -> None:
+    """Deletes the exported models of the steps after `step`, when a run is rewound.
+
+    Files that the user has added or edited are preserved. `target` is the locked run folder.
+    """
     if target is not None:
-        history.abandon_after(target, TRAINING, step, [run / "model"])
-    if isinstance(run, Path):
-        for model in list(run.glob("model*")):
-            is_ours = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
-            if is_ours and _read_about(model).get("step", 0) > step:
+        history.abandon_after(target, TRAINING, step, [run_folder / "model"])
+
+    if isinstance(run_folder, Path):
+        for model in list(run_folder.glob("model*")):
+            is_export = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
+            if is_export and _read_about(model).get("step", 0) > step:
                 _delete(_discard(model))
     elif target is not None and int(target.results.get("model", RecordEntry()).fingerprint or 0) > step:
-        _rescue_in_bucket(run / "model", ())
-        files.remove(run / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
+        _rescue_in_bucket(run_folder / "model", ())
+        files.remove(run_folder / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
         target.commit({"model": None})
 
 
-def set_aside_abandoned(run: AnyPath, target: Output | None) -> None:
-    """Renames a run/model that the run has left behind, and that a mirror has kept or the user has put back."""
-    model = run / "model"
+def set_aside_abandoned(run_folder: AnyPath, target: Output | None) -> None:
+    """Renames the run's `model` folder if it comes from training steps that were later discarded.
+
+    Such a model can reappear from a backup or a mirror, and must not pass for the run's result. `target` is the locked
+    run folder.
+    """
+    model = run_folder / "model"
     if not record.is_abandoned(model):
         return
+
     place = aside.free_name(model)
     if isinstance(model, Path):
         model.rename(place)
@@ -119,90 +139,99 @@ def set_aside_abandoned(run: AnyPath, target: Output | None) -> None:
     log.warning(f"{model}: comes from training steps that this run has discarded or replaced. It was moved to {place}.")
 
 
-def settle(run: AnyPath) -> None:
+def settle(run_folder: AnyPath) -> None:
     """Completes or undoes the upload of a model whose trainer was killed."""
-    if not output.is_settled(run):
-        with output.write(run, kinds.TRAINING):
+    if not output.is_settled(run_folder):
+        with output.write(run_folder, kinds.TRAINING):
             pass
 
 
 def save(
-    learned: Mapping[str, nn.Module],
+    trained: Mapping[str, nn.Module],
     ema: Mapping[str, Tensor],
-    run: AnyPath,
-    done: TrainingHistory,
+    run_folder: AnyPath,
+    training: TrainingHistory,
     world: World,
     target: Output | None,
 ) -> AnyPath:
-    """Writes the whole model or nothing, with averaged weights if there are any. Every rank must call it.
+    """Exports the final model atomically, with the EMA weights if there are any, and returns its folder.
 
-    The first rank gathers sharded weights in its CPU memory, one module after the other, never on a device. It alone has
-    `target`, the locked run folder.
+    Every rank must call it. The first rank gathers the sharded weights in its CPU memory, one network at a time. It
+    alone has `target`, the locked run folder.
     """
-    path = run / "model"
-    exported = world.on_first(lambda: build(run, done))  # this reads the whole base again
-    for name, module in learned.items():
+    path = run_folder / "model"
+    exported = world.on_first(lambda: build(run_folder, training))  # this reads the whole base again
+    for name, module in trained.items():
         weights = get_model_state_dict(module, options=StateDictOptions(full_state_dict=True, cpu_offload=True))
         for key, average in ema.items():
-            part, _, inner = key.partition(".")
-            if part == name:
-                weights[inner] = parallel.whole(average).cpu()
+            network_name, _, parameter_name = key.partition(".")
+            if network_name == name:
+                weights[parameter_name] = parallel.whole(average).cpu()
         if exported is not None:
             getattr(exported, name).load_state_dict(weights)
+
     with world.together():
         if exported is not None and target is not None:
             if isinstance(path, Path):
-                _write(exported, path, done, target=target)
+                _write(exported, path, training, target=target)
             else:
-                _upload(exported, local_copy.place(run) / "model.partial", done, target)
+                _upload(exported, local_copy.place(run_folder) / "model.partial", training, target)
     return path
 
 
-def _upload(models: Models, local: Path, done: TrainingHistory, target: Output) -> None:
-    """Commits the model to a bucket through a local folder. Files that the user has added there stay."""
+def _upload(models: Models, local: Path, training: TrainingHistory, target: Output) -> None:
+    """Saves the model in the temporary folder `local`, and uploads it to the run's bucket. User files are preserved."""
 
     def copy(name: str, to: BinaryIO) -> None:
         with (local / name).open("rb") as file:
             shutil.copyfileobj(file, to)
 
-    about = _fill(models, local, done)
+    metadata = _fill(models, local, training)
     names = integrity.list_files(local)
     _rescue_in_bucket(BucketPath(target.uri("model")), names)
-    history.enter(target, TRAINING, about)
+
+    history.enter(target, TRAINING, metadata)
     contents: dict[str, output.Content] = {f"model/{name}": functools.partial(copy, name) for name in names}
-    contents[f"model/{TRAINING}"] = about  # bytes appear only after the commit
-    target.put("model", str(done.step), contents)
+    contents[f"model/{TRAINING}"] = metadata  # bytes appear only after the commit
+    target.put("model", str(training.step), contents)
     shutil.rmtree(local)
 
 
 def _write(
-    models: Models, path: Path, done: TrainingHistory, checkpoint: str = "", target: Output | None = None
+    models: Models, path: Path, training: TrainingHistory, checkpoint: str = "", target: Output | None = None
 ) -> None:
-    """Writes the whole model or nothing. It comes from a checkpoint with this checksum, or is the finished one of `target`."""
+    """Saves the model to a local folder atomically, replacing an earlier export.
+
+    Pass `checkpoint`, the checksum of the source, when exporting a checkpoint. For the final model, pass `target`, the
+    locked run folder in which it is registered.
+    """
     if path.exists() and not (path / TRAINING).exists():
         raise InputError(f"{path}: is not a model that worldreel wrote, and would be replaced; move it away")
+
     partial = path.with_name(f"{path.name}.partial")
-    about = _fill(models, partial, done, checkpoint)
+    metadata = _fill(models, partial, training, checkpoint)
     if target is not None:
-        history.enter(target, TRAINING, about)
+        history.enter(target, TRAINING, metadata)
+
     old = _discard(path)
     partial.rename(path)
     _delete(old)
 
 
-def _fill(models: Models, path: Path, done: TrainingHistory, checkpoint: str = "") -> bytes:
-    """Writes a model and its record into an emptied folder, and returns the record."""
+def _fill(models: Models, path: Path, training: TrainingHistory, checkpoint: str = "") -> bytes:
+    """Empties a folder, saves the model and its training.json there, and returns the bytes of that JSON file."""
     shutil.rmtree(path, ignore_errors=True)
     models.save(path)
-    about: dict[str, Any] = {"averaged": done.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
-    about |= integrity.describe_files(path)
-    content = json.dumps(done.model_dump(mode="json", exclude={"health"}) | about, indent=1).encode()
+
+    metadata: dict[str, Any] = {"averaged": training.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
+    metadata |= integrity.describe_files(path)
+    content = json.dumps(training.model_dump(mode="json", exclude={"health"}) | metadata, indent=1).encode()
     (path / TRAINING).write_bytes(content)
     return content
 
 
 def _read_about(model: AnyPath) -> dict[str, Any]:
-    """The record of a model as it is stored. A half-deleted model has none."""
+    """Reads a model's training.json, or returns {} if it is missing, as in a half-deleted model."""
     return json.loads((model / TRAINING).read_text()) if (model / TRAINING).exists() else {}
 
 
@@ -215,48 +244,54 @@ def _discard(path: Path) -> Path:
 
 def _delete(old: Path) -> None:
     """Deletes a discarded model, except for the user's files."""
-    about = _read_about(old)
-    for name in _find_users_files(old, about) if about else ():
-        os.renames(old / name, _rescue_place(old, about, name))
+    metadata = _read_about(old)
+    if metadata:
+        for name in _find_users_files(old, metadata):
+            os.renames(old / name, _rescue_place(old, metadata, name))
     shutil.rmtree(old, ignore_errors=True)
 
 
-def _find_users_files(model: Path, about: dict[str, Any]) -> list[str]:
-    """The files of a model that somebody has added or edited."""
+def _find_users_files(model: Path, metadata: dict[str, Any]) -> list[str]:
+    """Lists the files in a model folder that were added or edited after the model was exported."""
     names = integrity.list_files(model)
-    if "checksums" in about:
-        return _find_changed(model, about, names)
-    # The releases up to 0aa322a have no checksums, and the first ones no names, but they wrote the record last.
+    if "checksums" in metadata:
+        return _find_changed(model, metadata, names)
+
+    # Releases up to 0aa322a stored no checksums, and the first ones no names, but all wrote training.json last.
     written_ns = (model / TRAINING).stat().st_mtime_ns
-    entries = about.get("entries") or os.listdir(model)
+    entries = metadata.get("entries") or os.listdir(model)
 
     def is_listed(name: str) -> bool:
-        return name in about["files"] if "files" in about else name.partition("/")[0] in entries
+        return name in metadata["files"] if "files" in metadata else name.partition("/")[0] in entries
 
     return [name for name in names if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
 
 
-def _find_changed(model: AnyPath, about: dict[str, Any], names: Iterable[str]) -> list[str]:
-    """Those of these files that are not as worldreel wrote them. A link without a target is one of them."""
+def _find_changed(model: AnyPath, metadata: dict[str, Any], names: Iterable[str]) -> list[str]:
+    """Returns those of the named model files that have no saved checksum or fail it, including broken links."""
 
     def is_intact(name: str) -> bool:
-        expected = about["checksums"].get(name)
+        expected = metadata["checksums"].get(name)
         return bool(expected) and (model / name).exists() and checksums.of_file(str(model / name)) == expected
 
     return [name for name in names if name != TRAINING and not is_intact(name)]
 
 
 def _rescue_in_bucket(model: BucketPath, new_names: Collection[str]) -> None:
-    """Copies the user's files that would be lost with a model, or replaced by a new one. Other added files stay where they are."""
-    about = _read_about(model)
-    if "checksums" not in about:
+    """Backs up the files that the user edited or added, before a model in a bucket is deleted or replaced.
+
+    `new_names` are the files of the new model. Added files with other names are safe, and stay where they are.
+    """
+    metadata = _read_about(model)
+    if "checksums" not in metadata:
         return
-    endangered = [name for name in sorted({*about["files"], *new_names}) if (model / name).exists()]
-    for name in _find_changed(model, about, endangered):
+
+    endangered = [name for name in sorted({*metadata["files"], *new_names}) if (model / name).exists()]
+    for name in _find_changed(model, metadata, endangered):
         with files.open_input(model / name) as file:
-            files.write_whole(_rescue_place(model, about, name), functools.partial(shutil.copyfileobj, file))
+            files.write_whole(_rescue_place(model, metadata, name), functools.partial(shutil.copyfileobj, file))
 
 
-def _rescue_place(model: AnyPath, about: dict[str, Any], name: str) -> AnyPath:
-    places = (model.parent / f"from-model-{about['step']}{'+' * number}" / name for number in count())
+def _rescue_place(model: AnyPath, metadata: dict[str, Any], name: str) -> AnyPath:
+    places = (model.parent / f"from-model-{metadata['step']}{'+' * number}" / name for number in count())
     return next(place for place in places if not place.exists())

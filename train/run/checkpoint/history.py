@@ -19,54 +19,73 @@ from ....shared.files.paths import AnyPath
 from ....shared.output import Output, RecordEntry, checksums
 
 
-def enter(target: Output, name: str, content: bytes, passed: range = range(0)) -> None:
-    """Makes a checkpoint or a model current. Its JSON file has this name and this content, and is written afterwards.
+def enter(locked_folder: Output, json_name: str, content: bytes, trained_steps: range = range(0)) -> None:
+    """Registers a new checkpoint or model as part of the run, by the name and content of its JSON file.
 
-    `passed` are the steps that were trained since the last one. Their entries belong to an earlier attempt, and are abandoned.
+    Call it before writing that file. `trained_steps` are the steps since the previous checkpoint. Existing entries for
+    them come from an earlier attempt, and are marked as abandoned.
     """
-    entries = _read_entries(target, name)
-    left = {key: replace(each, is_current=False) for key, each in entries.items() if each.facts["step"] in passed}
-    target.commit(left | {_key(name, content): _entry(content)})
-    target.snapshot_if_due()
+    entries = _read_entries(locked_folder, json_name)
+    superseded = {
+        key: replace(entry, is_current=False) for key, entry in entries.items() if entry.facts["step"] in trained_steps
+    }
+    locked_folder.commit(superseded | {_key(json_name, content): _entry(content)})
+    locked_folder.snapshot_if_due()
 
 
-def abandon_after(target: Output, name: str, step: int, folders: Iterable[AnyPath]) -> None:
-    """Marks the checkpoints or models after a step as abandoned. `name` is the name of their JSON file. Those of the
-    `folders` that have no entry get one first."""
-    entries = _read_entries(target, name)
+def abandon_after(locked_folder: Output, json_name: str, step: int, folders: Iterable[AnyPath]) -> None:
+    """Marks the checkpoints or models after `step` as abandoned, so that they are not used after a rewind.
+
+    Each is recognized by the checksum of its file `json_name`. Any of the `folders` that is not registered yet is
+    registered first.
+    """
+    entries = _read_entries(locked_folder, json_name)
     for folder in folders:
         with suppress(NotFound, FileNotFoundError, ValueError, KeyError):  # a damaged one is never used
-            content = (folder / name).read_bytes()
-            entries.setdefault(_key(name, content), _entry(content))
-    target.commit(
-        {key: replace(each, is_current=each.is_current and each.facts["step"] <= step) for key, each in entries.items()}
+            content = (folder / json_name).read_bytes()
+            entries.setdefault(_key(json_name, content), _entry(content))
+
+    locked_folder.commit(
+        {
+            key: replace(entry, is_current=entry.is_current and entry.facts["step"] <= step)
+            for key, entry in entries.items()
+        }
     )
 
 
-def list_steps(target: Output | None, name: str, *, with_abandoned: bool = False) -> set[int]:
-    """The steps of the entries whose JSON file has this name, whether or not their files exist."""
-    entries = _read_entries(target, name) if target else {}
-    return {each.facts["step"] for each in entries.values() if each.is_current or with_abandoned}
+def list_steps(locked_folder: Output | None, json_name: str, *, with_abandoned: bool = False) -> set[int]:
+    """Returns the steps of the registered checkpoints or models, whether or not their files still exist."""
+    entries = _read_entries(locked_folder, json_name) if locked_folder else {}
+    return {entry.facts["step"] for entry in entries.values() if entry.is_current or with_abandoned}
 
 
-def find_abandoned(run: AnyPath, name: str, folders: Iterable[AnyPath]) -> list[AnyPath]:
-    """Returns the abandoned ones among these checkpoints or models. `name` is the name of their JSON file."""
-    state = output.read(run)
-    keys = {key for key, result in state.results.items() if not result.is_current} if state else set()
-    found = []
-    for folder in folders if keys else ():
+def find_abandoned(run_folder: AnyPath, json_name: str, folders: Iterable[AnyPath]) -> list[AnyPath]:
+    """Returns the checkpoint or model folders that no longer belong to the run's history.
+
+    For example, going back to step 100 abandons the checkpoint of step 200, even if a backup restores it later.
+    A folder is recognized by the checksum of its file `json_name`.
+    """
+    record = output.read(run_folder)
+    if record is None:
+        return []
+    abandoned_keys = {key for key, entry in record.results.items() if not entry.is_current}
+    if not abandoned_keys:
+        return []
+
+    abandoned_folders = []
+    for folder in folders:
         with suppress(NotFound, FileNotFoundError):
-            if _key(name, (folder / name).read_bytes()) in keys:
-                found.append(folder)
-    return found
+            if _key(json_name, (folder / json_name).read_bytes()) in abandoned_keys:
+                abandoned_folders.append(folder)
+    return abandoned_folders
 
 
-def _read_entries(target: Output, name: str) -> dict[str, RecordEntry]:
-    return {key: result for key, result in target.results.items() if key.startswith(f"{name}/")}
+def _read_entries(locked_folder: Output, json_name: str) -> dict[str, RecordEntry]:
+    return {key: result for key, result in locked_folder.results.items() if key.startswith(f"{json_name}/")}
 
 
-def _key(name: str, content: bytes) -> str:
-    return f"{name}/{checksums.of_bytes(content)}"
+def _key(json_name: str, content: bytes) -> str:
+    return f"{json_name}/{checksums.of_bytes(content)}"
 
 
 def _entry(content: bytes) -> RecordEntry:

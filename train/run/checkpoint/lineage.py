@@ -29,99 +29,118 @@ from .record import Ancestry, EarlierRun, LicensedClips, TrainingHistory
 Terms = tuple[str, tuple[str, ...]]
 """The licence of a clip's pixels, and those of its annotators."""
 Licensed = list[LicensedClips | None]
-"""The licences of some data. None stands for a part whose licences are not known."""
+"""The number of clips under each licence. None stands for clips whose licences are not known."""
 _COLUMNS = ("clip_id", "status", "licence", "annotator_licences")
 _INDEXES_AT_ONCE = 256
 
 
-def ancestry_of(done: TrainingHistory) -> Ancestry:
+def ancestry_of(history: TrainingHistory) -> Ancestry:
     """Returns the origin of a run's first weights, from its record or else from its base model."""
-    return done.ancestry or _trace(done.recipe.model, frozenset())
+    return history.ancestry or _trace(history.recipe.model, frozenset())
 
 
-def remember(done: TrainingHistory, run: AnyPath, outs: Sequence[str]) -> None:
-    """Lists the clips of the present data, which is in `outs`, and adds today's licences to the record. One process calls it."""
-    assert done.selection is not None
-    ancestry = ancestry_of(done)
-    number = len(ancestry.runs)
-    others = _list_clips(done, run, ancestry).filter(~trained_on.where(number, done.selection))
-    present = trained_on.list_sampled(number, done.selection, outs, done.recipe.partial_clips, done.recipe.splits)
-    listed = pa.concat_tables([others, present])
-    trained_on.write(run, listed)
-    counted_from = config.digest([done.selection, _stamp_folders(listed)])
-    if counted_from == done.licences_of:
+def remember(history: TrainingHistory, run_folder: AnyPath, dataset_folders: Sequence[str]) -> None:
+    """Saves the list of clips that the run trains on, and counts their licences in `history` for the model card.
+
+    This is done at the start, because the data may be deleted before the model is published. One process calls it.
+    """
+    assert history.selection is not None
+    ancestry = ancestry_of(history)
+    run_index = len(ancestry.runs)
+    earlier_clips = _list_clips(history, run_folder, ancestry).filter(~trained_on.where(run_index, history.selection))
+    current_clips = trained_on.list_sampled(
+        run_index, history.selection, dataset_folders, history.recipe.partial_clips, history.recipe.splits
+    )
+    clip_table = pa.concat_tables([earlier_clips, current_clips])
+    trained_on.write(run_folder, clip_table)
+
+    # Counting reads every shard index, so skip it if the data has not changed.
+    counted_from = config.digest([history.selection, _stamp_folders(clip_table)])
+    if counted_from == history.licences_of:
         return
-    done.licences_of = counted_from
-    done.ancestry = _update_ancestry(ancestry, listed)
-    for selection in {done.selection, *done.licences}:
-        clips = _count_selection(done, listed.filter(trained_on.where(number, selection)), selection)
+
+    history.licences_of = counted_from
+    history.ancestry = _update_ancestry(ancestry, clip_table)
+    for selection in {history.selection, *history.licences}:
+        clips = _count_selection(history, clip_table.filter(trained_on.where(run_index, selection)), selection)
         if None not in clips:
-            done.licences[selection] = list(filter(None, clips))
+            history.licences[selection] = list(filter(None, clips))
 
 
-def find_licences(done: TrainingHistory, run: AnyPath) -> tuple[Ancestry, Licensed]:
-    """The earlier runs and the run's own data, each with the licences that were recorded and those of today."""
-    ancestry = ancestry_of(done)
-    listed = _list_clips(done, run, ancestry)
-    places = trained_on.find_places(run)
-    found: Licensed = []
-    for selection in _selections(done, places):
-        clips = listed.filter(trained_on.where(len(ancestry.runs), selection or ""))
-        found += _count_selection(done, clips, selection)
-        if not len(clips) and _has_other_terms(places.get(selection, ()), found):
-            found.append(None)  # any clip there may have been in the selection
-    most: dict[
-        tuple[str, Terms], LicensedClips
-    ] = {}  # selections of one dataset folder have most of their clips in common
-    for each in sorted(filter(None, found), key=lambda each: each.count):
-        most[each.out, _terms(each)] = each
-    unknown = [None] if None in found or not found else []
-    return _update_ancestry(ancestry, listed), [*most.values(), *unknown]
+def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancestry, Licensed]:
+    """Collects the licences of all clips that a model was trained on, for its model card.
+
+    Returns the earlier runs that produced its base model, and this run's number of clips under each licence. Both
+    combine the licences that were recorded during training with those that the datasets state now.
+    """
+    ancestry = ancestry_of(history)
+    clip_table = _list_clips(history, run_folder, ancestry)
+    folders_by_selection = trained_on.find_places(run_folder)
+
+    licences: Licensed = []
+    for selection in _selections(history, folders_by_selection):
+        clips = clip_table.filter(trained_on.where(len(ancestry.runs), selection or ""))
+        licences += _count_selection(history, clips, selection)
+        if not len(clips) and _has_other_terms(folders_by_selection.get(selection, ()), licences):
+            licences.append(None)  # any clip there may have been in the selection
+
+    # Selections of one dataset folder have most of their clips in common, so take the largest count, not the sum.
+    most: dict[tuple[str, Terms], LicensedClips] = {}
+    for group in sorted(filter(None, licences), key=lambda group: group.count):
+        most[group.out, _terms(group)] = group
+    unknown = [None] if None in licences or not licences else []
+    return _update_ancestry(ancestry, clip_table), [*most.values(), *unknown]
 
 
-def _stamp_folders(listed: pa.Table) -> dict[str, str]:
-    """Returns a stamp that shows changes for each folder of these clips. That costs one listing, instead of a request
-    for each index."""
-    return {folder: stamps.read(folder) for folder in sorted(listed["shards"].unique().to_pylist())}
+def _stamp_folders(clip_table: pa.Table) -> dict[str, str]:
+    """Returns a value for each shard folder that changes with its files. It takes one listing, and reads no index."""
+    return {folder: stamps.read(folder) for folder in sorted(clip_table["shards"].unique().to_pylist())}
 
 
-def _update_ancestry(ancestry: Ancestry, listed: pa.Table) -> Ancestry:
+def _update_ancestry(ancestry: Ancestry, clip_table: pa.Table) -> Ancestry:
+    """Adds the licences that the clips of the earlier runs have now to those that were recorded."""
     runs = []
-    for number, earlier in enumerate(ancestry.runs):
-        present = _count(listed.filter(trained_on.where(number)))
+    for run_index, earlier in enumerate(ancestry.runs):
+        present = _count(clip_table.filter(trained_on.where(run_index)))
         runs.append(earlier.model_copy(update={"clips": _unite(earlier.clips, present)}))
     return ancestry.model_copy(update={"runs": runs})
 
 
-def _selections(done: TrainingHistory, places: Collection[str | None]) -> list[str | None]:
-    """The hashes of a run's data. The spans of the first releases have none, so there every start counts."""
-    names = [span.selection for span in done.spans]
-    if None in names and places:
-        names = [*filter(None, names), *places]
+def _selections(history: TrainingHistory, folders_by_selection: Collection[str | None]) -> list[str | None]:
+    """Lists the hashes of the selections that a run trained on. For early releases, every logged start counts."""
+    names = [span.selection for span in history.spans]
+    if None in names and folders_by_selection:
+        names = [*filter(None, names), *folders_by_selection]
     return list(dict.fromkeys(names))
 
 
-def _list_clips(done: TrainingHistory, run: AnyPath, ancestry: Ancestry) -> pa.Table:
-    """Returns the run's list of clips. Missing entries are restored from unchanged selections, and from the run of
-    its base model."""
-    number = len(ancestry.runs)
-    stored = trained_on.read(run) if done.step else trained_on.SCHEMA.empty_table()  # at step 0 the base may be new
+def _list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestry) -> pa.Table:
+    """Returns a table of the clips that this run, and the runs that produced its base model, could sample.
+
+    The table comes from the run folder. Missing rows are rebuilt from the datasets if those have not changed, and
+    from the run folder of the base model.
+    """
+    run_index = len(ancestry.runs)
+    # At step 0, a stored table may belong to another base model.
+    stored = trained_on.read(run_folder) if history.step else trained_on.SCHEMA.empty_table()
     tables = [stored]
-    places = trained_on.find_places(run)
-    for selection in filter(None, _selections(done, places)):
-        is_listed = len(stored.filter(trained_on.where(number, selection))) > 0
-        if not is_listed and selection in places and trained_on.is_unchanged(selection, places[selection], done):
-            tables.append(
-                trained_on.list_sampled(
-                    number, selection, places[selection], done.recipe.partial_clips, done.recipe.splits
-                )
-            )
+
+    recipe = history.recipe
+    folders_by_selection = trained_on.find_places(run_folder)
+    for selection in filter(None, _selections(history, folders_by_selection)):
+        is_listed = len(stored.filter(trained_on.where(run_index, selection))) > 0
+        if is_listed or selection not in folders_by_selection:
+            continue
+        folders = folders_by_selection[selection]
+        if trained_on.is_unchanged(selection, folders, history):
+            tables.append(trained_on.list_sampled(run_index, selection, folders, recipe.partial_clips, recipe.splits))
+
     if not len(stored) and ancestry.runs:
         *runs, base = ancestry.runs
-        of_base = _read_record(base.model)
-        if of_base and of_base.describe() == base.steps:
-            listed = _list_clips(of_base, find_run(base.model), ancestry.model_copy(update={"runs": runs}))
-            tables.append(listed.filter(pc.field("run") < number))
+        base_history = _read_record(base.model)
+        if base_history and base_history.describe() == base.steps:
+            base_clips = _list_clips(base_history, find_run(base.model), ancestry.model_copy(update={"runs": runs}))
+            tables.append(base_clips.filter(pc.field("run") < run_index))
     return pa.concat_tables(tables)
 
 
@@ -131,23 +150,28 @@ def find_run(model: str) -> AnyPath:
 
 
 def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
-    """The ancestry of a model with these options. `seen` ends a circle, as when a model has replaced its own base."""
+    """Follows a model's chain of base models back to the first one, and collects the training runs along it.
+
+    `seen` has the models visited so far. It ends a cycle, which arises if a model has replaced its own base.
+    """
     name = next(iter(pins.sources(model).values()), model.base)
     trained = None if name in seen else origin.find(name)
     if trained is None:
         return Ancestry(first_base=name, licence=_stated_licence(name))
+
     folder, options = trained
     if folder.resolve().is_relative_to(SHIPPED.resolve()):
         rooms = EarlierRun(model="the model that ships with worldreel", steps=["rendered rooms (CC0-1.0)"], clips=[])
         return Ancestry(first_base=options.base, licence=None, runs=[rooms])
-    done = _read_record(name)
-    before = (done and done.ancestry) or _trace(options, seen | {name})
-    if done is None:
-        run = EarlierRun(model=name, steps=[], clips=[None])
+
+    history = _read_record(name)
+    ancestry = (history and history.ancestry) or _trace(options, seen | {name})
+    if history is None:
+        base_run = EarlierRun(model=name, steps=[], clips=[None])
     else:
-        before, clips = find_licences(done.model_copy(update={"ancestry": before}), find_run(name))
-        run = EarlierRun(model=name, steps=done.describe(), clips=clips)
-    return before.model_copy(update={"runs": [*before.runs, run]})
+        ancestry, clips = find_licences(history.model_copy(update={"ancestry": ancestry}), find_run(name))
+        base_run = EarlierRun(model=name, steps=history.describe(), clips=clips)
+    return ancestry.model_copy(update={"runs": [*ancestry.runs, base_run]})
 
 
 def _read_record(model: str) -> TrainingHistory | None:
@@ -159,6 +183,7 @@ def _read_record(model: str) -> TrainingHistory | None:
 
 
 def _stated_licence(base: str) -> str | None:
+    """Reads the licence from a base's model card. Returns "other" if it states none, and None for random weights."""
     if not bases.is_published(base):
         return None
     card = snapshot.find_file(base, "README.md")
@@ -166,24 +191,24 @@ def _stated_licence(base: str) -> str | None:
     return stated[1] if stated else "other"
 
 
-def _count_selection(done: TrainingHistory, clips: pa.Table, selection: str | None) -> Licensed:
+def _count_selection(history: TrainingHistory, clips: pa.Table, selection: str | None) -> Licensed:
     present = _count(clips)
-    recorded = done.licences.get(selection or "")
+    recorded = history.licences.get(selection or "")
     return _unite(recorded, present) if recorded else present or [None]
 
 
 def _unite(recorded: Sequence[LicensedClips | None], present: Licensed) -> Licensed:
-    """For each licence, the larger of two counts of the same clips."""
+    """Merges two counts of the same clips, by taking the larger count for each licence."""
     before = _total(recorded)
     grown = {terms for terms, count in _total(present).items() if count > before[terms]}
-    kept = [each for each in recorded if each is None or _terms(each) not in grown]
-    return kept + [each for each in present if each and _terms(each) in grown]
+    kept = [group for group in recorded if group is None or _terms(group) not in grown]
+    return kept + [group for group in present if group and _terms(group) in grown]
 
 
 def _total(clips: Iterable[LicensedClips | None]) -> Counter[Terms]:
     total = Counter[Terms]()
-    for each in filter(None, clips):
-        total[_terms(each)] += each.count
+    for group in filter(None, clips):
+        total[_terms(group)] += group.count
     return total
 
 
@@ -192,26 +217,31 @@ def _terms(clips: LicensedClips) -> Terms:
 
 
 def _count(clips: pa.Table) -> Licensed:
-    """The licences that these clips of the list have today."""
-    found: Licensed = []
+    """Counts these clips by dataset and licence, as their shard indexes state it now.
+
+    A None in the result means that some clips were not found, so that their licences are unknown.
+    """
+    licences: Licensed = []
     for place in clips.group_by(["out", "shards"]).aggregate([("clip_id", "distinct")]).to_pylist():
         clip_ids = set(place["clip_id_distinct"])
         counts = Counter(terms for clip_id, terms in _read_terms(place["shards"]) if clip_id in clip_ids)
-        found += [
+        licences += [
             LicensedClips(out=config.digest(place["out"]), licence=licence, annotators=annotators, count=count)
             for (licence, annotators), count in sorted(counts.items())
         ]
         if counts.total() < len(clip_ids):
-            found.append(None)
-    return found
+            licences.append(None)
+    return licences
 
 
-def _has_other_terms(outs: Iterable[str], known: Licensed) -> bool:
-    return bool({terms for out in filter(None, outs) for _, terms in _read_terms(out)} - _total(known).keys())
+def _has_other_terms(dataset_folders: Iterable[str], counted: Licensed) -> bool:
+    return bool(
+        {terms for folder in filter(None, dataset_folders) for _, terms in _read_terms(folder)} - _total(counted).keys()
+    )
 
 
 def _read_terms(folder: str) -> Iterator[tuple[str, Terms]]:
-    """The ID and the licences of each annotated clip, as far as the indexes are there and can be read."""
+    """Yields the ID and the licences of each annotated clip in a dataset, until a shard index cannot be read."""
     with suppress(InputError):
         folder = current.folder_of(folder)
         tars = [files.join(folder, f"{name}.tar") for name in current.list_current(folder)]

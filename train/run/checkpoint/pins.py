@@ -36,64 +36,84 @@ _PATTERNS = {"base": (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, "adapters/*"
 """The files that a model reads from the value of each of these options."""
 
 
-def read(run: AnyPath) -> Pins:
-    """The pins of the run's last start. Runs of the releases up to 2dfab80 have none before they resume."""
-    return json.loads((run / _PINS).read_text()) if (run / _PINS).exists() else {}
+def read(run_folder: AnyPath) -> Pins:
+    """Reads the pins of the run's last start. Runs of releases up to 2dfab80 have none until they resume."""
+    return json.loads((run_folder / _PINS).read_text()) if (run_folder / _PINS).exists() else {}
 
 
-def locate(recipe: TrainRecipe, run: AnyPath, pins: Pins) -> TrainRecipe:
-    """The recipe from which the model is built: it names the run's copy or revision of the base, if there is one."""
-    return recipe.model_copy(update={"model": _locate_model(recipe.model, run, pins)})
+def locate(recipe: TrainRecipe, run_folder: AnyPath, pins: Pins) -> TrainRecipe:
+    """Returns the recipe with its base model replaced by the run's pinned copy or hub revision, if there is one."""
+    return recipe.model_copy(update={"model": _locate_model(recipe.model, run_folder, pins)})
 
 
-def _locate_model(model: ModelConfig, run: AnyPath, pins: Pins) -> ModelConfig:
-    places = {}
+def _locate_model(model: ModelConfig, run_folder: AnyPath, pins: Pins) -> ModelConfig:
+    """Points the model's pretrained weights to the hub revision or the local copy that the run has pinned."""
+    locations = {}
     for option, name in sources(model).items():
         if pins.get(name, "").startswith("@"):
-            places[option] = name.partition("@")[0] + pins[name]
-        elif name in pins and (run / FOLDER / pins[name]).is_dir():
-            places[option] = str(local_copy.fetch(run / FOLDER / pins[name]))
-    return model.model_copy(update=places)
+            locations[option] = name.partition("@")[0] + pins[name]
+        elif name in pins and (run_folder / FOLDER / pins[name]).is_dir():
+            locations[option] = str(local_copy.fetch(run_folder / FOLDER / pins[name]))
+    return model.model_copy(update=locations)
 
 
-def secure(model: ModelConfig, run: AnyPath, known: Pins) -> Pins:
-    """Verifies what is pinned and pins the rest. One process calls it. Raises InputError if something pinned has changed."""
+def secure(model: ModelConfig, run_folder: AnyPath, saved_pins: Pins) -> Pins:
+    """Pins the versions of the pretrained weights and text embeddings, so that a resumed run uses the same ones.
+
+    Versions that are already in `saved_pins` are verified instead, and InputError is raised if one has changed.
+    Returns all pins. One process calls it.
+    """
     pins: Pins = {}
     for option, name in sources(model).items():
-        pin = known.get(name)
-        if pin is None:  # these explain what is missing
-            if option == "base":
-                integrity.check_base(model)
-                bases.find(name)
-            else:
-                network_config(bases.BASES[0].vae, name, "vae")
-        if pin is None and not paths.of(name).is_dir():
-            pin = "@" + snapshot.fetch(name, ["vae/config.json"]).name
-        elif pin is None or not (
-            pin.startswith("@") or _is_intact(local_copy.fetch(run / FOLDER / pin), _PATTERNS[option])
-        ):
-            source = local_copy.fetch(paths.of(name), _PATTERNS[option])
-            pin = _copy(source, _PATTERNS[option], local_copy.place(run / FOLDER), pin)
-            local_copy.send(run / FOLDER / pin)
-        pins[name] = pin
+        pins[name] = _pin_weights(model, option, name, run_folder, saved_pins.get(name))
+
+    # A text cache may grow, so it is identified by its embedding of the empty prompt.
     if model.text.kind == "cached":
         name = model.text.folder
-        now = text_encoders.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
-        pins[name] = known.get(name) or json.dumps(now.tolist())
-        if not text_encoders.is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
+        embedding = text_encoders.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
+        pins[name] = saved_pins.get(name) or json.dumps(embedding.tolist())
+        if not text_encoders.is_same_embedding(embedding, torch.tensor(json.loads(pins[name]))):
             raise InputError(
-                f"{name}: this cache holds the embeddings of another text encoder than the one that {run} started with. "
-                "Write the cache again with the original encoder, or start a new run."
+                f"{name}: this cache holds the embeddings of another text encoder than the one that {run_folder} "
+                "started with. Write the cache again with the original encoder, or start a new run."
             )
-        if pins != known:
-            _check_cache(model, _locate_model(model, run, pins))
+        if pins != saved_pins:
+            _check_cache(model, _locate_model(model, run_folder, pins))
     return pins
 
 
-def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
-    """Raises InputError unless the model's own encoder wrote its cached text. The encoder is loaded for this, on the CPU."""
+def _pin_weights(model: ModelConfig, option: str, name: str, run_folder: AnyPath, saved_pin: str | None) -> str:
+    """Pins the version of the pretrained model `name`, which is the value of the option `base` or `vae`.
+
+    For a model on the hub, it returns `@REVISION`. Any other model is copied into the run folder, unless an intact
+    copy is there, and the hash of its files is returned.
+    """
+    patterns = _PATTERNS[option]
+    if saved_pin is None:
+        # These calls raise a helpful error if the model is missing or incomplete.
+        if option == "base":
+            integrity.check_base(model)
+            bases.find(name)
+        else:
+            network_config(bases.BASES[0].vae, name, "vae")
+        if not paths.of(name).is_dir():
+            return "@" + snapshot.fetch(name, ["vae/config.json"]).name
+    elif saved_pin.startswith("@") or _is_intact(local_copy.fetch(run_folder / FOLDER / saved_pin), patterns):
+        return saved_pin
+
+    source = local_copy.fetch(paths.of(name), patterns)
+    pin = _copy(source, patterns, local_copy.place(run_folder / FOLDER), saved_pin)
+    local_copy.send(run_folder / FOLDER / pin)
+    return pin
+
+
+def _check_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
+    """Raises InputError unless the cached text embeddings come from the model's own text encoder.
+
+    The encoder is loaded on the CPU for this. A pretrained base without a text encoder only causes a warning.
+    """
     folder = Path(model.text.folder)
-    encoder = world_model.encoder_behind_cache(located)
+    encoder = world_model.encoder_behind_cache(pinned_model)
     if encoder is None and bases.is_published(model.base):
         log.warning(
             f"{model.base} has no text encoder, so the trained model will take only the prompts that are cached in {folder}."
@@ -105,41 +125,46 @@ def _check_cache(model: ModelConfig, located: ModelConfig) -> None:
         )
 
 
-def commit(run: AnyPath, pins: Pins) -> None:
+def commit(run_folder: AnyPath, pins: Pins) -> None:
     """Records the pins of a start."""
-    if pins != read(run):
-        files.write_whole(run / _PINS, json.dumps(pins, indent=1).encode())
+    if pins != read(run_folder):
+        files.write_whole(run_folder / _PINS, json.dumps(pins, indent=1).encode())
 
 
-def delete_others(run: AnyPath, pins: Pins) -> None:
+def delete_others(run_folder: AnyPath, pins: Pins) -> None:
     """Deletes the copies that these pins do not name."""
-    for copy in (run / FOLDER).glob("[0-9a-f]" * 32):
+    for copy in (run_folder / FOLDER).glob("[0-9a-f]" * 32):
         if copy.name not in pins.values():
             files.remove_folder(copy)
 
 
 def sources(model: ModelConfig) -> dict[str, str]:
-    """The option that names published or trained weights, with its value; nothing if all weights are random."""
+    """Returns the option that names pretrained weights as {option: value}, or {} if all weights are random."""
     if bases.is_published(model.base):
         return {"base": model.base}
     return {"vae": model.vae} if model.base.startswith("rooms") and model.vae not in ("", "dct") else {}
 
 
 def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str | None) -> str:
-    """Copies a model into `folder`, under its fingerprint, which it returns. Raises InputError if another one is `expected`."""
+    """Copies a model into a subfolder of `folder` that is named after the hash of its files, and returns the hash.
+
+    Raises InputError if the hash is not the `expected` one, or if the source changes while it is copied.
+    """
     copy = folder / "partial"
-    before = _stamp(source, patterns)
+    source_stamp = _stamp(source, patterns)
     if expected and _fingerprint(source, patterns) != expected:
         raise InputError(
             f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that model. "
             "Restore one of the two folders, or start a new run."
         )
+
     shutil.rmtree(copy, ignore_errors=True)
     for name, path in _list(source, patterns).items():
         with files.explain_errors(path, "read"), path.open("rb") as file:
             files.write_whole(copy / name, partial(shutil.copyfileobj, file))
-    if _stamp(source, patterns) != before:
+    if _stamp(source, patterns) != source_stamp:
         raise InputError(f"{source} changed while it was copied into {folder}. Run the same command again.")
+
     fingerprint = expected or _fingerprint(copy, patterns)
     (copy / ".stamp").write_text(_stamp(copy, patterns))
     shutil.rmtree(folder / fingerprint, ignore_errors=True)
@@ -147,22 +172,28 @@ def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str |
 
 
 def _is_intact(copy: Path, patterns: tuple[str, ...]) -> bool:
-    """Whether a copy has the fingerprint that is its name. It is read only if the sizes or times of its files have changed."""
+    """Checks that the files of a copied model still have the hash after which their folder is named.
+
+    They are hashed again only if their sizes or modification times have changed.
+    """
     stamp = _stamp(copy, patterns)
     with suppress(FileNotFoundError):
         if (copy / ".stamp").read_text() == stamp:
             return True
-    if is_intact := _fingerprint(copy, patterns) == copy.name:
+
+    is_intact = _fingerprint(copy, patterns) == copy.name
+    if is_intact:
         (copy / ".stamp").write_text(stamp)
     return is_intact
 
 
 def _list(model: Path, patterns: tuple[str, ...]) -> dict[str, Path]:
-    found = (path for pattern in patterns for path in model.glob(pattern) if path.is_file())
-    return {str(path.relative_to(model)): path for path in found}
+    matches = (path for pattern in patterns for path in model.glob(pattern) if path.is_file())
+    return {str(path.relative_to(model)): path for path in matches}
 
 
 def _stamp(model: Path, patterns: tuple[str, ...]) -> str:
+    """Hashes the sizes and modification times of a model's files, which is a cheap way to notice changes."""
     stats = {name: path.stat() for name, path in _list(model, patterns).items()}
     return config.digest({name: (stat.st_size, stat.st_mtime_ns) for name, stat in stats.items()})
 

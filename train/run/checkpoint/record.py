@@ -1,5 +1,4 @@
-"""The record of what a run has done. A checkpoint stores it as `state.json`, and an exported model as
-`training.json`."""
+"""The training history of a run. A checkpoint stores it as `state.json`, and an exported model as `training.json`."""
 
 from contextlib import suppress
 from typing import Any
@@ -19,7 +18,7 @@ from .checkpoints import read_state
 
 
 class Span(BaseModel):
-    """Consecutive steps of one phase, with the same options and data."""
+    """An entry in a run's training history: consecutive steps of one phase that had the same options and data."""
 
     first: int
     """The number of steps before the span."""
@@ -43,7 +42,7 @@ class Span(BaseModel):
 
 
 class LicensedClips(BaseModel):
-    """The clips of one dataset folder that have the same licences."""
+    """The number of training clips from one dataset that share the same licences, for the model card."""
 
     out: str
     """A hash of the dataset folder's path, which is private."""
@@ -55,7 +54,7 @@ class LicensedClips(BaseModel):
 
 
 class EarlierRun(BaseModel):
-    """A run whose model another one started from."""
+    """A summary of an earlier training run whose model was later fine-tuned, for the model card."""
 
     model: str
     steps: list[str]
@@ -65,7 +64,7 @@ class EarlierRun(BaseModel):
 
 
 class Ancestry(BaseModel):
-    """Where the weights come from that a run starts with."""
+    """The origin of a run's initial weights: the original base model, and the runs that have trained it since."""
 
     first_base: str
     """The base that worldreel did not train."""
@@ -76,7 +75,7 @@ class Ancestry(BaseModel):
 
 
 class TrainingHistory(BaseModel):
-    """The state of a run beside its tensors."""
+    """The metadata that is saved with checkpoints and models: the run's progress, options, data and licences."""
 
     step: int = 0
     """The number of optimizer steps done."""
@@ -122,39 +121,39 @@ class TrainingHistory(BaseModel):
         self.spans.append(Span(first=self.step, data=data, changes=changes, **facts))
 
     def describe(self) -> list[str]:
-        """A line for each span, and one for the damaged clips."""
+        """Returns a line of text for each span of steps, and one for the damaged clips if there are any."""
         damaged = ", ".join(f"{clip} from step {step}" for clip, step in self.damaged.items())
         return [*map(str, self.spans), *([f"left out as damaged: {damaged}"] if damaged else [])]
 
 
 def of_checkpoint(path: AnyPath) -> TrainingHistory:
-    """Reads the record of a checkpoint. Raises InputError if it is damaged."""
+    """Reads the training history of a checkpoint. Raises InputError if it is damaged."""
     return _parse(read_state(path), path.parent.parent)
 
 
 def of_model(folder: AnyPath) -> TrainingHistory | None:
-    """Reads the record of a run's `model` or `model-STEP`. Returns None if that model is missing or abandoned."""
+    """Reads the training history of a run's exported model. Returns None if that model is missing or abandoned."""
     if not (folder / TRAINING).exists() or is_abandoned(folder):
         return None
     return read_model(folder)
 
 
 def read_model(folder: AnyPath) -> TrainingHistory:
-    """The record in the folder of a model, wherever that is. Raises InputError if it is missing or damaged."""
+    """Reads the training history from a model's training.json. Raises InputError if it is missing or damaged."""
     state = tables.read_json(str(folder / TRAINING))
-    run = folder.parent
+    run_folder = folder.parent
     if "recipe" not in state:  # up to 53f2311, a model had only its step
         with suppress(InputError):
-            return of_checkpoint(run / "checkpoints" / f"{state['step']:08d}")
-        state["recipe"] = run / "recipe.yaml"
-    return _parse(state, run)
+            return of_checkpoint(run_folder / "checkpoints" / f"{state['step']:08d}")
+        state["recipe"] = run_folder / "recipe.yaml"
+    return _parse(state, run_folder)
 
 
 def is_abandoned(model: AnyPath) -> bool:
-    """Whether this is a run's `model` whose steps were later discarded. Copies under other names belong to the user."""
+    """Checks whether this is a run's `model` whose steps were later discarded. Renamed copies never count."""
     return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
 
 
-def _parse(state: dict[str, Any], run: AnyPath) -> TrainingHistory:
+def _parse(state: dict[str, Any], run_folder: AnyPath) -> TrainingHistory:
     state["recipe"] = config.load(TrainRecipe, state["recipe"])
-    return TrainingHistory.model_validate(state if "spans" in state else upgrade.add_record(state, run))
+    return TrainingHistory.model_validate(state if "spans" in state else upgrade.add_record(state, run_folder))

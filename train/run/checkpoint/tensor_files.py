@@ -18,6 +18,7 @@ _LENGTH_BYTES = 8
 
 
 def write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> None:
+    """Saves tensors as a safetensors file. Raises StorageError if the file cannot be written."""
     with files.explain_errors(path, "write"):
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
@@ -29,7 +30,7 @@ def write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> N
 
 @contextmanager
 def open_file(path: AnyPath) -> Iterator[Any]:
-    """A reader with the methods of `safetensors.safe_open`."""
+    """Opens a safetensors file on a disk or in a bucket, and yields a reader like that of `safetensors.safe_open`."""
     if isinstance(path, BucketPath):
         yield _BucketFile(path)
     else:
@@ -38,6 +39,8 @@ def open_file(path: AnyPath) -> Iterator[Any]:
 
 
 class _BucketFile:
+    """Reads a safetensors file in a bucket with range requests, through the interface of `safetensors.safe_open`."""
+
     def __init__(self, path: BucketPath) -> None:
         length = int.from_bytes(files.read_range(path, 0, _LENGTH_BYTES), "little")
         self._path = path
@@ -59,6 +62,8 @@ class _BucketFile:
 
 
 class _BucketTensor:
+    """A lazy tensor of a safetensors file in a bucket. Slicing it downloads only the requested rows."""
+
     def __init__(self, path: BucketPath, data_offset: int, entry: dict[str, Any]) -> None:
         self._path = path
         self._data_offset = data_offset
@@ -74,6 +79,7 @@ class _BucketTensor:
         begin, end = self._entry["data_offsets"]
         row_bytes = (end - begin) // num_rows
         data = files.read_range(self._path, self._data_offset + begin + start * row_bytes, (stop - start) * row_bytes)
+
         entry = self._entry | {"shape": [stop - start, *row_shape], "data_offsets": [0, len(data)]}
         header = json.dumps({"rows": entry}).encode()
         return load(len(header).to_bytes(_LENGTH_BYTES, "little") + header + data)["rows"]

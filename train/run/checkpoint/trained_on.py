@@ -30,9 +30,9 @@ SCHEMA = pa.schema([("run", pa.int32()), *((name, pa.string()) for name in _TEXT
 """`run` is the number of runs before the one that sampled the clip, and `shards` is the folder of the clip's tar."""
 
 
-def read(run: AnyPath) -> pa.Table:
-    """The stored list. It is empty for a run of the releases up to 0aa322a."""
-    path = run / FILE_NAME
+def read(run_folder: AnyPath) -> pa.Table:
+    """Reads the table of the clips that a run has trained on. It is empty for releases up to 0aa322a."""
+    path = run_folder / FILE_NAME
     if not path.exists():
         return SCHEMA.empty_table()
     try:
@@ -41,53 +41,68 @@ def read(run: AnyPath) -> pa.Table:
         raise InputError(f"{path}: is damaged, expected a list of clips; restore it, or delete it") from None
 
 
-def write(run: AnyPath, clips: pa.Table) -> None:
-    if not clips.equals(read(run)):
-        files.write_whole(run / FILE_NAME, lambda file: pq.write_table(clips, file))
+def write(run_folder: AnyPath, clips: pa.Table) -> None:
+    if not clips.equals(read(run_folder)):
+        files.write_whole(run_folder / FILE_NAME, lambda file: pq.write_table(clips, file))
 
 
-def where(number: int, selection: str | None = None) -> pc.Expression:
-    """A filter for the clips of one run, or of one of its selections."""
-    of_run = pc.field("run") == number
+def where(run_index: int, selection: str | None = None) -> pc.Expression:
+    """Returns a table filter for the clips of one run, or of one of its selections."""
+    of_run = pc.field("run") == run_index
     return of_run if selection is None else of_run & (pc.field("selection") == selection)
 
 
 def list_sampled(
-    number: int,
+    run_index: int,
     selection: str,
-    outs: Sequence[str],
+    dataset_folders: Sequence[str],
     partial_clips: bool,
     splits: Sequence[str],
 ) -> pa.Table:
-    """The clips that training can sample from these dataset folders today; none if one of them has no selection."""
-    if not all(map(has_selection, outs)):
+    """Builds a table of the clips that training can sample from these datasets. It is empty if one is not curated.
+
+    Every row is tagged with `run_index`, the number of runs that trained the model before this one, and with
+    `selection`, the hash of the training data.
+    """
+    if not all(map(has_selection, dataset_folders)):
         return SCHEMA.empty_table()
+
     tables = [SCHEMA.empty_table()]
-    for out in map(files.absolute, outs):
-        for batch in iter_row_groups(out, ["clip_id", "shard", "split", *WEIGHTING]):
+    for dataset_folder in map(files.absolute, dataset_folders):
+        for batch in iter_row_groups(dataset_folder, ["clip_id", "shard", "split", *WEIGHTING]):
             used = batch.filter(sampling_weights(batch, partial_clips) > 0)
             used = used.filter(pc.field("split").isin(splits))
-            folders = [files.join(out, shard).rpartition("/")[0] for shard in used["shard"].to_pylist()]
-            constants = ([value] * len(used) for value in (number, selection, out))
+            folders = [files.join(dataset_folder, shard).rpartition("/")[0] for shard in used["shard"].to_pylist()]
+            constants = ([value] * len(used) for value in (run_index, selection, dataset_folder))
             tables.append(pa.table([*constants, folders, used["clip_id"].to_pylist()], schema=SCHEMA))
     return pa.concat_tables(tables)
 
 
-def find_places(run: AnyPath) -> dict[str | None, list[str]]:
-    """The dataset folders in which each selection of a run was last. The first releases named only one dataset folder."""
-    events: list[Any] = log.read(run / "events.jsonl")
+def find_places(run_folder: AnyPath) -> dict[str | None, list[str]]:
+    """Reads from a run's event log in which dataset folders each selection was last. Early releases logged one."""
+    events: list[Any] = log.read(run_folder / "events.jsonl")
     starts = (event for event in events if event["event"] == "start")
     return {event["selection"]: event.get("outs") or [event.get("data") or ""] for event in starts}
 
 
-def is_unchanged(selection: str, outs: Sequence[str], done: TrainingHistory) -> bool:
-    """Whether these dataset folders still have the selection with this hash."""
-    recipe = done.recipe
+def is_unchanged(selection: str, dataset_folders: Sequence[str], history: TrainingHistory) -> bool:
+    """Checks whether these datasets still give the training data whose hash is `selection`."""
+    recipe = history.recipe
     with suppress(InputError):
-        parts = {out: Selection(out, shards_elsewhere=True) for out in outs}
-        whole = parts[outs[0]] if len(outs) == 1 else CombinedSelection(parts, recipe.mixture or {})
+        selections = {
+            dataset_folder: Selection(dataset_folder, shards_elsewhere=True) for dataset_folder in dataset_folders
+        }
+        combined = (
+            selections[dataset_folders[0]]
+            if len(dataset_folders) == 1
+            else CombinedSelection(selections, recipe.mixture or {})
+        )
         stream = Stream(
-            whole, sizes=recipe.sizes, mixture=recipe.mixture, splits=recipe.splits, partial_clips=recipe.partial_clips
+            combined,
+            sizes=recipe.sizes,
+            mixture=recipe.mixture,
+            splits=recipe.splits,
+            partial_clips=recipe.partial_clips,
         )
         return stream.hash == selection
     return False

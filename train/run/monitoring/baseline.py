@@ -1,5 +1,4 @@
-"""Compares each output of the decoder with a trivial prediction, because a useless output can still have a small and
-falling loss."""
+"""Compares each output of the decoder with a trivial baseline, because a useless output can still have a low loss."""
 
 from collections.abc import Collection, Mapping
 
@@ -33,14 +32,17 @@ NO_BETTER = 0.95
 
 
 def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dict[str, Tensor]:
-    """Each sample's `error.NAME` and `trivial.NAME` for these outputs."""
+    """Returns the per-sample errors of the decoder as `error.NAME`, and those of the baseline as `trivial.NAME`."""
     with torch.autocast(predicted.depth.device.type, enabled=False):
         errors = {"error": _errors(predicted, batch), "trivial": _errors(_trivial(predicted, batch), batch)}
     return {f"{kind}.{name}": errors[kind][name] for kind in errors for name in TRIVIAL if name in outputs}
 
 
 def relative_errors(means: Mapping[str, float]) -> dict[str, float]:
-    """Each output's error over that of its trivial prediction, from the means of `measure`."""
+    """Divides the mean error of each decoder output by that of a trivial baseline, such as a constant depth.
+
+    A ratio below 1 beats the baseline. Outputs for which the baseline is already exact are left out.
+    """
     errors = {}
     for name in TRIVIAL:
         trivial = means.get(f"trivial.{name}")
@@ -52,23 +54,30 @@ def relative_errors(means: Mapping[str, float]) -> dict[str, float]:
 
 
 def describe(errors: Mapping[str, float], clips: str) -> list[str]:
-    """A line with the `relative_errors` on some clips, and another if an output is not learned."""
+    """Formats the decoder's errors relative to trivial baselines, with a warning for outputs that are no better.
+
+    `clips` says where they were measured, such as "held-out".
+    """
     if not errors:
         return []
     listed = ", ".join(f"{name} {error:.2f}" for name, error in errors.items())
     lines = [f"decoder errors on {clips} clips, where a trivial prediction has 1: {listed}"]
-    if dead := [f"{name} ({TRIVIAL[name]})" for name, error in errors.items() if error >= NO_BETTER]:
-        lines.append(f"the decoder is {NOT_LEARNED} on {clips} clips: {', '.join(dead)}")
+
+    not_learned = [f"{name} ({TRIVIAL[name]})" for name, error in errors.items() if error >= NO_BETTER]
+    if not_learned:
+        lines.append(f"the decoder is {NOT_LEARNED} on {clips} clips: {', '.join(not_learned)}")
     return [line.replace("_", " ") for line in lines]
 
 
 def _trivial(like: Predicted, batch: Batch) -> Predicted:
-    """Returns the trivial predictions. Depth and points are each clip's median, which no output that ignores its
-    input can beat."""
+    """Builds the trivial baseline: constant depth and points, a fixed camera, empty masks and no motion.
+
+    The constants are each clip's medians, which have the lowest absolute error.
+    """
 
     def median(values: Tensor, weight: Tensor) -> Tensor:
-        known = values.masked_fill(weight[..., None] == 0, torch.nan).flatten(1, 3)
-        return known.nanmedian(dim=1).values.nan_to_num()[:, None, None, None].expand_as(values)
+        valid_values = values.masked_fill(weight[..., None] == 0, torch.nan).flatten(1, 3)
+        return valid_values.nanmedian(dim=1).values.nan_to_num()[:, None, None, None].expand_as(values)
 
     return Predicted(
         depth=median(batch.key_depth[..., None], batch.depth_weight)[..., 0],
@@ -81,7 +90,11 @@ def _trivial(like: Predicted, batch: Batch) -> Predicted:
 
 
 def _errors(predicted: Predicted, batch: Batch) -> dict[str, Tensor]:
-    """Mean absolute errors. Cameras count by their poses, masks by their wrong pixels, scene flow where it moves."""
+    """Computes the error of each decoder output for each sample.
+
+    That is the absolute error of depth, points and camera poses, the share of wrong pixels in the masks, and the scene
+    flow error of the moving pixels.
+    """
     world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[2:])
     pose_errors = (world_from_cam - batch.world_from_cam)[:, 1:].abs().sum((2, 3))
     return {
@@ -95,13 +108,19 @@ def _errors(predicted: Predicted, batch: Batch) -> dict[str, Tensor]:
 
 
 def _scene_flow_errors(predicted: Predicted, batch: Batch) -> Tensor:
-    """The mean error of each sample's moving pixels; 0 without any. Both vectors are weighted as in the loss."""
+    """Returns each sample's mean scene flow error over its moving pixels, or 0 if it has none.
+
+    The components along and across the viewing ray are weighted as in the loss.
+    """
     weights = supervised.viewing_rays(batch), batch.across_weight, batch.along_weight
-    ours = supervised.weigh_by_ray(predicted.scene_flow, *weights)
-    true = supervised.weigh_by_ray(batch.scene_flow, *weights)
+    predicted_flow = supervised.weigh_by_ray(predicted.scene_flow, *weights)
+    true_flow = supervised.weigh_by_ray(batch.scene_flow, *weights)
+
     errors = []
     for sample, moving in enumerate(batch.moving):
         errors.append(
-            metrics.scene_flow_error(ours[sample][moving], true[sample][moving]).mean if moving.any() else 0.0
+            metrics.scene_flow_error(predicted_flow[sample][moving], true_flow[sample][moving]).mean
+            if moving.any()
+            else 0.0
         )
-    return true.new_tensor(errors)
+    return true_flow.new_tensor(errors)

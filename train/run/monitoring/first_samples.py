@@ -27,8 +27,11 @@ class _Target(NamedTuple):
     weight: Tensor
 
 
-def write(samples: Iterable[Batch], config: LatentConfig, run: AnyPath) -> None:
-    """Draws a middle frame of each sample, which is a batch of one."""
+def write(samples: Iterable[Batch], config: LatentConfig, run_folder: AnyPath) -> None:
+    """Saves targets.png, which shows the training targets and loss weights of each sample's middle frame.
+
+    Each sample must be a batch of one.
+    """
     rows = []
     for batch in samples:
         columns = [_draw(target) for target in _targets(batch, config)]
@@ -36,26 +39,30 @@ def write(samples: Iterable[Batch], config: LatentConfig, run: AnyPath) -> None:
         cameras = f"translation {translation:.2g}, rotation {rotation:.2g}, field of view {field_of_view:.2g}"
         title = f"clip {batch.ids[0]}: targets above their weights (white is 1). Weights of the camera: {cameras}"
         rows.append(sheet.row(title, columns))
-    sheet.write(run / FILE_NAME, rows)
+    sheet.write(run_folder / FILE_NAME, rows)
 
 
 def _targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
+    """Yields a color image and the loss weights of each training target, for the middle frame of one sample."""
     key = batch.key_depth.shape[1] // 2
     rgb = batch.rgb[:, key * KEY_STRIDE].numpy()
     depth = batch.key_depth[:, key].numpy()
     geometry = geometry_video(batch, config)[0][0, key * KEY_STRIDE]
+
+    # Scene flow has separate weights along and across the viewing ray.
     scene_flow = batch.scene_flow[0, key]
     rays = viewing_rays(batch)[0, key]
-    along = (scene_flow * rays).sum(-1, keepdim=True) * rays
+    along_ray = (scene_flow * rays).sum(-1, keepdim=True) * rays
     fastest = scene_flow.abs().max().clamp_min(1e-6)
+
     yield _Target("video", rgb[0], (~batch.overlay[0, key]).float())
     yield _Target("geometry video", pixels(geometry), batch.geometry_weight[0, key])
     yield _Target("depth", visualize.depth(depth, depth > 0)[0], batch.depth_weight[0, key])
     yield _Target("points", visualize.points(batch.points[:, key].numpy(), depth > 0)[0], batch.points_weight[0, key])
     yield _Target("sky", visualize.marked(rgb, batch.sky[:, key].numpy())[0], batch.sky_weight[0, key])
     yield _Target("dynamic", visualize.marked(rgb, batch.dynamic[:, key].numpy())[0], batch.dynamic_weight[0, key])
-    yield _Target("scene flow across the ray", pixels((scene_flow - along) / fastest), batch.across_weight[0, key])
-    yield _Target("scene flow along the ray", pixels(along / fastest), batch.along_weight[0, key])
+    yield _Target("scene flow across the ray", pixels((scene_flow - along_ray) / fastest), batch.across_weight[0, key])
+    yield _Target("scene flow along the ray", pixels(along_ray / fastest), batch.along_weight[0, key])
 
 
 def _draw(target: _Target) -> np.ndarray:

@@ -31,7 +31,7 @@ GIF_PX = 640
 
 
 def check(config: Logging) -> None:
-    """Raises InputError if W&B was asked for, and is not installed or does not know its user."""
+    """Raises InputError if logging to W&B is enabled, but W&B is not installed or the user is not logged in."""
     if not config.wandb:
         return
     if find_spec("wandb") is None:
@@ -72,11 +72,13 @@ class Log:
         self._last_step = last_step
         if not writes:
             return
+
         self._local = local_copy.fetch(run, _FILES)
         self._local.mkdir(parents=True, exist_ok=True)
         drop_after(self._local / "metrics.jsonl", first_step)
         self._metrics = (self._local / "metrics.jsonl").open("a")
         self._events = (self._local / "events.jsonl").open("a")
+
         if config.tensorboard:
             if find_spec("tensorboard") is None:
                 self.note(
@@ -89,7 +91,7 @@ class Log:
             self._trackers.append(_WandB(self._local, config.wandb))
 
     def metrics(self, step: int, record: Record) -> None:
-        """Writes one line of metrics; `step` is the number of optimizer steps done."""
+        """Appends the metrics of an optimizer step to metrics.jsonl, and sends them to TensorBoard and W&B if used."""
         if not self.writes:
             return
         self._metrics.write(json.dumps({"step": step, **record}) + "\n")
@@ -111,7 +113,7 @@ class Log:
         local_copy.send(self.run, _FILES)
 
     def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
-        """Shows clips that the model generated after `step` steps: their prompts and MP4 files, always in the same order."""
+        """Sends preview videos to TensorBoard and W&B. `clips` has (prompt, MP4 file) pairs in a fixed order."""
         for tracker in self._trackers:
             tracker.videos(step, clips)
 
@@ -143,7 +145,7 @@ class Log:
             self._bar.update(text, float(num_done), float(total))
 
     def draw(self) -> None:
-        """Draws the losses so far, if there are new ones."""
+        """Plots the loss curves as loss.png, if metrics were logged since the last plot."""
         if not self.writes:
             return
         size = (self._local / "metrics.jsonl").stat().st_size
@@ -152,7 +154,7 @@ class Log:
             self._drawn_bytes = size
 
     def close(self) -> None:
-        """Draws the losses and closes the files."""
+        """Closes the log files and trackers, plots the loss curves, and uploads the logs if the run is in a bucket."""
         if not self.writes:
             return
         if self._bar is not None:
@@ -161,6 +163,7 @@ class Log:
             tracker.close()
         self._metrics.close()
         self._events.close()
+
         self.draw()
         self._uploader.shutdown()
         self.upload()
@@ -174,15 +177,15 @@ def drop_after(path: Path, step: int) -> None:
 
 
 def read(path: AnyPath) -> list[Record]:
-    """The records of a log file, without a last line that was cut short when the process was killed."""
+    """Reads a JSON Lines log. It skips invalid lines, such as one that was cut short when the process was killed."""
     lines = path.read_text().splitlines() if path.exists() else []
     return [record for line in lines if (record := _record(line)) is not None]
 
 
 def plot(metrics: Path, png: Path) -> None:
-    """Draws a panel for each phase: its losses over steps, thin lines as logged and thick ones smoothed, on a logarithmic axis.
+    """Plots the loss curves of a metrics.jsonl file as a PNG image, with one panel for each training phase.
 
-    A phase gets its panel once it has two logged steps, because a single value makes no line.
+    Thin lines are the logged values, and thick ones are smoothed. A phase with a single logged step has no panel.
     """
     phases = {phase: curves for phase, curves in _curves(read(metrics)).items() if max(map(len, curves.values())) > 1}
     if not phases:
@@ -196,6 +199,7 @@ def plot(metrics: Path, png: Path) -> None:
     # fixed margins: to find the best ones takes longer than to draw, and this is done at every checkpoint
     margins = {"left": 0.9 / width, "right": 1 - 0.2 / width, "bottom": 0.1, "top": 0.93}
     panels = figure.subplots(1, len(phases), squeeze=False, gridspec_kw={"wspace": 0.2, **margins})[0]
+
     for panel, (phase, curves) in zip(panels, phases.items()):
         for number, (name, points) in enumerate(sorted(curves.items())):
             steps, values = zip(*points)
@@ -205,18 +209,23 @@ def plot(metrics: Path, png: Path) -> None:
             color = "black" if name == "total" else f"C{number % 10}"
             panel.plot(steps, values, linewidth=0.6, alpha=0.4, color=color)
             panel.plot(steps, _smooth(values), linewidth=1.8, color=color, label=name)
+
         panel.set(xlabel="step", yscale="log")
         panel.minorticks_off()
         panel.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
         panel.yaxis.set_major_formatter("{x:g}")  # typesetting powers of ten takes longer than all else
         panel.set_title(phase, y=1.0)  # a fixed height, which is slow to find
         panel.legend(fontsize="small")
+
     panels[0].set_ylabel("loss")
     files.write_whole(png, FigureCanvasAgg(figure).print_png)
 
 
 def _curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]]]]:
-    """Phase -> loss -> (step, value). Losses by noise level are left out: there are too many of them for one plot."""
+    """Groups the logged losses into lists of (step, value), by phase and then by the name of the loss.
+
+    The losses by noise level are left out, because there are too many of them for one plot.
+    """
     phases: dict[str, dict[str, list[tuple[int, float]]]] = {}
     for record in records:
         for name, value in record.items():
@@ -228,7 +237,10 @@ def _curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]
 
 
 def _smooth(values: tuple[float, ...]) -> list[float]:
-    """An exponential mean over at most a tenth of the curve, so that a short one does not stay near its large first value."""
+    """Smooths a curve with a debiased exponential moving average.
+
+    Its window is at most a tenth of the curve, so that a short curve does not stay near its large first value.
+    """
     decay = min(SMOOTHING, 1 - min(1.0, 10 / len(values)))
     smooth = list[float]()
     weight = 0.0
@@ -248,12 +260,15 @@ def _record(line: str) -> Record | None:
 
 
 class _TensorBoard:
-    """Writes to run/tensorboard. What an earlier process logged there after `first_step` is hidden, because it is done again."""
+    """Logs metrics and preview videos to TensorBoard.
 
-    def __init__(self, run: Path, first_step: int) -> None:
+    When a run resumes, the old entries after `first_step` are hidden, because those steps are trained again.
+    """
+
+    def __init__(self, run_folder: Path, first_step: int) -> None:
         from torch.utils.tensorboard import SummaryWriter
 
-        self._writer: Any = SummaryWriter(str(run / "tensorboard"), purge_step=first_step + 1)
+        self._writer: Any = SummaryWriter(str(run_folder / "tensorboard"), purge_step=first_step + 1)
 
     def metrics(self, step: int, record: Record) -> None:
         for name, value in record.items():
@@ -268,9 +283,9 @@ class _TensorBoard:
         for number, (prompt, path) in enumerate(clips):
             gif, width, height = _gif(path)
             image = Summary.Image(height=height, width=width, colorspace=3, encoded_image_string=gif)
-            about = SummaryMetadata(summary_description=prompt)
+            metadata = SummaryMetadata(summary_description=prompt)
             self._writer.file_writer.add_summary(
-                Summary(value=[Summary.Value(tag=f"clips/{number}", image=image, metadata=about)]), step
+                Summary(value=[Summary.Value(tag=f"clips/{number}", image=image, metadata=metadata)]), step
             )
         self._writer.flush()
 
@@ -279,7 +294,7 @@ class _TensorBoard:
 
 
 def _gif(mp4: AnyPath) -> tuple[bytes, int, int]:
-    """A GIF, its width and its height."""
+    """Converts an MP4 file to a small looping GIF, and returns the GIF's bytes, width and height."""
     from PIL import Image
 
     frames = [Image.fromarray(frame) for frame in codecs.decode_rgb(mp4.read_bytes())]
@@ -299,20 +314,23 @@ class _WandB:
     up to the step of the crash.
     """
 
-    def __init__(self, run: Path, project: str) -> None:
+    def __init__(self, run_folder: Path, project: str) -> None:
         import wandb  # pyright: ignore[reportMissingImports]
 
-        name = run / "wandb-run"
-        if not name.exists():
-            name.write_text(uuid.uuid4().hex)
+        id_file = run_folder / "wandb-run"
+        if not id_file.exists():
+            id_file.write_text(uuid.uuid4().hex)
         self._wandb = wandb
-        self._session = wandb.init(project=project, name=run.name, dir=str(run), id=name.read_text(), resume="allow")
+        self._session = wandb.init(
+            project=project, name=run_folder.name, dir=str(run_folder), id=id_file.read_text(), resume="allow"
+        )
         self._session.define_metric("*", step_metric="step")
 
     def metrics(self, step: int, record: Record) -> None:
         self._session.log({**record, "step": step})
 
     def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
+        """Logs preview videos to W&B, each with its prompt as the caption."""
         videos = {
             f"clips/{number}": self._wandb.Video(
                 str(local_copy.fetch(path.parent, [path.name]) / path.name), caption=prompt, format="mp4"

@@ -1,5 +1,4 @@
-"""Measures how well a decoder recovers motion from the geometry latent, compared with a fixed camera and a static
-scene."""
+"""Measures how well a decoder recovers camera motion and scene flow from the geometry latent."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -22,19 +21,22 @@ MIN_SHIFT = 0.01
 
 @dataclass(frozen=True, kw_only=True)
 class MotionErrors:
-    """The errors of one clip. Those of cameras are means over the later latent frames of its windows."""
+    """The errors of the predicted camera motion and scene flow of one clip, and the size of the true motion.
+
+    Camera errors are relative to the first frame of each window, and are averaged over its other latent frames.
+    """
 
     rotation_deg: float
     true_rotation_deg: float
     shift: float
     true_shift: float
     scene_flow: metrics.SceneFlowError
-    """Over all pixels that move in the labels. Where the predicted mask is static, so is the prediction, as in generated clips."""
+    """The error over the truly moving pixels. As in generated clips, the prediction is 0 outside its motion mask."""
     static_motion: float
     """The mean predicted motion of static pixels, before the mask sets it to 0."""
 
     def relative(self) -> dict[str, float]:
-        """The errors as shares of the true motion, for the kinds of motion that the clip has."""
+        """Divides each error by the size of the true motion. Kinds of motion that the clip lacks are left out."""
         errors = {}
         if self.true_rotation_deg >= MIN_ROTATION_DEG:
             errors["rotation"] = self.rotation_deg / self.true_rotation_deg
@@ -47,36 +49,37 @@ class MotionErrors:
 
 
 def cut_windows(clip: AnnotatedClip, size: Size) -> list[Batch]:
-    """Consecutive windows of a clip, each as a batch of one."""
+    """Cuts a clip into consecutive windows that overlap by one frame, and returns each as a batch of one."""
     starts = range(0, len(clip.rgb) - size.frames + 1, size.frames - 1)
     return [collate([from_clip(clip, **size.model_dump(), start=start)]) for start in starts]
 
 
 def measure_motion(predictions: Iterable[Predicted], windows: Sequence[Batch]) -> MotionErrors:
-    """The errors of the predictions for the windows of one clip."""
+    """Compares the predicted camera poses and scene flow with the labels, over all windows of one clip."""
     poses = []
-    static = []
+    static_speeds = []
     scene_flow = metrics.SceneFlowError()
     for predicted, batch in zip(predictions, windows, strict=True):
         world_from_cam, _ = pose.decode(predicted.camera[0], *batch.key_depth.shape[2:])
         poses.append(camera.invert(world_from_cam[0]) @ world_from_cam[1:])
-        gated = predicted.scene_flow * (predicted.dynamic_logit > 0)[..., None]
-        scene_flow += metrics.scene_flow_error(gated[batch.moving], batch.scene_flow[batch.moving])
-        static.append(predicted.scene_flow[batch.scene_flow_valid & ~batch.dynamic & ~batch.sky].norm(dim=-1))
-    true = torch.cat([batch.world_from_cam[0, 1:] for batch in windows]).double()
-    error = camera.invert(torch.cat(poses).double()) @ true
+        masked_flow = predicted.scene_flow * (predicted.dynamic_logit > 0)[..., None]
+        scene_flow += metrics.scene_flow_error(masked_flow[batch.moving], batch.scene_flow[batch.moving])
+        static_speeds.append(predicted.scene_flow[batch.scene_flow_valid & ~batch.dynamic & ~batch.sky].norm(dim=-1))
+
+    true_poses = torch.cat([batch.world_from_cam[0, 1:] for batch in windows]).double()
+    error = camera.invert(torch.cat(poses).double()) @ true_poses
     return MotionErrors(
         rotation_deg=float(metrics.angle_deg(error[:, :3, :3]).mean()),
-        true_rotation_deg=float(metrics.angle_deg(true[:, :3, :3]).mean()),
+        true_rotation_deg=float(metrics.angle_deg(true_poses[:, :3, :3]).mean()),
         shift=float(error[:, :3, 3].norm(dim=-1).mean()),
-        true_shift=float(true[:, :3, 3].norm(dim=-1).mean()),
+        true_shift=float(true_poses[:, :3, 3].norm(dim=-1).mean()),
         scene_flow=scene_flow,
-        static_motion=float(torch.cat(static).mean().nan_to_num()),
+        static_motion=float(torch.cat(static_speeds).mean().nan_to_num()),
     )
 
 
 def median_errors(clips: Iterable[MotionErrors]) -> dict[str, float]:
-    """The median of each relative error over the clips that have it. A fixed camera and a static world have 1."""
+    """Returns the median of each relative error over the clips that have it. Predicting no motion scores 1."""
     errors: dict[str, list[float]] = {}
     for clip in clips:
         for name, error in clip.relative().items():

@@ -17,7 +17,10 @@ MIN_SPEED = 0.01
 
 
 def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.ndarray]:
-    """The columns of one clip. A label and its prediction share a color scale."""
+    """Draws the labels of a clip's middle frame above the decoder's predictions, on the same color scale.
+
+    Returns one image column each for the inputs, depth, points, motion mask and scene flow.
+    """
     key = batch.key_depth.shape[1] // 2
 
     def pair(label: torch.Tensor, prediction: torch.Tensor) -> np.ndarray:
@@ -33,5 +36,5 @@ def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.nd
         sheet.column("depth", *visualize.depth(pair(batch.key_depth, predicted.depth), has_depth)),
         sheet.column("points", *visualize.points(pair(batch.points, predicted.points), has_depth)),
         sheet.column("dynamic", *visualize.marked(np.stack((rgb, rgb)), dynamic)),
-        sheet.column("scene flow", *(pixels(one.scene_flow[0, key] / fastest) for one in (batch, predicted))),
+        sheet.column("scene flow", *(pixels(source.scene_flow[0, key] / fastest) for source in (batch, predicted))),
     ]

@@ -19,7 +19,7 @@ NUM_COLUMNS = 5
 
 
 def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = ()) -> None:
-    """Writes the page of all clips so far, below the notes: a row for each step, and a column for each prompt."""
+    """Writes an index.html that shows all preview videos, with a row for each step and a column for each prompt."""
     rows = dict[str, list[str]]()
     for path in sorted(folder.glob("*.mp4"), key=str, reverse=True):
         if match := re.match(r"(\d+)", path.name):
@@ -27,6 +27,7 @@ def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = (
             page = f"{path.name.removesuffix('.mp4')}/index.html"
             linked = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
             rows.setdefault(match[1], []).insert(0, f"<td>{video}<br>{linked}</td>")
+
     head = "".join(f"<th>{html.escape(prompt)}</th>" for prompt in prompts)
     body = "".join(f"<tr><th>{int(step)}</th>{''.join(cells)}</tr>" for step, cells in rows.items())
     style = "body { font-family: sans-serif } th { text-align: left; font-weight: normal } video { max-width: 40vw }"
@@ -39,12 +40,17 @@ def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = (
 
 
 def abandon_after(folder: AnyPath, step: int) -> None:
-    """Deletes the clips of later steps, and the page that shows them."""
+    """Deletes the previews of the training steps after `step`, and the HTML page that lists them."""
     for path in list(folder.glob("*")):
-        is_ours = re.fullmatch(r"\d{8}(-\d+)?(\.mp4|\.png)?", path.name)  # people keep copies under other names
-        if is_ours and int(path.name[:8]) > step:
-            files.remove(folder / "index.html")
-            (_remove_page if path.is_dir() else files.remove)(path)
+        is_preview = re.fullmatch(r"\d{8}(-\d+)?(\.mp4|\.png)?", path.name)  # people keep copies under other names
+        if not is_preview or int(path.name[:8]) <= step:
+            continue
+
+        files.remove(folder / "index.html")
+        if path.is_dir():
+            _remove_page(path)
+        else:
+            files.remove(path)
 
 
 def _remove_page(folder: AnyPath) -> None:
@@ -55,28 +61,32 @@ def _remove_page(folder: AnyPath) -> None:
 
 
 def write(clip: AnnotatedClip, path: AnyPath) -> None:
-    """Draws six rows of images as `path`.png, and the six videos side by side as `path`.mp4."""
+    """Saves a generated clip and its labels as the contact sheet `path`.png, and as the video grid `path`.mp4."""
     videos = draw_labels(clip)
-    shown = np.linspace(0, len(clip.rgb) - 1, NUM_COLUMNS).round().astype(int)
-    sheet = np.vstack([np.hstack(list(video[shown])) for video in videos])
+    frame_indices = np.linspace(0, len(clip.rgb) - 1, NUM_COLUMNS).round().astype(int)
+    sheet = np.vstack([np.hstack(list(video[frame_indices])) for video in videos])
     files.write_whole(f"{path}.png", cv2.imencode(".png", sheet[..., ::-1])[1].tobytes())
+
     left, right = np.concatenate(videos[0::2], axis=1), np.concatenate(videos[1::2], axis=1)
     files.write_whole(f"{path}.mp4", codecs.encode_rgb(np.concatenate((left, right), axis=2), clip.fps))
 
 
 def draw_labels(clip: AnnotatedClip) -> list[UInt8[np.ndarray, "T H W 3"]]:
-    """Videos of RGB, depth, flow, points, length of scene flow, and the motion mask. Labels of frame pairs repeat the last one."""
+    """Renders a clip as six videos: RGB, depth, optical flow, points, scene flow magnitude and motion mask.
+
+    Both flows have one frame fewer than the clip, so their last frame is repeated.
+    """
     assert clip.depth is not None  # a generated clip has every label
     assert clip.motion is not None
     speed = np.linalg.norm(clip.motion.scene_flow, axis=-1).astype(np.float32)
-    largest = max(float(np.percentile(speed, 99)), 1e-6)
+    max_speed = max(float(np.percentile(speed, 99)), 1e-6)
     return [
         clip.rgb,
         visualize.depth(clip.depth.z, clip.depth.valid),
         # models without a geometry latent have no flow
         np.zeros_like(clip.rgb) if clip.flow is None else _repeat_last(visualize.flow(clip.flow.forward)),
         visualize.points(clip.pointmap(), clip.depth.valid),
-        _repeat_last(visualize.heat(speed, largest)),
+        _repeat_last(visualize.heat(speed, max_speed)),
         visualize.marked(clip.rgb, clip.motion.dynamic),
     ]
 

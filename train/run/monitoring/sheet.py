@@ -14,7 +14,7 @@ _BACKGROUND = 48
 
 
 def column(title: str, upper: np.ndarray, lower: np.ndarray) -> np.ndarray:
-    """Two RGB images of one size, below a title."""
+    """Stacks two RGB images of the same size below a title."""
     height, width = upper.shape[:2]
     size = (TILE_PX, 2 * round(TILE_PX * height / width))
     both = cv2.resize(np.vstack((upper, lower)), size, interpolation=cv2.INTER_AREA)
@@ -22,7 +22,7 @@ def column(title: str, upper: np.ndarray, lower: np.ndarray) -> np.ndarray:
 
 
 def row(title: str, columns: Sequence[np.ndarray]) -> np.ndarray:
-    """Columns side by side, below a title."""
+    """Puts columns side by side below a title."""
     joined = np.hstack(columns)
     return np.vstack((_text(title, joined.shape[1]), joined))
 

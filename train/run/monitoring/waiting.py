@@ -23,7 +23,7 @@ def describe(metrics: Sequence[Record], recipe: TrainRecipe) -> str:
 
 
 def advise(recipe: TrainRecipe, dataset_folders: Sequence[str], how_to_add_workers: str) -> str:
-    """Names the ways in which this run could load its samples faster."""
+    """Returns advice on how to speed up data loading, for a run whose GPUs mostly wait for data."""
     remedies = [how_to_add_workers] if how_to_add_workers else []
     if not recipe.latent_cache:
         remedies.append("With `--set latent_cache=latents`, each video is decoded only once.")
@@ -35,7 +35,10 @@ def advise(recipe: TrainRecipe, dataset_folders: Sequence[str], how_to_add_worke
 
 
 def _recent_waiting_share(metrics: Sequence[Record], recipe: TrainRecipe) -> float | None:
-    """Returns the median of `data_wait` in the latest lines, or None if their phase has too few to judge."""
+    """Returns the median share of the time that the latest logged steps spent waiting for data.
+
+    Returns None if the current phase has logged too little to judge.
+    """
     shares = []
     seconds = 0.0
     for line, previous_line in pairwise(reversed(metrics)):

@@ -24,7 +24,7 @@ MAX_COUNTED_CLIPS = 1000
 
 @dataclass(frozen=True, kw_only=True)
 class CacheUse:
-    """How the steps of one phase use the cache. The defaults describe a phase without one."""
+    """The expected misses and writes of the latent cache in one training phase. The defaults mean no cache."""
 
     miss_share: float = 1.0
     """The share of the samples that are encoded in their step."""
@@ -34,7 +34,7 @@ class CacheUse:
 
 @dataclass(kw_only=True)
 class CachePlan:
-    """What a run will do with its latent cache."""
+    """A forecast of a run's latent cache: how large it gets, whether it fits, and when it is filled."""
 
     folder: AnyPath | None = None
     num_windows: int = 0
@@ -47,10 +47,11 @@ class CachePlan:
 
 
 def plan_cache(recipe: TrainRecipe, run_folder: AnyPath, data: Data, models: Models, dtype: torch.dtype) -> CachePlan:
-    """Applies the trainer's own rules to the windows that the run will sample. `dtype` is the VAE's precision."""
+    """Forecasts the size of the latent cache and its miss rate in each phase. `dtype` is the VAE's precision."""
     folder = cache_folder.locate(recipe.latent_cache, run_folder)
     if folder is None:
         return CachePlan()
+
     reserved_bytes = cache_folder.reserved_bytes(folder, run_folder, recipe, models)
     limit_bytes = (recipe.latent_cache_gb or math.inf) * 2**30
     disk_bytes = latent_cache.free_bytes(folder, reserved_bytes) + _count_own_bytes(folder, run_folder)
@@ -74,7 +75,10 @@ def _count_own_bytes(folder: AnyPath, run_folder: AnyPath) -> int:
 
 
 def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, entry_bytes: dict[Size, int]) -> None:
-    """Adds phases that have the same VAE, and therefore share their cached windows."""
+    """Adds the cache size and the miss rates of some training phases to the forecast `plan`.
+
+    The phases must have the same VAE, so that they share their cached latents.
+    """
     ranges = [StreamRange(data.stream_of(phase), phase.steps) for phase in phases]
     new_windows_by_phase = _count_new_windows(ranges)
     windows = sum(new_windows_by_phase, Counter[Size]())
@@ -103,7 +107,10 @@ def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, e
 
 
 def _count_new_windows(ranges: Sequence[StreamRange]) -> list[Counter[Size]]:
-    """Counts, by size, the windows that each range of steps is the first to sample."""
+    """Counts, for each range of steps, the clip windows of each size that no earlier range has sampled.
+
+    For a large dataset, the counts are extrapolated from a random sample of its clips.
+    """
     used = UsedWindows(ranges)
     counted_clips = np.random.default_rng(0).permutation(len(used))[:MAX_COUNTED_CLIPS].tolist()
     counts = [Counter[Size]() for _ in ranges]

@@ -55,7 +55,7 @@ _MEMORY_ADVICE = (
 
 
 def is_long(recipe: TrainRecipe) -> bool:
-    """Whether a run has so many pixels to process that even a small model would take hours on a CPU."""
+    """Checks whether a run has so many pixels to process that even a small model would take hours on a CPU."""
     largest = max(size.frames * size.height * size.width for size in recipe.sizes)
     return recipe.num_samples(recipe.num_steps) * largest > LARGE_RUN_PIXELS
 
@@ -66,44 +66,59 @@ def check_device(recipe: TrainRecipe) -> None:
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
-    """Checks what can be known without data and model. Raises InputError for the first problem."""
+    """Raises InputError if the recipe does not suit the number of ranks, or needs a missing package or login."""
     parallel.check(recipe.schedule, recipe.parallel, num_ranks)
     check_trackers(recipe.logging)
     if recipe.adam.bits == 8 and find_spec("torchao") is None:
         raise InputError("adam.bits=8 needs the package torchao: pip install torchao")
 
 
-def check_folders(outs: Sequence[str], run: str, *, unlabeled: bool) -> None:
-    """Raises InputError if `run` holds something other than a training run, or if a selection is older than its labels."""
-    output.check(run, kinds.TRAINING, inputs=outs)
-    if files.is_remote(run) and Path(run, "recipe.yaml").exists() and not files.exists(files.join(run, "recipe.yaml")):
+def check_folders(dataset_folders: Sequence[str], run_folder: str, *, unlabeled: bool) -> None:
+    """Raises InputError if the run folder holds other output, or if a dataset has changed since it was curated."""
+    output.check(run_folder, kinds.TRAINING, inputs=dataset_folders)
+    if (
+        files.is_remote(run_folder)
+        and Path(run_folder, "recipe.yaml").exists()
+        and not files.exists(files.join(run_folder, "recipe.yaml"))
+    ):
         advice = "To resume the run, copy that folder to the bucket. To start a new run, rename that folder."
-        raise InputError(f"{run}: an earlier release wrote this run to the local folder {Path(run)}. {advice}")
-    for out in () if unlabeled else outs:
-        check_current(out)
+        raise InputError(
+            f"{run_folder}: an earlier release wrote this run to the local folder {Path(run_folder)}. {advice}"
+        )
+
+    if not unlabeled:
+        for folder in dataset_folders:
+            check_current(folder)
 
 
 def open_selection(
-    recipe: TrainRecipe, outs: Sequence[str], run: AnyPath | None = None, world: World | None = None
+    recipe: TrainRecipe, dataset_folders: Sequence[str], run_folder: AnyPath | None = None, world: World | None = None
 ) -> Selection:
-    """Opens the clips of all dataset folders. Listing plain tars opens every video, so only the first rank does it."""
+    """Opens the table of training clips: the curated clips of all datasets, or the videos in unlabeled tars."""
     if not recipe.unlabeled:
-        selections = [_open_curated(out, recipe, world) for out in outs]
-        return selections[0] if len(outs) == 1 else CombinedSelection(dict(zip(outs, selections)), recipe.mixture or {})
-    if len(outs) > 1:
-        raise InputError(
-            f"unlabeled=true reads only one folder of tars, but {len(outs)} were given. Pass a folder that contains them all."
+        selections = [_open_curated(folder, recipe, world) for folder in dataset_folders]
+        return (
+            selections[0]
+            if len(dataset_folders) == 1
+            else CombinedSelection(dict(zip(dataset_folders, selections)), recipe.mixture or {})
         )
-    if run is None or world is None:
-        return Selection(unlabeled.selection(outs[0]))
-    path = run / "tars.parquet"
+
+    if len(dataset_folders) > 1:
+        raise InputError(
+            f"unlabeled=true reads only one folder of tars, but {len(dataset_folders)} were given. Pass a folder that contains them all."
+        )
+    if run_folder is None or world is None:
+        return Selection(unlabeled.selection(dataset_folders[0]))
+
+    # Listing plain tars opens every video, so the first rank does it and saves the result for the others.
+    path = run_folder / "tars.parquet"
     with world.together():
         if world.is_first:
-            before = pq.read_table(io.BytesIO(path.read_bytes())) if path.exists() else None
-            table = unlabeled.selection(outs[0], before)
-            if before is None or not table.equals(before):  # another trainer may be reading it
+            saved_table = pq.read_table(io.BytesIO(path.read_bytes())) if path.exists() else None
+            table = unlabeled.selection(dataset_folders[0], saved_table)
+            if saved_table is None or not table.equals(saved_table):  # another trainer may be reading it
                 files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROWS_PER_GROUP))
-    return _open_shared(str(local_copy.fetch(run, [path.name]) / path.name), recipe, world)
+    return _open_shared(str(local_copy.fetch(run_folder, [path.name]) / path.name), recipe, world)
 
 
 def _open_curated(dataset_folder: str, recipe: TrainRecipe, world: World | None) -> Selection:
@@ -124,7 +139,7 @@ def _open_shared(uri: str, recipe: TrainRecipe, world: World | None, absent_shar
 
 
 def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
-    """The samples of a run. Raises InputError if there are none."""
+    """Builds the deterministic stream of training samples from the selected clips. Raises InputError if it is empty."""
     return Stream(
         selection,
         seed=recipe.seed,
@@ -140,7 +155,10 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
 
 
 def open_data(
-    recipe: TrainRecipe, outs: tuple[str, ...], selection: Selection, machine: worker_count.Machine | None = None
+    recipe: TrainRecipe,
+    dataset_folders: tuple[str, ...],
+    selection: Selection,
+    machine: worker_count.Machine | None = None,
 ) -> Data:
     """Opens the training stream, and chooses the number of loader workers for a machine, by default this one."""
     stream = open_stream(recipe, selection)
@@ -148,7 +166,7 @@ def open_data(
     machine = machine or worker_count.Machine.here()
     workers = worker_count.choose(recipe.reading, sizes, recipe.largest_micro_batch, machine)
     return Data(
-        folders=outs,
+        folders=dataset_folders,
         selection=selection,
         stream=stream,
         reading=recipe.reading.changed(workers=workers.count),
@@ -164,40 +182,44 @@ def check_sizes(recipe: TrainRecipe) -> None:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
-def check_disk(recipe: TrainRecipe, models: Models, folder: AnyPath, world: World | None = None) -> None:
+def check_disk(recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None) -> None:
     """Raises InputError if the checkpoints and the model have no room. With a `world`, every rank must call it."""
-    needed, free = disk_gib(recipe, models, folder, world)
+    needed, free = disk_gib(recipe, models, run_folder, world)
     with world.together() if world else nullcontext():
         if needed <= free:
             return
-        if isinstance(folder, BucketPath):
+        if isinstance(run_folder, BucketPath):
             raise InputError(
                 f"{local_copy.cache_folder()}: checkpoints and the model are written to this folder before they are "
-                f"uploaded to {folder}. They need {needed:.1f} GiB there, but only {free:.1f} GiB are free. "
+                f"uploaded to {run_folder}. They need {needed:.1f} GiB there, but only {free:.1f} GiB are free. "
                 "Set the environment variable XDG_CACHE_HOME to a folder on a larger disk."
             )
         raise InputError(
-            f"{folder}: the checkpoints and the model need {needed:.1f} GiB, but only {free:.1f} GiB are free. "
+            f"{run_folder}: the checkpoints and the model need {needed:.1f} GiB, but only {free:.1f} GiB are free. "
             "Use a larger disk, or keep fewer checkpoints with `--set checkpoints.keep=1`."
         )
 
 
-def disk_gib(recipe: TrainRecipe, models: Models, folder: AnyPath, world: World | None = None) -> tuple[float, float]:
+def disk_gib(
+    recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None
+) -> tuple[float, float]:
     """Returns the disk space that a run needs, and the free space of that disk, in GiB.
 
     For a run in a bucket, that is the disk of this machine's cache folder, in which files wait for their upload.
     """
-    if isinstance(folder, BucketPath):
+    if isinstance(run_folder, BucketPath):
         needed = _upload_bytes(recipe, models, world)
         on_disk = local_copy.cache_folder()
     else:
         needed = memory.on_disk(recipe, models)
-        on_disk = next(path for path in (folder / "checkpoints", folder, *folder.absolute().parents) if path.exists())
+        on_disk = next(
+            path for path in (run_folder / "checkpoints", run_folder, *run_folder.absolute().parents) if path.exists()
+        )
     return needed / 2**30, shutil.disk_usage(on_disk).free / 2**30
 
 
 def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> float:
-    """Returns the most bytes that wait in this rank's cache folder at once: its part of a checkpoint, or the model."""
+    """Estimates the local disk space that this machine needs to stage a checkpoint or the model for upload."""
     ranks = find_sharing_ranks(local_copy.cache_folder(), world) if world else [0]
     checkpoint = memory.checkpoint_bytes(recipe, models)
     if recipe.parallel.mode == "ddp":
@@ -223,9 +245,10 @@ def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> 
 
 
 def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
-    """Raises InputError if a step needs more memory than the GPU has."""
+    """Raises InputError if a training step is estimated to need more GPU memory or host memory than there is."""
     if world.device.type != "cuda":
         return
+
     needed = memory.of_step(recipe, models, world) / 2**30
     available = torch.cuda.get_device_properties(world.device).total_memory / 2**30
     log.debug("A step needs about %.1f GiB of the GPU's %.1f GiB.", needed, available)
@@ -234,13 +257,14 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
             f"Weights, gradients, optimizer and activations take about {needed:.0f} GiB on each GPU, "
             f"which has only {available:.0f} GiB. {_MEMORY_ADVICE}"
         )
+
     share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size
-    on_host = share * memory.of_host(recipe, models) / 2**30
-    has = limits.memory_gib()
-    if on_host > has:
+    host_needed = share * memory.of_host(recipe, models) / 2**30
+    host_available = limits.memory_gib()
+    if host_needed > host_available:
         raise InputError(
-            f"With parallel.offload, weights, gradients and optimizer take {on_host:.0f} GiB of this machine's memory, "
-            f"which has only {has:.0f} GiB. Use more machines, or set adam.bits=8 or model.lora_rank=64."
+            f"With parallel.offload, weights, gradients and optimizer take {host_needed:.0f} GiB of this machine's memory, "
+            f"which has only {host_available:.0f} GiB. Use more machines, or set adam.bits=8 or model.lora_rank=64."
         )
 
 
@@ -287,7 +311,10 @@ def _check_gradient(phase: ScheduledPhase, data: Data, networks: Networks) -> No
 
 
 def _trial_positions(phase: ScheduledPhase, stream: Stream, world: World) -> Sequence[int]:
-    """Chooses a trial step's samples: those of the first step, unless a GPU will later have to hold larger ones."""
+    """Chooses the samples of the trial step before training, and returns their positions in the stream.
+
+    They are those of the first step. On a GPU, samples of the largest size are preferred, to test the peak memory.
+    """
     largest = memory.largest_size([stream.size(0), *(size for _, size in stream.sources())])
     if largest == stream.size(0) or world.device.type == "cpu":
         return stream.positions(0, world.data_rank, world.data_size)[: phase.micro_batch]
@@ -301,18 +328,21 @@ def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
     trained = networks.trained
     parameters = networks.parameters()
     originals = networks.copy_parameters()
+
     checkpoints = Checkpoints(folder, world)
     checkpoints.save(trained, torch.optim.AdamW(parameters.values(), lr=0.0), {}, {"step": 0}, wait=True)
     with torch.no_grad():
         for parameter in parameters.values():
             parameter.zero_()
     checkpoints.restore(find(folder, 0, world), trained, None, {})
+
     for name, parameter in parameters.items():
         if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
             raise InputError(
                 f"{folder}: a test checkpoint was saved and loaded again, and the tensor {name} had changed. "
                 "Check this storage, or put the run folder elsewhere."
             )
+
     world.wait()
     if world.is_first:
         files.remove_folder(folder)

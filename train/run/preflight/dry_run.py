@@ -33,7 +33,7 @@ SLOW_NETWORK_GBITS = 25
 
 @dataclass(frozen=True, kw_only=True)
 class Forecast:
-    """The result of a dry run."""
+    """The report of `train --dry-run`: a table of the data, memory and time that a run needs, and warnings."""
 
     rows: list[tuple[str, str]]
     details: list[str]
@@ -52,19 +52,34 @@ def report(
     table: pa.Table | None = None,
     typed: Command | None = None,
 ) -> Forecast:
-    """Forecasts a run on so many ranks. Raises InputError for anything that the run itself would refuse.
+    """Forecasts the data, memory, disk space and time of a run, without loading weights or writing files.
 
-    `table` is the selection of synthetic clips that have not been rendered into `root` yet.
+    Raises InputError for anything that the run itself would refuse.
+
+    Args:
+        root: The dataset folder or folders.
+        run: The run folder.
+        gpus: The number of ranks.
+        table: The selection of synthetic clips that have not been rendered into `root` yet.
+        typed: The command line, if there is one.
     """
     checks.check_machine(recipe, gpus)
-    outs = (root,) if isinstance(root, str) else tuple(root)
+    dataset_folders = (root,) if isinstance(root, str) else tuple(root)
     has_shards = table is None
     machine = duration.training_machine(gpus)
-    selection = checks.open_selection(recipe, outs) if table is None else Selection(table)
-    data = checks.open_data(recipe, outs, selection, machine)
+    selection = checks.open_selection(recipe, dataset_folders) if table is None else Selection(table)
+    data = checks.open_data(recipe, dataset_folders, selection, machine)
+
     back_to = typed.back_to if typed else None
     recipe = _resolve(
-        Request(recipe=recipe, outs=outs, selection=data.stream.hash, run=paths.of(run), back_to=back_to, typed=typed)
+        Request(
+            recipe=recipe,
+            outs=dataset_folders,
+            selection=data.stream.hash,
+            run=paths.of(run),
+            back_to=back_to,
+            typed=typed,
+        )
     )
     data = data.for_model(recipe.model)
     if recipe.validation.prompts:
@@ -74,7 +89,7 @@ def report(
         models = world_model.build(recipe.model)
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
-    counts = supervision.count_pixels(recipe, outs[0], data.selection) if has_shards else {}
+    counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}
     warning, losses = supervision.describe_with_warning(recipe, data.selection, data.stream, counts)
     if warning:
         findings.insert(0, overview.Finding("few_moving_pixels", warning))
@@ -130,7 +145,7 @@ def _resolve(request: Request) -> TrainRecipe:
 
 
 def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command | None) -> bool:
-    """People plan large runs on machines without a GPU, so a run that is too large for a CPU counts too."""
+    """Guesses whether the run will use GPUs. A large run counts, since people plan those on machines without one."""
     is_on_cluster = typed is not None and any(word.startswith("--address") for word in typed.launch)
     is_large = sum(parameter.numel() for parameter in models.dit.parameters()) > MAX_CPU_PARAMETERS
     return is_on_cluster or is_large or checks.is_long(recipe) or device.default().type == "cuda"
@@ -139,11 +154,13 @@ def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command |
 def _describe_memory(
     recipe: TrainRecipe, data: Data, models: world_model.Models, world: World
 ) -> Iterator[tuple[str, str]]:
-    used = recipe.changed(sizes=data.sizes)
+    """Yields the (title, text) rows of the dry run's report that estimate the memory for training and previews."""
+    actual_recipe = recipe.changed(sizes=data.sizes)
     where = "for weights, optimizer and activations"
     if world.device.type == "cuda":
         where = "on one GPU" if world.size == 1 else f"on each of {world.size} GPUs"
-    yield "Memory", f"{_gib(memory.of_step(used, models, world))} {where}"
+    yield "Memory", f"{_gib(memory.of_step(actual_recipe, models, world))} {where}"
+
     largest = memory.largest_size(recipe.sizes)
     if memory.largest_size((*data.sizes, largest)) not in data.sizes:
         needed = _gib(memory.of_step(recipe, models, world))
@@ -157,6 +174,7 @@ def _describe_memory(
 def _describe_disk(
     recipe: TrainRecipe, models: world_model.Models, run_folder: paths.AnyPath
 ) -> Iterator[tuple[str, str]]:
+    """Yields the (title, text) rows of the dry run's report that compare the needed and the free disk space."""
     in_run_folder = f"{_gib(memory.on_disk(recipe, models))} for checkpoints and the model"
     local_gib, free_gib = checks.disk_gib(recipe, models, run_folder)
     if files.is_remote(run_folder):
@@ -171,7 +189,7 @@ def _gib(num_bytes: float) -> str:
 
 
 def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]:
-    """Yields the rows about the hours of a run, and about the machines and the network that they assume."""
+    """Yields the (title, text) rows of the dry run's report on the training time and the hardware that it assumes."""
     machine = forecaster.machine
     phases = [forecaster.time_phase(phase) for phase in forecaster.recipe.schedule]
     pre_encoding = forecaster.time_pre_encoding()
@@ -202,6 +220,7 @@ def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]
 
 
 def _describe_base(base: str) -> str:
+    """Describes where the base model comes from: a local folder, a bucket, the hub or random weights."""
     if Path(base).is_dir():
         size = sum(path.stat().st_size for path in Path(base).rglob("*.safetensors")) / 1e6
         return f"{base} ({size:,.0f} MB of weights)"

@@ -80,7 +80,7 @@ class Forecaster:
         self._encoder_flops: Callable[..., encoders.EncoderFlops] = cache(partial(encoders.count_flops, self.models))
 
     def time_pre_encoding(self) -> Duration | None:
-        """Returns the time in which the cache is filled before the steps, or None if it is not."""
+        """Estimates how long it takes to fill the latent cache before training. Returns None if that is not done."""
         windows = self.cache_plan.pre_encoded
         if not windows:
             return None
@@ -90,6 +90,7 @@ class Forecaster:
         return Duration("filling the cache", seconds * windows.total() / self.num_gpus, bottleneck)
 
     def time_phase(self, phase: ScheduledPhase) -> Duration:
+        """Estimates how long a training phase takes, and which network or part of data loading limits its speed."""
         stream = self.data.stream_of(phase)
         num_samples = len(phase.steps) * phase.batch
         use = self.cache_plan.uses.get(phase.index, CacheUse())
@@ -124,7 +125,7 @@ class Forecaster:
         return self.num_gpus // self.recipe.parallel.sequence_parallel
 
     def _time_gpu(self, phase: ScheduledPhase, use: CacheUse) -> dict[str, float]:
-        """Returns the seconds for a sample in each network of the phase."""
+        """Estimates the GPU seconds that one sample takes in each network of a training phase, from their FLOPs."""
         sizes = Counter(map(self.data.stream_of(phase).size, range(NUM_COUNTED_STEPS)))
         trained = stages.networks([phase.options], self.models)
         seconds = {"the VAE": _mean(sizes, partial(self._count_vae_in_step, phase, use)) / ENCODER_FLOPS}
@@ -137,7 +138,7 @@ class Forecaster:
         return seconds
 
     def _count_transformer(self, size: Size) -> float:
-        """Counts one rank's operations for a sample, in a way that is comparable with `TRAINING_FLOPS`."""
+        """Estimates the FLOPs of the transformer for one sample on one rank, adjusted for activation checkpointing."""
         shape = flops.transformer(self.models)
         tokens = shape.tokens(size)
         config = self.recipe.parallel
@@ -146,7 +147,10 @@ class Forecaster:
         return slowdown * flops.per_sample(self.models, {"dit"}, size) / config.sequence_parallel
 
     def _count_vae_in_step(self, phase: ScheduledPhase, use: CacheUse, size: Size) -> float:
-        """Counts the mean operations of the VAE that a sample waits for, on its own rank or on any other."""
+        """Estimates the mean FLOPs of the VAE per training sample, given the miss rate of the latent cache.
+
+        A miss on any rank counts, because the other ranks have to wait for it.
+        """
         counts = self._encoder_flops(size)
         if isinstance(phase.stage, Autoencoder):
             return 6 * counts.video  # an encoder and a decoder of a similar size, each with its backward pass
@@ -163,9 +167,13 @@ class Forecaster:
     def _time_loading(
         self, stream: Stream, stage: Stage, *, miss_share: float, hit_share: float
     ) -> timing.SampleCost | None:
-        """Returns the loader's mean cost for this mix of cache misses and hits, or None if no sample can be read."""
+        """Measures the CPU time and the bytes that loading a sample takes, averaged over latent cache misses and hits.
+
+        Returns None if no sample can be read.
+        """
         if not self.has_shards:
             return None
+
         latent_bytes = hit_share * self.cache_plan.needed_bytes / max(1, self.cache_plan.num_windows)
         cpu_seconds = 0.0
         read_bytes = passed_bytes = latent_bytes
@@ -181,7 +189,10 @@ class Forecaster:
         return timing.SampleCost(cpu_seconds=cpu_seconds, read_bytes=read_bytes, passed_bytes=passed_bytes)
 
     def _find_bottleneck(self, gpu_seconds: dict[str, float], loading: timing.SampleCost | None) -> tuple[float, str]:
-        """Returns the seconds for a sample, and the name of what takes longest. `gpu_seconds` has each network's time."""
+        """Finds whether the GPU, decoding or data transfer limits the speed of training.
+
+        Returns the seconds per sample, and a description of the bottleneck. `gpu_seconds` has each network's time.
+        """
         slowest_network = max(gpu_seconds, key=gpu_seconds.__getitem__)
         seconds = {slowest_network: sum(gpu_seconds.values())}
         if loading is None:

@@ -19,7 +19,7 @@ MAX_COUNTED_PROMPTS = 10_000
 
 
 class Finding(NamedTuple):
-    """Something about a run's data that the user should know."""
+    """A warning or a note about the training data, which the user sees before the first step."""
 
     event: str
     """The name under which it is written to events.jsonl."""
@@ -34,7 +34,10 @@ class Overview(NamedTuple):
 
 
 def describe(recipe: TrainRecipe, data: Data, models: Models, *, has_shards: bool = True) -> Overview:
-    """Describes a run. `has_shards` is false in the dry run of synthetic clips that have not been rendered yet."""
+    """Builds the overview that is shown before training: a table of the data and the steps, and warnings.
+
+    `has_shards` is false in a dry run on synthetic clips that have not been rendered yet.
+    """
     stream = data.stream
     root = data.folders[0] if has_shards else None
     inputs = coverage.measure(stream, root, recipe.model, recipe.phases, models.new_conditions)
@@ -61,12 +64,14 @@ def describe_size(size: Size) -> str:
 
 
 def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
+    """Yields warnings and notes about the training data, such as unused or upscaled clips and missing labels."""
     stream = data.stream
     if recipe.reading.workers is None and not data.reading.workers and data.how_to_add_workers:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
     yield Finding("unused_clips", stream.describe_unused())
     yield Finding("partial_clips", stream.describe_partial(), is_warning=False)
     yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
+
     for phase in recipe.phases:
         if not stream.has_labels(phase.stage.needs(recipe.model)):
             yield Finding(
@@ -80,6 +85,7 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
 
 
 def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterator[Finding]:
+    """Yields warnings and notes about the prompts: missing captions, overlong prompts and unknown words."""
     selection = data.selection
     folder = data.folders[0]
     if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
@@ -93,10 +99,15 @@ def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterato
             "no_motion_words",
             f"motion_words={recipe.motion_words:g} has no effect, because no selected clip has a description of its motion.",
         )
+
     if isinstance(models.text, text_encoders.T5):  # `worldreel tools cache-text` has checked the prompts of a cache
-        first = list(itertools.islice(prompts.of_selection(selection, recipe), MAX_COUNTED_PROMPTS))
-        limit = f" Only the first {len(first):,} prompts were checked." if len(first) == MAX_COUNTED_PROMPTS else ""
-        if text := prompts.describe_long(set(first), models.text.fits):
-            yield Finding("long_prompts", text + limit, is_warning=False)
-        if text := prompts.describe_unknown(set(first), models.text.unknown_words):
-            yield Finding("unknown_words", text + limit)
+        first_prompts = list(itertools.islice(prompts.of_selection(selection, recipe), MAX_COUNTED_PROMPTS))
+        caveat = (
+            f" Only the first {len(first_prompts):,} prompts were checked."
+            if len(first_prompts) == MAX_COUNTED_PROMPTS
+            else ""
+        )
+        if text := prompts.describe_long(set(first_prompts), models.text.fits):
+            yield Finding("long_prompts", text + caveat, is_warning=False)
+        if text := prompts.describe_unknown(set(first_prompts), models.text.unknown_words):
+            yield Finding("unknown_words", text + caveat)
