@@ -23,13 +23,13 @@ def small(once) -> Path:
 
 @pytest.fixture
 def before_step(monkeypatch):
-    """Functions of the trainer and the stop event, by the step before which they are called once."""
+    """Lets a test run code before a training step: `before_step[n] = f` calls `f(trainer, stop_event)` once."""
     hooks = {}
-    plain = loop.accumulate_gradient
+    accumulate_gradient = loop.accumulate_gradient
 
     def call(trainer, step, batch):
         hooks.pop(step.number, lambda *_: None)(trainer, trainer.state.stop)
-        plain(trainer, step, batch)
+        accumulate_gradient(trainer, step, batch)
 
     monkeypatch.setattr(loop, "accumulate_gradient", call)
     return hooks

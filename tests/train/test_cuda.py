@@ -1,4 +1,4 @@
-"""What only a GPU can show: every stage in bfloat16 arithmetic, sharded by nccl, compiled, and resumed."""
+"""Tests training on a GPU: in bfloat16, sharded, compiled and resumed."""
 
 import pytest
 import torch
@@ -23,7 +23,7 @@ pytestmark = [
 
 @pytest.fixture
 def float32_sums():
-    """As a CPU adds: the losses of both are compared."""
+    """Disables TF32, so that the losses on a GPU can be compared with those on a CPU."""
     before = torch.backends.cuda.matmul.allow_tf32, torch.backends.cudnn.allow_tf32
     torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = False
     yield
@@ -31,8 +31,9 @@ def float32_sums():
 
 
 def of_the_cpu(recipe, root, run, monkeypatch):
-    with monkeypatch.context() as without:
-        without.setattr(torch.cuda, "is_available", lambda: False)
+    """Trains with CUDA hidden, and returns the loss of each step."""
+    with monkeypatch.context() as patch:
+        patch.setattr(torch.cuda, "is_available", lambda: False)
         runs.train(recipe, root, run)
     return dict(runs.losses(run))
 
@@ -41,12 +42,13 @@ def of_the_cpu(recipe, root, run, monkeypatch):
 @pytest.mark.parametrize(
     ("precision", "recompute"), [("float32", "none"), ("bfloat16", "selective"), ("bfloat16", "full")]
 )
-def test_every_stage_gives_the_losses_of_a_cpu(root, tmp_path, monkeypatch, float32_sums, precision, recompute):
+def test_gpu_losses_match_cpu_losses_in_every_stage(root, tmp_path, monkeypatch, float32_sums, precision, recompute):
     config = Parallel(activation_checkpointing=recompute, precision=precision)
     assert runs.train(ranks.recipe(preflight=True, parallel=config), root, tmp_path / "gpu").finished
-    found = dict(runs.losses(tmp_path / "gpu"))
-    expected = of_the_cpu(ranks.BASE, root, tmp_path / "cpu", monkeypatch)
-    assert found == pytest.approx(expected, rel=1e-3 if precision == "float32" else 0.05)
+
+    gpu_losses = dict(runs.losses(tmp_path / "gpu"))
+    cpu_losses = of_the_cpu(ranks.BASE, root, tmp_path / "cpu", monkeypatch)
+    assert gpu_losses == pytest.approx(cpu_losses, rel=1e-3 if precision == "float32" else 0.05)
 
 
 @pytest.mark.skipif(card.IS_SIMULATED, reason="torch.compile needs a real GPU")
@@ -65,16 +67,18 @@ def test_previews_work_with_offloaded_weights(root, tmp_path):
 
 
 @pytest.mark.release
-def test_a_resumed_run_has_the_bits_of_a_whole_one(root, tmp_path):
-    """At this size no kernel of the step adds in an order of its own."""
+def test_resumed_gpu_training_is_bit_identical_to_an_uninterrupted_run(root, tmp_path):
+    """At this small size, all kernels of a step are deterministic."""
     assert runs.train(ranks.generator(4), root, tmp_path / "four").finished
+
     runs.train(ranks.generator(2), root, tmp_path / "halves")
     assert runs.train(ranks.generator(4), root, tmp_path / "halves").finished
+
     assert runs.losses(tmp_path / "halves") == runs.losses(tmp_path / "four")
     runs.assert_equal(runs.weights(tmp_path / "halves"), runs.weights(tmp_path / "four"))
 
 
-def test_the_three_stages_resume_and_give_the_losses_of_a_cpu(small, tmp_path, monkeypatch):
+def test_gpu_training_resumed_between_stages_matches_cpu_losses(small, tmp_path, monkeypatch):
     stages = [("generator", 1), ("decoder", 1), ("joint", 1)]
     runs.train(ranks.quick(*stages[:2]), small, tmp_path / "gpu")
     assert runs.train(ranks.quick(*stages), small, tmp_path / "gpu").finished
@@ -83,7 +87,7 @@ def test_the_three_stages_resume_and_give_the_losses_of_a_cpu(small, tmp_path, m
 
 
 @pytest.mark.release
-def test_kept_latents_train_the_same_bits(root, tmp_path):
+def test_latent_cache_does_not_change_gpu_losses(root, tmp_path):
     for name in ("live", "filling", "kept"):
         cache = "" if name == "live" else str(tmp_path / "cache")
         assert runs.train(ranks.recipe(latent_cache=cache), root, tmp_path / name).finished
@@ -93,27 +97,29 @@ def test_kept_latents_train_the_same_bits(root, tmp_path):
 
 @pytest.mark.skipif(card.IS_SIMULATED, reason="the simulated GPU has no queue to wait for")
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint()], ids=lambda stage: stage.kind)
-def test_no_stage_waits_for_the_device(stage):
-    """CUDA itself tells: whatever makes the host wait is an error."""
-    built = world_model.build(ModelConfig())
-    for module in built.modules:
+def test_forward_and_backward_passes_never_synchronize_with_the_gpu(stage):
+    """CUDA's sync debug mode turns every synchronization into an error."""
+    models = world_model.build(ModelConfig())
+    for module in models.modules:
         module.to("cuda")
     batch = examples.batch("orbit", "lateral").map_tensors(torch.Tensor.pin_memory).to("cuda")
-    for module in stages.trainable(stage, built).values():
+    for module in stages.trainable(stage, models).values():
         module.requires_grad_(True)
     total_weight = torch.ones((), device="cuda")
-    for told in ("default", "error"):  # the first time, libraries are loaded
-        torch.cuda.set_sync_debug_mode(told)
+
+    for debug_mode in ("default", "error"):  # the first time, libraries are loaded
+        torch.cuda.set_sync_debug_mode(debug_mode)
         try:
-            losses = stages.loss(stage, built, batch, Noise(seed=0, positions=(3, 4)), total_weight)
+            losses = stages.loss(stage, models, batch, Noise(seed=0, positions=(3, 4)), total_weight)
             losses["total"].backward()
         finally:
             torch.cuda.set_sync_debug_mode("default")
+
     assert losses["total"].isfinite()
 
 
-def test_attention_is_kept_whatever_its_kernel():
-    """The operators of every backend carry the name that selective recomputation looks for."""
+def test_selective_checkpointing_recognizes_every_attention_backend():
+    """Selective activation checkpointing finds attention by its operator's name, which differs between backends."""
     from torch.nn.attention import SDPBackend, sdpa_kernel
     from torch.utils._python_dispatch import TorchDispatchMode
 
@@ -130,7 +136,7 @@ def test_attention_is_kept_whatever_its_kernel():
         assert any(parallel.ATTENTION in name for name in seen), (backend, seen)
 
 
-def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
+def test_vae_memory_estimate_matches_the_measured_peak_under_autocast():
     models = world_model.build(ranks.BASE.model)
     recipe = ranks.BASE
     device = torch.device("cuda")
@@ -139,17 +145,19 @@ def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
     parallel.freeze(models.vae, recipe.parallel, device)
     vae = models.vae.to(device)
     video = torch.zeros(1, size.frames, size.height, size.width, 3, device=device)
+
     with card.memory() as counted, parallel.precision(recipe.parallel, device), torch.no_grad():
         before = counted.now
         latents.encode(vae, video)
+
     assert counted.peak - before == pytest.approx(forecast, rel=0.15)
 
 
-def test_a_vae_that_one_phase_trains_encodes_for_the_next(small, tmp_path):
+def test_generator_can_be_trained_after_a_phase_that_trains_the_vae(small, tmp_path):
     assert runs.train(ranks.quick(("autoencoder", 1), ("generator", 1)), small, tmp_path).finished
 
 
-def test_the_trial_step_refuses_a_gpu_without_room_for_adams_moments(small, tmp_path, monkeypatch):
+def test_preflight_rejects_a_gpu_without_room_for_the_optimizer_state(small, tmp_path, monkeypatch):
     check_gradients = checks.check_gradients
 
     def check_on_a_small_gpu(recipe, data, networks):

@@ -1,4 +1,4 @@
-"""The recipe of the shipped model, with a few steps in each phase: one run trains the VAE, and then the others behind it."""
+"""Tests a shortened recipe of the shipped model, which trains the VAE first and then the other networks."""
 
 import threading
 
@@ -27,33 +27,37 @@ SHORT = SHIPPED.changed(
 
 
 @pytest.fixture(scope="module")
-def whole(root, tmp_path_factory):
+def uninterrupted_run(root, tmp_path_factory):
     run = tmp_path_factory.mktemp("whole")
     assert loop.train(SHORT, str(root), str(run)).finished
     return run
 
 
 @pytest.mark.slow
-def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path):
+def test_run_resumed_during_vae_training_matches_an_uninterrupted_run(root, uninterrupted_run, tmp_path):
     stop = threading.Event()
-    batches = []
+    batch_sizes = []
     stop.set()
-    with after_backward(lambda _, micro: batches.append(len(micro.samples.ids))):
+
+    with after_backward(lambda _, micro: batch_sizes.append(len(micro.samples.ids))):
         assert loop.train(SHORT, str(root), str(tmp_path), stop).step == 1
         assert loop.train(SHORT, str(root), str(tmp_path)).finished
-    assert batches == [1, 1, 1, 3, 2]
+
+    assert batch_sizes == [1, 1, 1, 3, 2]
     assert SHORT.num_samples(4) == 6
     for part in ("vae", "transformer", "decoder"):
-        resumed, expected = (load_file(run / "model" / part / world_model.WEIGHTS) for run in (tmp_path, whole))
+        resumed, expected = (
+            load_file(run / "model" / part / world_model.WEIGHTS) for run in (tmp_path, uninterrupted_run)
+        )
         assert all(torch.equal(resumed[name], expected[name]) for name in expected)
 
 
 @pytest.mark.slow
-def test_latents_are_cached_under_the_trained_vae(root, whole, tmp_path):
+def test_runs_with_differently_trained_vaes_do_not_share_cached_latents(root, uninterrupted_run, tmp_path):
     """Another run starts from the same VAE and trains it for fewer steps. It must not read the first run's latents."""
     phases = (SHORT.phases[0].changed(steps=1), SHORT.phases[1].changed(steps=1))
-    loop.train(SHORT.changed(phases=phases, latent_cache=str(whole / "latents")), str(root), str(tmp_path))
-    assert len(list((whole / "latents").iterdir())) == 2
+    loop.train(SHORT.changed(phases=phases, latent_cache=str(uninterrupted_run / "latents")), str(root), str(tmp_path))
+    assert len(list((uninterrupted_run / "latents").iterdir())) == 2
 
 
 def test_measuring_a_loss_changes_no_running_statistics(root, tmp_path, before_step):

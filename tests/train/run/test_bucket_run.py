@@ -51,54 +51,62 @@ def run(bucket, tmp_path, monkeypatch):
 
 
 @pytest.fixture(scope="module")
-def calm(small, tmp_path_factory):
+def local_run(small, tmp_path_factory):
+    """Trains two steps on a local disk without interruption, as the reference for the runs in a bucket."""
     folder = tmp_path_factory.mktemp("calm")
     train(recipe(2), small, folder)
     return folder
 
 
-def test_a_run_is_lengthened_from_an_empty_disk(small, run, calm):
+def test_run_in_a_bucket_resumes_exactly_without_its_local_cache_and_keeps_user_files(small, run, local_run):
     train(recipe(1, preflight=True), small, run)
     files.write_whole(run / "model/transformer/notes.txt", b"mine")
     files.write_whole(run / "model/pipeline.py", b"edited")
     files.write_whole(run / "checkpoints/00000001/.notes", b"mine")
     lose_the_disk()
+
     assert train(recipe(2), small, run).message.endswith(f"The model is in {run}/model.")
-    assert weights(run) == weights(calm)
-    assert losses(run) == losses(calm)
+
+    assert weights(run) == weights(local_run)
+    assert losses(run) == losses(local_run)
     assert saved_steps(run) == [2]
     assert (run / "model/transformer/notes.txt").read_bytes() == b"mine"
     assert [files.read_bytes(uri) for uri in files.list_files(run / "from-model-1")] == [b"edited"]
     assert (run / "checkpoints/00000001/.notes").read_bytes() == b"mine"
 
 
-def test_status_generate_and_publish_read_it(small, run, bucket):
+def test_status_publish_and_generate_can_read_a_run_in_a_bucket(small, run, bucket):
     train(recipe(1, logging=ranks.BASE.logging.changed(sample_every=1)), small, run)
     lose_the_disk()
+
     status = json.loads(worldreel("status", run, "--json"))
     assert status["complete"]
     assert status["samples"] == [f"{run}/samples/00000001.mp4"]
+
     worldreel("publish", run, f"{bucket}/published", "--step=1")
     assert files.read_bytes(f"{bucket}/published/{WEIGHTS}") == weights(run)
+
     for name, model in {"first": run, "second": f"{bucket}/published"}.items():
         worldreel("generate", model, name, "--image", SHIPPED / "room.png", "--steps=1", "--guidance=1")
     first, second = Path().glob("*/videos/*.mp4")
     assert first.read_bytes() == second.read_bytes()
 
 
-def test_a_base_in_a_bucket_may_disappear_after_the_first_start(small, run, calm, bucket, tmp_path):
-    for uri in files.list_files(calm / "model"):
-        files.upload(uri, uri.replace(str(calm), bucket))
+def test_run_resumes_after_its_base_model_is_deleted_from_the_bucket(small, run, local_run, bucket, tmp_path):
+    for uri in files.list_files(local_run / "model"):
+        files.upload(uri, uri.replace(str(local_run), bucket))
     model = ranks.BASE.model.changed(base=f"{bucket}/model")
     train(recipe(1, model=model), small, run)
+
     files.remove_folder(model.base)
     lose_the_disk()
     train(recipe(2, model=model), small, run)
-    train(recipe(2, model=model.changed(base=str(calm / "model"))), small, tmp_path / "local")
+
+    train(recipe(2, model=model.changed(base=str(local_run / "model"))), small, tmp_path / "local")
     assert weights(run) == weights(tmp_path / "local")
 
 
-def test_steps_go_on_during_an_upload(small, run, before_step, monkeypatch):
+def test_training_continues_while_a_checkpoint_is_uploaded(small, run, before_step, monkeypatch):
     stepped = threading.Event()
     upload = files.upload
 
@@ -111,7 +119,7 @@ def test_steps_go_on_during_an_upload(small, run, before_step, monkeypatch):
     assert train(recipe(2), small, run).finished
 
 
-def test_a_failed_upload_leaves_the_checkpoint_before(small, run, monkeypatch):
+def test_failed_upload_keeps_the_previous_checkpoint(small, run, monkeypatch):
     upload = files.upload
 
     def fail(path, to):
@@ -134,18 +142,18 @@ def server(monkeypatch, tmp_path):
         yield server
 
 
-def test_a_passing_denial_is_waited_for(small, server, calm, before_step):
+def test_training_waits_out_a_temporary_denial_of_bucket_access(small, server, local_run, before_step):
     run = paths.of(f"{server.create(uuid.uuid4().hex)}/run")
     denials = iter(["denied"] * 8)
     before_step[1] = lambda *_: setattr(server, "trouble", lambda: next(denials, ""))
     train(recipe(2), small, run)
     assert not list(denials)
-    assert weights(run) == weights(calm)
+    assert weights(run) == weights(local_run)
 
 
 @pytest.fixture
-def cut_off(small, server, before_step, monkeypatch, capsys):
-    """A run of two steps whose key was denied from its first step on. The key works again."""
+def run_with_failed_upload(small, server, before_step, monkeypatch, capsys):
+    """Trains two steps while the bucket denies access, so that the checkpoint stays local. Then restores access."""
     run = paths.of(f"{server.create(uuid.uuid4().hex)}/run")
     before_step[0] = lambda *_: setattr(server, "trouble", lambda: "denied")
     with monkeypatch.context() as impatient:
@@ -153,20 +161,25 @@ def cut_off(small, server, before_step, monkeypatch, capsys):
         with pytest.raises(StorageError, match="no permission"):
             train(recipe(2), small, run)
     assert "step 2 is saved in" in capsys.readouterr().err
+
     server.trouble = lambda: ""
     files.remove(next((run / ".worldreel/training").glob("lock.*")))  # its process, this one, is still alive
     return run
 
 
-def test_a_lasting_denial_loses_no_step(small, calm, cut_off, before_step, tmp_path):
+def test_run_resumes_from_its_local_checkpoint_after_a_failed_upload(
+    small, local_run, run_with_failed_upload, before_step, tmp_path
+):
     before_step[1] = lambda *_: pytest.fail("a step is repeated")
-    train(recipe(2), small, cut_off)
-    assert weights(cut_off) == weights(calm)
-    assert losses(cut_off) == losses(calm)
+    train(recipe(2), small, run_with_failed_upload)
+    assert weights(run_with_failed_upload) == weights(local_run)
+    assert losses(run_with_failed_upload) == losses(local_run)
     assert not list(tmp_path.rglob("rank-*"))
 
 
-def test_a_signal_ends_the_wait_for_a_bucket_and_loses_no_step(small, server, before_step, monkeypatch, capsys):
+def test_stop_request_ends_the_retries_on_a_bucket_and_saves_a_local_checkpoint(
+    small, server, before_step, monkeypatch, capsys
+):
     """The test would outlast its time limit if the wait went on."""
     run = paths.of(f"{server.create(uuid.uuid4().hex)}/run")
     monkeypatch.setattr(buckets, "patience_seconds", 1e6)
@@ -181,13 +194,15 @@ def test_a_signal_ends_the_wait_for_a_bucket_and_loses_no_step(small, server, be
     assert " is saved in " in capsys.readouterr().err
 
 
-def test_unsent_steps_never_enter_a_run_that_another_machine_has_continued(small, cut_off, tmp_path):
+def test_local_checkpoint_is_ignored_once_another_machine_has_continued_the_run(
+    small, run_with_failed_upload, tmp_path
+):
     with patch.dict(os.environ, XDG_CACHE_HOME=str(tmp_path / "other")):
-        train(recipe(1, seed=4), small, cut_off)
-    assert train(recipe(2, seed=4), small, cut_off).finished
+        train(recipe(1, seed=4), small, run_with_failed_upload)
+    assert train(recipe(2, seed=4), small, run_with_failed_upload).finished
 
 
-def test_going_back_deletes_the_model_and_sets_a_damaged_checkpoint_aside(small, run, before_step):
+def test_rewinding_deletes_the_exported_model_and_renames_a_damaged_checkpoint(small, run, before_step):
     train(recipe(2), small, run)
     files.write_whole(run / "checkpoints/00000002/rank-00000.safetensors", b"damaged")
     before_step[0] = lambda _, stop: stop.set()
@@ -196,20 +211,24 @@ def test_going_back_deletes_the_model_and_sets_a_damaged_checkpoint_aside(small,
     assert not (run / "model" / WEIGHTS).exists()
 
 
-def test_a_restored_model_and_a_checkpoint_without_its_checksum_are_set_aside(small, run, before_step):
+def test_resuming_renames_an_outdated_model_and_a_checkpoint_without_a_checksum(small, run, before_step):
+    """The model is outdated because it is restored from a backup after the run was rewound to step 0."""
     train(recipe(2), small, run)
     model = {uri: files.read_bytes(uri) for uri in files.list_files(run / "model")}
     before_step[0] = lambda _, stop: stop.set()
     loop.train(recipe(2), str(small), str(run), back_to=0)
+
     for uri, content in model.items():
         files.write_whole(uri, content)
     files.remove(run / "checkpoints/00000001/state.json.sha256")
+
     train(recipe(2), small, run)
+
     assert [files.read_bytes(uri) for uri in files.list_files(run / "model.aside")] == list(model.values())
     assert (run / "checkpoints/00000001.damaged/rank-00000.safetensors").exists()
 
 
-def test_a_trainer_that_has_lost_the_lock_commits_nothing(small, run, before_step, monkeypatch):
+def test_trainer_that_loses_the_lock_on_its_run_folder_saves_no_checkpoint(small, run, before_step, monkeypatch):
     monkeypatch.setattr(lock, "LATE_SECONDS", 0.0)
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 1e6)
     before_step[0] = lambda *_: files.remove(next((run / ".worldreel/training").glob("lock.*")))
@@ -218,20 +237,25 @@ def test_a_trainer_that_has_lost_the_lock_commits_nothing(small, run, before_ste
     assert saved_steps(run) == []
 
 
-def test_a_run_that_an_earlier_release_left_on_the_disk_is_not_started_again(small, bucket, tmp_path, monkeypatch):
+def test_training_in_a_bucket_is_rejected_if_an_earlier_release_wrote_that_run_to_disk(
+    small, bucket, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     files.write_whole(Path(bucket, "run", "recipe.yaml"), b"")
     assert "copy that folder to the bucket" in refusal("train", small, f"{bucket}/run")
 
 
 def train_as_rank(rank, disk, root, run, function, name):
-    """Trains on an empty disk of its own, and dies when this function of `files` gets an address that has `name` in it."""
+    """Trains as one of two ranks, with an empty local disk, and simulates a crash during a bucket operation.
+
+    The process is killed when `files.<function>` is called with an S3 address that contains `name`.
+    """
     os.environ["XDG_CACHE_HOME"] = str(disk / str(rank))
     dist.init_process_group("gloo", init_method=(disk / "ranks").as_uri(), rank=rank, world_size=2)
-    plain = getattr(files, function)
+    original = getattr(files, function)
 
     def call(*arguments):
-        addresses = [str(each) for each in arguments if str(each).startswith("s3://")]
+        addresses = [str(argument) for argument in arguments if str(argument).startswith("s3://")]
         if any(name in address for address in addresses):
             if function == "upload":  # a first part arrives
                 filesystem, path = files.resolve(addresses[0])
@@ -239,7 +263,7 @@ def train_as_rank(rank, disk, root, run, function, name):
                 stream.write(bytes(11 << 20))
                 stream.flush()
             signal.raise_signal(signal.SIGKILL)
-        return plain(*arguments)
+        return original(*arguments)
 
     with (
         patch.object(files, function, call),
@@ -251,7 +275,7 @@ def train_as_rank(rank, disk, root, run, function, name):
 
 
 def two_ranks(disk, root, run, function="move", name="nothing"):
-    """Returns the exit codes. If a rank is killed, the other's machine is taken away too."""
+    """Trains in two processes, and returns their exit codes. If one is killed, the other is ended too."""
     disk.mkdir()
     with ExitStack() as stack:
         started = [
@@ -266,7 +290,8 @@ def two_ranks(disk, root, run, function="move", name="nothing"):
         return {process.exitcode for process in started}
 
 
-def test_two_ranks_that_are_killed_end_with_the_weights_of_an_uninterrupted_run(small, run, tmp_path):
+def test_distributed_run_killed_during_bucket_writes_matches_an_uninterrupted_run(small, run, tmp_path):
+    # Each entry has the operation and the file at which a rank is killed, and the checkpoints that must remain.
     kills = (
         ("upload", "00000002/rank-00001.safetensors", [1]),
         ("write_whole", "00000003/state.json.sha256", [2]),
@@ -278,6 +303,7 @@ def test_two_ranks_that_are_killed_end_with_the_weights_of_an_uninterrupted_run(
         assert -signal.SIGKILL in two_ranks(tmp_path / str(number), small, run, function, name)
         assert saved_steps(run) == steps
         assert not json.loads(worldreel("status", run, "--json"))["complete"]
+
     assert two_ranks(tmp_path / "last", small, run) == {0}
     assert two_ranks(tmp_path / "other", small, tmp_path / "calm") == {0}
     assert weights(run) == weights(tmp_path / "calm")

@@ -1,4 +1,4 @@
-"""A law: a training that changes no weight generates what its base does, whichever recipe it has."""
+"""Tests which options and weights fine-tuning inherits from its base model."""
 
 import json
 import shutil
@@ -26,25 +26,29 @@ def generate(to, *run):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("recipe", "options"), [("finetune", ["parallel.micro_batch=1"]), ("tiny", [BASE])])
-def test_a_training_that_changes_no_weight_generates_what_its_base_does(root, tmp_path, recipe, options):
-    empty = [f"phases.{index}.{option}" for index in range(3) for option in ("steps=1", "learning_rate=1.0e-20")]
-    sets = [f"--set={option}" for option in (*options, *empty, "batch=1", "preflight=false")]
+def test_finetuning_with_a_negligible_learning_rate_generates_the_same_clip_as_the_base(
+    root, tmp_path, recipe, options
+):
+    no_learning = [f"phases.{index}.{option}" for index in range(3) for option in ("steps=1", "learning_rate=1.0e-20")]
+    sets = [f"--set={option}" for option in (*options, *no_learning, "batch=1", "preflight=false")]
     command = "train", root, tmp_path / "run", "--recipe", recipe, *sets
+
     assert "Trained 3 steps" in worldreel(*command)
     assert "is finished" in worldreel(*command)
+
     for tuned, base in zip(generate(tmp_path / "tuned", tmp_path / "run"), generate(tmp_path / "base")):
         np.testing.assert_allclose(tuned, base, atol=1e-6)
 
 
-def test_the_recipe_has_the_stages_of_its_base_and_leaves_the_vae():
+def test_finetuning_uses_the_stages_of_the_base_except_vae_training():
     decoder, generator, joint = (phase.stage for phase in recipes.train_recipe("finetune", []).phases)
     assert decoder.decoding.scene_flow.foreground is None
     assert generator.least_time == joint.least_time == 1  # the shipped model samples in one step
 
 
-def test_a_base_with_random_weights_is_refused(root, tmp_path):
-    said = refusal("train", root, tmp_path, "--recipe", "finetune", "--set", "model.base=tiny")
-    assert "tiny: is not a model that worldreel trained" in said
+def test_finetuning_rejects_a_base_with_random_weights(root, tmp_path):
+    message = refusal("train", root, tmp_path, "--recipe", "finetune", "--set", "model.base=tiny")
+    assert "tiny: is not a model that worldreel trained" in message
 
 
 @pytest.mark.parametrize(
@@ -53,20 +57,17 @@ def test_a_base_with_random_weights_is_refused(root, tmp_path):
         ([], None, (1, True, 2)),
         (["model.warp=false", "model.sampling_steps=50"], None, (50, False, 2)),
         (["model.renderer=true"], None, (1, False, 1)),
-        (
-            [],
-            {"sampling_steps": 50, "warp": False, "upscale": 1},
-            (50, False, 1),
-        ),  # a run of a release that inherited none of them
+        # a run of a release that inherited none of them
+        ([], {"sampling_steps": 50, "warp": False, "upscale": 1}, (50, False, 1)),
     ],
 )
-def test_the_sampler_is_inherited_unless_another_was_chosen(options, resumed, expected):
+def test_finetuning_inherits_the_sampling_options_of_the_base_unless_overridden(options, resumed, expected):
     resumed = resumed and config.load(ModelConfig, SHIPPED / "model" / "model.yaml").changed(**resumed)
     model = origin.inherit(recipes.train_recipe("tiny", [BASE, *options]), resumed=resumed).model
     assert (model.sampling_steps, model.warp, model.upscale) == expected
 
 
-def test_the_learning_rate_is_capped(tmp_path):
+def test_finetuning_caps_the_learning_rate(tmp_path):
     base = shutil.copytree(SHIPPED / "model", tmp_path / "model")
     rates = {"decoder": 4e-3, "generator": 1e-4}
     phases = [{"stage": {"kind": kind}, "steps": 1, "learning_rate": rate} for kind, rate in rates.items()]
@@ -76,7 +77,7 @@ def test_the_learning_rate_is_capped(tmp_path):
 
 
 @pytest.mark.parametrize(("options", "fps"), [([], None), (["model.fps=12"], 12)])
-def test_the_frame_rate_is_left_to_the_clips_unless_it_is_set(options, fps):
+def test_finetuning_does_not_inherit_the_frame_rate(options, fps):
     assert origin.inherit(recipes.train_recipe("finetune", options)).model.fps == fps
 
 
@@ -89,7 +90,7 @@ def test_the_frame_rate_is_left_to_the_clips_unless_it_is_set(options, fps):
         ("shipped-camera", [], 0),
     ],
 )
-def test_some_samples_lack_an_inherited_condition_unless_the_recipe_says_otherwise(recipe, options, dropout):
+def test_inherited_camera_conditioning_gets_dropout_unless_the_recipe_disables_it(recipe, options, dropout):
     assert origin.inherit(recipes.train_recipe(recipe, options)).model.conditions.camera.dropout == dropout
 
 
@@ -109,7 +110,8 @@ class RecipeWithSecond(TrainRecipe):
     ("camera", "is_resumed", "expected"),
     [({}, False, ["camera", "second"]), ({"camera": None}, False, ["second"]), ({}, True, ["second"])],
 )
-def test_adding_a_condition_keeps_those_of_the_base(camera, is_resumed, expected):
+def test_adding_a_conditioning_input_keeps_the_camera_conditioning_of_the_base(camera, is_resumed, expected):
+    """The exceptions are a recipe that disables it, and a resumed run that started without it."""
     model = {"base": str(SHIPPED / "model"), "conditions": {"second": {}} | camera}
     recipe = config.load(RecipeWithSecond, {"model": model, "phases": [{"stage": {"kind": "generator"}, "steps": 1}]})
     without_camera = config.load(ModelWithSecond, SHIPPED / "model/model.yaml", ["conditions={second: {}}"])
@@ -129,7 +131,9 @@ def test_adding_a_condition_keeps_those_of_the_base(camera, is_resumed, expected
         (32, ["parallel.sequence_parallel=4"], 8, 1),
     ],
 )
-def test_the_batch_fits_the_ranks_and_keeps_the_users_options(num_ranks, options, batch, micro_batch):
+def test_finetuning_adapts_batch_sizes_to_the_number_of_ranks_unless_the_user_set_them(
+    num_ranks, options, batch, micro_batch
+):
     recipe = finetuning.fit_to_ranks(recipes.train_recipe("finetune", options), num_ranks)
 
     assert (recipe.batch, recipe.parallel.micro_batch) == (batch, micro_batch)
@@ -141,6 +145,6 @@ def test_finetuning_is_forecast_for_32_ranks(root, tmp_path):
 
 
 def test_finetuning_refuses_a_users_batch_that_leaves_ranks_idle(root, tmp_path):
-    said = refusal("train", root, tmp_path / "run", "--recipe=finetune", "--ranks=32", "--set=batch=8", "--dry-run")
+    message = refusal("train", root, tmp_path / "run", "--recipe=finetune", "--ranks=32", "--set=batch=8", "--dry-run")
 
-    assert "does not divide among 32 ranks" in said
+    assert "does not divide among 32 ranks" in message

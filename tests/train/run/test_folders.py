@@ -31,7 +31,7 @@ def test_checkpoints_may_link_to_another_disk(small, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])
-def test_a_file_deep_in_a_model_is_rescued(small, tmp_path, is_of_earlier_release):
+def test_user_file_in_a_model_subfolder_is_backed_up_when_the_model_is_replaced(small, tmp_path, is_of_earlier_release):
     train(ONE, small, tmp_path)
     record = tmp_path / "model" / "training.json"
     if is_of_earlier_release:
@@ -40,25 +40,31 @@ def test_a_file_deep_in_a_model_is_rescued(small, tmp_path, is_of_earlier_releas
     added = tmp_path / "model" / "transformer" / "fp16.safetensors"
     added.write_bytes(b"mine")
     os.utime(added, (0, record.stat().st_mtime + 1))
+
     train(ranks.quick(("generator", 2)), small, tmp_path)
+
     assert [path.read_bytes() for path in (tmp_path / "from-model-1").rglob("*.*")] == [b"mine"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])
-def test_another_spelling_of_out_does_not_go_back_again(small, tmp_path, monkeypatch, is_of_earlier_release):
+def test_repeated_back_to_command_rewinds_only_once_even_with_differently_spelled_paths(
+    small, tmp_path, monkeypatch, is_of_earlier_release
+):
     monkeypatch.chdir(small.parent)
     loop.train(ONE, small.name, str(tmp_path), back_to=0)
     if is_of_earlier_release:
         forget(tmp_path / WENT_BACK, "places")
+
     monkeypatch.chdir(tmp_path)
     loop.train(ONE, f"{small}/", ".", back_to=0)
+
     assert len(events(tmp_path, "went_back")) == 1
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])
-def test_an_edited_file_of_a_model_is_rescued(small, tmp_path, is_of_earlier_release):
+def test_edited_model_file_is_backed_up_when_the_model_is_replaced(small, tmp_path, is_of_earlier_release):
     train(ONE, small, tmp_path)
     record = tmp_path / "model" / "training.json"
     edited = tmp_path / "model" / "pipeline.py"
@@ -66,20 +72,25 @@ def test_an_edited_file_of_a_model_is_rescued(small, tmp_path, is_of_earlier_rel
     if is_of_earlier_release:
         forget(record, "checksums")
     os.utime(edited, (0, record.stat().st_mtime + (1 if is_of_earlier_release else -1)))
+
     train(ranks.quick(("generator", 2)), small, tmp_path)
+
     assert [path.read_bytes() for path in (tmp_path / "from-model-1").rglob("*.*")] == [b"mine"]
 
 
 @pytest.mark.slow
-def test_a_mirror_resumes_from_the_current_checkpoint(small, tmp_path, before_step):
+def test_backup_of_a_rewound_run_ignores_the_discarded_checkpoint_and_model(small, tmp_path, before_step):
+    """The backup deletes nothing, so it still has step 4 after the run went back to step 2 and trained to step 3."""
     run, mirror = tmp_path / "run", tmp_path / "mirror"
     recipe = ranks.quick(("generator", 4), checkpoints={"every": 1})
     train(recipe, small, run)
     shutil.copytree(run, mirror)
+
     before_step[2] = lambda _, stop: stop.set()
     loop.train(recipe, str(small), str(run), back_to=2)
     shutil.copytree(run, mirror, dirs_exist_ok=True)
     assert export.folder(mirror).name == "model-3"
+
     before_step.clear()
     assert "Trained 4 steps" in train(recipe, small, mirror).message
     assert events(mirror, "start")[-1]["step"] == 3
@@ -88,13 +99,15 @@ def test_a_mirror_resumes_from_the_current_checkpoint(small, tmp_path, before_st
 
 
 @pytest.mark.slow
-def test_a_tilde_is_the_home_folder_in_every_argument_and_option(small, tmp_path, monkeypatch):
+def test_tilde_expands_to_the_home_folder_in_training_paths_and_options(small, tmp_path, monkeypatch):
     home = tmp_path / "home"
     shutil.copytree(small, home / "out")
     monkeypatch.setenv("HOME", str(home))
     monkeypatch.chdir(tmp_path)
+
     loop.train(ONE.changed(latent_cache="~/latents", reading={"workers": 0, "cache": "~/fetched"}), "~/out", "~/run")
     loop.train(ONE.changed(model={"base": "~/run/model"}), "~/out", "~/second")
+
     assert {"run", "second", "latents", "fetched"} <= set(os.listdir(home))
     assert not list(tmp_path.rglob("~"))
     for kept in (False, True):
@@ -109,14 +122,14 @@ def test_a_folder_that_is_named_with_a_tilde_is_not_the_home_folder(tmp_path, mo
     assert [files.read_bytes(uri) for uri in files.list_files("*/a.txt")] == [b"here"]
 
 
-def test_paths_in_options_count_by_their_place():
+def test_commands_are_equal_if_their_paths_resolve_to_the_same_files():
     first = Command.typed(["out"], "run", "run/recipe.yaml", ["model.base=a"], 2)
     assert Command.typed(["out"], "run", "./run/recipe.yaml", [f"model.base={Path.cwd()}/a"], 2).repeats(first)
     assert not Command.typed(["out"], "run", "run/recipe.yaml", ["model.base=b"], 2).repeats(first)
     assert not Command.typed(["other/out"], "run", "run/recipe.yaml", ["model.base=a"], 2).repeats(first)
 
 
-def test_a_run_keeps_its_spelling_of_the_base():
+def test_resumed_run_keeps_the_saved_spelling_of_its_base_model_path():
     saved, same, other = (ONE.changed(model=ONE.model.changed(base=base)) for base in ("a", "./a/", "b"))
     assert path_options.spelled_as(saved, same) == saved
     assert path_options.spelled_as(saved, other) == other

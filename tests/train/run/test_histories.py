@@ -1,6 +1,7 @@
-"""A property test of training runs: any history of commands, kills and changes around it ends as an independent model predicts.
+"""Property tests that apply random sequences of commands, kills and file changes to a training run.
 
-Most histories run the trainer's decisions and bookkeeping on real folders, with scripted losses in place of weights. A few train.
+After each command, the run folder must be as an independent reference model predicts. Most sequences use the trainer's
+real bookkeeping with scripted losses in place of networks. A few really train.
 """
 
 import json
@@ -50,7 +51,7 @@ def kill(*_):
 
 
 class Scripted:
-    """The trainer without tensors. Its weights are the list of their steps, stored in the state of a checkpoint."""
+    """A fake trainer without tensors. In place of weights, its checkpoints store the list of the steps taken."""
 
     diverges = True
     scale = 1.0
@@ -70,7 +71,11 @@ class Scripted:
         return recipe_of(options, self.base)
 
     def train(self, recipe, typed, event, event_step, target=None) -> str:
-        asked = request.Request(
+        """Runs the real resume, divergence and checkpoint logic on scripted losses, and returns how the run ended.
+
+        `event` may be "kill" or "stop", which then happens at `event_step`.
+        """
+        train_request = request.Request(
             recipe=recipe,
             outs=("out",),
             selection=f"data {self.data}",
@@ -78,15 +83,17 @@ class Scripted:
             back_to=typed.back_to,
             typed=typed,
         )
-        if asked.is_done():
+        if train_request.is_done():
             return "is finished"
-        start = asked.start(self.world)
+
+        start = train_request.start(self.world)
         record = start.record
         recipe = start.record.recipe
         record.pins = pins.secure(recipe.model, self.run, record.pins)
         base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
         self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
-        state = RunState(asked, start, self.world, target, threading.Event(), "")
+
+        state = RunState(train_request, start, self.world, target, threading.Event(), "")
         callbacks = Callbacks(LossLevel(state, self._losses), Divergence(state, self._losses, recipe.divergence, None))
         with closing(state.log):
             callbacks.on_run_start()
@@ -105,6 +112,7 @@ class Scripted:
                     if record.step % recipe.checkpoints.every == 0 or state.is_at_end_of_phase or step.stops_run:
                         saved = record.model_dump(mode="json") | {"weights": self.weights}
                         state.checkpoints.save({}, None, {}, saved, wait=True)
+
         if record.step < recipe.num_steps:
             return "stopped"
         export._write(Mock(world_model.Models, save=self._save), self.run / "model", record, target=target)
@@ -117,7 +125,10 @@ class Scripted:
             assert self._parse(json.loads((self.run / "model" / "weights").read_text())) == model.exported
 
     def _losses(self, phase, num_steps: int):
-        """Broken weights give an explosion, and then four times the usual loss, with a lucky step now and then."""
+        """Yields fake losses: steady ones for healthy weights, and huge ones after a divergence.
+
+        Long after a divergence, they settle at four times the usual loss, with an occasional low value.
+        """
         num_broken = sum(is_broken(self.weights[: number + 1]) for number in range(len(self.weights)))
         hovers = num_broken > 8 and len({step.data for step in self.weights}) == 1
         scale = self.scale if phase.stage.kind == "generator" else 1.0
@@ -137,10 +148,13 @@ class Scripted:
 
 
 class Mirrored(Scripted):
-    """After every command, its owner adds and edits files, and copies the run folder to a mirror that deletes nothing."""
+    """A fake trainer whose user adds and edits files after every command, and backs the run folder up.
 
-    def __init__(self, *given, **named) -> None:
-        super().__init__(*given, **named)
+    The backup never deletes a file, so it also collects discarded checkpoints.
+    """
+
+    def __init__(self, *args, **kwargs) -> None:
+        super().__init__(*args, **kwargs)
         self.mirror = self.run.with_name("mirror")
         self.notes = set()
 
@@ -149,12 +163,15 @@ class Mirrored(Scripted):
             return super().train(recipe, typed, event, event_step, target)
 
     def check(self, model: Model, is_last: bool) -> None:
+        """Asserts that no user file was lost, adds more, and checks that a backup resumes at the right checkpoint."""
         super().check(model, is_last)
         assert self.notes <= {path.read_text() for path in self.run.rglob("*.txt")}
+
         for path in (*self.run.glob("checkpoints/*/"), *self.run.glob("model")):
             self.notes.add(note := str(len(self.notes)))
             unedited = (file for file in path.glob("readme.txt") if file.read_text() == "new")
             next(unedited, path / f"{note}.txt").write_text(note)
+
         shutil.copytree(self.run, self.mirror, dirs_exist_ok=True)
         current = {int(path.name): path for path in checkpoints.committed(self.mirror / "checkpoints")}
         assert max(current, default=0) == max(model.saved, default=0)
@@ -169,20 +186,23 @@ class Mirrored(Scripted):
 
 
 class Real:
-    """The real trainer, started from a saved model. It mixes rooms with a dataset whose folder has the same name as theirs."""
+    """Runs real training from a saved base model, behind the same interface as the fake trainers.
+
+    It mixes synthetic rooms with a dataset whose folder has the same name as theirs.
+    """
 
     diverges = False
 
-    def __init__(self, folder: Path, out: Path, hooks, monkeypatch) -> None:
+    def __init__(self, folder: Path, dataset_folder: Path, hooks, monkeypatch) -> None:
         self.run = folder / "run"
         self.base = folder / "base"
         self.hooks = hooks
         self.monkeypatch = monkeypatch
-        self.outs = [str(shutil.copytree(out, folder / "data"))]
+        self.outs = [str(shutil.copytree(dataset_folder, folder / "data"))]
         self.outs.append(rooms.prepare_data("rooms:2", self.run, quick(("generator", 1)).sizes[0]))
         self.change_base(0)
         save = checkpoints.Checkpoints.save  # a thread must not outlive the process that is killed
-        monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *given, wait: save(*given, wait=True))
+        monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *args, wait: save(*args, wait=True))
 
     def change_base(self, version: int) -> None:
         world_model.build(ModelConfig(seed=version)).save(self.base)
@@ -197,15 +217,16 @@ class Real:
         return loop.train(recipe, self.outs, str(self.run), threading.Event(), None, typed.back_to, typed).message
 
     def check(self, model: Model, is_last: bool) -> None:
-        """In the end, the weights are bit for bit those of an uninterrupted run of the predicted steps."""
+        """After the last command, asserts that the weights equal those of an uninterrupted run of the same steps."""
         if not is_last:
             return
+
         self.change_base(0)
         self.hooks.clear()
         rates = iter([step.rate for step in model.exported])
         self.monkeypatch.setattr(Optimizer, "learning_rate_at", lambda *_: next(rates))
-        calm = self.recipe(model.options).changed(checkpoints={"every": 100})
-        loop.train(calm, self.outs, str(self.run.with_name("calm")))
+        reference_recipe = self.recipe(model.options).changed(checkpoints={"every": 100})
+        loop.train(reference_recipe, self.outs, str(self.run.with_name("calm")))
         for part in ("transformer", "decoder", "vae"):
             runs.assert_equal(runs.weights(self.run, part), runs.weights(self.run.with_name("calm"), part))
 
@@ -217,10 +238,13 @@ def recipe_of(options: histories.Options, base: Path):
 
 
 def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
-    """Runs one history, and compares the run folder with the model after every command. Returns how often each case occurred."""
+    """Runs random training commands, and compares the run folder with the reference model after each.
+
+    Returns how often each outcome, such as "killed" or "refused", occurred.
+    """
     rng = random.Random(seed)
     run = trainer.run
-    seen = Counter()
+    counts = Counter()
     is_warm = trainer.diverges and seed % 5 == 0
     model = Model(histories.first_options(rng, trainer.diverges, is_warm))
     trainer.scale = 1e-4 if is_warm else 1.0
@@ -235,39 +259,50 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
         expected = model.run(command, event, event_step)
         launch = [f"--ranks={event_step + 1}"]  # a requeued job may get other machines
         typed = request.Command.typed(["out"], str(run), "tiny", command.options, command.back_to, launch)
+
         with monkeypatch.context() as patch:
             if event == "kill at the start":
                 patch.setattr(request.Request, "remember", kill)
             try:
-                said = trainer.train(recipes.recipe_of_run(str(run), "tiny", command.options), typed, event, event_step)
-                found = "finished before" if "is finished" in said else "stopped" if "stopped" in said else "finished"
+                message = trainer.train(
+                    recipes.recipe_of_run(str(run), "tiny", command.options), typed, event, event_step
+                )
+                if "is finished" in message:
+                    outcome = "finished before"
+                elif "stopped" in message:
+                    outcome = "stopped"
+                else:
+                    outcome = "finished"
             except InputError as error:
-                said = str(error)
-                found = "diverged" if isinstance(error, Diverged) else "refused"
+                message = str(error)
+                outcome = "diverged" if isinstance(error, Diverged) else "refused"
             except Killed:
-                said = ""
-                found = "killed"
-        assert found == expected, said
-        assert all(text.endswith(launch[0]) for text in re.findall(r"`(worldreel train [^`]+)`", said))
+                message = ""
+                outcome = "killed"
+
+        assert outcome == expected, message
+        assert all(text.endswith(launch[0]) for text in re.findall(r"`(worldreel train [^`]+)`", message))
         if is_advised:
-            assert found != "refused", said
+            assert outcome != "refused", message
             assert goes_back == (command.back_to is not None)
-        if found in ("refused", "finished before"):
+        if outcome in ("refused", "finished before"):
             assert runs.snapshot(run) == before
         if model.advised_step is not None:
             warnings = [
                 event["message"] for event in read(run / "events.jsonl")[num_events:] if event["event"] == "diverged"
             ]
-            assert f"--back-to {model.advised_step} " in (said if found == "diverged" else warnings[-1])
+            assert f"--back-to {model.advised_step} " in (message if outcome == "diverged" else warnings[-1])
+
         steps = set(runs.saved_steps(run))
         assert model.needed | model.kept <= steps <= model.saved.keys()
         assert set(checkpoints.kept(run / "checkpoints")) == model.kept
         assert (run / "model").exists() == (model.exported is not None)
         model.forget(lambda step: step not in steps)
         trainer.check(model, is_last=False)
-        seen.update([found, *(["went back"] * goes_back), *(["advised"] * is_advised)])
-        seen["requeued"] += command.back_to is not None and not goes_back
-        return found, said
+
+        counts.update([outcome, *(["went back"] * goes_back), *(["advised"] * is_advised)])
+        counts["requeued"] += command.back_to is not None and not goes_back
+        return outcome, message
 
     command = Command()
     issue(command, rng.choice(["", "", "kill", "stop"]))
@@ -275,21 +310,25 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
         disturb(rng, trainer, model, issue)
         again = [command, command, *filter(None, [model.went_back])]
         command = rng.choice(again) if rng.random() < 0.3 else histories.random_command(rng, model, trainer.diverges)
-        found, said = issue(command, rng.choice(["", "", "", "", "kill", "kill", "stop", "kill at the start"]))
+        outcome, message = issue(command, rng.choice(["", "", "", "", "kill", "kill", "stop", "kill at the start"]))
         if (
-            found in ("refused", "diverged")
-            and (advised := histories.advised_commands(command, said))
+            outcome in ("refused", "diverged")
+            and (advised := histories.advised_commands(command, message))
             and rng.random() < 0.7
         ):
             issue(command := rng.choice(advised), rng.choice(["", "", "kill"]), is_advised=True)
+
     if not trainer.diverges:
         assert issue(Command())[0].startswith("finished")
         trainer.check(model, is_last=True)
-    return seen
+    return counts
 
 
 def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
-    """What happens between two commands: the base changes or disappears, the data changes, a checkpoint is released or damaged."""
+    """Makes a random change between two training commands, and tells the reference model about it.
+
+    It may change or delete the base model, change the data, unprotect a kept checkpoint, or damage the newest one.
+    """
     chance = rng.random()
     folder = trainer.run / "checkpoints"
     if chance < 0.2 and model.base is not None:
@@ -317,7 +356,7 @@ def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
 
 @pytest.fixture(scope="module")
 def scripted(tmp_path_factory):
-    """Makes a scripted trainer in a folder. Its base has only the configuration of a transformer."""
+    """Yields a function that creates a fake trainer in a folder. Its base model has a configuration but no weights."""
     base = tmp_path_factory.mktemp("base")
     world_model.build(ModelConfig()).dit.save_config(base / "transformer")
     with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
@@ -330,11 +369,15 @@ def scripted(tmp_path_factory):
 @pytest.mark.parametrize(
     "seeds", [range(25), pytest.param(range(25, 1000), marks=pytest.mark.release)], ids=["few", "many"]
 )
-def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monkeypatch):
+def test_random_sequences_of_training_commands_and_kills_match_the_reference_model(
+    seeds, scripted, tmp_path, monkeypatch
+):
     seen = Counter()
     for seed in seeds:
         seen += live(seed, scripted(tmp_path / str(seed)), 8, monkeypatch)
         shutil.rmtree(tmp_path / str(seed))
+
+    # The sequences must have covered every kind of outcome.
     cases = (
         "finished",
         "finished before",
@@ -350,7 +393,7 @@ def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monke
 
 
 @pytest.mark.slow
-def test_no_history_loses_a_users_file_or_misleads_a_mirror(scripted, tmp_path, monkeypatch):
+def test_random_training_commands_keep_user_files_and_leave_backups_resumable(scripted, tmp_path, monkeypatch):
     seen = Counter()
     for seed in range(6):
         seen += live(seed, scripted(tmp_path / str(seed), Mirrored), 8, monkeypatch)
@@ -372,11 +415,11 @@ AWAY = {
     "the recipe": (["recipe.yaml"], 7),
     "the record": ([".worldreel"], 7),
 }
-"""What goes away from a run folder at step 6, and where the run resumes if it is back after one more step."""
+"""The files that are removed at step 6, and the step at which the run resumes if they return one step later."""
 
 
 class Interrupted:
-    """A run folder with a model of step 4 and a checkpoint of step 6. It keeps all checkpoints, so none is ever replaced."""
+    """A fake training run that exported a model at step 4 and was stopped at step 6. It prunes no checkpoint."""
 
     def __init__(self, trainer: Mirrored) -> None:
         self.trainer = trainer
@@ -409,7 +452,10 @@ class Interrupted:
 
 @pytest.mark.parametrize("trains_past", [False, True])
 @pytest.mark.parametrize("case", AWAY)
-def test_what_goes_away_and_comes_back_is_used_or_set_aside(case, trains_past, scripted, tmp_path, monkeypatch):
+def test_run_resumes_correctly_and_loses_no_file_if_files_vanish_and_are_later_restored(
+    case, trains_past, scripted, tmp_path, monkeypatch
+):
+    """Training continues while the files are missing. With `trains_past`, it overtakes the missing checkpoints."""
     patterns, expected_step = AWAY[case]
     interrupted = Interrupted(scripted(tmp_path, Mirrored))
     run = interrupted.run
@@ -432,14 +478,16 @@ def test_what_goes_away_and_comes_back_is_used_or_set_aside(case, trains_past, s
             assert rates == [step.rate for step in interrupted.trainer.weights[: len(rates)]]
 
 
-def test_what_is_restored_after_going_back_is_set_aside(scripted, tmp_path, monkeypatch):
+def test_checkpoints_and_model_restored_after_a_rewind_are_preserved_but_not_used(scripted, tmp_path, monkeypatch):
     interrupted = Interrupted(scripted(tmp_path, Mirrored))
     run = interrupted.run
     backup = shutil.copytree(run, tmp_path / "backup")
     interrupted.train(rate=2e-3, stop_at=3, back_to=2)
     assert sorted(os.listdir(run / "checkpoints")) == ["00000002", "00000003"]
+
     for name in ("checkpoints", "model", "samples"):
         shutil.copytree(backup / name, run / name, dirs_exist_ok=True)
+
     assert interrupted.start(monkeypatch) == 3
     assert list(interrupted.contents - interrupted.count_contents()) == [(backup / "metrics.jsonl").read_bytes()]
     assert not (run / "model").exists()
@@ -447,5 +495,5 @@ def test_what_is_restored_after_going_back_is_set_aside(scripted, tmp_path, monk
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
-def test_any_history_gives_the_weights_of_an_uninterrupted_run(seed, small, tmp_path, before_step, monkeypatch):
+def test_random_interruptions_give_the_weights_of_an_uninterrupted_run(seed, small, tmp_path, before_step, monkeypatch):
     live(seed, Real(tmp_path, small, before_step, monkeypatch), 5, monkeypatch)

@@ -45,6 +45,7 @@ class Encodings(list):
 
 @pytest.fixture
 def encodings(monkeypatch):
+    """Spies on the VAE, and returns a list that collects the clip ID of every sample that it encodes."""
     clip_ids = Encodings()
     encode_batch = latents.encode_batch
 
@@ -70,7 +71,9 @@ def plain_losses(small, tmp_path_factory):
     return losses(run)
 
 
-def test_repeated_windows_are_encoded_once_before_the_first_step(small, tmp_path, plain_losses, encodings, before_step):
+def test_latents_of_repeated_samples_are_cached_once_before_the_first_step(
+    small, tmp_path, plain_losses, encodings, before_step
+):
     cached_at_start = []
     before_step[0] = lambda *_: cached_at_start.extend(entries(tmp_path / "latents"))
 
@@ -80,7 +83,7 @@ def test_repeated_windows_are_encoded_once_before_the_first_step(small, tmp_path
     assert losses(tmp_path) == plain_losses
 
 
-def test_the_size_is_announced_before_the_first_window(small, tmp_path, encodings):
+def test_latent_cache_size_is_announced_before_encoding_starts(small, tmp_path, encodings):
     announcements = []
     encodings.after_each = lambda: announcements.append(events(tmp_path, "encoding"))
 
@@ -90,7 +93,7 @@ def test_the_size_is_announced_before_the_first_window(small, tmp_path, encoding
     assert f"will grow by {mib:.1f} MiB" in announcements[0][0]["message"]
 
 
-def test_status_says_that_the_run_is_encoding(small, tmp_path, encodings, before_step):
+def test_status_reports_encoding_only_while_the_latent_cache_is_being_filled(small, tmp_path, encodings, before_step):
     reports = []
     encodings.after_each = before_step[0] = lambda *_: reports.append(worldreel("status", tmp_path))
 
@@ -100,7 +103,7 @@ def test_status_says_that_the_run_is_encoding(small, tmp_path, encodings, before
     assert "encoding 6 windows" not in reports[-1]
 
 
-def test_a_short_trial_starts_at_once(small, tmp_path, encodings, before_step):
+def test_short_run_starts_training_without_precomputing_latents(small, tmp_path, encodings, before_step):
     encoded_at_start = []
     before_step[0] = lambda *_: encoded_at_start.append(len(encodings))
 
@@ -134,7 +137,7 @@ def test_a_clip_that_is_listed_twice_is_encoded_once(small, tmp_path, encodings)
     assert len(encodings) == 1
 
 
-def test_a_stopped_pass_resumes_with_the_missing_windows(small, tmp_path, plain_losses, encodings):
+def test_interrupted_latent_caching_resumes_without_encoding_a_clip_twice(small, tmp_path, plain_losses, encodings):
     stop = threading.Event()
     encodings.after_each = stop.set
     assert loop.train(recipe(), str(small), str(tmp_path), stop).message.startswith("Stopped at step 0 of 8.")
@@ -146,7 +149,7 @@ def test_a_stopped_pass_resumes_with_the_missing_windows(small, tmp_path, plain_
     assert losses(tmp_path) == plain_losses
 
 
-def test_damaged_and_missing_entries_are_written_again(small, tmp_path, plain_losses):
+def test_damaged_and_missing_latent_cache_entries_are_rewritten(small, tmp_path, plain_losses):
     cache = tmp_path / "cache"
     train(recipe(latent_cache=str(cache)), small, tmp_path / "first")
     contents = {Path(entry): files.read_bytes(entry) for entry in entries(cache)}
@@ -162,7 +165,7 @@ def test_damaged_and_missing_entries_are_written_again(small, tmp_path, plain_lo
     assert {path: path.read_bytes() for path in contents} == contents
 
 
-def test_a_damaged_clip_is_not_cached_and_is_reported_by_its_step(small, tmp_path):
+def test_damaged_clip_is_left_out_of_the_latent_cache_and_reported_once(small, tmp_path):
     dataset = shutil.copytree(small, tmp_path / "out")
     clip_id = corpus.damage(dataset, 2)
 
@@ -172,7 +175,7 @@ def test_a_damaged_clip_is_not_cached_and_is_reported_by_its_step(small, tmp_pat
     assert [event["clip"] for event in events(tmp_path / "run", "corrupt")] == [clip_id]
 
 
-def test_a_limit_that_is_too_small_warns_and_holds(small, tmp_path, plain_losses):
+def test_latent_cache_respects_a_small_size_limit_and_warns(small, tmp_path, plain_losses):
     train(recipe(latent_cache_gb=10_000 / 2**30), small, tmp_path)
 
     assert "latent_cache_gb=null" in events(tmp_path, "cache_too_small")[0]["message"]
@@ -180,7 +183,7 @@ def test_a_limit_that_is_too_small_warns_and_holds(small, tmp_path, plain_losses
     assert losses(tmp_path) == plain_losses
 
 
-def test_the_cache_leaves_the_disk_to_the_checkpoints(small, tmp_path, monkeypatch):
+def test_latent_cache_does_not_use_disk_space_that_checkpoints_need(small, tmp_path, monkeypatch):
     monkeypatch.setattr(memory, "on_disk", lambda *_: float(shutil.disk_usage(tmp_path).total))
 
     assert train(recipe(), small, tmp_path).finished
@@ -189,7 +192,7 @@ def test_the_cache_leaves_the_disk_to_the_checkpoints(small, tmp_path, monkeypat
     assert entries(tmp_path / "latents") == []
 
 
-def test_a_resumed_run_reserves_room_for_the_larger_checkpoints_of_a_later_phase(small, tmp_path, monkeypatch):
+def test_latent_cache_reserves_disk_space_for_the_larger_checkpoints_of_a_later_phase(small, tmp_path, monkeypatch):
     monkeypatch.setattr(cache_folder, "_MAX_MARGIN_BYTES", 0)
     saving = {"every": 1, "keep": 2}
     train(recipe(2, checkpoints=saving), small, tmp_path)
@@ -203,7 +206,9 @@ def test_a_resumed_run_reserves_room_for_the_larger_checkpoints_of_a_later_phase
 
 
 @pytest.mark.parametrize(("cache", "room_bytes"), [("latents", 5000), ("../shared", 0)])
-def test_the_forecast_counts_only_the_runs_own_entries_as_room(small, tmp_path, monkeypatch, cache, room_bytes):
+def test_cache_forecast_counts_existing_latents_as_usable_space_only_inside_the_run_folder(
+    small, tmp_path, monkeypatch, cache, room_bytes
+):
     monkeypatch.setattr(memory, "on_disk", lambda *_: float(shutil.disk_usage(tmp_path).total))
     run = tmp_path / "run"
     run.mkdir()
@@ -216,7 +221,7 @@ def test_the_forecast_counts_only_the_runs_own_entries_as_room(small, tmp_path, 
     assert plan.room_bytes == room_bytes
 
 
-def test_a_run_in_a_bucket_encodes_nothing_again_on_another_machine(small, bucket, encodings, before_step):
+def test_run_in_a_bucket_reuses_its_cached_latents_on_another_machine(small, bucket, encodings, before_step):
     run = paths.of(f"{bucket}/run")
     before_step[1] = lambda _, stop: stop.set()
     train(recipe(), small, run)
@@ -227,7 +232,7 @@ def test_a_run_in_a_bucket_encodes_nothing_again_on_another_machine(small, bucke
     assert len(entries(run / "latents")) == len(encodings) == NUM_CLIPS
 
 
-def test_runs_share_a_cache_at_an_address(small, tmp_path, bucket, encodings):
+def test_two_runs_can_share_a_latent_cache_in_a_bucket(small, tmp_path, bucket, encodings):
     options = f"--set=latent_cache={bucket}/latents", "--set=phases=[{stage: {kind: generator}, steps: 4}]"
     for seed in range(2):
         worldreel("train", small, tmp_path / f"run{seed}", *options, f"--set=seed={seed}", "--set=preflight=false")
@@ -236,7 +241,7 @@ def test_runs_share_a_cache_at_an_address(small, tmp_path, bucket, encodings):
 
 
 @pytest.mark.usefixtures("earlier_release")
-def test_a_run_in_a_bucket_keeps_the_local_cache_of_an_earlier_release(small, tmp_path, bucket, encodings):
+def test_run_in_a_bucket_reuses_the_local_latent_cache_of_an_earlier_release(small, tmp_path, bucket, encodings):
     run = paths.of(f"{bucket}/run")
     train(recipe(latent_cache=str(local_copy.place(run) / "latents")), small, tmp_path)
 
@@ -256,7 +261,7 @@ def test_a_new_run_in_a_bucket_ignores_the_local_cache_of_a_deleted_run(small, b
 
 
 @pytest.mark.usefixtures("earlier_release")
-def test_a_run_of_an_earlier_release_without_a_cache_still_encodes_whole_batches(small, tmp_path, before_step):
+def test_run_from_an_earlier_release_still_passes_whole_batches_to_the_vae(small, tmp_path, before_step):
     batch_sizes = []
 
     def watch_vae(trainer, _):
@@ -269,7 +274,7 @@ def test_a_run_of_an_earlier_release_without_a_cache_still_encodes_whole_batches
     assert batch_sizes[0] == 2
 
 
-def test_a_relative_path_can_lead_beside_a_run_in_a_bucket():
+def test_relative_cache_path_with_dots_is_resolved_in_a_bucket():
     folder = cache_folder.locate("./../latents/", paths.BucketPath("s3://bucket/runs/first"))
 
     assert str(folder) == "s3://bucket/runs/latents"

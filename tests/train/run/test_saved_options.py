@@ -23,26 +23,28 @@ RECIPE = TrainRecipe(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_plots")
-def test_a_recipe_in_python_continues_a_run_that_had_another_default(small, tmp_path):
+def test_resuming_from_python_keeps_the_saved_values_of_options_that_the_recipe_does_not_set(small, tmp_path):
     run = str(tmp_path / "run")
     train(config.load(TrainRecipe, RECIPE, [f"phases.0.{FOREGROUND}=9", "logging.tensorboard=false"]), str(small), run)
+
     assert "is finished" in train(RECIPE, str(small), run).message
     with pytest.raises(InputError, match="foreground=9"):
         train(config.load(TrainRecipe, RECIPE, [f"phases.0.{FOREGROUND}=null"]), str(small), run)
 
 
-def test_a_sweep_keeps_what_is_not_set(tmp_path):
-    began = sweep_recipe("default", [f"train.phases.0.{FOREGROUND}=9", "seeds=[3]"])
-    (tmp_path / "sweep.json").write_text(json.dumps({"recipe": config.dump(began)}))
-    assert sweep._with_saved_options(tmp_path, sweep_recipe("default", [])) == began
-    assert sweep._with_saved_options(tmp_path, sweep_recipe("default", ["seeds=[0]"])) == began.changed(seeds=(0,))
+def test_resumed_sweep_keeps_its_saved_options_unless_overridden(tmp_path):
+    saved = sweep_recipe("default", [f"train.phases.0.{FOREGROUND}=9", "seeds=[3]"])
+    (tmp_path / "sweep.json").write_text(json.dumps({"recipe": config.dump(saved)}))
+    assert sweep._with_saved_options(tmp_path, sweep_recipe("default", [])) == saved
+    assert sweep._with_saved_options(tmp_path, sweep_recipe("default", ["seeds=[0]"])) == saved.changed(seeds=(0,))
 
 
 @pytest.mark.parametrize("arm", ["frozen_backbone", "without_geometry_latent", "without_joint_equal_steps"])
-def test_later_arms_get_the_options_of_an_existing_one_but_not_what_defines_it(tmp_path, arm):
+def test_resumed_ablation_inherits_the_saved_options_except_the_ablated_ones(tmp_path, arm):
     phases = [{"stage": {"kind": kind}, "steps": 1} for kind in ("generator", "decoder", "joint")]
-    asked = config.load(TrainRecipe, {"phases": phases})
-    began = config.load(TrainRecipe, asked, [f"phases.1.{FOREGROUND}=9", "model.decoder=small"])
+    requested = config.load(TrainRecipe, {"phases": phases})
+    saved = config.load(TrainRecipe, requested, [f"phases.1.{FOREGROUND}=9", "model.decoder=small"])
     (tmp_path / f"{arm}-7" / "checkpoints").mkdir(parents=True)
-    (tmp_path / f"{arm}-7" / "recipe.yaml").write_bytes(config.save(arms.recipe_of(began, arm, 7)))
-    assert ablation._with_saved_options(tmp_path, asked) == began
+    (tmp_path / f"{arm}-7" / "recipe.yaml").write_bytes(config.save(arms.recipe_of(saved, arm, 7)))
+
+    assert ablation._with_saved_options(tmp_path, requested) == saved

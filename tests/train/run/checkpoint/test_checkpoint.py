@@ -1,4 +1,4 @@
-"""Checkpoints under everything that can happen to them."""
+"""Tests saving, restoring and pruning checkpoints, also after crashes and damage."""
 
 import json
 import pickle
@@ -29,14 +29,14 @@ def model(seed=0):
     return {"net": net}, torch.optim.AdamW(net.parameters(), lr=0.1)
 
 
-def step(learned, optimizer):
-    learned["net"](torch.ones(3, 4)).square().sum().backward()
+def step(networks, optimizer):
+    networks["net"](torch.ones(3, 4)).square().sum().backward()
     optimizer.step()
     optimizer.zero_grad()
 
 
-def weights(learned):
-    return {name: value.clone() for name, value in nn.ModuleDict(learned).state_dict().items()}
+def weights(networks):
+    return {name: value.clone() for name, value in nn.ModuleDict(networks).state_dict().items()}
 
 
 def assert_equal(left, right):
@@ -46,74 +46,82 @@ def assert_equal(left, right):
 
 @pytest.fixture
 def saved(world, tmp_path):
-    """Checkpoints after steps 1 and 2, and the weights of each."""
-    learned, optimizer = model()
+    """Saves checkpoints after steps 1 and 2. Returns their `Checkpoints` object, and the weights of both steps."""
+    networks, optimizer = model()
     checkpoints = Checkpoints(tmp_path, world)
-    kept = []
+    saved_weights = []
     for number in (1, 2):
-        step(learned, optimizer)
-        checkpoints.save(learned, optimizer, {}, {"step": number}, wait=True)
-        kept.append(weights(learned))
-    return checkpoints, kept
+        step(networks, optimizer)
+        checkpoints.save(networks, optimizer, {}, {"step": number}, wait=True)
+        saved_weights.append(weights(networks))
+    return checkpoints, saved_weights
 
 
-def test_what_is_restored_resumes_bit_for_bit(world, tmp_path):
-    learned, optimizer = model()
-    average = {"net.0.weight": torch.full((8, 4), 3.0)}
+def test_restored_checkpoint_continues_training_bit_for_bit(world, tmp_path):
+    networks, optimizer = model()
+    ema = {"net.0.weight": torch.full((8, 4), 3.0)}
     checkpoints = Checkpoints(tmp_path, world)
-    step(learned, optimizer)
-    checkpoints.save(learned, optimizer, average, {"step": 1, "norms": [0.5]}, wait=True)
-    step(learned, optimizer)
-    other, fresh = model(seed=7)
-    averages = {"net.0.weight": torch.zeros(8, 4)}
+    step(networks, optimizer)
+    checkpoints.save(networks, optimizer, ema, {"step": 1, "norms": [0.5]}, wait=True)
+    step(networks, optimizer)
+
+    restored, new_optimizer = model(seed=7)
+    restored_ema = {"net.0.weight": torch.zeros(8, 4)}
     path = find(tmp_path, None, world)
     assert (path.name, read_state(path)) == ("00000001", {"step": 1, "norms": [0.5], "ranks": 1})
-    checkpoints.restore(path, other, fresh, averages)
-    step(other, fresh)
-    assert_equal(weights(other), weights(learned))
-    assert_equal(averages, average)
+    checkpoints.restore(path, restored, new_optimizer, restored_ema)
+    step(restored, new_optimizer)
+
+    assert_equal(weights(restored), weights(networks))
+    assert_equal(restored_ema, ema)
 
 
-def test_training_continues_while_a_checkpoint_is_written(world, tmp_path):
-    """What is saved is the moment of the call, though the weights change at once."""
-    learned, optimizer = model()
-    step(learned, optimizer)
-    before = weights(learned)
+def test_background_save_is_unaffected_by_later_training_steps(world, tmp_path):
+    networks, optimizer = model()
+    step(networks, optimizer)
+    before = weights(networks)
     checkpoints = Checkpoints(tmp_path, world)
-    checkpoints.save(learned, optimizer, {}, {"step": 1})
+
+    checkpoints.save(networks, optimizer, {}, {"step": 1})
     for _ in range(3):
-        step(learned, optimizer)
+        step(networks, optimizer)
     checkpoints.finish()
-    other, fresh = model(seed=7)
-    checkpoints.restore(committed(tmp_path)[0], other, fresh, {})
-    assert_equal(weights(other), before)
-    assert fresh.state_dict()["state"][0]["step"] == 1
+
+    restored, new_optimizer = model(seed=7)
+    checkpoints.restore(committed(tmp_path)[0], restored, new_optimizer, {})
+    assert_equal(weights(restored), before)
+    assert new_optimizer.state_dict()["state"][0]["step"] == 1
 
 
-def test_only_the_newest_are_kept(world, tmp_path):
-    learned, optimizer = model()
-    step(learned, optimizer)
+def test_only_the_newest_checkpoints_are_kept(world, tmp_path):
+    networks, optimizer = model()
+    step(networks, optimizer)
     checkpoints = Checkpoints(tmp_path, world, keep=2)
+
     for number in (1, 2, 3, 3, 10):
-        checkpoints.save(learned, optimizer, {}, {"step": number})
+        checkpoints.save(networks, optimizer, {}, {"step": number})
         checkpoints.poll()
     checkpoints.finish()
+
     assert sorted(path.name for path in tmp_path.iterdir()) == ["00000003", "00000010"]
 
 
-def test_the_last_healthy_one_stays_until_a_newer_one_is_healthy(world, tmp_path):
-    learned, optimizer = model()
+def test_pruning_keeps_the_last_healthy_checkpoint_until_a_newer_one_is_confirmed(world, tmp_path):
+    """A checkpoint is healthy once `confirm` has reported that training had not diverged at its step."""
+    networks, optimizer = model()
     checkpoints = Checkpoints(tmp_path, world, keep=1)
+
     checkpoints.confirm(2)
     for number in (1, 2, 3, 4):
-        checkpoints.save(learned, optimizer, {}, {"step": number}, wait=True)
+        checkpoints.save(networks, optimizer, {}, {"step": number}, wait=True)
     assert [int(path.name) for path in committed(tmp_path)] == [2, 4]
+
     checkpoints.confirm(4)
     assert [int(path.name) for path in committed(tmp_path)] == [4]
 
 
 def die_while_saving(folder):
-    """This process dies by SIGKILL when its file is written, and not yet sealed."""
+    """Saves a checkpoint, and kills this process between writing the weights and writing their checksum."""
     net = nn.Linear(64, 64)
     optimizer = torch.optim.AdamW(net.parameters())
     dying = patch("worldreel.train.run.checkpoint.checkpoints._seal", lambda _: signal.raise_signal(signal.SIGKILL))
@@ -122,7 +130,7 @@ def die_while_saving(folder):
 
 
 @pytest.mark.slow
-def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved, tmp_path):
+def test_kill_during_a_save_leaves_the_previous_checkpoint_usable(world, saved, tmp_path):
     forked.run(die_while_saving, tmp_path, code=-signal.SIGKILL)
     assert any((tmp_path / "00000003.partial").iterdir())
     Checkpoints(tmp_path, world)
@@ -145,20 +153,22 @@ def flipped(path):
         lambda path: (path / "rank-00000.safetensors").unlink(),
     ],
 )
-def test_a_damaged_checkpoint_is_set_aside_for_the_one_before(saved, tmp_path, caplog, harm):
-    checkpoints, kept = saved
+def test_damaged_checkpoint_is_renamed_and_the_previous_one_is_restored(saved, tmp_path, caplog, harm):
+    checkpoints, saved_weights = saved
     harm(tmp_path / "00000002")
+
     path = find(tmp_path, None, checkpoints.world)
     assert read_state(path)["step"] == 1
     checkpoints.start_at(1)
     assert "00000002" in caplog.text
-    other, fresh = model(seed=7)
-    checkpoints.restore(path, other, fresh, {})
-    assert_equal(weights(other), kept[0])
+
+    restored, new_optimizer = model(seed=7)
+    checkpoints.restore(path, restored, new_optimizer, {})
+    assert_equal(weights(restored), saved_weights[0])
     assert sorted(path.name for path in tmp_path.iterdir()) == ["00000001", "00000002.damaged"]
 
 
-def test_a_run_does_not_begin_anew_by_itself(saved, tmp_path):
+def test_resuming_fails_if_all_checkpoints_are_damaged(saved, tmp_path):
     for name in ("00000001", "00000002"):
         flipped(tmp_path / name / "state.json")
     with pytest.raises(InputError, match=r"00000002/state.json is damaged, and no older checkpoint is intact"):
@@ -166,7 +176,7 @@ def test_a_run_does_not_begin_anew_by_itself(saved, tmp_path):
     assert len(committed(tmp_path)) == 2
 
 
-def test_an_old_checkpoint_that_would_run_code_is_refused(tmp_path):
+def test_legacy_checkpoint_with_a_malicious_pickle_is_rejected_without_running_it(tmp_path):
     class Harmful:
         def __reduce__(self):
             return (tmp_path / "ran").touch, ()
@@ -174,15 +184,16 @@ def test_an_old_checkpoint_that_would_run_code_is_refused(tmp_path):
     (tmp_path / "00000001").mkdir()
     (tmp_path / "00000001" / "state.json").write_text(json.dumps({"recipe": TINY.model_dump(mode="json")}))
     (tmp_path / "00000001" / ".metadata").write_bytes(pickle.dumps(Harmful()))
+
     with pytest.raises(InputError, match=r"00000001/.metadata.*does not belong there"):
         upgrade_all(tmp_path)
     assert not (tmp_path / "ran").exists()
 
 
-def test_a_failed_write_is_not_silent(world, tmp_path):
-    learned, optimizer = model()
+def test_failed_checkpoint_write_raises_a_storage_error(world, tmp_path):
+    networks, optimizer = model()
     checkpoints = Checkpoints(tmp_path, world)
     (tmp_path / "00000001.partial").write_text("a file where the folder should be")
     with pytest.raises(StorageError, match=r"00000001.partial.*cannot write it"):
-        checkpoints.save(learned, optimizer, {}, {"step": 1}, wait=True)
+        checkpoints.save(networks, optimizer, {}, {"step": 1}, wait=True)
     assert committed(tmp_path) == []

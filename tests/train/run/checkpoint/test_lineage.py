@@ -23,13 +23,19 @@ WARNS = "videos or labels are non-commercial"
 EXCLUDED_BY_MARK = "may be non-commercial"
 
 
-def store(out: Path, *licences: str, commercial_ok: bool = False) -> None:
-    """Makes `out` anew, with a clip for each licence."""
-    shutil.rmtree(out, ignore_errors=True)
+def store(dataset_folder: Path, *licences: str, commercial_ok: bool = False) -> None:
+    """Writes and curates a dataset with one clip for each licence, replacing what the folder held."""
+    shutil.rmtree(dataset_folder, ignore_errors=True)
     clip = scene.tiny("orbit", frames=9)
-    shot.store([clip.with_(id=f"clip{number}", licence=each) for number, each in enumerate(licences)], out)
+    shot.store(
+        [clip.with_(id=f"clip{number}", licence=licence) for number, licence in enumerate(licences)], dataset_folder
+    )
     living.curate(
-        out, min_frames=5, duplicates=None, splits=Splits(validation=0), licences=Licences(commercial_ok=commercial_ok)
+        dataset_folder,
+        min_frames=5,
+        duplicates=None,
+        splits=Splits(validation=0),
+        licences=Licences(commercial_ok=commercial_ok),
     )
 
 
@@ -51,23 +57,24 @@ def card_of(model: Path) -> str:
     return publish(str(model.parent), str(model.parents[1] / "published"), dry_run=True)
 
 
-def test_a_card_covers_all_earlier_runs_after_they_and_their_data_are_deleted(tmp_path):
+def test_model_card_lists_the_data_licences_of_all_base_models_even_after_their_deletion(tmp_path):
     first = trained(tmp_path / "first", "CC-BY-NC-4.0")
     shutil.rmtree(tmp_path / "first" / "out")
     second = trained(tmp_path / "second", "MIT", first)
     shutil.rmtree(tmp_path / "first")
     third = trained(tmp_path / "third", "CC0-1.0", second)
     shutil.rmtree(tmp_path / "second")
+
     card = card_of(third)
     assert card.index("CC0-1.0") < card.index("MIT") < card.index("CC-BY-NC-4.0")
     assert "videos or labels are non-commercial" in card
 
 
-def test_free_data_in_all_runs_restricts_nothing(tmp_path):
+def test_model_card_has_no_restriction_if_all_training_data_is_permissive(tmp_path):
     assert "commercial" not in card_of(trained(tmp_path / "second", "MIT", trained(tmp_path / "first", "CC0-1.0")))
 
 
-def test_the_run_of_an_earlier_release_is_asked_for_its_data(tmp_path):
+def test_model_card_recovers_the_licences_of_a_base_model_from_an_earlier_release(tmp_path):
     first = trained(tmp_path / "first", "CC-BY-NC-4.0")
     as_released(first, "ancestry", "licences")
     assert "CC-BY-NC-4.0" in card_of(trained(tmp_path / "second", "MIT", first))
@@ -94,16 +101,23 @@ def free_run(tmp_path_factory):
         ("30c196c", (NC, "MIT"), True, EXCLUDED_BY_MARK),
     ],
 )
-def test_a_card_follows_later_licences_and_selections(free_run, tmp_path, release, licences, commercial_ok, expected):
+def test_model_card_reflects_licence_corrections_made_after_training(
+    free_run, tmp_path, release, licences, commercial_ok, expected
+):
+    """The model was trained on the first two clips while both were MIT. The dataset is then rewritten and curated.
+
+    Earlier releases did not list their clips, so if the selection has changed, the card can only warn of the risk.
+    """
     model = shutil.copytree(free_run / "run", tmp_path / "run") / "model"
     if release != "today":
         as_released(model, *(("ancestry", "licences") if release == "30c196c" else ()))
     store(free_run / "out", *licences, commercial_ok=commercial_ok)
+
     card = card_of(model)
     assert expected in card if expected else "commercial" not in card
 
 
-def test_a_correction_is_remembered_by_further_training_and_never_undone(tmp_path):
+def test_model_card_keeps_a_non_commercial_licence_that_any_training_start_saw(tmp_path):
     model = trained(tmp_path, "MIT")
     store(tmp_path / "out", NC)
     train(quick(("generator", 2)), tmp_path / "out", model.parent)
@@ -111,7 +125,7 @@ def test_a_correction_is_remembered_by_further_training_and_never_undone(tmp_pat
     assert WARNS in card_of(model)
 
 
-def test_a_run_on_unchanged_data_resumes_without_reading_the_indexes(tmp_path, monkeypatch):
+def test_resuming_on_unchanged_data_does_not_read_the_licences_again(tmp_path, monkeypatch):
     model = trained(tmp_path, NC)
     with monkeypatch.context() as patch:
         patch.setattr(lineage, "_read_terms", lambda folder: pytest.fail(f"{folder} is read again"))
@@ -120,7 +134,7 @@ def test_a_run_on_unchanged_data_resumes_without_reading_the_indexes(tmp_path, m
     assert WARNS in card_of(model)
 
 
-def test_a_correction_reaches_the_models_that_started_from_a_deleted_run(tmp_path):
+def test_licence_correction_reaches_a_finetuned_model_whose_base_run_was_deleted(tmp_path):
     second = trained(tmp_path / "second", "CC0-1.0", trained(tmp_path / "first", "MIT"))
     shutil.rmtree(tmp_path / "first" / "run")
     store(tmp_path / "first" / "out", NC)
@@ -129,12 +143,12 @@ def test_a_correction_reaches_the_models_that_started_from_a_deleted_run(tmp_pat
     assert card.index("Before that") < card.index(NC)
 
 
-def test_a_base_with_unknown_data_is_not_called_free(tmp_path):
+def test_model_card_warns_if_the_training_data_of_the_base_is_unknown(tmp_path):
     world_model.build(ModelConfig()).save(tmp_path / "base")
     assert "may be non-commercial" in card_of(trained(tmp_path, "MIT", tmp_path / "base"))
 
 
-def test_adapters_name_the_weights_that_they_fit(tmp_path):
+def test_lora_readme_gives_the_path_and_checksum_of_the_base_weights(tmp_path):
     first = trained(tmp_path / "first", "MIT", lora_rank=2)
     note = (trained(tmp_path / "second", "MIT", first, lora_rank=2) / "adapters" / "README.md").read_text()
     assert f"`{first}`" in note

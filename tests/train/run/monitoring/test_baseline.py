@@ -17,7 +17,7 @@ def relative_errors(predicted, batch):
 
 
 @pytest.mark.parametrize("name", baseline.TRIVIAL)
-def test_a_constant_output_is_reported(name):
+def test_constant_decoder_output_is_reported_as_no_better_than_the_baseline(name):
     batch = unreliable.batch(unreliable.make().clip)
     true = examples.truth(batch)
     field = FIELDS.get(name, name)
@@ -25,19 +25,21 @@ def test_a_constant_output_is_reported(name):
     constant = {"cameras": values[:, :1], "mask": values.min()}.get(name)
     if constant is None:
         constant = values.flatten(0, 3).median(0).values
+
     errors = relative_errors(replace(true, **{field: constant.expand_as(values)}), batch)
     _, warning = baseline.describe(errors, "training")
+
     assert warning.endswith(f"training clips: {name.replace('_', ' ')} ({baseline.TRIVIAL[name]})")
 
 
-def test_scene_flow_counts_only_where_it_moves():
+def test_scene_flow_error_counts_only_moving_pixels():
     batch = examples.batch("lateral")
     true = examples.truth(batch)
     predicted = replace(true, scene_flow=torch.where(batch.dynamic[..., None], 0.75 * true.scene_flow, 1.0))
     assert relative_errors(predicted, batch)["scene_flow"] == pytest.approx(0.25)
 
 
-def test_a_trivial_prediction_that_is_right_need_not_be_beaten():
+def test_output_is_not_judged_if_the_trivial_baseline_is_already_correct():
     batch = examples.batch("static")
     errors = relative_errors(examples.truth(batch), batch)
     assert "sky" not in errors

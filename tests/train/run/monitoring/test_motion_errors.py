@@ -21,7 +21,7 @@ def room():
 
 
 @pytest.mark.parametrize(("predict", "error"), [(examples.truth, 0), (predict_constant, 1)])
-def test_the_labels_have_no_error_and_standing_still_has_1(room, predict, error):
+def test_relative_motion_error_is_0_for_ground_truth_and_1_for_no_motion(room, predict, error):
     windows = motion.cut_windows(room, SIZE)
     errors = motion.median_errors([motion.measure_motion(map(predict, windows), windows)])
     assert errors == pytest.approx(
@@ -35,12 +35,14 @@ def test_an_object_that_the_mask_misses_counts_as_standing_still(room):
     assert motion.measure_motion([missed], [window]).relative()["scene_flow"] == 1
 
 
-def test_a_generated_room_that_calls_its_objects_static_is_not_perfect(room):
+def test_scene_flow_score_of_all_objects_penalizes_moving_objects_predicted_as_static(room):
     dynamic = room.motion.dynamic.copy()
     dynamic[1:] = False
-    steps = room.motion.key_scene_flow * dynamic[:-1:4, ..., None]
+    scene_flow = room.motion.key_scene_flow * dynamic[:-1:4, ..., None]
+
     score = rooms_evaluation.score(
-        room.with_(motion=replace(room.motion, dynamic=dynamic, key_scene_flow=steps)), room, None
+        room.with_(motion=replace(room.motion, dynamic=dynamic, key_scene_flow=scene_flow)), room, None
     )
+
     assert score.scene_flow == 0
     assert 0.3 < score.scene_flow_of_all < 0.7

@@ -18,7 +18,7 @@ def metrics(*shares, phase="generator", step_seconds=20.0):
     ]
 
 
-def test_lasting_waits_are_described():
+def test_persistently_slow_data_loading_causes_a_warning():
     assert "waits for data 80% of the time" in waiting.describe(metrics(0, 0, 0, 0, 0.7, 0.8, 0.9), RECIPE)
 
 
@@ -33,13 +33,15 @@ def test_lasting_waits_are_described():
         pytest.param([], id="no step yet"),
     ],
 )
-def test_brief_or_small_waits_are_ignored(lines):
+def test_brief_or_small_data_loading_stalls_cause_no_warning(lines):
     assert waiting.describe(lines, RECIPE) == ""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("share", "num_warnings"), [(0.9, 1), (0.1, 0)])
-def test_train_and_status_name_the_remedy(small, tmp_path, monkeypatch, before_step, share, num_warnings):
+def test_train_and_status_advise_more_workers_only_if_data_loading_is_slow(
+    small, tmp_path, monkeypatch, before_step, share, num_warnings
+):
     monkeypatch.setattr(Meter, "read", lambda _: {"samples_per_second": 0.01, "data_wait": share})
     before_step[5] = lambda _, stop: stop.set()
 

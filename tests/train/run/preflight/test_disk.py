@@ -40,6 +40,7 @@ def test_the_cache_folder_needs_no_room_for_older_checkpoints(monkeypatch):
 
 
 def check_share(rank, folder, disk, share):
+    """Runs as one of two ranks. Asserts that the disk of rank 1 needs room for this share of a checkpoint."""
     os.environ["XDG_CACHE_HOME"] = str(folder / disk)
     dist.init_process_group("gloo", init_method=(folder / "ranks").as_uri(), rank=rank, world_size=2)
     models = world_model.build(ranks.BASE.model)

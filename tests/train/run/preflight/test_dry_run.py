@@ -16,14 +16,16 @@ from worldreel.train.run.preflight import dry_run
 
 
 @pytest.mark.slow
-def test_a_cpu_run_gets_its_result_then_warnings_then_the_next_step_and_no_gpu_figures(small, tmp_path, monkeypatch):
+def test_dry_run_on_a_cpu_prints_its_sections_in_order_without_gpu_estimates(small, tmp_path, monkeypatch):
     monkeypatch.setattr(dry_run.device, "default", lambda: torch.device("cpu"))
     options = (
         "--set=augmentations.mirror={}",
         "--set=splits=[train,test]",
         "--set=sizes=[{frames: 9, height: 16, width: 32}]",
     )
+
     printed = terminal_output("train", small, tmp_path / "run", "--dry-run", *options)
+
     titles = " ".join(line.split()[0] for line in printed.splitlines())
     assert re.fullmatch(
         "Recipe: Data Clips samples Mixture Augmentation Steps Model Memory Disk Time (warning: )+(note: )*Next:",
@@ -37,28 +39,29 @@ def test_a_cpu_run_gets_its_result_then_warnings_then_the_next_step_and_no_gpu_f
 
 
 @pytest.mark.slow
-def test_a_large_model_is_forecast_for_gpus_at_the_used_size_and_at_the_largest(small, monkeypatch):
+def test_dry_run_estimates_gpu_memory_for_the_used_and_the_largest_sample_size(small, monkeypatch):
     monkeypatch.setattr(dry_run, "MAX_CPU_PARAMETERS", 0)
     sizes = Size(frames=9, height=16, width=32), Size(frames=17, height=2880, width=4320)
     printed = str(dry_run.report(ranks.generator(1, sizes=sizes, logging={"sample_every": 1}), str(small), "run", 2))
+
     assert "under 1 GiB on each of 2 GPUs" in printed
     assert re.search(r"about \d+ GiB with clips of the recipe's largest size, 17 frames of 2880x4320", printed)
     assert "while generating a preview" in printed
 
 
 @pytest.mark.slow
-def test_enlarged_clips_are_counted(root):
+def test_dry_run_warns_about_clips_that_would_be_upscaled(root):
     recipe = ranks.recipe(sizes=(Size(frames=9, height=160, width=480),), phases=ranks.BASE.phases[:1])
-    said = str(dry_run.report(recipe, str(root), "run", 1))
-    assert re.search(r"(\d+) of \1 clips are enlarged .*to 160x480.*cut.height=160 --set cut.width=480", said)
+    message = str(dry_run.report(recipe, str(root), "run", 1))
+    assert re.search(r"(\d+) of \1 clips are enlarged .*to 160x480.*cut.height=160 --set cut.width=480", message)
 
 
-def test_a_missing_selection_is_one_sentence(tmp_path):
+def test_dry_run_on_an_uncurated_folder_tells_the_user_to_run_curate(tmp_path):
     with pytest.raises(InputError, match="worldreel curate"):
         dry_run.report(ranks.BASE.changed(model=PAPER_MODEL, sizes=(Size(),)), str(tmp_path), "run", 1)
 
 
-def test_what_the_run_would_refuse_is_refused(root):
+def test_dry_run_rejects_an_indivisible_batch_and_a_missing_prompt_file(root):
     with pytest.raises(InputError, match=r"does not divide among 32 ranks.*set batch=32"):
         dry_run.report(ranks.BASE, str(root), "run", 32)
     with pytest.raises(InputError, match="nowhere"):
@@ -66,25 +69,27 @@ def test_what_the_run_would_refuse_is_refused(root):
 
 
 @pytest.mark.slow
-def test_rooms_are_counted_before_they_are_rendered(tmp_path):
+def test_dry_run_counts_synthetic_clips_without_rendering_them(tmp_path):
     assert "3 clips, sampled as" in worldreel("train", "rooms:3", tmp_path / "run", "--dry-run")
     assert not any(tmp_path.iterdir())
 
 
-def test_the_options_of_an_existing_run_are_checked(trained):
-    said = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
-    assert "was trained with batch=" in said
+def test_dry_run_rejects_options_that_conflict_with_an_existing_run(trained):
+    message = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
+    assert "was trained with batch=" in message
 
 
 @pytest.mark.slow
-def test_words_that_the_text_encoder_cannot_read_are_reported_before_the_first_step(tmp_path, before_step):
+def test_out_of_vocabulary_words_in_captions_are_reported_before_the_first_step(tmp_path, before_step):
     clip = scene.tiny("orbit", frames=9).with_(fps=8.0)
     captions = ("a red ball", "a red sofa", "a sofa, a lamp")
-    shot.store([clip.with_(id=f"clip{number}", caption=each) for number, each in enumerate(captions)], tmp_path / "out")
+    shot.store([clip.with_(id=f"clip{number}", caption=text) for number, text in enumerate(captions)], tmp_path / "out")
     living.curate(tmp_path / "out", min_frames=5, duplicates=None, splits={"validation": 0})
     recipe = ranks.quick(("generator", 1), model={"base": str(SHIPPED / "model")})
-    said = "2 of 3 prompts have words that the text encoder cannot read, so the model will not learn them: sofa, lamp"
-    assert said in str(dry_run.report(recipe, str(tmp_path / "out"), "run", 1))
+    message = (
+        "2 of 3 prompts have words that the text encoder cannot read, so the model will not learn them: sofa, lamp"
+    )
+    assert message in str(dry_run.report(recipe, str(tmp_path / "out"), "run", 1))
 
     def interrupt(*_):
         raise KeyboardInterrupt
@@ -92,9 +97,9 @@ def test_words_that_the_text_encoder_cannot_read_are_reported_before_the_first_s
     before_step[0] = interrupt
     with pytest.raises(KeyboardInterrupt):
         train(recipe, tmp_path / "out", tmp_path / "run")
-    assert [event["message"] for event in events(tmp_path / "run", "unknown_words")] == [said]
+    assert [event["message"] for event in events(tmp_path / "run", "unknown_words")] == [message]
 
 
 @pytest.mark.slow
-def test_long_prompts_do_not_concern_a_decoder(root):
+def test_dry_run_ignores_long_prompts_if_only_the_decoder_is_trained(root):
     assert "too long" not in str(dry_run.report(ranks.recipe(phases=ranks.BASE.phases[1:2]), str(root), "run", 1))

@@ -17,7 +17,11 @@ NUM_STEPS = 36_000
 
 @pytest.fixture
 def forecast(small, tmp_path, monkeypatch):
-    """Forecasts one sample a step on each GPU, on six clips. A network trains for 0.5 s, and a window takes 1 MiB."""
+    """Returns a function that prints a dry run's report to a string, with all costs replaced by round numbers.
+
+    There are six clips, and each GPU gets one sample in a step. Training a network on it takes 0.5 s, and its cached
+    latents take 1 MiB.
+    """
 
     def report(kind, *, gpus=2, video_seconds=1.0, miss_seconds=0.1, hit_seconds=0.1, passed_bytes=0.0, **options):
         def measure(*_, is_cached):
@@ -47,7 +51,7 @@ def test_without_a_cache_the_decoder_encodes_one_video_in_every_step(forecast):
     assert "decoder: 15.0 hours, limited by the VAE" in forecast("decoder")
 
 
-def test_with_a_cache_the_gpus_divide_the_windows_and_encode_each_once(forecast):
+def test_forecast_with_a_latent_cache_encodes_each_window_once_across_all_gpus(forecast):
     text = forecast("joint", latent_cache="latents", video_seconds=3600.0)
 
     assert "about 6.0 MiB for the latents of 6 windows" in text
@@ -64,13 +68,13 @@ def test_a_cache_for_half_of_the_windows_helps_only_if_every_rank_has_a_hit(fore
     assert "needs 6.0 MiB more, but has room for only 3.0 MiB" in text
 
 
-def test_too_few_workers_are_named_with_their_remedy(forecast):
+def test_forecast_advises_more_workers_if_decoding_is_the_bottleneck(forecast):
     text = forecast("decoder", miss_seconds=4.0, reading={"workers": 2})
 
     assert re.search(r"decoder: 20.0 hours, limited by decoding the samples.*\n.*reading.workers=12", text)
 
 
-def test_cached_samples_load_at_the_cost_of_a_hit_with_the_workers_of_a_server(forecast):
+def test_forecast_uses_the_loading_time_of_cache_hits_once_the_cache_is_filled(forecast):
     text = forecast("decoder", miss_seconds=120.0, hit_seconds=12.0, latent_cache="latents")
 
     assert "decoder: 10.0 hours, limited by decoding the samples" in text
@@ -86,7 +90,7 @@ def test_receiving_large_samples_can_be_the_bottleneck(forecast):
     assert "decoder: 20.0 hours, limited by passing the samples" in text
 
 
-def test_several_machines_must_exchange_eight_bytes_for_each_weight_and_step(forecast, monkeypatch):
+def test_forecast_for_several_machines_counts_eight_network_bytes_per_weight_and_step(forecast, monkeypatch):
     monkeypatch.setattr(duration, "_count_parameters", lambda _: 10**9)
 
     text = forecast("decoder", gpus=16)

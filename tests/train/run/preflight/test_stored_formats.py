@@ -26,7 +26,7 @@ def test_the_overview_counts_mixed_frame_rates(tmp_path):
     assert "curate with `--set fps=15`" in printed
 
 
-def test_the_overview_ignores_the_clips_that_are_not_sampled(tmp_path):
+def test_dry_run_reports_frame_rates_only_of_the_clips_used_for_training(tmp_path):
     printed = dry_run(
         tmp_path,
         17,
