@@ -78,9 +78,8 @@ def start_run(
         world.on_first(lambda: checks.check_folders(dataset_folders, run, unlabeled=recipe.unlabeled))
         world.on_first(lambda: export.settle(run_folder))
 
-        data = checks.open_data(
-            recipe, dataset_folders, checks.open_selection(recipe, dataset_folders, run_folder, world)
-        )
+        selection = checks.open_selection(recipe, dataset_folders, run_folder, world)
+        data = checks.open_data(recipe, dataset_folders, selection)
         request = Request(
             recipe=recipe,
             outs=dataset_folders,

@@ -1,14 +1,16 @@
-"""Checkpoints: every rank writes its part while training continues, and any number of ranks can load them.
+"""Checkpoints: every rank writes its shard while training continues, and any number of ranks can load them.
 
-run/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
-run's `TrainingHistory`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
-checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
-Other files in a checkpoint's folder are the user's, and stay there when the checkpoint is deleted.
+run/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and
+`state.json`, which is the run's `TrainingHistory`. Each file has a checksum beside it, in the format of `sha256sum -c`.
+That of `state.json` is written last, and marks the checkpoint as complete. Nothing is ever unpickled.
 
-A checkpoint is deleted only if newer ones replace it, or if the user goes back. Any other that is in the way is renamed.
+A checkpoint is deleted only if newer ones replace it, or if the user goes back. Any other that is in the way is
+renamed. A checkpoint with a file named `keep` is deleted only by going back. Other files in its folder are the user's,
+and stay there when it is deleted.
 
-On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in place.
-Each part stays on the disk of its machine until it is uploaded, and `send_unsent` completes what an outage has left.
+On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in
+place. Each file stays on the disk of its machine until it is uploaded, and `send_unsent` uploads what an outage has
+left.
 """
 
 import hashlib

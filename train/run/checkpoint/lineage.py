@@ -106,12 +106,12 @@ def _update_ancestry(ancestry: Ancestry, clip_table: pa.Table) -> Ancestry:
     return ancestry.model_copy(update={"runs": runs})
 
 
-def _selections(history: TrainingHistory, folders_by_selection: Collection[str | None]) -> list[str | None]:
+def _selections(history: TrainingHistory, logged_hashes: Collection[str | None]) -> list[str | None]:
     """Lists the hashes of the selections that a run trained on. For early releases, every logged start counts."""
-    names = [span.selection for span in history.spans]
-    if None in names and folders_by_selection:
-        names = [*filter(None, names), *folders_by_selection]
-    return list(dict.fromkeys(names))
+    hashes = [span.selection for span in history.spans]
+    if None in hashes and logged_hashes:
+        hashes = [*filter(None, hashes), *logged_hashes]
+    return list(dict.fromkeys(hashes))
 
 
 def _list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestry) -> pa.Table:
@@ -235,9 +235,8 @@ def _count(clips: pa.Table) -> Licensed:
 
 
 def _has_other_terms(dataset_folders: Iterable[str], counted: Licensed) -> bool:
-    return bool(
-        {terms for folder in filter(None, dataset_folders) for _, terms in _read_terms(folder)} - _total(counted).keys()
-    )
+    stated = {terms for folder in filter(None, dataset_folders) for _, terms in _read_terms(folder)}
+    return bool(stated - _total(counted).keys())
 
 
 def _read_terms(folder: str) -> Iterator[tuple[str, Terms]]:

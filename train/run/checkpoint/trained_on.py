@@ -89,14 +89,11 @@ def is_unchanged(selection: str, dataset_folders: Sequence[str], history: Traini
     """Checks whether these datasets still give the training data whose hash is `selection`."""
     recipe = history.recipe
     with suppress(InputError):
-        selections = {
-            dataset_folder: Selection(dataset_folder, shards_elsewhere=True) for dataset_folder in dataset_folders
-        }
-        combined = (
-            selections[dataset_folders[0]]
-            if len(dataset_folders) == 1
-            else CombinedSelection(selections, recipe.mixture or {})
-        )
+        selections = {folder: Selection(folder, shards_elsewhere=True) for folder in dataset_folders}
+        if len(dataset_folders) == 1:
+            combined = selections[dataset_folders[0]]
+        else:
+            combined = CombinedSelection(selections, recipe.mixture or {})
         stream = Stream(
             combined,
             sizes=recipe.sizes,

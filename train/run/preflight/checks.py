@@ -105,7 +105,8 @@ def open_selection(
 
     if len(dataset_folders) > 1:
         raise InputError(
-            f"unlabeled=true reads only one folder of tars, but {len(dataset_folders)} were given. Pass a folder that contains them all."
+            f"unlabeled=true reads only one folder of tars, but {len(dataset_folders)} were given. "
+            "Pass a folder that contains them all."
         )
     if run_folder is None or world is None:
         return Selection(unlabeled.selection(dataset_folders[0]))
