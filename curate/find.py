@@ -10,6 +10,7 @@ import pyarrow.compute as pc
 from ..shared import files, shards
 from ..shared.errors import InputError
 from ..shared.process import terminal
+from ..shared.shards.row_types import IndexRow
 from ..shared.shards.selection import find_selected
 
 MIN_PREFIX_LENGTH = 4
@@ -46,7 +47,7 @@ def resolve_id(out_uri: str, prefix: str) -> str:
     return expand_prefix(prefix, (clip_id for table in tables for clip_id in table["clip_id"].to_pylist()))
 
 
-def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
+def find_row(out_uri: str, clip_id: str) -> IndexRow:
     """Returns the index row of the clip with this ID or prefix. If there is none, InputError names the most similar ID."""
     clip_id = resolve_id(out_uri, clip_id)
     selected = find_selected(out_uri, clip_id)
@@ -62,7 +63,7 @@ def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
     raise InputError(f"{out_uri}: holds no clip {clip_id}{hint} (`{every}` lists all)")
 
 
-def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
+def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, IndexRow]:
     """Clip id to row of the index. `wanted` has rows of the index, or of the selection, with `clip_id` and `shard`.
 
     Only the indexes of these shards are read. Clips that are no longer there are left out.

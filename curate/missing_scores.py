@@ -9,7 +9,8 @@ import inspect
 from dataclasses import dataclass
 
 from ..shared.config import Config, digest
-from ..shared.shards.index import SCORE, Row
+from ..shared.shards.index import SCORE
+from ..shared.shards.row_types import IndexRow
 from .check import Check, Thresholds
 from .checks import Checks
 from .checks.degenerate import Degenerate
@@ -78,7 +79,7 @@ class InstalledChecks:
             else:
                 self._plug_in_scores[name] = scores
 
-    def find_missing(self, row: Row) -> Missing:
+    def find_missing(self, row: IndexRow) -> Missing:
         """Returns what the clip of an index row lacks, as far as the row can tell."""
         absent_scores = [score for score in self._built_in_scores if row.get(SCORE + score) is None]
         names = [score for score in absent_scores if _is_expected(score, row)] + _find_missing_motion_columns(row)
@@ -97,7 +98,7 @@ class InstalledChecks:
         return Missing(names, checks, plug_ins, is_outdated)
 
 
-def _is_expected(score: str, row: Row) -> bool:
+def _is_expected(score: str, row: IndexRow) -> bool:
     if score in _NEEDS_LABEL:
         return _NEEDS_LABEL[score] in dict(row["annotators"] or ())
     if score in _NEEDS_SCORE:
@@ -107,7 +108,7 @@ def _is_expected(score: str, row: Row) -> bool:
     return True
 
 
-def _find_missing_motion_columns(row: Row) -> list[str]:
+def _find_missing_motion_columns(row: IndexRow) -> list[str]:
     expected_columns = []
     if row.get(SCORE + "parallax") is not None:
         expected_columns.append("camera_motion")

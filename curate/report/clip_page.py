@@ -17,6 +17,7 @@ from ...shared.labels import visualize
 from ...shared.process import terminal
 from ...shared.scale import ScaleSource, describe_unit, source_of_row
 from ...shared.shards import codecs
+from ...shared.shards.row_types import SelectionRow
 from ..config import CurateRecipe
 from ..verdicts.explain import (
     ExplainedScore,
@@ -69,7 +70,7 @@ pages.filters["camera_phrase"] = camera_phrase
 
 def page(
     row: Mapping[str, Any],
-    selected: Mapping[str, Any] | None,
+    selected: SelectionRow | None,
     recipe: CurateRecipe,
     scripts: Sequence[str],
     names: Sequence[str] = ("",),
@@ -99,7 +100,7 @@ def page(
         }
         for check in explained_checks(row, recipe)
     ]
-    label_rows = [*usability_rows(selected or {}), *_label_table(row, scale_source)]
+    label_rows = [*(usability_rows(selected) if selected else []), *_label_table(row, scale_source)]
     return pages.get_template("clip.html").render(
         title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
         verdict=selected

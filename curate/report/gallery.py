@@ -7,13 +7,14 @@ from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import chain, zip_longest
-from typing import Any
+from typing import cast
 
 from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, RecordEntry
 from ...shared.shards import codecs, exclusion_columns
 from ...shared.shards.index import VERSION, WORDS
+from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
 from ..find import index_rows
@@ -69,7 +70,7 @@ def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
     names, damage = _write_pages(target, _choose_previews(rows, recipe.report.previews), recipe)
     shown = {_FOLDER + name for name in names.values()}
     target.keep_only([key for key in target.results if not key.startswith(_FOLDER) or key.rpartition(".")[0] in shown])
-    ordered = sorted(rows, key=lambda row: -(row["quality"] or 0))
+    ordered = sorted(rows, key=lambda row: -(row.get("quality") or 0))
     return [_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
 
 
@@ -79,7 +80,7 @@ def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
     return [key for key in target.results if key.rpartition("-")[0] in stems]
 
 
-def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
+def _card(row: SelectionRow, preview: str | None, damage: str) -> Card:
     instances = row["object_motion"] or ()
     return Card(
         clip_id=row["clip_id"],
@@ -89,9 +90,9 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
         verdict=plain_verdict(row),
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
-        quality=row["quality"],
+        quality=row.get("quality"),
         usable_labels=describe_usable_labels(row)
-        if row["partial_weight"] or (row["keep"] and exclusion_columns.decode(row))
+        if row.get("partial_weight") or (row["keep"] and exclusion_columns.decode(row))
         else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
@@ -104,13 +105,14 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
     )
 
 
-def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
+def _sample(out_uri: str, number: int) -> list[SelectionRow]:
     """Samples rows of the selection, half kept and half dropped; if there are too few of one kind, more of the other."""
-    rows: list[dict[str, Any]] = []
+    rows: list[SelectionRow] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
     columns += ["caption", "num_frames", VERSION, *WORDS.names, *USABILITY.names]
     for batch in iter_selection(out_uri, columns):
-        rows += [dict.fromkeys(columns) | row for row in batch]  # the selection of an audit lacks some columns
+        # The selection of an audit lacks some columns.
+        rows += [cast(SelectionRow, dict.fromkeys(columns) | row) for row in batch]
         num_kept = sum(row["keep"] for row in rows)
         if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
             break
@@ -120,7 +122,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
     return [*kept, *dropped[: number - len(kept)]]
 
 
-def _choose_previews(rows: list[dict[str, Any]], number: int) -> list[dict[str, Any]]:
+def _choose_previews(rows: list[SelectionRow], number: int) -> list[SelectionRow]:
     """Kept and dropped clips in turn, and the dropped ones by reason in turn, so that each reason has a preview."""
     by_reason = defaultdict(list)
     for row in rows:
@@ -130,19 +132,19 @@ def _choose_previews(rows: list[dict[str, Any]], number: int) -> list[dict[str, 
     return _in_turn(kept, _in_turn(*by_reason.values()))[:number]
 
 
-def _in_turn(*groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _in_turn(*groups: list[SelectionRow]) -> list[SelectionRow]:
     """Interleaves the groups: the first row of each, then the second of each, and so on."""
     return [row for row in chain.from_iterable(zip_longest(*groups)) if row]
 
 
 def _write_pages(
-    target: Output, selected: list[dict[str, Any]], recipe: CurateRecipe
+    target: Output, selected: list[SelectionRow], recipe: CurateRecipe
 ) -> tuple[dict[str, str], dict[str, str]]:
     """Commits the previews and pages. Returns their file names, and the errors of unreadable clips, both by clip ID."""
     damage: dict[str, str] = {}
     contents: dict[str, Content] = {}
 
-    def stage_labels(row: dict[str, Any]) -> None:
+    def stage_labels(row: SelectionRow) -> None:
         try:
             clip = shards.read_clip(target.folder, row)
         except InputError as error:
@@ -153,7 +155,7 @@ def _write_pages(
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
         contents[f"{path}.js"] = target.stage(clip_page.labels(clip).encode())
 
-    def has_labels(row: dict[str, Any]) -> bool:
+    def has_labels(row: SelectionRow) -> bool:
         return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))
 
     index = index_rows(target.folder, selected)
@@ -170,9 +172,9 @@ def _write_pages(
     return names, damage
 
 
-def _file_name(row: Mapping[str, Any]) -> str:
+def _file_name(row: SelectionRow) -> str:
     """The stem of a clip's files. It ends in a fingerprint of the clip's labels and of the format of the pages."""
-    key = f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} {row[VERSION] or ''}"
+    key = f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} {row.get(VERSION) or ''}"
     return f"{_stem(row['clip_id'])}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
 
 

@@ -13,6 +13,7 @@ from ...shared.labels.exclusions import ACROSS, BEHIND_SCENE, LABELS, UNSURE_DEP
 from ...shared.process import terminal
 from ...shared.shards import exclusion_columns
 from ...shared.shards.index import SCORE
+from ...shared.shards.row_types import ColumnValues, SelectionRow
 from ...shared.shards.selection import find_selected, is_current
 from .. import frame_ranges
 from ..check import OUTCOMES, Check, Outcome, meaning, thresholds_of
@@ -131,21 +132,22 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
         yield ExplainedCheck(name="not judged", about="These scores have no threshold.", outcome=None, scores=rest)
 
 
-def plain_verdict(selected: Mapping[str, Any]) -> str:
+def plain_verdict(selected: ColumnValues) -> str:
     """Whether a row of the selection is kept, for people."""
     if not selected["keep"]:
         return "Partly usable" if selected.get("partial_weight") else "Dropped"
     return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
 
 
-def usability_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
+def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
     """The quality and the usable labels of a row of the selection, as names and values; none for an older selection."""
-    if selected.get("quality") is None:
+    quality = selected.get("quality")
+    if quality is None:
         return []
-    return [("quality", f"{selected['quality']:.2f}"), ("usable labels", describe_usable_labels(selected))]
+    return [("quality", f"{quality:.2f}"), ("usable labels", describe_usable_labels(selected))]
 
 
-def describe_usable_labels(selected: Mapping[str, Any]) -> str:
+def describe_usable_labels(selected: SelectionRow) -> str:
     """Lists the usable labels of a row of the selection, as in `video, flow; cameras, depth in frames 0 to 16`."""
     exclusions = exclusion_columns.decode(selected)
     incomplete = exclusion_columns.unusable_labels(selected)

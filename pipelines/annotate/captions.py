@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import yaml
 
@@ -24,6 +24,7 @@ from ...shared.errors import InputError
 from ...shared.output import Output
 from ...shared.process import device, messages
 from ...shared.process.terminal import number
+from ...shared.shards.row_types import IndexRow
 from ..engine.config import Fleet
 from ..engine.parallel import map_tasks
 from ..engine.tasks import Done, Task, Worker
@@ -251,6 +252,6 @@ class ClipDescriber:
             self._describe = self._model.load_model()
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        clip = shards.read_clip(self._folder, task.arguments, ["rgb"])
+        clip = shards.read_clip(self._folder, cast(IndexRow, task.arguments), ["rgb"])
         values = self._describe(self._model.frames_of(clip))
         return {name: value if isinstance(value, str) else value.tolist() for name, value in values.items()}

@@ -20,6 +20,7 @@ from ...shared.process.terminal import number
 from .. import sources
 from ..engine import manifest, ray_pool
 from ..engine.progress import Progress
+from ..engine.task_arguments import AnnotateArguments, CutArguments
 from ..engine.tasks import Task
 from ..engine.workers import pool
 from ..recipes import AnnotateRecipe, for_out
@@ -176,12 +177,14 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     """The frames, seconds and bytes of an entry's first clip. Raises InputError if it has none."""
     uri = files.join(folder, "clips.json")
     end = min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
-    arguments = {"entry": asdict(replace(entry, end=end)), "to": uri}
+    arguments = CutArguments(entry=asdict(replace(entry, end=end)), to=uri)
     worker(Task(kind="cut", key="", batch="", arguments=arguments, timeout_s=np.inf))
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
         raise InputError(f"{entry.uri}: the clips at the start of this video are all unsuitable for labeling")
-    arguments = {"entry": asdict(entry), "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
+    arguments = AnnotateArguments(
+        entry=asdict(entry), cut_uri=clip.uri, number=clip.number, to=files.join(folder, "clip")
+    )
     done = worker(Task(kind="annotate", key="", batch="", arguments=arguments, timeout_s=np.inf))
     return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]
 

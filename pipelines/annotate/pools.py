@@ -52,7 +52,11 @@ def starter(
         uri for uri in (place, video_folder, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri)
     )
     shared = () if address is None else tuple(filter(files.exists, local))
-    arguments: dict[str, Any] = {"source": url_secrets.signed(place), "earlier": reused, "shared": shared}
+    arguments: dict[str, Any] = {
+        "source": url_secrets.signed(place),
+        "previous_cache_keys": reused,
+        "required_paths": shared,
+    }
     arguments["revisions"] = revisions
     if skipped_stages:
         arguments["skipped_stages"] = skipped_stages

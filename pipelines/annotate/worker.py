@@ -168,8 +168,8 @@ class TaskRunner:
         annotates: bool,
         threads: int,
         source: str = "",
-        earlier: dict[str, Any] | None = None,
-        shared: tuple[str, ...] = (),
+        previous_cache_keys: dict[str, Any] | None = None,
+        required_paths: tuple[str, ...] = (),
         revisions: dict[str, str] | None = None,
         skipped_stages: tuple[str, ...] = (),
     ) -> None:
@@ -180,17 +180,17 @@ class TaskRunner:
             annotates: Whether to load the annotators. Without them, the worker only cuts videos and packs shards.
             threads: The number of CPU threads that the worker may use.
             source: The folder or bucket of the videos.
-            earlier: With `--redo`, the cache keys of the existing labels, by the name of their setup.
-            shared: The paths that every machine of the cluster must be able to read.
+            previous_cache_keys: With `--redo`, the cache keys of the existing labels, by the name of their setup.
+            required_paths: The paths that every machine of the cluster must be able to read.
             revisions: The hub revision of each network, so that all machines load the same weights.
             skipped_stages: The stages that are not loaded, because the videos bring their labels.
 
         Raises:
-            InputError: If one of the `shared` paths does not exist on this machine.
+            InputError: If one of the `required_paths` paths does not exist on this machine.
         """
         from ..recipes import AnnotateRecipe
 
-        if missing := next(itertools.filterfalse(files.exists, shared), None):
+        if missing := next(itertools.filterfalse(files.exists, required_paths), None):
             raise InputError(
                 f"{missing}: does not exist on the machine {socket.gethostname()}. "
                 "Every machine of the cluster must be able to read this path, so use a shared file system or a bucket."
@@ -199,7 +199,7 @@ class TaskRunner:
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
         self._source = url_secrets.remember(source)
-        self._earlier = earlier or {}
+        self._previous_cache_keys = previous_cache_keys or {}
         self._read_removed = functools.cache(Removed)
         self._clip_source = functools.cache(functools.partial(clip_source, recipe=self._recipe))
         self._importer = LabelImporter(self._recipe.source)
@@ -273,7 +273,7 @@ class TaskRunner:
 
         licences |= self._labeler.licences(clip)
         read_earlier = None
-        if (keys := self._earlier.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
+        if (keys := self._previous_cache_keys.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")

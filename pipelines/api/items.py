@@ -26,6 +26,7 @@ from ...shared.shards.kept import (
     read_weighted,
     sampling_weights,
 )
+from ...shared.shards.row_types import ClipRow, with_columns
 from ...shared.shards.selection import check_current, in_shards, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
@@ -96,10 +97,10 @@ class Items:
         for kept in self._kept_rows(groups):
             yield kept.filter((kept_lengths(kept) >= self.frames) & self._is_labeled(kept))
 
-    def read(self, row: dict[str, Any]) -> Item:
+    def read(self, row: ClipRow) -> Item:
         """Reads the item of a row. Only the bytes of the chosen labels are read."""
         parts = [member for name in self._labels for member in _MEMBERS[name]]
-        row = row | {"pixels": self._pixels}
+        row = with_columns(row, {"pixels": self._pixels})
         try:
             weights = read_weighted(self._out, row, parts) if self._has_weights else None
             clip = read_kept(self._out, row, parts) if weights is None else weights.clip

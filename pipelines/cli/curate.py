@@ -52,7 +52,7 @@ def curate(
         out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain, verbose=verbose, notes=decided.notes
     )
     if materialize and summary and not dry_run:
-        from .clips import publish
+        from .export import publish
 
         command = messages.command("publish", out, materialize, "--kept")
         messages.note(f"--materialize is now a command of its own: {command}")

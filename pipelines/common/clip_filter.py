@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 import pyarrow.compute as pc
@@ -19,9 +18,9 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards import exclusion_columns
 from ...shared.shards.kept import EXCLUSION_COLUMNS, WEIGHTING, kept_exclusions, longest_kept_range, sampling_weights
 from ...shared.shards.read_ahead import map_ahead
+from ...shared.shards.row_types import ColumnValues, IndexRow, SelectionRow, with_columns
 from ...shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
-Row = dict[str, Any]
 _ROWS_AHEAD = 64
 """The number of rows that are prepared at once in a bucket, where each partly usable clip costs a request."""
 
@@ -35,7 +34,7 @@ class ClipFilter:
     commercial: bool = False
     """Only clips whose pixels and annotators are known to allow commercial use."""
 
-    def rows(self, out: str, left_out: Counter[str]) -> Iterator[Row]:
+    def rows(self, out: str, left_out: Counter[str]) -> Iterator[IndexRow]:
         """The index rows of the clips that pass; see `clips_of`. Raises InputError if `kept` is set and nothing was curated."""
         if not self.kept:
             return clips_of(out, None, left_out, commercial=self.commercial)
@@ -44,7 +43,7 @@ class ClipFilter:
         folder = shards.folder_of(out)
         hashes = [np.zeros(0, np.uint64)]
         ranges = dict[str, Frames | None]()
-        excluded: dict[str, Row] = {}
+        excluded: dict[str, ColumnValues] = {}
         for batch in iter_row_groups(out, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
@@ -52,7 +51,7 @@ class ClipFilter:
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
 
-        def make_kept_row(row: Row) -> Row:
+        def make_kept_row(row: IndexRow) -> IndexRow:
             return _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixels)
 
         return map_ahead(make_kept_row, rows, folder, depth=_ROWS_AHEAD)
@@ -61,35 +60,40 @@ class ClipFilter:
 ALL_CLIPS = ClipFilter()
 
 
-def _exclusions_of(selected: Row) -> Row:
+def _exclusions_of(selected: SelectionRow) -> ColumnValues:
     """The columns that make `read_kept` mark the excluded pixels of a row of the selection."""
     return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
 
 
-def _kept_row(folder: str, row: Row, frames: Frames | None, exclusions: Row, pixels: PixelFilter) -> Row:
+def _kept_row(
+    folder: str, row: IndexRow, frames: Frames | None, exclusions: ColumnValues, pixels: PixelFilter
+) -> IndexRow:
     """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
     if pixels.parts:
         options = pixels.model_dump(exclude={"soft_weights"})
-        row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
+        row = with_columns(row, {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"})
     for column, excluded in exclusions.items():
         suffix = column if column == "behind_scene" else excluded  # in existing exports, "True" means `doubted_depth`
-        row = row | {column: excluded, "work_key": f"{row['work_key']}:{suffix}"}
+        row = with_columns(row, {column: excluded, "work_key": f"{row['work_key']}:{suffix}"})
     if frames is None:
         return row
 
     # A damaged clip must not end the list of rows. Whoever reads its labels gets the same error, and reports it.
     with suppress(InputError):
         numbers = shards.read_clip(folder, row, ()).frames
-        row = row | {"first_frame": int(numbers[frames.first]), "last_frame": int(numbers[frames.last])}
-    return row | {
-        "keep": False,
-        "kept_frames": [frames._asdict()],
-        "num_frames": frames.length,
-        "work_key": f"{row['work_key']}:{frames.first}-{frames.last}",
-    }
+        row = with_columns(row, {"first_frame": int(numbers[frames.first]), "last_frame": int(numbers[frames.last])})
+    return with_columns(
+        row,
+        {
+            "keep": False,
+            "kept_frames": [frames._asdict()],
+            "num_frames": frames.length,
+            "work_key": f"{row['work_key']}:{frames.first}-{frames.last}",
+        },
+    )
 
 
-def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:
+def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[IndexRow]:
     """The index rows of the chosen clips, each once. `kept` has hashes of IDs; `left_out` counts why others are left out."""
     rule = Licences(commercial_ok=commercial)
     chosen = kept if kept is None else set(kept.tolist())

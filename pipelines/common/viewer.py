@@ -10,6 +10,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.files import paths
 from ...shared.output import kinds
+from ...shared.shards.row_types import SelectionRow
 from . import upgrade
 
 MAIN_PAGE = "index.html"
@@ -33,7 +34,7 @@ def check_page(to: str) -> None:
 def render_page(
     clips: Mapping[str, AnnotatedClip],
     row: Mapping[str, Any],
-    selected: Mapping[str, Any] | None,
+    selected: SelectionRow | None,
     recipe: CurateRecipe,
     **page_options: Any,
 ) -> str:

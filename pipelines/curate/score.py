@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from ...curate import measure
 from ...curate.missing_scores import InstalledChecks, Missing
@@ -20,8 +20,9 @@ from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards import current
-from ...shared.shards.index import SCORE, Row
+from ...shared.shards.index import SCORE
 from ...shared.shards.read_ahead import map_ahead
+from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
 from ..engine import shard_statistics
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
@@ -34,6 +35,16 @@ _MAX_INLINE_CLIPS = 32
 """In a tiny dataset, measuring this many clips takes about as long as starting the workers."""
 _MAX_COMMIT_SHARE = 0.1
 """The share of its time that the main process may spend on commits, during which it hands out no task."""
+
+
+class ScoreArguments(TypedDict):
+    """Asks a worker to measure the scores that one clip lacks."""
+
+    row: IndexRow
+    checks: list[str]
+    """The names of the checks to run."""
+    is_outdated: bool
+    """Whether the columns that describe the clip's motion must be computed too."""
 
 
 def add_scores(out: str, *, workers: int | None = None, address: str | None = None) -> int:
@@ -98,12 +109,13 @@ class Scorer:
 
     def __call__(self, task: Task) -> dict[str, Any]:
         """Returns the values that the clip's index row lacks, by their columns."""
-        row = task.arguments["row"]
+        arguments = cast(ScoreArguments, task.arguments)
+        row = arguments["row"]
         clip = shards.read_clip(self._folder, row)
-        scores = measure.scores(clip, task.arguments["checks"])
+        scores = measure.scores(clip, arguments["checks"])
 
         values: dict[str, Any] = {SCORE + name: float(score) for name, score in scores.items()}
-        if task.arguments["is_outdated"]:
+        if arguments["is_outdated"]:
             values |= shards.motion_columns(clip)
         return {column: value for column, value in values.items() if row.get(column) is None and value is not None}
 
@@ -114,7 +126,7 @@ class _ShardUpdate:
 
     name: str
     num_waiting_clips: int = 0
-    values: dict[str, Row] = field(default_factory=dict)
+    values: dict[str, ColumnValues] = field(default_factory=dict)
     """The new values of the index, by clip ID."""
     attempts: set[str] = field(default_factory=set)
     """The new content of the fact `_ATTEMPTS`."""
@@ -137,7 +149,7 @@ class _Indexes:
             return None
         return sum(of_shard[shard_statistics.FACT].get("annotated", 0) for of_shard in facts)
 
-    def read(self) -> Iterator[tuple[str, list[Row], set[str]]]:
+    def read(self) -> Iterator[tuple[str, list[IndexRow], set[str]]]:
         """Yields the name of each shard, the rows of its annotated clips, and its recorded attempts."""
         tables = map_ahead(shards.read_index, map(self._tar_uri, self._names), self._folder)
         for name, table in zip(self._names, tables, strict=True):
@@ -235,7 +247,7 @@ class _Scoring:
                     update.attempts.add(attempt)
                     self._skipped_clips_by_plug_in.update(missing.plug_ins)
                 else:
-                    arguments = {"row": row, "checks": missing.checks, "is_outdated": missing.is_outdated}
+                    arguments = ScoreArguments(row=row, checks=missing.checks, is_outdated=missing.is_outdated)
                     tasks.append(make_task(f"{name}/{row['clip_id']}", arguments))
 
             num_complete = len(rows) - len(tasks)
@@ -245,17 +257,17 @@ class _Scoring:
             self._updates_by_task |= {task.key: update for task in tasks}
             yield from tasks
 
-    def _add_values(self, update: _ShardUpdate, row: Row, values: Row) -> None:
+    def _add_values(self, update: _ShardUpdate, row: IndexRow, values: ColumnValues) -> None:
         self._counts["scored" if values else "complete"] += 1
         if values:
             update.values[row["clip_id"]] = values
 
         # What is still missing cannot be measured on this clip, so it is tried again only if a check changes.
-        missing = self._checks.find_missing({**row, **values})
+        missing = self._checks.find_missing(with_columns(row, values))
         if missing.checks:
             update.attempts.add(self._hash_attempt(row, missing))
 
-    def _hash_attempt(self, row: Row, missing: Missing) -> str:
+    def _hash_attempt(self, row: IndexRow, missing: Missing) -> str:
         """Hashes what decides whether the missing scores can be measured. Captions and embeddings may come later."""
         versions = [self._checks.versions[check] for check in missing.checks]
         return digest([row["clip_id"], row["caption"], bool(row["embedding"]), missing.names, versions], size=6)

@@ -12,7 +12,7 @@ import json
 import math
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, NamedTuple
 
@@ -21,16 +21,17 @@ from ...shared import files
 from ...shared.config import digest
 from ...shared.files import local_copy
 from ...shared.shards.index import SCORE
+from ...shared.shards.row_types import ColumnValues
 from ..sources import Entry
 from . import shard_statistics
 from .config import Fleet
 from .manifest import VideoBatch, estimate_bytes, saved_recipe
 from .progress import Progress
 from .tars import NAME
+from .task_arguments import AnnotateArguments, CutArguments, DraftRow, PackArguments, VideoToPack
 from .tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 
-Row = dict[str, Any]
-FindRows = Callable[[VideoBatch, Entry], list[Row]]
+FindRows = Callable[[VideoBatch, Entry], Sequence[ColumnValues]]
 """Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.DatasetContents.rows`."""
 
 _CUT_BYTES = 512 << 20
@@ -83,7 +84,7 @@ class Leftovers:
     sizes: dict[str, int]
     """Bytes of the artifacts, by file name."""
     failures: dict[str, list[Failure]]
-    rows: dict[str, list[Row]]
+    rows: dict[str, Sequence[ColumnValues]]
     """The rows that tars have of each video."""
     lists: dict[str, list[cut_list.Listed]]
     cut: set[str]
@@ -132,7 +133,7 @@ class OpenBatch:
         """How many clips each video gives in all. It is an estimate until the video is cut."""
         self._unused: dict[str, str | None] = {}
         """The part of each video that could not be used, which is known only once the video is cut to its end."""
-        self._rows: dict[str, dict[str, Row]] = defaultdict(dict)
+        self._rows: dict[str, dict[str, DraftRow]] = defaultdict(dict)
         """The rows that are not packed, by video and clip."""
         self._packed: set[str] = set()
         """The IDs of the rows that are packed."""
@@ -141,7 +142,7 @@ class OpenBatch:
         self._packing: Task | None = None
         self._spent: list[str] = []
         """The clips of the last committed tar. The worker that packs the next one deletes their artifacts."""
-        self._earlier: dict[str, dict[str, Row]] = {}
+        self._earlier: dict[str, dict[str, ColumnValues]] = {}
         """The rows of the clips that wait for a replacement, by video and clip."""
         self._sizes: dict[str, int] = {}
         """Bytes of the artifacts, by file name."""
@@ -176,10 +177,13 @@ class OpenBatch:
             if key in self._packed or key in leftovers.cut:
                 self._finish_cut(key, has_failed=key in self._packed)
             else:
-                tasks += self._add_task("cut", key, key, {"to": cut_uri(self.folder, key), "out": self._folders.out})
+                arguments = CutArguments(
+                    entry=self._arguments[key], to=cut_uri(self.folder, key), out=self._folders.out
+                )
+                tasks += self._add_task("cut", key, key, arguments)
         return tasks
 
-    def _add_found(self, key: str, rows: list[Row]) -> None:
+    def _add_found(self, key: str, rows: Sequence[ColumnValues]) -> None:
         for row in rows:
             if not row["is_replaced"]:
                 self._packed.add(row["clip_id"])
@@ -259,21 +263,25 @@ class OpenBatch:
 
     def _add_clip(self, clip_id: str) -> list[Pending]:
         key, uri, number = self._clips[clip_id]
-        arguments = {"cut_uri": uri, "number": number, "to": clip_uri(self.folder, clip_id)}
+        arguments = AnnotateArguments(
+            entry=self._arguments[key], cut_uri=uri, number=number, to=clip_uri(self.folder, clip_id)
+        )
         if tar := self._earlier[key].get(clip_id, {}).get("shard"):
             arguments["earlier_tar"] = files.join(self._folders.shards, tar)
         return self._add_task("annotate", clip_id, key, arguments)
 
-    def _add_task(self, kind: TaskKind, key: str, video: str, arguments: dict[str, Any]) -> list[Pending]:
+    def _add_task(
+        self, kind: TaskKind, key: str, video: str, arguments: CutArguments | AnnotateArguments
+    ) -> list[Pending]:
         """The task, unless earlier commands used up its attempts."""
-        task = self._task(kind, key, arguments | {"entry": self._arguments[video]})
+        task = self._task(kind, key, arguments)
         pending = Pending(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
         if self.give_up(pending):
             return []
         self.missing.add(key)
         return [pending]
 
-    def _task(self, kind: TaskKind, key: str, arguments: dict[str, Any]) -> Task:
+    def _task(self, kind: TaskKind, key: str, arguments: Mapping[str, Any]) -> Task:
         timeout_s = getattr(self._fleet, TIME_LIMITS[kind])
         num_bytes = {"cut": _CUT_BYTES, "annotate": self._clip_bytes, "pack": _PACK_BYTES}[kind]
         return Task(kind=kind, key=key, batch=self.name, arguments=arguments, timeout_s=timeout_s, num_bytes=num_bytes)
@@ -299,7 +307,7 @@ class OpenBatch:
         name, rows = ("", []) if self._packing else next((tar for tar in tars if tar[1]), ("", []))
         if not rows:
             return []
-        videos = [
+        videos: list[VideoToPack] = [
             {
                 "entry": self._arguments[key],
                 "key": key,
@@ -307,8 +315,10 @@ class OpenBatch:
             }
             for key, group in itertools.groupby(rows, key=lambda pair: pair[0])
         ]
-        arguments = {"name": name, "folder": self.folder, "shards_uri": self._folders.shards, "videos": videos}
-        self._packing = self._task("pack", name, arguments | {"spent": self._spent})
+        arguments = PackArguments(
+            name=name, folder=self.folder, shards_uri=self._folders.shards, videos=videos, spent=self._spent
+        )
+        self._packing = self._task("pack", name, arguments)
         return [Pending(task=self._packing, uri=name)]
 
     def finish_pack(self, damaged: list[str]) -> list[Pending]:
@@ -348,9 +358,9 @@ class OpenBatch:
             self._next_number[series] += 1
         return name, self._next_number[series]
 
-    def _next_rows(self, keys: list[str], size: int) -> list[tuple[str, Row]]:
+    def _next_rows(self, keys: list[str], size: int) -> list[tuple[str, DraftRow]]:
         """The rows of these videos up to `size` clips, each with its video; none if one of them is missing."""
-        rows: list[tuple[str, Row]] = []
+        rows: list[tuple[str, DraftRow]] = []
         for key in keys:
             if key in self.missing:
                 return []
@@ -362,7 +372,7 @@ class OpenBatch:
                 rows.append((key, row))
         return rows
 
-    def _with_status(self, key: str, row: Row) -> Row:
+    def _with_status(self, key: str, row: DraftRow) -> DraftRow:
         failure = self.failed.get(row["clip_id"])
         status = "failed" if failure else "screened" if row["reason"] else "annotated"
         unused = None if row["clip_id"] == key else self.failed.get(key, self._unused[key])
@@ -405,7 +415,7 @@ def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
     return (reached - entry.start) / (end - entry.start) if entry.start < reached < end else 1.0
 
 
-def _failed_row(entry: Entry, reason: str) -> Row:
+def _failed_row(entry: Entry, reason: str) -> DraftRow:
     """The row of a video that could not be cut."""
     stated = {"dataset": entry.dataset, "caption": entry.caption, "licence": entry.licence, "reason": reason}
     scores = {SCORE + name: score for name, score in entry.scores.items()}

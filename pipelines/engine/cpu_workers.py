@@ -5,7 +5,7 @@ import pkgutil
 import socket
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import chain, islice
 from typing import Any
@@ -31,7 +31,7 @@ _WORKER_BYTES = 2 << 30
 TaskRunner = Callable[[Task], dict[str, Any]]
 
 
-def make_task(key: str, arguments: dict[str, Any], *, num_clips: int = 1) -> Task:
+def make_task(key: str, arguments: Mapping[str, Any], *, num_clips: int = 1) -> Task:
     """Creates a task for `CpuWorkers`. Its key must be unique, and appears in error messages."""
     timeout_s = _LIMITS.clip_timeout_s
     return Task(kind="process", key=key, batch="", arguments=arguments, timeout_s=timeout_s, num_clips=num_clips)

@@ -8,15 +8,17 @@ from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards import lone_tars
 from ...shared.shards.members import restate
+from ...shared.shards.row_types import ColumnValues
 from ..sources import Entry
 from . import shard_statistics
-from .batch import Row, clip_uri, read_source_hash
+from .batch import clip_uri, read_source_hash
+from .task_arguments import DraftRow, VideoToPack
 
-Item = tuple[str, Mapping[str, bytes], Row]
+Item = tuple[str, Mapping[str, bytes], ColumnValues]
 """ID, members and row of a clip, as `write_shard` takes them."""
 
 
-def pack(*, name: str, folder: str, shards_uri: str, videos: list[dict[str, Any]], spent: list[str]) -> dict[str, Any]:
+def pack(*, name: str, folder: str, shards_uri: str, videos: list[VideoToPack], spent: list[str]) -> dict[str, Any]:
     """Writes one tar from the `rows` of these videos, unless an earlier attempt has written it. The scheduler commits it.
 
     If an artifact has vanished or is damaged, it is removed, its clip is returned as `missing`, and no tar is written.
@@ -36,7 +38,7 @@ class _Damaged(Exception):
     """Raised with the ID of a clip that has no readable artifact."""
 
 
-def _read_video(folder: str, video: dict[str, Any]) -> Iterator[Item]:
+def _read_video(folder: str, video: VideoToPack) -> Iterator[Item]:
     """The clips of one video with its current caption, licence and scores, which may have been corrected since annotation."""
     entry = Entry(**video["entry"])
     sha256 = read_source_hash(folder, entry)
@@ -45,7 +47,7 @@ def _read_video(folder: str, video: dict[str, Any]) -> Iterator[Item]:
         yield _restate(_read_row(folder, row | {"source_sha256": sha256}), entry.stated)
 
 
-def _read_row(folder: str, row: Row) -> Item:
+def _read_row(folder: str, row: DraftRow) -> Item:
     """The clip of an index row. It has no members if its labels stay in an earlier tar (`is_stored`)."""
     clip_id = row["clip_id"]
     if row.pop("is_stored", False) or row["status"] != "annotated":
@@ -58,13 +60,13 @@ def _read_row(folder: str, row: Row) -> Item:
     return clip_id, members, complete_row | {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
 
 
-def _restate(clip: Item, new: Row) -> Item:
+def _restate(clip: Item, new: DraftRow) -> Item:
     clip_id, members, row = clip
     if "caption" in new and row.get("caption_source"):  # the user's caption wins over a model's; an empty one does not
         new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
     if not members:
-        return clip_id, members, row | new
+        return clip_id, members, {**row, **new}
     corrected = {name: new[name] for name in ("caption", "licence") if new.get(name, row[name]) != row[name]}
-    row = row | new
+    row = {**row, **new}
     facts = {name: row.get(name) for name in ("source", *lone_tars.PACKED)}  # the video may have been moved since
     return clip_id, {**members, "json": restate(members["json"], **corrected, **facts)}, row

@@ -1,7 +1,7 @@
 """What travels between the scheduler and its workers (paths and numbers, never pixels), and what a failed task costs: `RULES`."""
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
@@ -75,7 +75,8 @@ class Task:
     key: str
     """The key of the video, the clip or the tar."""
     batch: str
-    arguments: dict[str, Any] = field(default_factory=dict)
+    arguments: Mapping[str, Any] = field(default_factory=dict)
+    """A `TypedDict`: one of `task_arguments` for `annotate`, or one that another command declares beside its worker."""
     timeout_s: float
     num_bytes: int = 0
     """The estimated memory of the task."""

@@ -3,14 +3,18 @@
 import copy
 import json
 from collections.abc import Mapping
+from typing import Any
 
 from ...shared import config, files, scale
 from ...shared.errors import InputError, NotFound
-from ..common.clip_filter import Row
+from ...shared.shards.row_types import IndexRow
 
 DESCRIPTIONS = "exported"
 _SUMMARY_OF_SEQUENCE = ("name", "source", "caption", "split", "scale_source", "notes", "world")
 _SUMMARY_OF_CLIP = ("clip_id", "licence", "annotator_licences")
+
+Description = dict[str, Any]
+"""The content of the JSON file that lists the exported sequences of a clip or shot."""
 
 
 def key_of(clip_id: str) -> str:
@@ -18,11 +22,11 @@ def key_of(clip_id: str) -> str:
     return f"{DESCRIPTIONS}/{clip_id}.json"
 
 
-def encode(description: Row) -> bytes:
+def encode(description: Description) -> bytes:
     return json.dumps(description, indent=1).encode()
 
 
-def read(uri: str) -> Row:
+def read(uri: str) -> Description:
     """Reads a description. A missing file describes no sequences."""
     try:
         content = files.read_bytes(uri)
@@ -34,27 +38,27 @@ def read(uri: str) -> Row:
         raise InputError(f"{uri}: is damaged, expected JSON. Delete it, and repeat the command.") from None
 
 
-def list_clips(description: Row) -> list[Row]:
+def list_clips(description: Description) -> list[dict[str, Any]]:
     return [clip for sequence in description["sequences"] for clip in sequence["clips"]]
 
 
-def captions(description: Row) -> dict[str, str]:
+def captions(description: Description) -> dict[str, str]:
     """Returns the caption of each sequence, by its name."""
     return {sequence["name"]: sequence["caption"] for sequence in description["sequences"]}
 
 
-def splits(description: Row) -> dict[str, str | None]:
+def splits(description: Description) -> dict[str, str | None]:
     """Returns the split of each sequence, by its name."""
     return {sequence["name"]: sequence.get("split") for sequence in description["sequences"]}
 
 
-def has_source_frames(description: Row) -> bool:
+def has_source_frames(description: Description) -> bool:
     """Returns False if frames from the shards had to stand in for those of the source video."""
     notes = (note for sequence in description["sequences"] for note in sequence["notes"])
     return not any("its source cannot be read again" in note for note in notes)
 
 
-def has_scale_sources(description: Row, rows: list[Row]) -> bool:
+def has_scale_sources(description: Description, rows: list[IndexRow]) -> bool:
     """Returns whether the sequences state the scale sources of these index rows. Earlier releases stated none."""
     return all(
         sequence.get("scale_source") in (None, _find_scale_source(sequence, rows))
@@ -62,7 +66,7 @@ def has_scale_sources(description: Row, rows: list[Row]) -> bool:
     )
 
 
-def correct(description: Row, rows: list[Row], *, with_captions: bool = True) -> Row:
+def correct(description: Description, rows: list[IndexRow], *, with_captions: bool = True) -> Description:
     """Returns the description with the sources, splits, licences and captions of these index rows."""
     rows_by_id = {row["clip_id"]: row for row in rows}
     corrected = copy.deepcopy(description)
@@ -83,14 +87,14 @@ def correct(description: Row, rows: list[Row], *, with_captions: bool = True) ->
     return corrected
 
 
-def hash_summary(description: Row) -> str:
+def hash_summary(description: Description) -> str:
     """Hashes those entries of a description that a repeated export checks, lists or reports."""
     sequences = [[sequence.get(name) for name in _SUMMARY_OF_SEQUENCE] for sequence in description["sequences"]]
     clips = [[clip.get(name) for name in _SUMMARY_OF_CLIP] for clip in list_clips(description)]
     return config.digest([description | {"sequences": sequences}, clips], 8)
 
 
-def predict_summary(rows: list[Row]) -> Row:
+def predict_summary(rows: list[IndexRow]) -> Description:
     """Returns the entries of `hash_summary` that these clips have if they were exported singly and without warnings."""
     sequences = [
         {"name": row["clip_id"], "caption": "", "notes": [], "clips": [{"clip_id": row["clip_id"]}]} for row in rows
@@ -98,7 +102,7 @@ def predict_summary(rows: list[Row]) -> Row:
     return correct({"sequences": sequences}, rows)
 
 
-def restore_rows(description: Row, rows: list[Row]) -> list[Row]:
+def restore_rows(description: Description, rows: list[IndexRow]) -> list[IndexRow]:
     """Returns the index rows with the sources, splits, licences and captions that they were exported with."""
     exported_values = {}
     for sequence in description["sequences"]:
@@ -108,7 +112,7 @@ def restore_rows(description: Row, rows: list[Row]) -> list[Row]:
     return [row | exported_values.get(row["clip_id"], {}) for row in rows]
 
 
-def with_licences(description: Row, licences: Mapping[str, str | None]) -> Row:
+def with_licences(description: Description, licences: Mapping[str, str | None]) -> Description:
     """Returns the description with these licences, which are given by clip ID."""
     corrected = copy.deepcopy(description)
     for clip in list_clips(corrected):
@@ -116,7 +120,7 @@ def with_licences(description: Row, licences: Mapping[str, str | None]) -> Row:
     return corrected
 
 
-def _find_scale_source(sequence: Row, rows: list[Row]) -> scale.ScaleSource:
+def _find_scale_source(sequence: dict[str, Any], rows: list[IndexRow]) -> scale.ScaleSource:
     clip_ids = {clip["clip_id"] for clip in sequence["clips"]}
     clip_ids.update(sequence.get("world", {}).get("clip_ids", ()))
     return scale.least_reliable(scale.source_of_row(row) for row in rows if row["clip_id"] in clip_ids)

@@ -13,9 +13,9 @@ from typing import Any, BinaryIO
 from ...shared import config, files
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, PackedFacts, RecordEntry, StagedFile
-from ..common.clip_filter import Row
 from . import descriptions, upgrade
 from .commit_queue import CommitQueue
+from .descriptions import Description
 from .formats import realestate10k
 from .provenance import Provenance
 from .sequence import Format
@@ -57,7 +57,7 @@ class ExportFolder:
         """Returns the keys of the results that hold clips."""
         return self.target.results.keys() - {SETTINGS, _LISTS}
 
-    def read_description(self, key: str) -> Row:
+    def read_description(self, key: str) -> Description:
         """Reads the description of a result. It has no sequences if the folder lacks that result."""
         return descriptions.read(self.target.uri(key)) if key in self.target.results else {"sequences": []}
 
@@ -96,7 +96,7 @@ class ExportFolder:
     def queue_result(
         self,
         key: str,
-        description: Row,
+        description: Description,
         provenance: Provenance,
         *,
         fingerprint: str,
@@ -112,7 +112,7 @@ class ExportFolder:
         facts = PackedFacts(_to_facts(provenance, description))
         self.queue.add(key, RecordEntry(fingerprint=fingerprint, files=names, facts=facts), staged_files)
 
-    def amend(self, key: str, description: Row, provenance: Provenance) -> None:
+    def amend(self, key: str, description: Description, provenance: Provenance) -> None:
         """Gives a result a new description at once. Its fingerprint and its other files stay."""
         content = descriptions.encode(description)
         is_unchanged = self.target.has_written(key, content) or description == self.read_description(key)
@@ -128,7 +128,7 @@ class ExportFolder:
         splits = dict(sorted(pair for each in facts for pair in each.get("splits", {}).items() if pair[1]))
         contents: dict[str, Content] = {**splits_file(splits)}
 
-        def list_entries(make_entry: Callable[[str, str], Row]) -> Iterator[Row]:
+        def list_entries(make_entry: Callable[[str, str], dict[str, Any]]) -> Iterator[dict[str, Any]]:
             for name in sorted(captions):
                 yield make_entry(name, captions[name]) | ({"split": splits[name]} if name in splits else {})
 
@@ -168,14 +168,14 @@ def _is_file_of(sequence_name: str, file_name: str) -> bool:
     return re.search(rf"(^|/){re.escape(sequence_name)}[./_]", file_name) is not None
 
 
-def _to_facts(provenance: Provenance, description: Row) -> Row:
+def _to_facts(provenance: Provenance, description: Description) -> dict[str, Any]:
     return vars(provenance) | {
         "splits": descriptions.splits(description),
         "summary_hash": descriptions.hash_summary(description),
     }
 
 
-def _write_json_list(entries: Iterable[Row], file: BinaryIO) -> None:
+def _write_json_list(entries: Iterable[dict[str, Any]], file: BinaryIO) -> None:
     """Writes an indented JSON list entry by entry, so that it need not fit into memory."""
     is_empty = True
     for entry in entries:

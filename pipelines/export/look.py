@@ -6,7 +6,6 @@ import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pyarrow.compute as pc
@@ -24,10 +23,11 @@ from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
 from ...shared.shards.members import decode
+from ...shared.shards.row_types import IndexRow
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..annotate.summary import find_long_videos
-from ..common.clip_filter import ALL_CLIPS, Row
+from ..common.clip_filter import ALL_CLIPS
 from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..engine.batch import find_waiting
 from . import shots
@@ -108,7 +108,7 @@ def look(
     return page
 
 
-def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedClip]:
+def find_clip(out: str, clip_id: str | None) -> tuple[IndexRow, AnnotatedClip]:
     """The index row and the clip with this ID. The default is the kept clip with the fewest warnings, or before `curate` the first.
 
     While `annotate` works, finished clips are found even if their shard is not complete yet.
@@ -133,7 +133,7 @@ def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
     return shots.Shot.of_clip(row, lambda row, parts: clip)
 
 
-def _join_video(out: str, row: Row, *, with_other_shots: bool) -> list[shots.Shot]:
+def _join_video(out: str, row: IndexRow, *, with_other_shots: bool) -> list[shots.Shot]:
     """Joins the clips of a row's shot, or of its whole video, and prints why some could not be joined.
 
     Returns nothing for a clip that `annotate` has not packed into a shard yet.

@@ -9,14 +9,14 @@ from ...shared import config, files, shards
 from ...shared.output import kinds, record
 from ...shared.shards import absent, current, lone_tars, removals, selection
 from ...shared.shards.members import unseal
-from ..common.clip_filter import Row
+from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
 from ..engine import journal
 
 _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
 """The entries of a clip's JSON member that determine its frames and labels."""
 
 
-def has_index(row: Row) -> bool:
+def has_index(row: ColumnValues) -> bool:
     """Returns False for a row that was rebuilt from a tar, and so lacks later corrections of captions and licences."""
     return lone_tars.UNKNOWN_LICENCE not in (row.get("annotator_licences") or ())
 
@@ -30,23 +30,25 @@ class Origin:
         self.folder = current.locate(self.shards)[0]
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
 
-    def with_split(self, row: Row) -> Row:
+    def with_split(self, row: IndexRow) -> IndexRow:
         """The index row with the split that `curate` gave the clip or another clip of its video, or else with None."""
         split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
-        return row | {"split": split if split in ("train", "validation", "test") else None}  # it enters file names
+        return with_columns(
+            row, {"split": split if split in ("train", "validation", "test") else None}
+        )  # it enters file names
 
-    def fingerprint(self, rows: Iterable[Row], *options: Any) -> str:
+    def fingerprint(self, rows: Iterable[IndexRow], *options: Any) -> str:
         """A hash of the options, of these index rows, and of the tars with their labels."""
-        return config.digest([options, [row | {"shard": self._tar_sha256(row["shard"])} for row in rows]])
+        return config.digest([options, [with_columns(row, {"shard": self._tar_sha256(row["shard"])}) for row in rows]])
 
-    def hash_labels(self, row: Row) -> str:
+    def hash_labels(self, row: IndexRow) -> str:
         """Returns a hash of a clip's frames and labels. It does not depend on the clip's caption, licence or shard."""
         if not row.get("parts"):  # `annotate` has not packed the clip yet
             return row["work_key"]
         facts = unseal(shards.read_members(self.shards, row, ())["json"])
         return config.digest([facts.get(name) for name in _LABEL_FACTS], 8)
 
-    def hash_labels_by_id(self, rows: Iterable[Row]) -> dict[str, str]:
+    def hash_labels_by_id(self, rows: Iterable[IndexRow]) -> dict[str, str]:
         return {row["clip_id"]: self.hash_labels(row) for row in rows}
 
     def has_identity(self, recorded_identity: Iterable[str]) -> bool:

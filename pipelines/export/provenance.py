@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...shared.output import PackedFacts
-from ..common.clip_filter import Row
+from ...shared.shards.row_types import IndexRow
 from .origin import Origin, has_index
 
 
@@ -39,7 +39,7 @@ class Provenance:
     has_motion: bool = False
 
     @classmethod
-    def of_rows(cls, origin: Origin, rows: list[Row], label_hashes: dict[str, str] | None = None) -> "Provenance":
+    def of_rows(cls, origin: Origin, rows: list[IndexRow], label_hashes: dict[str, str] | None = None) -> "Provenance":
         """Describes an export of these index rows. Without `label_hashes`, it reads the hashes from the shards."""
         if label_hashes is None:
             label_hashes = origin.hash_labels_by_id(rows)

@@ -8,9 +8,8 @@ from ...shared import files, scale
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ..common.clip_filter import Row
 from . import descriptions
-from .descriptions import DESCRIPTIONS
+from .descriptions import DESCRIPTIONS, Description
 from .folder import SPLITS
 
 REDO_ADVICE = "or add --redo to replace the existing files"
@@ -54,7 +53,7 @@ class Report:
         for name in names:
             self.captions.pop(name, None)
 
-    def add(self, description: Row, *, is_new: bool) -> None:
+    def add(self, description: Description, *, is_new: bool) -> None:
         """Counts and lists the described sequences."""
         self.captions |= descriptions.captions(description)
         self.unsuitable |= description.get("left_out", {})

@@ -9,22 +9,24 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from itertools import islice
+from typing import Any, cast
 
 from ...shared import config, files, scale
 from ...shared.errors import InputError
 from ...shared.output import StagedFile
 from ...shared.shards.index import INDEX, SCORE
-from ..common.clip_filter import Row
+from ...shared.shards.row_types import IndexRow
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade
-from .descriptions import key_of
+from .descriptions import Description, key_of
 from .folder import ExportFolder
 from .origin import Origin
 from .provenance import ABSENT_SHARD, Provenance, find_obstacle
 from .report import Report
 from .request import Request
 from .source import SourceReader
+from .worker import CorrectionArguments, ExportArguments
 
 _IGNORED_COLUMNS = (SCORE, "embedding")
 """Prefixes of the index columns that no format exports, so that their changes outdate no export."""
@@ -41,7 +43,7 @@ class _Plan:
     fingerprint: str
     provenance: Provenance
     """The provenance of a new export. It lacks the label hashes until they are needed or a worker has read them."""
-    description: Row = field(default_factory=dict)
+    description: Description = field(default_factory=dict)
     """The existing description, or only its summary if that needs no correction."""
     is_reusable: bool = False
     """Whether the folder has the group's frames and labels."""
@@ -196,19 +198,24 @@ class ExportUpdate:
         if self._refuse_if_blocked(rows, plan.provenance):
             return None
 
-        arguments: Row = {"rows": rows, "solved_rows": plan.group.solved_rows}
         if plan.is_reusable:
             corrected = descriptions.correct(plan.description, rows)
             if corrected == plan.description:
                 self._queue_result(plan, corrected, {})
                 return None
             has_new_caption = descriptions.captions(corrected) != descriptions.captions(plan.description)
-            arguments = {"description": corrected, "has_new_caption": has_new_caption}
+            arguments = CorrectionArguments(
+                description=corrected, has_new_caption=has_new_caption, staging=self._folder.target.staging()
+            )
+        else:
+            arguments = ExportArguments(
+                rows=rows, solved_rows=plan.group.solved_rows, staging=self._folder.target.staging()
+            )
 
         self._planned[plan.first_id] = plan
-        return make_task(plan.first_id, arguments | {"staging": self._folder.target.staging()}, num_clips=len(rows))
+        return make_task(plan.first_id, arguments, num_clips=len(rows))
 
-    def _accept(self, plan: _Plan, answer: Row, staging: str) -> None:
+    def _accept(self, plan: _Plan, answer: dict[str, Any], staging: str) -> None:
         """Queues the files that a worker has staged, unless the existing files must stay. See `Exporter` for `answer`."""
         description = answer["description"]
         plan.provenance = replace(
@@ -226,7 +233,7 @@ class ExportUpdate:
         else:
             self._queue_result(plan, description, answer["staged_files"])
 
-    def _queue_result(self, plan: _Plan, description: Row, staged_files: dict[str, StagedFile]) -> None:
+    def _queue_result(self, plan: _Plan, description: Description, staged_files: dict[str, StagedFile]) -> None:
         self._report.add(description, is_new=bool(staged_files))
         if not description["sequences"]:
             return
@@ -271,7 +278,7 @@ class ExportUpdate:
             options += [shots.VERSION, [row["clip_id"] for row in group.rows]]
         return options
 
-    def _refuse_if_blocked(self, rows: list[Row], new: Provenance) -> bool:
+    def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:
         """Reports the clips as outdated, and returns True, if a result that holds one of them must not be replaced."""
         if self._request.redo:
             return False
@@ -329,5 +336,6 @@ class ExportUpdate:
                 self._report.captions.setdefault(name, sequence["caption"])
 
 
-def _without_ignored(row: Row, needed: tuple[str, ...] = ()) -> Row:
-    return {name: value for name, value in row.items() if name in needed or not name.startswith(_IGNORED_COLUMNS)}
+def _without_ignored(row: IndexRow, needed: tuple[str, ...] = ()) -> IndexRow:
+    columns = {name: value for name, value in row.items() if name in needed or not name.startswith(_IGNORED_COLUMNS)}
+    return cast(IndexRow, columns)

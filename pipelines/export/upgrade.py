@@ -6,10 +6,11 @@ import shutil
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from ...shared import config
 from ...shared.output import Output, RecordEntry
-from ..common.clip_filter import ClipFilter, Row
+from ..common.clip_filter import ClipFilter
 from ..engine import journal
 from . import descriptions
 from .origin import Origin, has_index
@@ -63,7 +64,7 @@ def read_provenances(target: Output, keys: set[str], origin: Origin, request: Re
     return provenances
 
 
-def _is_foreign(sequence: Row, origin: Origin) -> bool:
+def _is_foreign(sequence: dict[str, Any], origin: Origin) -> bool:
     """Returns whether the dataset knows neither the video nor the first clip of an exported sequence."""
     clip_id = sequence["clips"][0]["clip_id"]
     if clip_id in origin.clip_ids or clip_id in origin.removed_ids or origin.lacks_shard_of([clip_id]):

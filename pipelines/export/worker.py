@@ -7,17 +7,38 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards.kept import read_kept
+from ...shared.shards.row_types import IndexRow
 from ..engine.tasks import Task
 from . import commit_queue, descriptions, shots
+from .descriptions import Description
 from .origin import Origin
 from .sequence import ExportSequence, Format, MissingLabels, SizeChoice
 from .source import SourceReader
+
+
+class ExportArguments(TypedDict):
+    """Asks a worker to write the files of one clip or shot."""
+
+    rows: list[IndexRow]
+    """The clips to export."""
+    solved_rows: list[IndexRow]
+    """The clips from which a shot's cameras are solved. They include those that a filter leaves out of `rows`."""
+    staging: str
+    """The folder in which the files wait for their commit."""
+
+
+class CorrectionArguments(TypedDict):
+    """Asks a worker to update the metadata of an exported clip or shot whose labels have not changed."""
+
+    description: Description
+    has_new_caption: bool
+    staging: str
 
 
 class _Stager:
@@ -65,13 +86,15 @@ class Exporter:
         stager = _Stager(task.arguments["staging"], self._export_folder)
         answer: dict[str, Any] = {}
         if "description" in task.arguments:
-            description = task.arguments["description"]
-            if task.arguments["has_new_caption"]:
+            correction = cast(CorrectionArguments, task.arguments)
+            description = correction["description"]
+            if correction["has_new_caption"]:
                 self._recaption(description, stager)
         else:
-            answer["label_hashes"] = self._origin.hash_labels_by_id(task.arguments["solved_rows"])
-            description = self._export(task, stager)
-            source = task.arguments["rows"][0]["source"]
+            arguments = cast(ExportArguments, task.arguments)
+            answer["label_hashes"] = self._origin.hash_labels_by_id(arguments["solved_rows"])
+            description = self._export(arguments, stager)
+            source = arguments["rows"][0]["source"]
             answer["is_source_missing"] = "source_stamp" in description and _is_missing_from_disk(source)
 
         if description["sequences"]:
@@ -80,13 +103,13 @@ class Exporter:
                 (scratch / descriptions.key_of(task.key)).write_bytes(descriptions.encode(description))
         return answer | {"description": description, "staged_files": stager.staged_files}
 
-    def _export(self, task: Task, stager: _Stager) -> dict[str, Any]:
+    def _export(self, arguments: ExportArguments, stager: _Stager) -> dict[str, Any]:
         """Stages the frames and labels of the clips, and returns their description.
 
         It has `left_out` if sequences lack labels, and `source_stamp` if the source video could not be read.
         """
         description: dict[str, Any] = {"sequences": []}
-        for shot in shots.join_clips(task.arguments["solved_rows"], self._read, task.arguments["rows"]):
+        for shot in shots.join_clips(arguments["solved_rows"], self._read, arguments["rows"]):
             sequence = ExportSequence(
                 shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
             )

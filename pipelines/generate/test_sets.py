@@ -1,7 +1,6 @@
 """What `generate` makes clips from: the rows of a table, or one of the paper's two test sets of a curated dataset."""
 
 from functools import partial
-from typing import Any
 
 import numpy as np
 from jaxtyping import UInt8
@@ -11,6 +10,7 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.process import terminal
 from ...shared.shards.kept import read_kept
+from ...shared.shards.row_types import ClipRow, SelectionRow
 from ...shared.shards.selection import CURATED, check_current, has_selection, iter_selection
 from .lists import ImageList, Item
 
@@ -36,7 +36,7 @@ def read(source: str, test_set: str | None = None) -> ImageList | list[Item]:
     return ImageList(source)
 
 
-def rows(out: str, test_set: str) -> list[dict[str, Any]]:
+def rows(out: str, test_set: str) -> list[SelectionRow]:
     """Returns the selection's rows of the test set `general` or `complex`. Raises InputError if it has no clips."""
     summary = files.join(out, "report", "summary.json")
     curate = terminal.command("worldreel", "curate", out)
@@ -61,5 +61,5 @@ def rows(out: str, test_set: str) -> list[dict[str, Any]]:
     return present
 
 
-def _first_frame(out: str, row: dict[str, Any]) -> UInt8[np.ndarray, "H W 3"]:
+def _first_frame(out: str, row: ClipRow) -> UInt8[np.ndarray, "H W 3"]:
     return read_kept(out, row, ["rgb"]).rgb[0].copy()

@@ -13,8 +13,9 @@ from typing import Any
 from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.output import RecordEntry
+from ...shared.shards.row_types import ColumnValues, with_columns
 from ..engine import manifest, tars
-from ..engine.batch import Row, failure_files, video_key
+from ..engine.batch import failure_files, video_key
 from ..engine.manifest import LabelingSetup
 from ..sources import Entry
 from . import rewriting
@@ -39,11 +40,11 @@ class Edit:
         self._changed = dict(stored.changed)
         self._contents: dict[str, str] = {}
         self._dropped: dict[str, set[str]] = defaultdict(set)
-        self._columns: dict[str, dict[str, Row]] = defaultdict(dict)
+        self._columns: dict[str, dict[str, ColumnValues]] = defaultdict(dict)
         """The IDs of the rows to drop, and new values by ID; both by the key of their tar."""
         self._unwanted: dict[int, set[str]] = defaultdict(set)
         """For each batch, the keys of the videos and clips whose artifacts are deleted, and the URIs of those videos."""
-        self._moved: dict[str, Row] = {}
+        self._moved: dict[str, ColumnValues] = {}
         """The new source of waiting clips, by the URI of their artifact."""
 
     def update(self, video: StoredVideo, now: Entry) -> None:
@@ -65,7 +66,7 @@ class Edit:
         if may_be_other or may_have_other_labels or now.uri != before.uri:
             self._cut_again(video)
 
-    def correct(self, rows: Iterable[Row], columns: Row) -> None:
+    def correct(self, rows: Iterable[ColumnValues], columns: ColumnValues) -> None:
         """Sets values in the index. Waiting clips get caption, licence and scores from the manifest when they are packed."""
         for row in rows:
             if "tar" in row:
@@ -77,18 +78,18 @@ class Edit:
         self._changed.pop(video_key(video.entry), None)
         self.drop_clips(video, self._stored.rows(video))
 
-    def drop_clips(self, video: StoredVideo, rows: Iterable[Row]) -> None:
+    def drop_clips(self, video: StoredVideo, rows: Iterable[ColumnValues]) -> None:
         rows = list(rows)
         self.drop_rows(rows)
         self._unwanted[video.batch].update(row["clip_id"] for row in rows)
         self._cut_again(video)
 
-    def drop_rows(self, rows: Iterable[Row]) -> None:
+    def drop_rows(self, rows: Iterable[ColumnValues]) -> None:
         for row in rows:
             if "tar" in row:
                 self._dropped[row["tar"]].add(row["clip_id"])
 
-    def mark(self, rows: Iterable[Row], *, is_replaced: bool) -> None:
+    def mark(self, rows: Iterable[ColumnValues], *, is_replaced: bool) -> None:
         """Marks or unmarks these rows as waiting for a replacement. They stay current until it is committed."""
         by_tar: dict[str | None, set[str]] = defaultdict(set)
         for row in rows:
@@ -182,7 +183,7 @@ class Edit:
         for uri, place in self._moved.items():
             with contextlib.suppress(InputError):  # packing removes a damaged artifact
                 clip_id, members, row = shards.read_artifact(uri)
-                shards.write_artifact(uri, clip_id, members, row | place)
+                shards.write_artifact(uri, clip_id, members, with_columns(row, place))
 
     def _edit_manifest(self) -> None:
         for uri in manifest.list_files(self._stored.out):

@@ -13,11 +13,11 @@ from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.process import terminal
 from ...shared.process.terminal import number
-from ..engine.batch import Row
+from ...shared.shards.row_types import IndexRow
 from ..engine.tars import batch_key
 from ..sources.imports import stamping
 from .edit import Edit, with_replaced
-from .stored import EVERY_ROW, DatasetContents, StoredVideo
+from .stored import EVERY_ROW, DatasetContents, StoredRow, StoredVideo
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ def is_blocked_by(stored: DatasetContents, videos: Collection[StoredVideo]) -> b
     return bool(blockers) and all(uris and uris <= places for uris in blockers)
 
 
-def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVideo]) -> list[Row]:
+def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVideo]) -> list[IndexRow]:
     """Drops the rows of these videos from all incomplete tars, and returns those rows.
 
     The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index has
@@ -96,7 +96,7 @@ def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVi
     return dropped
 
 
-def _read_remaining_rows(index: str, tar: str) -> list[Row]:
+def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
     """The rows of an incomplete shard, from whichever of its two files is left."""
     if not files.exists(index) and not files.exists(tar):
         return []
@@ -104,7 +104,7 @@ def _read_remaining_rows(index: str, tar: str) -> list[Row]:
     return table.to_pylist()
 
 
-def drop_replaced(stored: DatasetContents, edit: Edit, batch: int, new: list[Row]) -> None:
+def drop_replaced(stored: DatasetContents, edit: Edit, batch: int, new: list[StoredRow]) -> None:
     """Drops the incomplete tars of a batch that was labeled again into the rows `new`.
 
     Raises InputError if trouble has left fewer clips than those tars still hold.

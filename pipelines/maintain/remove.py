@@ -16,7 +16,6 @@ from ...shared.process.terminal import number
 from ...shared.shards import absent, current, selection
 from ...shared.shards.removals import clip_ids as read_removed_ids
 from ..engine import journal
-from ..engine.batch import Row
 from ..engine.progress import Progress
 from ..sources import Entry
 from ..sources.lists import with_stamps
@@ -24,7 +23,7 @@ from . import folder, incomplete, publications, removed
 from .edit import Edit
 from .hashes import Hashes
 from .removed import Removal, Removed
-from .stored import DatasetContents, StoredVideo
+from .stored import DatasetContents, StoredRow, StoredVideo
 
 _MAX_SHOWN = 20
 """The number of removed videos that the command lists."""
@@ -35,7 +34,7 @@ class _Found:
     """The videos and clips that the names given to `remove` match."""
 
     videos: list[StoredVideo] = field(default_factory=list)
-    clips: list[tuple[StoredVideo, Row]] = field(default_factory=list)
+    clips: list[tuple[StoredVideo, StoredRow]] = field(default_factory=list)
     """Single clips, each with its video."""
     names: set[str] = field(default_factory=set)
     """The names that matched something."""
@@ -175,14 +174,19 @@ def _plan(plan: Edit, stored: DatasetContents, found: _Found) -> None:
         clips = tuple(row["clip_id"] for row in stored.rows(video))
         for sha256, size in (contents or {None: None}).items():
             removals.append(Removal(video=now.uri, sha256=sha256, size=size, clips=clips))
-    rows_by_place: dict[str, list[Row]] = {video.entry.uri: [] for video, _ in found.clips}
+    rows_by_place: dict[str, list[StoredRow]] = {video.entry.uri: [] for video, _ in found.clips}
     for video in (video for video in stored.videos() if video.entry.uri in rows_by_place):  # in all its time ranges
         rows_by_place[video.entry.uri] += (row for row in stored.rows(video) if row["first_frame"] is not None)
     for video, row in found.clips:
         plan.drop_clips(video, [row])
-        frames = {name: row[name] for name in ("first_frame", "last_frame")}
         sha256 = stored.sha256(video) or hashes.read(video.entry)
-        removal = Removal(video=video.entry.uri, sha256=sha256, clip=row["clip_id"], **frames)
+        removal = Removal(
+            video=video.entry.uri,
+            sha256=sha256,
+            clip=row["clip_id"],
+            first_frame=row["first_frame"],
+            last_frame=row["last_frame"],
+        )
         others = rows_by_place[video.entry.uri]
         overlapping = {
             other["clip_id"] for other in others if removal.overlaps(other["first_frame"], other["last_frame"])

@@ -15,13 +15,13 @@ from ...shared.files import stamps
 from ...shared.output import Output, RecordEntry
 from ...shared.process import terminal
 from ..engine import tars
-from ..engine.batch import Row, failure_files, read_failures, remove_leftovers, video_key
+from ..engine.batch import failure_files, read_failures, remove_leftovers, video_key
 from ..engine.manifest import LabelingSetup, batch_name
 from ..sources import Entry
 from ..sources.imports import stamping
 from . import incomplete
 from .edit import Edit, with_replaced
-from .stored import DatasetContents, StoredVideo
+from .stored import DatasetContents, StoredRow, StoredVideo
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +94,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
         if not stored.is_replacing(batch):
             continue
-        staged: list[Row] = []
+        staged: list[StoredRow] = []
         for video in videos:
             rows = [row for row in stored.rows(video) if "tar" in row]
             old, new = ([row for row in rows if row["is_replaced"] == side] for side in (True, False))
@@ -122,7 +122,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     return troubles
 
 
-def _replace_rows(edit: Edit, old: list[Row], new: list[Row]) -> None:
+def _replace_rows(edit: Edit, old: list[StoredRow], new: list[StoredRow]) -> None:
     """Drops the old rows of a video, except clips that are still valid or whose replacement failed. The latter get the reason."""
     by_id = {row["clip_id"]: row for row in new}
     failed = [row for row in new if row["status"] == "failed"]
@@ -141,10 +141,10 @@ def _replace_rows(edit: Edit, old: list[Row], new: list[Row]) -> None:
             edit.drop_rows([row])
 
 
-def _why_unsound(old: list[Row], new: list[Row]) -> str:
+def _why_unsound(old: list[StoredRow], new: list[StoredRow]) -> str:
     """Why the rows of a changed file must not replace those of the earlier one: it gives no clip, or it has lost more frames."""
 
-    def count_frames(rows: list[Row]) -> int:
+    def count_frames(rows: list[StoredRow]) -> int:
         return sum(row["last_frame"] - row["first_frame"] + 1 for row in rows if row["first_frame"] is not None)
 
     damage = next((row["unused"] for row in new if row["unused"]), "")
@@ -153,11 +153,11 @@ def _why_unsound(old: list[Row], new: list[Row]) -> str:
     return "" if _annotated(new) else next((row["reason"] for row in new), "it gives no clip")
 
 
-def _annotated(rows: list[Row]) -> list[Row]:
+def _annotated(rows: list[StoredRow]) -> list[StoredRow]:
     return [row for row in rows if row["status"] == "annotated"]
 
 
-def _overlap(clip: Row, other: Row) -> bool:
+def _overlap(clip: StoredRow, other: StoredRow) -> bool:
     """Whether a clip has frames of another one, or of a whole video. Consecutive clips may share one frame."""
     is_whole = other["first_frame"] is None
     return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])

@@ -17,8 +17,8 @@ from ...shared.errors import InputError
 from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.shards import current
+from ...shared.shards.row_types import ColumnValues, IndexRow
 from ..engine import shard_statistics
-from ..engine.batch import Row
 from ..engine.packing import Item
 
 _DRAFT_PREFIX = "drafts/"
@@ -36,7 +36,7 @@ class ShardChange:
     result: RecordEntry
     dropped: set[str]
     """The IDs of the clips to drop."""
-    columns: Mapping[str, Row]
+    columns: Mapping[str, ColumnValues]
     """New values for the index, by clip ID."""
 
 
@@ -119,7 +119,7 @@ class ShardRewriter:
         self._write_tar(new_name, kept_rows, change)
         return replace(result, files=current.files_of(new_name))
 
-    def _write_tar(self, name: str, rows: list[Row], change: ShardChange) -> None:
+    def _write_tar(self, name: str, rows: list[IndexRow], change: ShardChange) -> None:
         """Writes a tar with the clips of these rows and its index, unless a draft already has exactly that content."""
         draft_key = _DRAFT_PREFIX + name
         fingerprint = digest(repr((change.result.fingerprint, rows, change.columns)))
@@ -138,7 +138,7 @@ class ShardRewriter:
             with self._record_lock:
                 self._target.commit({draft_key: current.result_of(name, fingerprint, is_current=False)})
 
-    def _read_clips(self, rows: list[Row]) -> Iterator[Item]:
+    def _read_clips(self, rows: list[IndexRow]) -> Iterator[Item]:
         for row in rows:
             if self._is_stopping.is_set():
                 raise CancelledError

@@ -7,7 +7,7 @@ import json
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, cast
 
 from ...annotate.ingest.video_options import tag_of
 from ...curate.find import index_rows
@@ -15,8 +15,9 @@ from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.output import Output, RecordEntry
+from ...shared.shards.row_types import IndexRow, with_columns
 from ..engine import manifest, shard_statistics
-from ..engine.batch import Row, artifacts_folders, read_source_hash, video_key
+from ..engine.batch import artifacts_folders, read_source_hash, video_key
 from ..engine.progress import Progress
 from ..engine.tars import Tars, batch_key, batch_number
 from ..sources import Entry
@@ -28,6 +29,24 @@ EVERY_ROW = "*"
 """Stands for all rows of a tar among those that wait for a replacement. The rows of an incomplete tar are not known."""
 _OF_CLIP = ("clip_id", "status", "reason", "first_frame", "last_frame", "num_frames", "fps")
 _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
+
+
+class StoredRow(IndexRow):
+    """The main index columns of a clip, together with where the clip is stored and whether it is being replaced.
+
+    A clip that still waits to be packed has only the key `artifact`. A clip in a shard has the other four.
+    """
+
+    artifact: str
+    """The URI of the file that holds the waiting clip."""
+    tar: str
+    """The key of the clip's shard in the folder's record."""
+    is_current: bool
+    """Whether readers see the shard."""
+    is_replaced: bool
+    """Whether the clip waits for a replacement."""
+    is_valid: bool
+    """Whether the clip's labels may stay if its video is cut again."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -71,7 +90,7 @@ class DatasetContents(Tars):
         return any(map(self.state, self.names(batch)))
 
     @staticmethod
-    def is_current(row: Row) -> bool:
+    def is_current(row: StoredRow) -> bool:
         return row.get("is_current", False)
 
     def is_untouched(self, video: StoredVideo) -> bool:
@@ -100,18 +119,14 @@ class DatasetContents(Tars):
     def artifact_folders(self, batch: int) -> list[str]:
         return [folder for name in self.names(batch) for folder in self._open.get(name, ())]
 
-    def rows(self, video: StoredVideo, *, with_waiting: bool = True) -> list[Row]:
-        """The rows of a video's clips, or of its failure, the current ones first.
-
-        A waiting clip has `artifact`, its URI. A row of a tar has `tar`, that tar's key, and `is_current`. It `is_replaced` if it
-        waits for a replacement, and `is_valid` if its labels may stay, because it is only cut again.
-        """
+    def rows(self, video: StoredVideo, *, with_waiting: bool = True) -> list[StoredRow]:
+        """The rows of a video's clips, or of its failure, the current ones first."""
         rows = self._find_rows(video, with_waiting)
         if video_key(video.entry) in self.changed:
-            return [row | {"is_valid": False} for row in rows]
+            return [with_columns(row, {"is_valid": False}) for row in rows]
         return rows
 
-    def _find_rows(self, video: StoredVideo, with_waiting: bool) -> list[Row]:
+    def _find_rows(self, video: StoredVideo, with_waiting: bool) -> list[StoredRow]:
         by_source = self._rows(video.batch, with_waiting)
         entry = video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
@@ -126,13 +141,13 @@ class DatasetContents(Tars):
         closest = max(former, key=lambda source: _count_shared_names(source, entry.uri), default="")
         return by_source.get((closest, entry.tag), [])
 
-    def find_rows(self, batch: manifest.VideoBatch, entry: Entry) -> list[Row]:
+    def find_rows(self, batch: manifest.VideoBatch, entry: Entry) -> list[StoredRow]:
         """The rows in tars, for the engine. The old clips of a changed video are left out, so that no label of them is reused."""
         video = StoredVideo(batch_number(batch.name), entry, frozenset(each.uri for each in batch.entries))
         rows = self.rows(video, with_waiting=False)
         return [row for row in rows if not (row["is_replaced"] and video_key(entry) in self.changed)]
 
-    def clips(self, video: StoredVideo) -> list[Row]:
+    def clips(self, video: StoredVideo) -> list[StoredRow]:
         """The rows of a video's annotated clips."""
         return [row for row in self.rows(video) if row["status"] == "annotated"]
 
@@ -201,12 +216,12 @@ class DatasetContents(Tars):
         progress.write(self.out)
         return progress
 
-    def _read_tars(self, batch: int) -> list[Row]:
+    def _read_tars(self, batch: int) -> list[StoredRow]:
         keys = [key for key in self.by_batch.get(batch, ()) if self.target.is_whole(self.target.results[key])]
         uris = [self.target.uri(self.target.results[key].files[1]) for key in keys]
         tables = files.for_each(lambda uri: next(shards.iter_index(uri, _COLUMNS)), uris)
 
-        rows: list[Row] = []
+        rows: list[StoredRow] = []
         for key, table in zip(keys, tables):
             result = self.target.results[key]
             marked = set(result.facts.get("replaced", ()))
@@ -215,19 +230,22 @@ class DatasetContents(Tars):
                 is_replaced = is_outdated or row["clip_id"] in marked
                 is_valid = not (is_outdated or row["reason"])
                 rows.append(
-                    row
-                    | {"tar": key, "is_current": result.is_current, "is_replaced": is_replaced, "is_valid": is_valid}
+                    with_columns(
+                        row,
+                        {"tar": key, "is_current": result.is_current, "is_replaced": is_replaced, "is_valid": is_valid},
+                    )
                 )
         return sorted(rows, key=lambda row: not row["is_current"])
 
-    def _read_rows(self, batch: int, with_waiting: bool) -> dict[tuple[str, str], list[Row]]:
+    def _read_rows(self, batch: int, with_waiting: bool) -> dict[tuple[str, str], list[StoredRow]]:
         """The rows of a batch by their source and the tag of their time range."""
         rows = self._read_tars(batch)
         for folder in self.artifact_folders(batch) if with_waiting else ():
             for uri in (files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")):
                 with contextlib.suppress(InputError):  # packing removes a damaged artifact
                     row = shards.read_artifact_row(uri)
-                    rows.append({name: row.get(name) for name in _COLUMNS} | {"artifact": uri})
+                    columns = {name: row.get(name) for name in _COLUMNS}
+                    rows.append(cast(StoredRow, columns | {"artifact": uri}))
         by_source = defaultdict(list)
         for row in rows:
             by_source[url_secrets.public(row["source"]), tag_of(row["clip_id"])].append(row)

@@ -15,6 +15,7 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.output import Output, kinds
+from ...shared.shards.row_types import ColumnValues
 from ...shared.shards.selection import FILE_NAME, SELECTION, has_selection, iter_selection, write_selection
 from ...train.config import Size
 
@@ -133,6 +134,6 @@ def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
     return (numbers[first : first + PER_SHARD] for first in range(0, len(numbers), PER_SHARD))
 
 
-def _item(source: Source, size: Size, number: int) -> tuple[str, dict[str, bytes], shards.Row]:
+def _item(source: Source, size: Size, number: int) -> tuple[str, dict[str, bytes], ColumnValues]:
     clip = source.clip(number, **size.model_dump())
     return clip.id, shards.encode(clip, _STORE), shards.index_row(clip, dataset=source.name, work_key=clip.id)

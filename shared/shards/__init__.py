@@ -8,7 +8,7 @@ shards of a folder are read. The same clips give the same bytes.
 from ..config.store import Store
 from .artifacts import read_artifact, read_artifact_row, write_artifact
 from .current import folder_of
-from .index import FORMAT, INDEX, SCORE, Row
+from .index import FORMAT, INDEX, SCORE
 from .members import Members, decode, encode, seal, unseal
 from .reading import iter_index, read_clip, read_clips, read_index, read_members, tar_sha256, verify
 from .rows import index_row, motion_columns
@@ -20,7 +20,6 @@ __all__ = [
     "INDEX",
     "SCORE",
     "Members",
-    "Row",
     "Store",
     "add_shard",
     "amend",

@@ -3,18 +3,17 @@
 import io
 import os
 import tarfile
-from typing import Any
 
 from .. import files
 from ..errors import InputError
-from .index import Row
 from .members import Members, checksums, ordered, seal, unseal
+from .row_types import ColumnValues, IndexRow
 from .tars import add_member, iter_tar, open_tar
 
 _ROW = "row.json"
 
 
-def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: Row) -> None:
+def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: ColumnValues) -> None:
     """Writes a finished clip as one file: a tar of `row.json` and the members."""
     row_json = seal({"clip_id": clip_id, "row": dict(row), "crc32": checksums(members)})
     file = io.BytesIO()
@@ -25,7 +24,7 @@ def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: Row) -> 
     files.write_whole(uri, file.getvalue())
 
 
-def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], dict[str, Any]]:
+def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], IndexRow]:
     """Clip id, members and row. Raises InputError if a byte of them has changed."""
     data = files.read_bytes(uri)
     contents = {info.name: data[info.offset_data :][: info.size] for info in iter_tar(os.fspath(uri), io.BytesIO(data))}
@@ -41,7 +40,7 @@ def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], dict[str, Any]
     return clip_id, members, facts["row"]
 
 
-def read_artifact_row(uri: str) -> dict[str, Any]:
+def read_artifact_row(uri: str) -> IndexRow:
     """The row alone, without reading the labels. Raises InputError if it is damaged."""
     with files.open_input(uri) as file:
         first = next(iter_tar(uri, file), tarfile.TarInfo())

@@ -3,7 +3,7 @@
 Users read them, and each release has added some. A column that is missing or null excludes nothing.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from typing import Any
 
 import numpy as np
@@ -11,8 +11,7 @@ import pyarrow as pa
 
 from ..labels.exclusions import ACROSS, BEHIND_SCENE, LABELS, UNSURE_DEPTH, Exclusion, Frames, frames_with, other_frames
 from .distinct_rows import map_rows
-
-Row = Mapping[str, Any]
+from .row_types import ClipRow, ColumnValues
 
 FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
 """A sorted list of frame ranges. Frames are counted from 0, and both ends belong to a range."""
@@ -56,7 +55,7 @@ def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
     }
 
 
-def decode(row: Row) -> list[Exclusion]:
+def decode(row: ClipRow) -> list[Exclusion]:
     """The exclusions of a row. A label that the clip lacks is excluded in all frames."""
     usable = {label: (row.get("trusted_frames") or {}).get(label) for label in unusable_labels(row)}
     if "scene_flow" in usable:
@@ -72,12 +71,12 @@ def decode(row: Row) -> list[Exclusion]:
     return exclusions
 
 
-def excludes_behind_scene(row: Row) -> bool:
+def excludes_behind_scene(row: ClipRow) -> bool:
     """Checks whether a row has the exclusion `BEHIND_SCENE`, without decoding its other exclusions."""
     return bool(row.get("behind_scene"))
 
 
-def unusable_labels(row: Row) -> frozenset[str]:
+def unusable_labels(row: ColumnValues) -> frozenset[str]:
     """Those of `LABELS` that a clip lacks, or that are excluded in some frame."""
     return frozenset() if row.get("trusted") is None else frozenset(LABELS).difference(row["trusted"])
 
@@ -94,7 +93,7 @@ def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str
     return np.array(values)[distinct.indices.to_numpy()]
 
 
-def for_index_row(row: Row, *, all_instances: bool) -> dict[str, Any]:
+def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
     """The columns that carry a row's excluded regions into its index row. Exports store a hash of them."""
     columns = {name: row.get(name) for name in OF_REGIONS.names}
     if all_instances:
@@ -120,7 +119,7 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
     return pc.binary_join_element_wise(of_labels, ids, "", null_handling="replace")  # pyright: ignore
 
 
-def _fingerprint_labels(row: Row) -> str:
+def _fingerprint_labels(row: ColumnValues) -> str:
     labels = sorted(unusable_labels(row))
     frames = row.get("trusted_frames") or {}
     in_part = {label: frames[label] for label in labels if frames.get(label)}

@@ -4,9 +4,6 @@ Each score has its own column `score.NAME`, float32 and null where a clip has no
 without reading a shard.
 """
 
-from collections.abc import Mapping
-from typing import Any
-
 import numpy as np
 import pyarrow as pa
 from jaxtyping import Int32
@@ -14,8 +11,6 @@ from jaxtyping import Int32
 from ..errors import InputError
 from ..files import url_secrets
 from ..old_names import FORMER_FIELDS
-
-Row = Mapping[str, Any]
 
 FORMAT = 1
 """Version of shards and tables. Readers refuse a newer one."""

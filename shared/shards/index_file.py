@@ -9,7 +9,8 @@ import pyarrow as pa
 from .. import files
 from ..errors import InputError
 from ..old_names import former_names, with_both_names
-from .index import FORMAT, INDEX, SCORE, Row, check_paths, without_secrets
+from .index import FORMAT, INDEX, SCORE, check_paths, without_secrets
+from .row_types import ColumnValues
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
@@ -22,7 +23,7 @@ SHA256_KEY = b"worldreel.tar_sha256"
 BYTES_KEY = b"worldreel.tar_bytes"
 
 
-def make_table(shard: str, rows: list[Row]) -> pa.Table:
+def make_table(shard: str, rows: list[ColumnValues]) -> pa.Table:
     names = {name for row in rows for name, value in row.items() if value is not None}
     scores = sorted(name for name in names if name.startswith(SCORE))
     if unknown := names - set(INDEX.names) - set(scores):

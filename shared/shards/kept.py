@@ -5,7 +5,7 @@ them. All others need one sequence of each clip, and take the longest frame rang
 With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -20,6 +20,7 @@ from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
 from ..labels.pixel_filter import PixelFilter
 from ..labels.weights import NO_EXCLUSIONS, LabelWeights, WindowExclusions
 from . import exclusion_columns
+from .row_types import ClipRow, SelectionRow
 
 WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", exclusion_columns.SUMMARY)
 """The columns that decide whether a clip is used, and how often it is sampled."""
@@ -53,15 +54,13 @@ def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
     return lengths
 
 
-def exclusions_in(
-    row: Mapping[str, Any], window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels
-) -> WindowExclusions:
+def exclusions_in(row: ClipRow, window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels) -> WindowExclusions:
     """Returns what to exclude in this window of a row of the selection."""
     exclusions = [exclusion for exclusion in exclusion_columns.decode(row) if exclusion.touches(window)]
     return WindowExclusions.of(exclusions, pixel_filter_of(row, pixels))
 
 
-def pixel_filter_of(row: Mapping[str, Any], pixels: PixelFilter) -> PixelFilter:
+def pixel_filter_of(row: ClipRow, pixels: PixelFilter) -> PixelFilter:
     """Extends the selection's pixel filter, so that it also removes what `mark_behind_scene` marks in this row's clip."""
     if not exclusion_columns.excludes_behind_scene(row):
         return pixels
@@ -69,7 +68,7 @@ def pixel_filter_of(row: Mapping[str, Any], pixels: PixelFilter) -> PixelFilter:
     return pixels.changed(min_confidence=max(pixels.min_confidence, _ANY_CONFIDENCE))
 
 
-def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
+def usable_ranges(row: SelectionRow, needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
     """The frame ranges of at least `min_frames` that have the best possible set of `needs`; none if no set is possible.
 
     Without `partial_clips`, they lie within the kept frames.
@@ -84,7 +83,7 @@ def usable_ranges(row: Mapping[str, Any], needs: Needs, min_frames: int, *, part
     return []
 
 
-def windows(row: Mapping[str, Any], needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:
+def windows(row: SelectionRow, needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:
     """The windows of this length that begin at a latent frame, are usable, and lack the fewest labels."""
     found = [
         Frames(start, start + frames - 1)
@@ -111,16 +110,16 @@ def sampling_weights(
     return np.where(keep, weight, otherwise).astype(np.float32) * has_video
 
 
-def longest_kept_range(row: Mapping[str, Any]) -> Frames | None:
+def longest_kept_range(row: ClipRow) -> Frames | None:
     """The longest range of kept frames of a clip that is partly usable; None for any other row."""
     return None if row.get("keep", True) else max(_kept_ranges(row), key=lambda one: one.length, default=None)
 
 
-def _kept_ranges(row: Mapping[str, Any]) -> list[Frames]:
+def _kept_ranges(row: ClipRow) -> list[Frames]:
     return [Frames(**one) for one in row.get("kept_frames") or ()]
 
 
-def kept_exclusions(row: Mapping[str, Any]) -> WindowExclusions:
+def kept_exclusions(row: ClipRow) -> WindowExclusions:
     """Returns what to exclude in a row's longest range of kept frames. The row's `pixels` is the pixel filter."""
     frames = longest_kept_range(row) or Frames(0, row["num_frames"] - 1)
     return exclusions_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
@@ -133,7 +132,7 @@ def instance_parts(excluded: Sequence[int] | bool | None, parts: Collection[str]
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
 
-def occlusion_parts(row: Mapping[str, Any], parts: Collection[str]) -> frozenset[str]:
+def occlusion_parts(row: ClipRow, parts: Collection[str]) -> frozenset[str]:
     """Returns the members that must be read in addition to `parts`, for `mark_behind_scene`."""
     if not exclusion_columns.excludes_behind_scene(row):
         return frozenset()
@@ -141,7 +140,7 @@ def occlusion_parts(row: Mapping[str, Any], parts: Collection[str]) -> frozenset
     return _OCCLUSION_PARTS if is_needed else frozenset()
 
 
-def mark_behind_scene(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
+def mark_behind_scene(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
     """Marks the moving pixels behind the static scene as unreliable, if the clip's row excludes them.
 
     Call it before cutting a window from the clip, because the evidence may lie in frames outside the window.
@@ -153,7 +152,7 @@ def mark_behind_scene(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedC
     return occlusion.exclude_contradictions(clip)
 
 
-def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
+def read_kept(root: str, row: ClipRow, parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads a row's longest range of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
     exclusions = kept_exclusions(row)
     needed = exclusions.hard_filter.parts | instance_parts(
@@ -170,7 +169,7 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
     return clip.with_(**dict.fromkeys(unwanted))
 
 
-def apply_kept(stored: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
+def apply_kept(stored: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
     """Cuts a stored clip to its row's longest range of kept frames, and marks the excluded pixels as not valid."""
     clip = weights.mark_invalid(mark_behind_scene(stored, row), kept_exclusions(row))
     if clip.depth and stored.depth and clip.depth.confidence is not stored.depth.confidence:
@@ -179,7 +178,7 @@ def apply_kept(stored: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
     return _cut_to_kept(clip, row)
 
 
-def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> LabelWeights:
+def read_weighted(root: str, row: ClipRow, parts: Collection[str]) -> LabelWeights:
     """Reads the same frames as `read_kept`, for a consumer that takes weights. Excluded values stay unchanged."""
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
@@ -187,7 +186,7 @@ def read_weighted(root: str, row: Mapping[str, Any], parts: Collection[str]) -> 
     return LabelWeights(_cut_to_kept(mark_behind_scene(clip, row), row), exclusions)
 
 
-def _cut_to_kept(clip: AnnotatedClip, row: Mapping[str, Any]) -> AnnotatedClip:
+def _cut_to_kept(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
     frame_range = longest_kept_range(row)
     return start_at_origin(clip.cut(*frame_range)) if frame_range else clip
 

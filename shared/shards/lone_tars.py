@@ -13,9 +13,10 @@ import pyarrow as pa
 from .. import files
 from ..errors import InputError
 from ..files import stamps
-from .index import FORMAT, SCORE, SPLIT_FOLDERS, Row, check_paths
+from .index import FORMAT, SCORE, SPLIT_FOLDERS, check_paths
 from .index_file import make_table
 from .members import PUBLISHED_FACTS, PUBLISHED_NAMES, unseal
+from .row_types import MemberLocation
 from .tars import index_plain_tar, iter_tar
 
 UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
@@ -54,7 +55,7 @@ def _rebuild_index(tar: str, stamp: str) -> pa.Table:
     return check_paths(make_table(tar, rows), tar)
 
 
-def _read_columns(tar: str, parts: Mapping[str, Row]) -> dict[str, Any]:
+def _read_columns(tar: str, parts: Mapping[str, MemberLocation]) -> dict[str, Any]:
     """The columns that the members of one clip state."""
 
     def read(name: str) -> bytes:
@@ -70,7 +71,7 @@ def _read_columns(tar: str, parts: Mapping[str, Row]) -> dict[str, Any]:
     return columns
 
 
-def _columns_of(facts: Row) -> dict[str, Any]:
+def _columns_of(facts: Mapping[str, Any]) -> dict[str, Any]:
     slots = facts["slots"]
     num_frames, height, width, _ = facts["shapes"]["rgb"]
     return {

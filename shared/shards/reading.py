@@ -3,6 +3,7 @@
 import hashlib
 import os
 from collections.abc import Collection, Iterator
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -12,10 +13,11 @@ from ..clip import AnnotatedClip
 from ..errors import InputError
 from . import absent, current, lone_tars
 from .current import Current, folder_of, split_uri, uris_of
-from .index import INDEX, VERSION, Row, without_secrets
+from .index import INDEX, VERSION, without_secrets
 from .index_file import SHA256_KEY, read_facts, read_table
 from .members import decode, is_part
 from .read_ahead import map_ahead
+from .row_types import ClipRow, MemberLocation
 
 LOCAL_GAP_BYTES = 0
 REMOTE_GAP_BYTES = 4 << 20
@@ -73,16 +75,16 @@ def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> I
                 yield read_clip(folder, row, parts)
 
 
-def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> AnnotatedClip:
+def read_clip(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the annotated folder).
 
     `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
     read; `decode` says what the clip holds in their place. Source, caption, licence and embedding are those of the row, where
     they may have been added or corrected. Raises InputError that names shard, clip and member.
     """
-    stated = {name: row[name] for name in _STATED if row.get(name) is not None}
-    if row.get("embedding"):
-        stated["embedding"] = np.array(row["embedding"], np.float32)
+    stated: dict[str, Any] = {name: row.get(name) for name in _STATED if row.get(name) is not None}
+    if embedding := row.get("embedding"):
+        stated["embedding"] = np.array(embedding, np.float32)
     try:
         return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**stated)
     except InputError as error:
@@ -90,7 +92,7 @@ def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = Non
         raise error if str(error).startswith(shard) else InputError(f"{shard}: {error}") from None
 
 
-def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> dict[str, bytes]:
+def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None = None) -> dict[str, bytes]:
     """The bytes of the members that `parts` names, and of `json`, by suffix. Neighbors are read at once."""
     uri = files.join(root_uri, row["shard"])
     wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
@@ -134,9 +136,9 @@ def _hash(uri: str) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _group_neighbors(parts: list[Row], gap: int) -> list[list[Row]]:
+def _group_neighbors(parts: list[MemberLocation], gap: int) -> list[list[MemberLocation]]:
     """Splits sorted parts where more than `gap` bytes lie between two."""
-    groups: list[list[Row]] = []
+    groups: list[list[MemberLocation]] = []
     for part in parts:
         if groups and part["offset"] - (groups[-1][-1]["offset"] + groups[-1][-1]["size"]) <= gap:
             groups[-1].append(part)

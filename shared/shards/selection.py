@@ -30,6 +30,7 @@ from ..output import Output, kinds
 from ..process import terminal
 from . import absent, current, exclusion_columns, memo
 from .index import PARTS, VERSION, WORDS, distinct_texts, without_secrets
+from .row_types import SelectionRow
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
@@ -265,7 +266,7 @@ def read_split_keys(out: str) -> pa.Table:
         return selection.read(["clip_id", "source", "split", "split_key"])
 
 
-def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
+def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[SelectionRow]]:
     """Yields the rows of the selection, 1000 at a time, with those of these columns that it has."""
     with _open(out) as selection:
         for batch in selection.iter_batches(1000, columns=columns):
@@ -291,7 +292,7 @@ def read_schema(out: str) -> pa.Schema:
         return selection.schema_arrow
 
 
-def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
+def find_selected(out: str, clip_id: str) -> SelectionRow | None:
     """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
     columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames"]
     columns += ["object_motion", *USABILITY.names]

@@ -15,16 +15,17 @@ from ..old_names import with_both_names
 from ..output import Output, RecordEntry, kinds
 from . import absent, current
 from .current import folder_of, uris_of
-from .index import FORMAT, INDEX, SCORE, Row
+from .index import FORMAT, INDEX, SCORE
 from .index_file import BYTES_KEY, FORMAT_KEY, SHA256_KEY, make_table, read_facts, read_table, to_parquet
 from .members import Members, ordered
+from .row_types import ColumnValues
 from .tars import add_member, open_tar
 
 
 def write_shard(
     folder: files.Uri,
     name: str,
-    items: Iterable[tuple[str, Members, Row]],
+    items: Iterable[tuple[str, Members, ColumnValues]],
     *,
     names: Mapping[str, str] = MappingProxyType({}),
 ) -> None:
@@ -35,7 +36,7 @@ def write_shard(
     """
     tar_uri, index_uri = uris_of(folder, name)
     files.remove(index_uri)  # otherwise the old index would commit the new tar
-    rows: list[Row] = []
+    rows: list[ColumnValues] = []
     facts: dict[bytes, str] = {}
 
     def fill(file: BinaryIO) -> None:
@@ -48,7 +49,9 @@ def write_shard(
     files.write_whole(index_uri, to_parquet(make_table(name, rows), facts))
 
 
-def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row]], fingerprint: str) -> RecordEntry:
+def add_shard(
+    target: Output, name: str, items: Iterable[tuple[str, Members, ColumnValues]], fingerprint: str
+) -> RecordEntry:
     """Writes a shard into an output folder, and returns the result that commits it.
 
     A current tar is never rewritten, so the name must change with the content: put the start of the fingerprint into it.
@@ -104,7 +107,7 @@ def edit_index(
     return to_parquet(table, {key: facts[key].decode() for key in (FORMAT_KEY, SHA256_KEY, BYTES_KEY)})
 
 
-def _over_model_caption(changes: Row) -> Row:
+def _over_model_caption(changes: ColumnValues) -> ColumnValues:
     if changes.get("caption"):
         return {"caption_source": "", **changes}
     return {column: value for column, value in changes.items() if column != "caption"}
@@ -128,8 +131,8 @@ class _HashingFile:
 
 
 def _add_clips(
-    tar: tarfile.TarFile, shard: str, items: Iterable[tuple[str, Members, Row]], names: Mapping[str, str]
-) -> Iterator[Row]:
+    tar: tarfile.TarFile, shard: str, items: Iterable[tuple[str, Members, ColumnValues]], names: Mapping[str, str]
+) -> Iterator[ColumnValues]:
     """Adds the items to the tar and yields their complete rows."""
     clip_ids: set[str] = set()
     for clip_id, members, row in items:

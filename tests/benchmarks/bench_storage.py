@@ -14,6 +14,7 @@ from typing import Any
 from worldreel.curate import measure, select
 from worldreel.curate.config import CurateRecipe
 from worldreel.shared import shards
+from worldreel.shared.shards.row_types import ColumnValues
 from worldreel.shared.shards.selection import read_selection
 
 
@@ -22,7 +23,7 @@ def judge(out: str, *, encodes: bool) -> list[dict[str, Any]]:
     rows = [row for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"]
     megabytes = defaultdict[str, float](float)
 
-    def items() -> Iterator[tuple[str, dict[str, bytes], shards.Row]]:
+    def items() -> Iterator[tuple[str, dict[str, bytes], ColumnValues]]:
         for row in rows:
             members = shards.read_members(shards.folder_of(out), row)
             clip = stored = shards.decode(row["clip_id"], members)

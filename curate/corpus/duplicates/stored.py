@@ -3,7 +3,6 @@
 import logging
 import tempfile
 from functools import lru_cache
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -15,6 +14,7 @@ from ....shared.errors import InputError
 from ....shared.process import limits, system
 from ....shared.shards import sketch
 from ....shared.shards.memo import Answer, Memo
+from ....shared.shards.row_types import IndexRow
 from .proposals import Pairs
 from .same_footage import Footage, find_overlap, have_same_motion
 
@@ -140,7 +140,7 @@ class StoredClips:
         self._sketches.write(cells.tobytes())
         return offset
 
-    def _row(self, clip: int) -> dict[str, Any]:
+    def _row(self, clip: int) -> IndexRow:
         return self._rows.slice(self._facts["row"][clip], 1).to_pylist()[0]
 
     def _key(self, clip: int) -> str:

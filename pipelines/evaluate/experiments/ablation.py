@@ -110,7 +110,7 @@ def ablate(
     return {"rows": rows + references}
 
 
-def _as_row(run: Run, result: Mapping[str, Any], references: Sequence[ablation_report.Row]) -> dict[str, Any]:
+def _as_row(run: Run, result: Mapping[str, Any], references: Sequence[ablation_report.ArmResult]) -> dict[str, Any]:
     """Turns the stored result of a run into its row of ablation.json."""
     arm, seed = run
     return {

@@ -12,7 +12,7 @@ from ..model import baselines
 from ..model.report import GEOMETRY, QUALITY
 from .seeds import Measures, format_mean, plot
 
-Row = Mapping[str, Any]
+ArmResult = Mapping[str, Any]
 """The result of one arm with one seed, or of a baseline, as ablation.json stores it."""
 
 COLUMNS = {
@@ -43,17 +43,17 @@ BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
 
 
-def find_defeats(row: Row, rows: Sequence[Row]) -> list[str]:
+def find_defeats(row: ArmResult, rows: Sequence[ArmResult]) -> list[str]:
     """Describes the measures by which one row is worse than the row of the repeated first frame."""
     repeated = next(one for one in rows if one["arm"] == baselines.REPEATED)
     return baselines.find_defeats(_of_generated(row), _of_generated(repeated))
 
 
-def _of_generated(row: Row) -> Measures:
+def _of_generated(row: ArmResult) -> Measures:
     return {name.removeprefix("made "): value for name, value in row["measures"].items()}
 
 
-def write(to: Path, rows: Sequence[Row], names: Sequence[str], clips: int) -> None:
+def write(to: Path, rows: Sequence[ArmResult], names: Sequence[str], clips: int) -> None:
     """Writes the results of the finished runs, with the arms in the order of `names`."""
     order = (BASELINE, *names, baselines.REPEATED, baselines.TRUE)
     by_arm = {arm: runs for arm in order if (runs := [row["measures"] for row in rows if row["arm"] == arm])}
@@ -66,7 +66,7 @@ def write(to: Path, rows: Sequence[Row], names: Sequence[str], clips: int) -> No
     plot(to / "ablation.png", by_arm, COLUMNS | QUALITY_COLUMNS | GEOMETRY_COLUMNS)
 
 
-def show(folder: Path, rows: Sequence[Row]) -> None:
+def show(folder: Path, rows: Sequence[ArmResult]) -> None:
     """Prints the written tables, and warns about each run that is worse than a repeated first frame."""
     messages.result(*(folder / "ablation.md").read_text("utf-8").splitlines())
     messages.result("", f"Tables: {folder / 'ablation.md'}", f"Plot: {folder / 'ablation.png'}")
@@ -82,7 +82,7 @@ def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str
     return tables.markdown(("arm", *columns), rows) + "\n"
 
 
-def _format_summary(rows: Sequence[Row]) -> str:
+def _format_summary(rows: Sequence[ArmResult]) -> str:
     """Returns a table that says whether each run loses to the repeated frame, and how many of its clips were measured."""
     lines = []
     for row in rows:

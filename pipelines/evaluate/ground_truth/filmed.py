@@ -4,11 +4,11 @@ import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from ....shared import shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
+from ....shared.shards.row_types import IndexRow
 from .truth import GroundTruth
 
 
@@ -24,7 +24,7 @@ class RealSequence:
     """Reads the ground truth; None if there is none."""
 
 
-def match_rows(run: Path, sequences: Mapping[str, RealSequence]) -> tuple[list[tuple[str, dict[str, Any]]], list[str]]:
+def match_rows(run: Path, sequences: Mapping[str, RealSequence]) -> tuple[list[tuple[str, IndexRow]], list[str]]:
     """The annotated clips of these sequences in order, each with its sequence's name, and a sentence for each omission.
 
     A clip belongs to the sequence whose video is its source, or else to the one that its source is named after.
@@ -55,7 +55,7 @@ def match_rows(run: Path, sequences: Mapping[str, RealSequence]) -> tuple[list[t
 
 def read_clips(
     run: Path,
-    rows: Sequence[tuple[str, dict[str, Any]]],
+    rows: Sequence[tuple[str, IndexRow]],
     sequences: Mapping[str, RealSequence],
     static: Collection[str] = (),
 ) -> Iterator[tuple[str, AnnotatedClip, GroundTruth | None]]:

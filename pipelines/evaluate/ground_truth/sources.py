@@ -10,7 +10,6 @@ import zipfile
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import Any
 
 import numpy as np
 from jaxtyping import Float32
@@ -20,6 +19,7 @@ from ....annotate.datasets.dataset import Dataset
 from ....shared import files, shards
 from ....shared.clip import Clip
 from ....shared.errors import InputError
+from ....shared.shards.row_types import ClipRow, IndexRow
 from ... import sources
 from ...sources import datasets
 from . import layouts, npz, trajectories
@@ -90,7 +90,7 @@ def is_files_or_run(uri: str) -> bool:
     return any(name.endswith(".npz") for name in names) or is_run(uri)
 
 
-def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
+def annotated_rows(run: str) -> Iterator[IndexRow]:
     """The index rows of a dataset folder's annotated clips, with the columns that say where a clip is."""
     for table in shards.iter_index(run):
         for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
@@ -118,7 +118,7 @@ def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
     return readers
 
 
-def _read_clip(run: str, row: dict[str, Any]) -> GroundTruth:
+def _read_clip(run: str, row: ClipRow) -> GroundTruth:
     return GroundTruth.from_clip(shards.read_clip(shards.folder_of(run), row))
 
 

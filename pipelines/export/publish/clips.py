@@ -19,8 +19,9 @@ from ....shared.process.terminal import number
 from ....shared.shards import absent
 from ....shared.shards.kept import read_kept
 from ....shared.shards.read_ahead import map_ahead
+from ....shared.shards.row_types import IndexRow
 from ...common import hub, upgrade
-from ...common.clip_filter import ALL_CLIPS, ClipFilter, Row
+from ...common.clip_filter import ALL_CLIPS, ClipFilter
 from ...engine import journal
 from ...maintain.publications import discard_unfinished
 from ..origin import Origin
@@ -179,7 +180,7 @@ def _commit(target: Output, origin: Origin, shard_keys: list[str], published: Pu
     target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
 
 
-def _draw_previews(origin: Origin, rows: list[Row]) -> bytes | None:
+def _draw_previews(origin: Origin, rows: list[IndexRow]) -> bytes | None:
     """Returns one JPEG with a line of images for each clip, or None if there is no clip to show."""
     lines = []
     for row in rows:
@@ -193,7 +194,7 @@ def _draw_previews(origin: Origin, rows: list[Row]) -> bytes | None:
     return cv2.imencode(".jpg", np.concatenate(lines)[..., ::-1], [cv2.IMWRITE_JPEG_QUALITY, 85])[1].tobytes()
 
 
-def _draw_preview(origin: Origin, row: Row) -> np.ndarray:
+def _draw_preview(origin: Origin, row: IndexRow) -> np.ndarray:
     """Draws the middle frame of a clip beside its depth and its dynamic pixels."""
     clip = read_kept(origin.shards, row, ("rgb", "depth.z", "motion.dynamic"))
     assert clip.depth and clip.motion  # noqa: PT018

@@ -5,7 +5,8 @@ Most clips are copied. A clip must be converted if `--kept` excludes a part of i
 
 import json
 import re
-from typing import Any, Literal, NamedTuple
+from collections.abc import Mapping
+from typing import Any, Literal, NamedTuple, cast
 
 from ....shared import config, files, scale, shards
 from ....shared.clip import AnnotatedClip
@@ -14,7 +15,7 @@ from ....shared.labels.weights import NO_EXCLUSIONS
 from ....shared.shards.index import INDEX, SCORE
 from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_range
 from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
-from ...common.clip_filter import Row
+from ....shared.shards.row_types import ColumnValues, IndexRow
 
 CORRECTABLE = ("source", "caption", "caption_source", "licence")
 """The facts of a clip that may have been corrected in the index since its tar was written."""
@@ -24,7 +25,7 @@ _FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?"""
 """Matches the folders of an absolute path within a text, such as the name of a model that was loaded from a disk."""
 
 Codec = Literal["compact", "plain"]
-ShardItem = tuple[str, dict[str, bytes], Row]
+ShardItem = tuple[str, dict[str, bytes], ColumnValues]
 """The ID, the members and the index row of a clip, as `shards.write_shard` takes them."""
 
 
@@ -33,16 +34,16 @@ class Conversion(NamedTuple):
 
     members: dict[str, bytes]
     """The members that were encoded again, and `json`, which lists all members of the converted clip."""
-    columns: Row
+    columns: ColumnValues
     """The new scores and motion columns of the index. It is empty if only the codec has changed."""
 
 
-def needs_conversion(row: Row, codec: Codec) -> bool:
+def needs_conversion(row: IndexRow, codec: Codec) -> bool:
     """Returns whether a clip's labels must be decoded to publish it, which takes much longer than copying them."""
     return _has_exclusions(row) or _has_other_codec(row, codec)
 
 
-def convert(folder: str, row: Row, codec: Codec) -> Conversion:
+def convert(folder: str, row: IndexRow, codec: Codec) -> Conversion:
     """Applies the exclusions of an index row to its clip, and encodes the frames and labels that have changed."""
     stored_members = _read_verified(folder, row)
     stored = shards.decode(row["clip_id"], stored_members)
@@ -58,12 +59,13 @@ def convert(folder: str, row: Row, codec: Codec) -> Conversion:
     return Conversion({suffix: data for suffix, data in members.items() if suffix not in unchanged}, columns)
 
 
-def assemble(folder: str, row: Row, conversion: Conversion | None) -> ShardItem:
+def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> ShardItem:
     """Reads a stored clip, and combines it with its conversion and with the current facts of its index row."""
     members = _read_verified(folder, row) if conversion is None else _complete_members(folder, row, conversion)
     if conversion is not None and conversion.columns:
         # `things` is the former name of `instances`, and is filled in again when the index is written.
-        row = {name: row.get(name) for name in INDEX.names if name != "things"} | conversion.columns
+        stored_columns = {name: row.get(name) for name in INDEX.names if name != "things"}
+        row = cast(IndexRow, {**stored_columns, **conversion.columns})
 
     corrected = {name: row[name] or "" for name in CORRECTABLE}
     members["json"] = seal(without_paths(unseal(members["json"]) | corrected))
@@ -78,7 +80,7 @@ def assemble(folder: str, row: Row, conversion: Conversion | None) -> ShardItem:
     return row["clip_id"], members, columns
 
 
-def without_paths(facts: Row) -> Row:
+def without_paths(facts: Mapping[str, Any]) -> dict[str, Any]:
     """Removes this machine's folders, which often hold the user's name, from an index row or a clip's JSON member.
 
     A hash takes the place of the source's folder, so that videos of the same name stay apart.
@@ -99,19 +101,19 @@ def without_paths(facts: Row) -> Row:
             return type(value)(map(shorten, value))
         return value
 
-    return facts | {name: shorten(value) for name, value in facts.items() if name not in _VERBATIM}
+    return dict(facts) | {name: shorten(value) for name, value in facts.items() if name not in _VERBATIM}
 
 
-def _has_exclusions(row: Row) -> bool:
+def _has_exclusions(row: IndexRow) -> bool:
     return longest_kept_range(row) is not None or kept_exclusions(row) != NO_EXCLUSIONS
 
 
-def _has_other_codec(row: Row, codec: Codec) -> bool:
+def _has_other_codec(row: IndexRow, codec: Codec) -> bool:
     other_suffix = ".wrz" if codec == "plain" else ".npy"
     return any(part["name"].endswith(other_suffix) for part in row["parts"])
 
 
-def _read_verified(folder: str, row: Row, parts: set[str] | None = None) -> dict[str, bytes]:
+def _read_verified(folder: str, row: IndexRow, parts: set[str] | None = None) -> dict[str, bytes]:
     """Reads members of a stored clip. Raises InputError if one of them is damaged."""
     members = shards.read_members(folder, row, parts)
     try:
@@ -121,7 +123,7 @@ def _read_verified(folder: str, row: Row, parts: set[str] | None = None) -> dict
     return members
 
 
-def _complete_members(folder: str, row: Row, conversion: Conversion) -> dict[str, bytes]:
+def _complete_members(folder: str, row: IndexRow, conversion: Conversion) -> dict[str, bytes]:
     """Returns all members of a converted clip. Those that the conversion did not change are read from the dataset."""
     facts = unseal(conversion.members["json"])
     unchanged_suffixes = {*facts["crc32"], *facts.get("crc32_added", ())} - conversion.members.keys()

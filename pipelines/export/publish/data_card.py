@@ -13,8 +13,8 @@ from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
 from ....shared import files, scale
 from ....shared.process import terminal
+from ....shared.shards.row_types import IndexRow
 from ...common import hub
-from ...common.clip_filter import Row
 from .content import Codec
 
 READER = "read_member.py"
@@ -51,13 +51,13 @@ class Published:
     """The name of the table for each set of labels. `datasets` needs the same members in every row of a table."""
     splits: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Counts the clips by table and split."""
-    previewed: list[Row] = field(default_factory=list)
+    previewed: list[IndexRow] = field(default_factory=list)
     failures: dict[str, str] = field(default_factory=dict)
     """The reason why each failed clip could not be taken from the dataset, by its ID."""
     carried_over: set[str] = field(default_factory=set)
     """The IDs of the failed clips that are published nonetheless, because the publication already had them."""
 
-    def add(self, row: Row) -> str:
+    def add(self, row: IndexRow) -> str:
         """Counts a clip, and returns the name prefix of the shards of its table and split."""
         labels = _labels_of(row)
         if {"depth", "motion.dynamic"} <= set(labels) and len(self.previewed) < _MAX_PREVIEWS:
@@ -67,7 +67,7 @@ class Published:
         self._count(row, table_name, 1)
         return _prefix(table_name, row["split"] or "train")
 
-    def remove(self, row: Row) -> None:
+    def remove(self, row: IndexRow) -> None:
         """Counts a clip as left out because it has failed. Call it only after all clips were added."""
         labels = _labels_of(row)
         self._count(row, self.tables[labels], -1)
@@ -76,7 +76,7 @@ class Published:
         if all(table_name != self.tables[labels] for table_name, _ in self.splits):
             del self.tables[labels]
 
-    def _count(self, row: Row, table_name: str, change: int) -> None:
+    def _count(self, row: IndexRow, table_name: str, change: int) -> None:
         self.clips += change
         self.num_bytes += change * sum(part["size"] for part in row["parts"])
         self.seconds += change * row["num_frames"] / row["fps"]
@@ -158,7 +158,7 @@ says where that unit comes from.
         return {"license": "other", "license_name": "see-the-card"}
 
 
-def _labels_of(row: Row) -> tuple[str, ...]:
+def _labels_of(row: IndexRow) -> tuple[str, ...]:
     return tuple(sorted({part["name"].rpartition(".")[0] for part in row["parts"]} - {"", "facts"}))
 
 

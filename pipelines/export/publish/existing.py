@@ -7,7 +7,7 @@ from ....shared.errors import InputError
 from ....shared.output import Output, RecordEntry
 from ....shared.shards import absent, current
 from ....shared.shards.read_ahead import map_ahead
-from ...common.clip_filter import Row
+from ....shared.shards.row_types import IndexRow
 from ..origin import Origin, has_index
 from ..provenance import ABSENT_SELECTION, ABSENT_SHARD, OTHER_DATASET
 from ..report import REDO_ADVICE
@@ -21,7 +21,7 @@ def check_same_clips(target: Output, origin: Origin) -> None:
     """
     columns = ["clip_id", "source", "source_sha256"]
 
-    def identify(rows: Iterable[Row]) -> Iterator[str]:
+    def identify(rows: Iterable[IndexRow]) -> Iterator[str]:
         return (value for row in rows for value in without_paths(row).values() if value)
 
     identifiers = set(identify(_read_published_rows(target, columns)))
@@ -46,7 +46,7 @@ def check_same_labels(target: Output, origin: Origin) -> None:
     if publisher is None or origin.has_identity(publisher):
         return
 
-    def identify_labels(rows: Iterable[Row]) -> Iterator[tuple[str, str]]:
+    def identify_labels(rows: Iterable[IndexRow]) -> Iterator[tuple[str, str]]:
         for row in rows:
             if row["clip_id"] not in origin.removed_ids:
                 yield row["clip_id"], (row["work_key"] or "").partition(":")[0]  # `--kept` appends its exclusions
@@ -79,12 +79,12 @@ def find_tars_of_clips(target: Output) -> dict[str, str]:
     return {row["clip_id"]: target.uri("shards", row["shard"]) for row in rows}
 
 
-def _read_rows(shards_uri: str, columns: list[str]) -> Iterator[Row]:
+def _read_rows(shards_uri: str, columns: list[str]) -> Iterator[IndexRow]:
     for table in shards.iter_index(shards_uri, columns):
         yield from table.to_pylist()
 
 
-def _read_published_rows(target: Output, columns: list[str], *, only_current: bool = False) -> Iterator[Row]:
+def _read_published_rows(target: Output, columns: list[str], *, only_current: bool = False) -> Iterator[IndexRow]:
     """Yields the index rows of all shards that have both files, by default also those of an interrupted command."""
     tars = []
     for result in target.results.values():

@@ -3,10 +3,12 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import cast
 
 from ....shared.output import Output
 from ....shared.shards import current
-from ...common.clip_filter import ClipFilter, Row, why_none
+from ....shared.shards.row_types import IndexRow
+from ...common.clip_filter import ClipFilter, why_none
 from ..origin import Origin
 from ..request import NoClipPasses
 from . import content
@@ -20,7 +22,7 @@ _VERSION = 2
 _PLAIN_BYTES_PER_PIXEL = 45
 """The approximate size of all labels of one pixel of one frame, as plain arrays."""
 
-RowGroup = tuple[str, list[Row]]
+RowGroup = tuple[str, list[IndexRow]]
 """The stem of a shard, and the index rows of its clips."""
 
 
@@ -43,10 +45,10 @@ def group_rows(origin: Origin, which: ClipFilter, published: Published) -> Itera
     Raises:
         NoClipPasses: If the filters leave no clip.
     """
-    unfilled_shards = defaultdict[str, list[Row]](list)
+    unfilled_shards = defaultdict[str, list[IndexRow]](list)
     clip_counts = Counter[str]()
     for stored_row in which.rows(origin.out, published.left_out):
-        row = content.without_paths(origin.with_split(stored_row))
+        row = cast(IndexRow, content.without_paths(origin.with_split(stored_row)))
         prefix = published.add(row)
         stem = f"{prefix}-{clip_counts[prefix] // CLIPS_PER_SHARD:06d}"
         clip_counts[prefix] += 1
@@ -89,11 +91,11 @@ def is_written(target: Output, stem: str, fingerprint: str) -> bool:
     return result is not None and current.version(result) == fingerprint and target.is_whole(result)
 
 
-def _count_pixels(row: Row) -> int:
+def _count_pixels(row: IndexRow) -> int:
     return row["num_frames"] * row["height"] * row["width"]
 
 
-def _estimate_bytes(row: Row, codec: Codec) -> int:
+def _estimate_bytes(row: IndexRow, codec: Codec) -> int:
     if codec == "plain":
         return _PLAIN_BYTES_PER_PIXEL * _count_pixels(row)
     return sum(part["size"] for part in row["parts"])

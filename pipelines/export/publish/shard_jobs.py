@@ -23,7 +23,7 @@ from . import existing, plan
 from .data_card import Published
 from .plan import PlannedShard
 from .staged_rows import PlannedClip, read_rows
-from .worker import Publisher, conversion_name
+from .worker import PublishArguments, Publisher, conversion_name
 
 _MAX_INLINE_BYTES = 64 << 20
 _MAX_INLINE_PIXELS = 4_000_000
@@ -129,7 +129,7 @@ class _ShardJob:
         self.num_uncounted_clips -= num_counted
         self.num_open_tasks += 1
 
-        arguments = {
+        arguments: PublishArguments = {
             "step": step,
             "stem": self.shard.stem,
             "name": self.name,

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pydantic_core
 
 from ....shared import files
-from ...common.clip_filter import Row
+from ....shared.shards.row_types import IndexRow
 from . import content
 
 
@@ -23,7 +23,7 @@ class PlannedClip(NamedTuple):
     needs_conversion: bool
 
 
-def encode_rows(rows: list[Row], codec: content.Codec) -> tuple[bytes, list[PlannedClip]]:
+def encode_rows(rows: list[IndexRow], codec: content.Codec) -> tuple[bytes, list[PlannedClip]]:
     """Returns the content of the file, and the place of each clip in it."""
     lines = bytearray()
     clips = []
@@ -34,7 +34,7 @@ def encode_rows(rows: list[Row], codec: content.Codec) -> tuple[bytes, list[Plan
     return bytes(lines), clips
 
 
-def read_rows(rows_uri: str, clips: list[PlannedClip]) -> Iterator[Row]:
+def read_rows(rows_uri: str, clips: list[PlannedClip]) -> Iterator[IndexRow]:
     """Reads the staged index rows of some clips of one shard, with one request. The clips must be in their order."""
     start = clips[0].offset
     lines = files.read_range(rows_uri, start, clips[-1].offset + clips[-1].size - start)

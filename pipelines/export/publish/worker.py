@@ -2,18 +2,34 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.process import heartbeat
 from ....shared.shards.members import PUBLISHED_NAMES
-from ...common.clip_filter import Row
+from ....shared.shards.row_types import IndexRow
 from ...engine.tasks import Task
 from ...maintain.publications import conversions_folder
 from . import content
 from .content import Codec, Conversion, ShardItem
 from .staged_rows import PlannedClip, read_rows
+
+
+class PublishArguments(TypedDict):
+    """Asks a worker to convert or check one clip of a shard that is being published, or to pack that shard."""
+
+    step: str
+    """`convert`, `check` or `pack`."""
+    stem: str
+    name: str
+    fingerprint: str
+    rows_uri: str
+    """The file with the index rows of the shard's clips."""
+    clips: list[tuple[Any, ...]]
+    """The fields of each `PlannedClip`."""
+    published_tars: dict[str, str]
+    """By clip ID, the published tars from which to copy the clips that cannot be read from the dataset."""
 
 
 def conversion_name(shard_fingerprint: str, clip: PlannedClip) -> str:
@@ -32,7 +48,7 @@ class Publisher:
 
     def __call__(self, task: Task) -> dict[str, Any]:
         """Does one step for some clips of a shard: `convert`, `check` or `pack`. See `shard_jobs` for their order."""
-        arguments = task.arguments
+        arguments = cast(PublishArguments, task.arguments)
         clips = [PlannedClip(*fields) for fields in arguments["clips"]]
         rows = list(read_rows(arguments["rows_uri"], clips))
         conversion_uris = {
@@ -53,7 +69,7 @@ class Publisher:
         return {}
 
     def _read_items(
-        self, rows: list[Row], conversion_uris: Mapping[str, str], published_tars: Mapping[str, str]
+        self, rows: list[IndexRow], conversion_uris: Mapping[str, str], published_tars: Mapping[str, str]
     ) -> Iterator[ShardItem]:
         for row in rows:
             heartbeat.move_on()
@@ -65,19 +81,19 @@ class Publisher:
             else:
                 yield content.assemble(self._dataset_shards, row, None)
 
-    def _convert(self, row: Row, uri: str) -> Conversion:
+    def _convert(self, row: IndexRow, uri: str) -> Conversion:
         conversion = content.convert(self._dataset_shards, row, self._codec)
         shards.write_artifact(uri, row["clip_id"], conversion.members, conversion.columns)
         return conversion
 
-    def _load_conversion(self, row: Row, uri: str) -> Conversion:
+    def _load_conversion(self, row: IndexRow, uri: str) -> Conversion:
         """Reads the conversion of a clip, or repeats it if its file is missing or damaged."""
         with suppress(InputError):
             _, members, columns = shards.read_artifact(uri)
             return Conversion(members, columns)
         return self._convert(row, uri)
 
-    def _read_published_copy(self, row: Row, tar: str) -> ShardItem:
+    def _read_published_copy(self, row: IndexRow, tar: str) -> ShardItem:
         """Reads a clip from a tar of the existing publication, and gives it the current caption, licences and split."""
         index = shards.read_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])

@@ -6,20 +6,21 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
-from ...common.clip_filter import ClipFilter, Row
+from ....shared.shards.row_types import IndexRow
+from ...common.clip_filter import ClipFilter
 
 
 @dataclass(frozen=True, kw_only=True)
 class ClipGroup:
     """The clips that are read together: one clip, or those clips of a shot that pass the user's filters."""
 
-    rows: list[Row]
+    rows: list[IndexRow]
     """The index rows of the chosen clips, with the frames and pixels that `--kept` excludes."""
-    solved_rows: list[Row]
+    solved_rows: list[IndexRow]
     """The unfiltered rows of all clips from which the shot's cameras are solved."""
 
     @property
-    def unchosen_rows(self) -> list[Row]:
+    def unchosen_rows(self) -> list[IndexRow]:
         """The clips that affect the result although none of their frames is in it."""
         chosen_ids = {row["clip_id"] for row in self.rows}
         return [row for row in self.solved_rows if row["clip_id"] not in chosen_ids]
@@ -47,10 +48,10 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
                 yield ClipGroup(rows=rows, solved_rows=shot_rows)
 
 
-def consecutive(rows: Iterable[Row]) -> Iterator[list[Row]]:
+def consecutive(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
     """Groups the index rows of clips that follow each other in their video without a gap."""
     for video_rows in _group_by_video(rows):
-        group: list[Row] = []
+        group: list[IndexRow] = []
         for row in sorted(video_rows, key=lambda row: row["first_frame"]):
             if group and not _follows(group[-1], row):
                 yield group
@@ -59,17 +60,17 @@ def consecutive(rows: Iterable[Row]) -> Iterator[list[Row]]:
         yield group
 
 
-def has_clip(rows: Iterable[Row], clip_id: str) -> bool:
+def has_clip(rows: Iterable[IndexRow], clip_id: str) -> bool:
     return any(row["clip_id"] == clip_id for row in rows)
 
 
-def _group_by_video(rows: Iterable[Row]) -> Iterator[list[Row]]:
+def _group_by_video(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
     """Yields the rows of each video, which are neighbors in the index."""
     for _, video_rows in itertools.groupby(rows, lambda row: row["source"]):
         yield list(video_rows)
 
 
-def _follows(earlier: Row, later: Row) -> bool:
+def _follows(earlier: IndexRow, later: IndexRow) -> bool:
     """Returns whether the step from one clip to the next is no longer than a step within the earlier clip."""
     step = (earlier["last_frame"] - earlier["first_frame"]) / max(earlier["num_frames"] - 1, 1)
     return 0 < later["first_frame"] - earlier["last_frame"] <= math.ceil(step)

@@ -11,7 +11,7 @@ from ....shared.process import heartbeat
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
 from ....shared.shards.kept import longest_kept_range
-from ...common.clip_filter import Row
+from ....shared.shards.row_types import IndexRow
 from . import seam_depth
 from .instances import ShotInstances, link_instances
 from .lens import Undistortion
@@ -23,7 +23,7 @@ VERSION = (solve.VERSION, 3)
 _MAX_CACHED_SEAMS = 16
 """Exports read a shot several times, but the corrections of a long shot's seams would fill the memory."""
 
-Read = Callable[[Row, Collection[str] | None], AnnotatedClip]
+Read = Callable[[IndexRow, Collection[str] | None], AnnotatedClip]
 """Reads these members of the clip of an index row, or all for None. It applies the row's exclusions."""
 
 
@@ -31,7 +31,7 @@ Read = Callable[[Row, Collection[str] | None], AnnotatedClip]
 class World:
     """Clips that were solved together, before any filter. The first camera is the origin."""
 
-    rows: Sequence[Row]
+    rows: Sequence[IndexRow]
     piece: Piece
     read: Read
     _seam_corrections: dict[int, seam_depth.SeamCorrection] = field(default_factory=dict, init=False, repr=False)
@@ -102,7 +102,7 @@ class Shot:
     """Consecutive frames of a world. If `--kept` leaves gaps, several shots share one world."""
 
     world: World
-    rows: Sequence[Row]
+    rows: Sequence[IndexRow]
     """The index rows of the clips. The first and the last clip may be cut to their kept frames."""
     first_index: int = 0
     """The position of the first clip among the world's clips."""
@@ -110,7 +110,7 @@ class Shot:
     """Messages that say why the shot is not in the world of the shot before it."""
 
     @classmethod
-    def of_clip(cls, row: Row, read: Read) -> "Shot":
+    def of_clip(cls, row: IndexRow, read: Read) -> "Shot":
         """Returns one clip as it is stored."""
         return cls(world=World(rows=[row], piece=Piece(clips=range(1)), read=read), rows=[row])
 
@@ -155,7 +155,7 @@ class Shot:
             flow = self.world.undistortion.resample_flow(flow)
         return measure_seam(earlier, later, flow)
 
-    def _read_placed(self, index: int, row: Row, parts: Collection[str] | None) -> AnnotatedClip:
+    def _read_placed(self, index: int, row: IndexRow, parts: Collection[str] | None) -> AnnotatedClip:
         world = self.world
 
         # Correcting scene flow needs depth and cameras, even if the caller does not ask for them.
@@ -176,7 +176,7 @@ class Shot:
         return clip.with_scale_source(self.scale_source)
 
 
-def join_clips(rows: Sequence[Row], read: Read, chosen_rows: Sequence[Row] | None = None) -> Iterator[Shot]:
+def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[IndexRow] | None = None) -> Iterator[Shot]:
     """Solves consecutive clips, and yields them as one shot, or as several where they cannot be joined.
 
     Args:
@@ -197,7 +197,7 @@ def join_clips(rows: Sequence[Row], read: Read, chosen_rows: Sequence[Row] | Non
             split_reasons = []
 
 
-def _find_unbroken_runs(rows: Sequence[Row], chosen_by_id: dict[str, Row]) -> list[list[int]]:
+def _find_unbroken_runs(rows: Sequence[IndexRow], chosen_by_id: dict[str, IndexRow]) -> list[list[int]]:
     """Groups the positions of the chosen clips so that no frame is left out within a group."""
     runs: list[list[int]] = []
     reaches_seam = False
@@ -213,7 +213,7 @@ def _find_unbroken_runs(rows: Sequence[Row], chosen_by_id: dict[str, Row]) -> li
     return runs
 
 
-def _name_clips(rows: Sequence[Row]) -> str:
+def _name_clips(rows: Sequence[IndexRow]) -> str:
     """Returns the ID of the first clip, followed by the number of clips if there are several."""
     first_id = rows[0]["clip_id"]
     return first_id if len(rows) == 1 else f"{first_id}-{len(rows)}"

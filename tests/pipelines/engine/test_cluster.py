@@ -142,7 +142,7 @@ def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> No
     """Otherwise its labels would lie where nobody looks for them."""
     missing = str(tmp_path / "out" / "recipe.yaml")
     with pytest.raises(InputError, match=r"out/recipe\.yaml: does not exist on the machine .* shared file system"):
-        worker.TaskRunner(recipe={}, annotates=False, threads=1, shared=(missing,))
+        worker.TaskRunner(recipe={}, annotates=False, threads=1, required_paths=(missing,))
 
 
 def test_a_machine_with_other_code_starts_no_worker(monkeypatch: pytest.MonkeyPatch) -> None:
