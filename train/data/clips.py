@@ -31,6 +31,7 @@ from ...shared.shards.kept import (
     sampling_weights,
     usable_ranges,
 )
+from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import selection_uri, stored_schema
 from .mapped_table import MappedTable
 
@@ -172,7 +173,7 @@ class Selection:
             for batch in self.batches([column])
         )
 
-    def row(self, number: int) -> dict[str, Any]:
+    def row(self, number: int) -> SelectionRow:
         if number not in self._cached_rows:
             if len(self._cached_rows) >= MAX_CACHED_ROWS:
                 self._cached_rows.clear()
@@ -328,7 +329,7 @@ def _usable_lengths(
 ) -> Int64[np.ndarray, " n"]:
     """Returns, for each clip, the largest number of consecutive frames that have the labels which training needs."""
 
-    def longest_range(row: Mapping[str, Any]) -> int:
+    def longest_range(row: SelectionRow) -> int:
         ranges = usable_ranges(row, needs, min_frames, partial_clips=partial_clips)
         return max((frames.length for frames in ranges), default=0)
 

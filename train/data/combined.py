@@ -4,7 +4,6 @@ import bisect
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import pyarrow as pa
 
@@ -12,6 +11,7 @@ from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.output import kinds
+from ...shared.shards.row_types import SelectionRow
 from .clips import SUMMARY, Selection
 
 
@@ -66,7 +66,7 @@ class CombinedSelection(Selection):
     def has(self, column: str, partial_clips: bool = False) -> bool:
         return any(part.has(column, partial_clips) for part in self._parts)
 
-    def row(self, number: int) -> dict[str, Any]:
+    def row(self, number: int) -> SelectionRow:
         """Returns a clip's row, with the absolute URI of its shard."""
         index = bisect.bisect(self._firsts, number) - 1
         row = self._parts[index].row(number - self._firsts[index])

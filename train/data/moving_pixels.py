@@ -5,8 +5,8 @@ counts, and try other thresholds without a shard.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 import numpy as np
 
@@ -18,6 +18,7 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import ACROSS, LabelWeights, WindowExclusions
 from ...shared.shards.exclusion_columns import excludes_behind_scene
 from ...shared.shards.kept import kept_exclusions, mark_behind_scene, pixel_filter_of
+from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import Frames
 from . import targets
 
@@ -66,7 +67,7 @@ ClipCounts = dict[str, list[Count]]
 """The counts of a clip for each of `TARGETS`."""
 
 
-def fingerprint(row: Mapping[str, Any], pixels: PixelFilter) -> str:
+def fingerprint(row: SelectionRow, pixels: PixelFilter) -> str:
     """Hashes everything on which a clip's counts depend, so that they can be cached."""
     inputs = [targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))]
     if excludes_behind_scene(row):
@@ -74,7 +75,7 @@ def fingerprint(row: Mapping[str, Any], pixels: PixelFilter) -> str:
     return digest(inputs)
 
 
-def count(dataset_folder: str, row: Mapping[str, Any], pixels: PixelFilter) -> ClipCounts:
+def count(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> ClipCounts:
     """Reads a clip, and counts how many of its moving pixels are supervised by each loss.
 
     There is one count for each object in each latent frame that has a next one.
@@ -105,7 +106,7 @@ def count(dataset_folder: str, row: Mapping[str, Any], pixels: PixelFilter) -> C
     return counts
 
 
-def fates(name: str, counts: ClipCounts, row: Mapping[str, Any], windows: list[Frames]) -> Counter[str]:
+def fates(name: str, counts: ClipCounts, row: SelectionRow, windows: list[Frames]) -> Counter[str]:
     """Counts the moving pixels of a clip that supervise the target `name`, and the others by why they are left out.
 
     `windows` are the frame ranges in which the target is trained. The keys of the result are `REACHED`, and the reasons

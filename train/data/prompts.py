@@ -8,6 +8,7 @@ from typing import Any
 
 from ...shared.shards.exclusion_columns import unusable_labels
 from ...shared.shards.kept import sampling_weights
+from ...shared.shards.row_types import SelectionRow
 from ..config import TrainRecipe
 from .clips import Selection
 from .sample import prompt
@@ -22,12 +23,12 @@ Fits = Callable[[str], bool]
 """Whether the text encoder has room for all of a text."""
 
 
-def plain(row: Mapping[str, Any]) -> str:
+def plain(row: SelectionRow) -> str:
     """Returns the prompt of a row of the selection, without motion words."""
     return prompt(row["caption"] or "", row["fps"])
 
 
-def with_motion(row: Mapping[str, Any]) -> str | None:
+def with_motion(row: SelectionRow) -> str | None:
     """Builds a clip's prompt from its caption and a description of how its camera and its objects move.
 
     For example: "A park. Camera: truck left, slow, steady. Objects: dog moves left, person moves closer." Returns None

@@ -10,7 +10,7 @@ any two starts, and a run can start in the middle at no cost.
 import hashlib
 import math
 import multiprocessing
-from collections.abc import Collection, Generator, Mapping, Sequence
+from collections.abc import Collection, Generator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -30,6 +30,7 @@ from ...shared.files import StorageError
 from ...shared.process import spawning
 from ...shared.shards.exclusion_columns import excludes_behind_scene
 from ...shared.shards.kept import exclusions_in, instance_parts, kept_exclusions, mark_behind_scene, occlusion_parts
+from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import Frames
 from ..config import Generator as GeneratorStage
 from ..config import Reading, Stage
@@ -108,7 +109,7 @@ class Fetcher:
         self.latents = latents
         self.cache = ShardCache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
-    def __call__(self, sampled: SampledWindow, row: Mapping[str, Any], use_latents: bool = True) -> SampleBytes:
+    def __call__(self, sampled: SampledWindow, row: SelectionRow, use_latents: bool = True) -> SampleBytes:
         """Reads a sample's tar members and, with `use_latents`, its cached latents. Read errors are returned too."""
         try:
             if self.latents is None:
@@ -126,7 +127,7 @@ class Fetcher:
         except DATA_ERRORS as error:
             return SampleBytes(error=error)
 
-    def read_record(self, row: Mapping[str, Any]) -> Members:
+    def read_record(self, row: SelectionRow) -> Members:
         """Reads the members that identify a clip in the latent cache.
 
         In a shard, these are the overlay and `json`, which has the checksums of all members. In other tars, it is
@@ -134,7 +135,7 @@ class Fetcher:
         """
         return self._read(row, frozenset())
 
-    def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
+    def _read(self, row: SelectionRow, wanted: frozenset[str]) -> Members:
         """Reads the wanted tar members of a clip, through the local disk cache if there is one.
 
         It adds the members that are needed to mask overlays and the pixels that `curate` excluded.

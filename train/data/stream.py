@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 import numpy as np
 import pyarrow as pa
@@ -28,6 +28,7 @@ from ...shared.process import terminal
 from ...shared.shards.enlarged import Enlarged
 from ...shared.shards.exclusion_columns import excludes_behind_scene, unusable_labels
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
+from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import Frames
 from ..config import Augmentations, Conditions, Size
 from ..inputs.augmentation import Augmentation, Variant, reword
@@ -290,7 +291,7 @@ class Stream:
             for window in windows
         ]
 
-    def _excluded_labels(self, row: Mapping[str, Any], window: Frames) -> frozenset[str]:
+    def _excluded_labels(self, row: SelectionRow, window: Frames) -> frozenset[str]:
         """Returns the names of the labels that are missing or that `curate` excluded in a frame range of a clip."""
         exclusions = exclusions_in(row, window)
 
@@ -302,10 +303,10 @@ class Stream:
             names |= {"behind_scene"}
         return names
 
-    def _windows(self, row: Mapping[str, Any], size: Size) -> list[Frames]:
+    def _windows(self, row: SelectionRow, size: Size) -> list[Frames]:
         return windows(row, self._needs, size.frames, partial_clips=self._partial_clips)
 
-    def windows_of(self, row: Mapping[str, Any]) -> list[Frames]:
+    def windows_of(self, row: SelectionRow) -> list[Frames]:
         """Returns the frame ranges that can be sampled from a clip, or none if it is too short for every size."""
         ranges = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
         sizes = list(self._sizes.values())
@@ -353,7 +354,7 @@ class Stream:
             "To train on the remaining labels, add `--set partial_clips=true`."
         )
 
-    def row(self, sampled: SampledWindow) -> dict[str, Any]:
+    def row(self, sampled: SampledWindow) -> SelectionRow:
         """Returns the selection's row for a sample's clip, with its shard, its byte ranges and its caption."""
         return self._selection.row(sampled.row)
 
@@ -376,7 +377,7 @@ class Stream:
         return self._size_schedule.turn(str(size), nth_step) * self.batch + place
 
 
-def _applicable(variants: list[Variant], row: Mapping[str, Any], motion_prompt: str | None) -> tuple[Variant, ...]:
+def _applicable(variants: list[Variant], row: SelectionRow, motion_prompt: str | None) -> tuple[Variant, ...]:
     """Drops the augmentations that need a label which the clip lacks, or that could make its prompt false."""
     if not variants:
         return ()

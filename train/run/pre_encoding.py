@@ -5,18 +5,18 @@ same time instead, each its own windows. The files of the cache are the only sta
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Any
 
 import numpy as np
 import torch
 
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...shared.shards.row_types import SelectionRow
 from ..config import Autoencoder, Reading, Rendering, ScheduledPhase
 from ..data import latent_cache, reader
 from ..data.used_windows import FirstUse, StreamRange, UsedWindows
@@ -140,7 +140,7 @@ class PreEncoder:
             pool.shutdown(cancel_futures=True)
 
     def _look_up_clip(
-        self, fetcher: reader.Fetcher, row: Mapping[str, Any], uses: Sequence[FirstUse]
+        self, fetcher: reader.Fetcher, row: SelectionRow, uses: Sequence[FirstUse]
     ) -> list[tuple[int, int, int, str]]:
         """Returns the sampled windows of one clip that are not in the latent cache.
 
