@@ -1,5 +1,4 @@
-"""The clips of a dataset folder that are published, exported or read from Python: all annotated ones, or those that
-`curate` kept."""
+"""Chooses the clips that are published, exported or read from Python: all, or only those that `curate` kept."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -27,32 +26,38 @@ _ROWS_AHEAD = 64
 
 @dataclass(frozen=True, kw_only=True)
 class ClipFilter:
-    """The options `--kept` and `--commercial`."""
+    """Filters the clips of a dataset by the result of curation (`--kept`) and by licence (`--commercial`)."""
 
     kept: bool = False
     """Only what `curate` kept. The rows must be read by `read_kept`."""
     commercial: bool = False
     """Only clips whose pixels and annotators are known to allow commercial use."""
 
-    def rows(self, out: str, left_out: Counter[str]) -> Iterator[IndexRow]:
-        """The index rows of the clips that pass; see `clips_of`. Raises InputError if `kept` is set and nothing was curated."""
+    def rows(self, dataset_folder: str, left_out: Counter[str]) -> Iterator[IndexRow]:
+        """Iterates over the index rows of the clips that pass the filters. `left_out` counts the others by reason.
+
+        With `kept`, each row also says which frames and pixels `curate` excluded, and InputError is raised if the
+        dataset was not curated.
+        """
         if not self.kept:
-            return clips_of(out, None, left_out, commercial=self.commercial)
-        check_current(out)
-        pixels = PixelFilter.of(read_schema(out).metadata)
-        folder = shards.folder_of(out)
-        hashes = [np.zeros(0, np.uint64)]
+            return clips_of(dataset_folder, None, left_out, commercial=self.commercial)
+
+        check_current(dataset_folder)
+        pixel_filter = PixelFilter.of(read_schema(dataset_folder).metadata)
+        folder = shards.folder_of(dataset_folder)
+
+        id_hashes = [np.zeros(0, np.uint64)]
         ranges = dict[str, Frames | None]()
         excluded: dict[str, ColumnValues] = {}
-        for batch in iter_row_groups(out, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
+        for batch in iter_row_groups(dataset_folder, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
-            hashes.append(hash_texts(used["clip_id"]))
+            id_hashes.append(hash_texts(used["clip_id"]))
             ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
-        rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
+        rows = clips_of(dataset_folder, np.concatenate(id_hashes), left_out, commercial=self.commercial)
 
         def make_kept_row(row: IndexRow) -> IndexRow:
-            return _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixels)
+            return _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixel_filter)
 
         return map_ahead(make_kept_row, rows, folder, depth=_ROWS_AHEAD)
 
@@ -61,14 +66,18 @@ ALL_CLIPS = ClipFilter()
 
 
 def _exclusions_of(selected: SelectionRow) -> ColumnValues:
-    """The columns that make `read_kept` mark the excluded pixels of a row of the selection."""
+    """Returns the columns of a selection row that tell `read_kept` which pixels to exclude."""
     return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
 
 
 def _kept_row(
     folder: str, row: IndexRow, frames: Frames | None, exclusions: ColumnValues, pixels: PixelFilter
 ) -> IndexRow:
-    """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
+    """Returns a clip's index row with the frame range and the pixel exclusions that `curate` chose for it.
+
+    Each restriction is also appended to `work_key`, which identifies the labels, so that the result is not mistaken for
+    the stored clip.
+    """
     if pixels.parts:
         options = pixels.model_dump(exclude={"soft_weights"})
         row = with_columns(row, {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"})
@@ -80,8 +89,10 @@ def _kept_row(
 
     # A damaged clip must not end the list of rows. Whoever reads its labels gets the same error, and reports it.
     with suppress(InputError):
-        numbers = shards.read_clip(folder, row, ()).frames
-        row = with_columns(row, {"first_frame": int(numbers[frames.first]), "last_frame": int(numbers[frames.last])})
+        frame_numbers = shards.read_clip(folder, row, ()).frames
+        row = with_columns(
+            row, {"first_frame": int(frame_numbers[frames.first]), "last_frame": int(frame_numbers[frames.last])}
+        )
     return with_columns(
         row,
         {
@@ -93,24 +104,30 @@ def _kept_row(
     )
 
 
-def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[IndexRow]:
-    """The index rows of the chosen clips, each once. `kept` has hashes of IDs; `left_out` counts why others are left out."""
+def clips_of(
+    dataset_folder: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool
+) -> Iterator[IndexRow]:
+    """Yields the index row of each labeled clip that passes the curation and licence filters, without duplicates.
+
+    `kept` holds the ID hashes of the clips that `curate` kept, or is None to accept all. `left_out` counts the rejected
+    clips by reason.
+    """
     rule = Licences(commercial_ok=commercial)
-    chosen = kept if kept is None else set(kept.tolist())
+    kept_hashes = kept if kept is None else set(kept.tolist())
     seen = set[int]()
-    for table in shards.iter_index(out):
-        for row, key in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
-            if row["status"] != "annotated" or key in seen:
+    for table in shards.iter_index(dataset_folder):
+        for row, id_hash in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
+            if row["status"] != "annotated" or id_hash in seen:
                 continue
-            seen.add(key)
-            if chosen is not None and key not in chosen:
+            seen.add(id_hash)
+            if kept_hashes is not None and id_hash not in kept_hashes:
                 left_out["not kept by `worldreel curate`"] += 1
-            elif why := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
-                left_out[why] += 1
+            elif reason := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
+                left_out[reason] += 1
             else:
                 yield row
 
 
 def why_none(left_out: Counter[str]) -> str:
-    """The most frequent reasons why clips were left out, for the message that none remains."""
+    """Lists the most frequent reasons why clips were left out, for the error that no clip remains."""
     return "; ".join(f"{count} {reason}" for reason, count in left_out.most_common(3)) or "it has none"

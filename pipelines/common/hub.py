@@ -1,4 +1,4 @@
-"""The Hugging Face hub: `worldreel publish` sends clips and models there, and others take a model from there by its name."""
+"""Uploads datasets and models to the Hugging Face Hub, and downloads models by their names."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -21,7 +21,10 @@ _SEAL = "\n<!-- worldreel replaces this card only while it has the checksum "
 
 
 def repository(dest: str, kind: Kind) -> str | None:
-    """USER/NAME if `dest` is a place on the hub, None if it is a folder. Raises InputError if data of this kind cannot go there."""
+    """Extracts USER/NAME from an `hf://` address, or returns None if `dest` is a folder.
+
+    Raises InputError if the address is not valid for this kind of repository.
+    """
     if not dest.startswith("hf://"):
         return None
     name = dest.removeprefix(_PREFIXES[kind]).rstrip("/")
@@ -31,7 +34,7 @@ def repository(dest: str, kind: Kind) -> str | None:
 
 
 def create(name: str, kind: Kind, *, private: bool) -> None:
-    """Creates the repository unless it exists. Call it first, so that a refusal of the hub comes before any other work.
+    """Creates a repository on the Hugging Face Hub unless it exists. Call it first, to fail before any long work.
 
     Raises InputError if it should be private but exists and is public, or if it has a README.md of the user's.
     """
@@ -41,6 +44,7 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
         raise InputError(
             f"{name}: no token for the hub was found: log in with `hf auth login` or set HF_TOKEN; --dry-run needs none"
         )
+
     with _explain_errors(name):
         HfApi().create_repo(name, repo_type=kind, private=private or None, exist_ok=True)
         if private and not HfApi().repo_info(name, repo_type=kind).private:
@@ -48,39 +52,47 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
                 f"{name}: exists on the hub and is public, but --private was given: make it private in its settings there, "
                 "or choose another name"
             )
+
         if HfApi().file_exists(name, CARD, repo_type=kind):
             card = Path(HfApi().hf_hub_download(name, CARD, repo_type=kind)).read_bytes()
             if card != seal(card.decode(errors="replace").partition(_SEAL)[0]) and not upgrade.is_old_card(card):
-                found = f"its {CARD} is not as worldreel wrote it, and would be replaced"
-                raise InputError(f"{name}: {found}; rename that file on the hub, or choose another name")
+                problem = f"its {CARD} is not as worldreel wrote it, and would be replaced"
+                raise InputError(f"{name}: {problem}; rename that file on the hub, or choose another name")
 
 
 def seal(card: str) -> bytes:
-    """The card with its checksum in a comment. The hub has no record, so that shows whether somebody has edited the card."""
+    """Appends a checksum to a README as a comment, so that a later upload can tell whether somebody has edited it."""
     return f"{card}{_SEAL}{digest(card)} -->\n".encode()
 
 
 def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes] = {}) -> None:
-    """Upload a folder, and `extra` files by name. Shards that an earlier upload left there and the folder lacks are deleted.
+    """Uploads a folder to a Hugging Face repository, and deletes the shards there that the folder no longer has.
 
-    An interrupted upload continues when it is repeated.
+    `extra` holds further files by their paths. An interrupted upload continues when it is repeated.
     """
     from huggingface_hub import HfApi
 
     api: Any = HfApi()
-    # newer versions have only the second, which resumes too
+
+    # Newer versions of huggingface_hub have only `upload_folder`, which resumes too.
     send = getattr(api, "upload_large_folder", api.upload_folder)
     with _explain_errors(name, "run the same command again: what has arrived is not sent again"):
         send(repo_id=name, folder_path=folder, repo_type=kind, ignore_patterns=[f"{record.FOLDER}/*"])
         for path, content in extra.items():
             api.upload_file(path_or_fileobj=content, path_in_repo=path, repo_id=name, repo_type=kind)
-        there = api.list_repo_files(name, repo_type=kind)
-        if old := [path for path in there if path.startswith("shards/clips-") and not Path(folder, path).exists()]:
-            api.delete_files(name, old, repo_type=kind)
+
+        remote_files = api.list_repo_files(name, repo_type=kind)
+        if stale_shards := [
+            path for path in remote_files if path.startswith("shards/clips-") and not Path(folder, path).exists()
+        ]:
+            api.delete_files(name, stale_shards, repo_type=kind)
 
 
 def model_folder(run: str) -> paths.AnyPath:
-    """The run or the model in the folder `run`; if there is none, the model `USER/NAME` or `hf://USER/NAME` from the hub."""
+    """Resolves `run` to the folder of a training run or a model, which is downloaded from the Hub if necessary.
+
+    `run` is a folder, `USER/NAME` or `hf://USER/NAME`. An existing folder takes precedence.
+    """
     name = run.removeprefix("hf://")
     folder = Path(run) if run.startswith("hf://") else paths.of(run)
     if not folder.exists() and _NAME.fullmatch(name):
@@ -94,7 +106,7 @@ def model_folder(run: str) -> paths.AnyPath:
 
 
 def was_downloaded(model: str) -> bool:
-    """Whether this machine has loaded a model of this name from the hub; otherwise the name may be that of a folder."""
+    """Returns whether a model of this name is in the Hugging Face cache. If not, the name may be that of a folder."""
     from huggingface_hub import try_to_load_from_cache
 
     return _NAME.fullmatch(model) is not None and isinstance(
@@ -113,19 +125,21 @@ def _explain_errors(name: str, advice: str = "") -> Iterator[None]:
     except Exception as error:
         if isinstance(error, ValueError) or getattr(error, "filename", None):  # not the hub's, but a file's
             raise
+
         status = getattr(getattr(error, "response", None), "status_code", None)
-        why = getattr(error, "server_message", None) or str(error).strip() or type(error).__name__
-        why = why.splitlines()[0]
+        reason = getattr(error, "server_message", None) or str(error).strip() or type(error).__name__
+        reason = reason.splitlines()[0]
+
         if constants.HF_HUB_OFFLINE:
-            why = "the hub was not asked, because HF_HUB_OFFLINE is set"
+            reason = "the hub was not asked, because HF_HUB_OFFLINE is set"
         elif isinstance(error, RepositoryNotFoundError):
-            why = "the hub has no repository of this name, or your token may not read it"
+            reason = "the hub has no repository of this name, or your token may not read it"
         elif status == 401:
-            why = "the hub does not know your token: log in with `hf auth login`, or set HF_TOKEN"
+            reason = "the hub does not know your token: log in with `hf auth login`, or set HF_TOKEN"
         elif status == 403:
-            why = f"your token may not do this ({why}): use one with write access to {name.partition('/')[0]}"
+            reason = f"your token may not do this ({reason}): use one with write access to {name.partition('/')[0]}"
         elif status is None:
-            why = f"the hub at {constants.ENDPOINT} cannot be reached ({why})"
+            reason = f"the hub at {constants.ENDPOINT} cannot be reached ({reason})"
         else:
-            why = f"the hub refused ({why})"
-        raise InputError("; ".join(filter(None, (f"{name}: {why}", advice)))) from error
+            reason = f"the hub refused ({reason})"
+        raise InputError("; ".join(filter(None, (f"{name}: {reason}", advice)))) from error

@@ -12,7 +12,7 @@ _MODEL_CARD = rb"(?s)(?!.*<!-- worldreel)---\n.* It was trained with worldreel f
 
 
 def adopt_page(target: Output, name: str) -> None:
-    """Enters the page of a clip in the record, unless the file is something else."""
+    """Registers a viewer page of an earlier release as worldreel's own file, so that it may be overwritten."""
     if not target.results and files.exists(uri := target.uri(name)) and re.match(_PAGE, files.read_bytes(uri)):
         target.commit({name: RecordEntry(files=[name])})
 

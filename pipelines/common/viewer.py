@@ -17,7 +17,7 @@ MAIN_PAGE = "index.html"
 
 
 def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> paths.AnyPath:
-    """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
+    """Writes the 3-D viewer page of a clip in memory, optionally beside its ground truth, and returns its path."""
     clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
     return write_pages({MAIN_PAGE: render_page(clips, shards.index_row(clip), None, CurateRecipe())}, to)
 
@@ -38,6 +38,10 @@ def render_page(
     recipe: CurateRecipe,
     **page_options: Any,
 ) -> str:
+    """Renders a self-contained HTML page that shows one clip in 3-D, or several versions of it side by side.
+
+    `clips` are given by title. `row` is the clip's index row, and `selected` its curation result, if it has one.
+    """
     scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
     first = next(iter(clips.values()))
     geometry = first.depth or first.cameras

@@ -23,7 +23,7 @@ class MoveArguments(TypedDict):
 
 
 class CommitQueue:
-    """The results that wait for their commit."""
+    """Collects the files that workers have exported, and commits them to the export folder in batches."""
 
     def __init__(self, target: Output) -> None:
         self._target = target
@@ -40,7 +40,10 @@ class CommitQueue:
             self._results[key] = result
 
     def commit_batch(self) -> list[Task]:
-        """Commits the queued results, unless files are still being moved. Returns the tasks that move their files."""
+        """Commits the queued clips to the export, and returns the worker tasks that move their files into place.
+
+        It does nothing while the files of the previous batch are still being moved.
+        """
         if self._num_moving:
             return []
 
@@ -71,7 +74,7 @@ def is_move(task: Task) -> bool:
 
 
 def move_files(task: Task) -> None:
-    """Runs a task of `CommitQueue.commit_batch` in a worker."""
+    """Moves exported files from their staging folder to their final paths. It runs in a worker."""
     moves = cast(MoveArguments, task.arguments)["moves"]
     for staged_uri, destination in moves.items():
         heartbeat.move_on()

@@ -18,7 +18,7 @@ Description = dict[str, Any]
 
 
 def key_of(clip_id: str) -> str:
-    """Returns the key of the result that begins with this clip. It is also the name of the result's description."""
+    """Returns the relative path of a clip's JSON metadata, which is also its key in the export folder's record."""
     return f"{DESCRIPTIONS}/{clip_id}.json"
 
 
@@ -27,7 +27,7 @@ def encode(description: Description) -> bytes:
 
 
 def read(uri: str) -> Description:
-    """Reads a description. A missing file describes no sequences."""
+    """Reads the JSON metadata of an exported clip or shot. A missing file gives an empty list of sequences."""
     try:
         content = files.read_bytes(uri)
     except NotFound:
@@ -67,7 +67,11 @@ def has_scale_sources(description: Description, rows: list[IndexRow]) -> bool:
 
 
 def correct(description: Description, rows: list[IndexRow], *, with_captions: bool = True) -> Description:
-    """Returns the description with the sources, splits, licences and captions of these index rows."""
+    """Returns a copy of an export's metadata with the current sources, splits, licences and captions.
+
+    The values come from the dataset's index `rows`. A sequence of several clips gets the source, split and caption of
+    its first clip.
+    """
     rows_by_id = {row["clip_id"]: row for row in rows}
     corrected = copy.deepcopy(description)
     for clip in list_clips(corrected):
@@ -103,7 +107,11 @@ def predict_summary(rows: list[IndexRow]) -> Description:
 
 
 def restore_rows(description: Description, rows: list[IndexRow]) -> list[IndexRow]:
-    """Returns the index rows with the sources, splits, licences and captions that they were exported with."""
+    """Returns the index rows with their source, split, licence and caption reset to the values at export time.
+
+    `description` is the export's JSON metadata. The caller uses the result to find out whether anything else has
+    changed.
+    """
     exported_values = {}
     for sequence in description["sequences"]:
         shared_values = {name: sequence.get(name) for name in ("source", "split", "caption")}

@@ -29,9 +29,10 @@ _OUTDATED = "outdated"
 
 
 class ExportFolder:
-    """A locked export.
+    """Reads and updates the output folder of `worldreel export --format`, which the caller has locked.
 
-    Raises InputError if it has other settings and `redo` is not set, or a file of the user's under the name of a list.
+    Raises InputError if the folder was exported with other settings and `redo` is not set, or if a list such as
+    `splits.json` would overwrite a file of the user's.
     """
 
     def __init__(self, target: Output, settings: dict[str, Any], format_: Format, *, redo: bool = False) -> None:
@@ -75,7 +76,7 @@ class ExportFolder:
         return not self.knows_files(key) or any(files.exists(self.target.uri(name)) for name in names)
 
     def find_files(self, key: str, sequence_name: str) -> list[str]:
-        """Returns the URIs of the existing files of one sequence of a result."""
+        """Returns the URIs of the existing files of one exported sequence. `key` identifies its clip or shot."""
         if self.knows_files(key):
             names = [name for name in self.target.results[key].files if name != key]
         else:
@@ -84,13 +85,19 @@ class ExportFolder:
         return list(filter(files.exists, uris))
 
     def delete_sequence(self, key: str, sequence_name: str, provenance: Provenance) -> None:
-        """Deletes one of a result's sequences. The result counts as outdated from then on."""
+        """Deletes the files of one exported sequence, and marks the rest of its shot (`key`) as outdated."""
         description = self.read_description(key)
-        description["sequences"] = [each for each in description["sequences"] if each["name"] != sequence_name]
-        names = [name for name in self.target.results[key].files if name == key or not _is_file_of(sequence_name, name)]
+        description["sequences"] = [
+            sequence for sequence in description["sequences"] if sequence["name"] != sequence_name
+        ]
+        remaining_files = [
+            name for name in self.target.results[key].files if name == key or not _is_file_of(sequence_name, name)
+        ]
+
         facts = _to_facts(provenance, description) | {"options_hash": _OUTDATED}
         self.target.commit(
-            {key: RecordEntry(fingerprint=_OUTDATED, files=names, facts=facts)}, {key: descriptions.encode(description)}
+            {key: RecordEntry(fingerprint=_OUTDATED, files=remaining_files, facts=facts)},
+            {key: descriptions.encode(description)},
         )
 
     def queue_result(
@@ -103,12 +110,22 @@ class ExportFolder:
         staged_files: Mapping[str, StagedFile],
         keeps_other_files: bool,
     ) -> None:
-        """Queues the commit of a result with the files that a worker has staged for it."""
+        """Queues the exported files of one clip or shot for the next commit.
+
+        Args:
+            key: The key of the clip or shot in the folder's record.
+            description: Its JSON metadata.
+            provenance: The dataset, labels and options that it was exported from.
+            fingerprint: A hash of all inputs, by which a later export sees whether the files are up to date.
+            staged_files: The new files that a worker has written, by their names in the export.
+            keeps_other_files: Whether the existing files stay too, because at most the metadata has changed.
+        """
         if keeps_other_files:
             names = self.target.results[key].files
         else:
             names = sorted(staged_files)
             upgrade.adopt_exported(self.target, key, names, marker=_LISTS)
+
         facts = PackedFacts(_to_facts(provenance, description))
         self.queue.add(key, RecordEntry(fingerprint=fingerprint, files=names, facts=facts), staged_files)
 
@@ -120,12 +137,17 @@ class ExportFolder:
         self.target.commit({key: amended}, {} if is_unchanged else {key: content})
 
     def commit_lists(self, captions: Mapping[str, str], dropped: set[str], *, is_complete: bool) -> None:
-        """Drops these results, lists the sequences that `captions` names, and writes the splits of all sequences.
+        """Writes `splits.json` and the format's lists of all sequences, and deletes dropped clips in the same commit.
 
-        New settings are recorded only if the export `is_complete`, so that a folder with mixed files still needs `--redo`.
+        Args:
+            captions: The caption of each sequence to list, by its name.
+            dropped: The keys of the clips or shots to delete.
+            is_complete: Whether no clip has failed. New settings are stored only then, so that a folder with mixed
+                files still needs `--redo`.
         """
-        facts = (result.facts for key, result in self.target.results.items() if key not in dropped)
-        splits = dict(sorted(pair for each in facts for pair in each.get("splits", {}).items() if pair[1]))
+        kept_results = (result for key, result in self.target.results.items() if key not in dropped)
+        all_splits = (pair for result in kept_results for pair in result.facts.get("splits", {}).items())
+        splits = dict(sorted((name, split) for name, split in all_splits if split))
         contents: dict[str, Content] = {**splits_file(splits)}
 
         def list_entries(make_entry: Callable[[str, str], dict[str, Any]]) -> Iterator[dict[str, Any]]:
@@ -134,6 +156,7 @@ class ExportFolder:
 
         for file, make_entry in self.format.lists.items():
             contents[file] = self.target.stage(partial(_write_json_list, list_entries(make_entry)))
+
         caption_hashes = sorted(config.digest(pair, 8) for pair in captions.items())
         lists = RecordEntry(fingerprint=config.digest([caption_hashes, splits]), files=sorted(contents))
         self.target.commit({**dict.fromkeys(dropped), _LISTS: lists}, contents)
@@ -144,7 +167,7 @@ class ExportFolder:
         self.target.put(SETTINGS, config.digest(self.settings), {SETTINGS: json.dumps(self.settings).encode()})
 
     def _describe_other_settings(self) -> str | None:
-        """Returns the folder's settings as text for a message, or None if they are those of this command."""
+        """Describes the settings of the existing export if they differ from the requested ones, or returns None."""
         target = self.target
         if SETTINGS not in target.results:
             return None
@@ -152,6 +175,7 @@ class ExportFolder:
             text = files.read_bytes(target.uri(SETTINGS)).decode(errors="replace")
             return None if text == json.dumps(self.settings) else text[:200]
 
+        # The settings file was deleted, so only its recorded hash can be compared.
         if target.results[SETTINGS].fingerprint in ("", config.digest(self.settings)):
             return None
         has_clips = any(target.is_whole(target.results[key]) for key in self.list_keys())
@@ -159,7 +183,7 @@ class ExportFolder:
 
 
 def splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
-    """The file that maps the name of each sequence to its split. There is no file if the clips were not curated."""
+    """Encodes `splits.json` as `{file name: content}`. The result is empty if the clips were not curated."""
     return {SPLITS: json.dumps(splits, indent=1).encode()} if any(splits.values()) else {}
 
 

@@ -48,7 +48,7 @@ _RECORDING = rb"(?s)RRF.*worldreel"
 
 
 def look(
-    out: str,
+    dataset_folder: str,
     clip_id: str | None,
     to: str,
     *,
@@ -57,20 +57,29 @@ def look(
     ply: str | None = None,
     rerun: str | None = None,
 ) -> paths.AnyPath:
-    """Write a clip of the dataset folder, or with `shot` its whole video, as `to`/index.html, and return the path of the page.
+    """Writes a web page that shows a labeled clip in 3-D, and returns the page's path.
 
-    `beside` is another dataset folder that has the same clip, such as its ground truth. `ply` and `rerun` are files for
-    other viewers. Raises InputError if either does not have the clip, or if a file of the user's would be replaced.
+    Args:
+        dataset_folder: The dataset that has the clip.
+        clip_id: The clip to show. See `find_clip` for the default.
+        to: The folder that gets `index.html`.
+        shot: Whether to show the clip's whole video, with consecutive clips joined.
+        beside: Another dataset with the same clip, such as its ground truth, to show side by side.
+        ply: A file to which the point cloud is also written.
+        rerun: A file to which a recording for the Rerun viewer is also written.
+
+    Raises:
+        InputError: If a dataset lacks the clip, or if a file of the user's would be replaced.
     """
-    output.check(to, kinds.PAGE, inputs=filter(None, (out, beside)))
+    output.check(to, kinds.PAGE, inputs=filter(None, (dataset_folder, beside)))
     for uri, beginning in ((ply, ply_files.BEGINNING), (rerun, _RECORDING)):
         if uri is not None:
             output.check_file(uri, beginning)
 
-    row, stored_clip = find_clip(out, clip_id or (_default_id_for_shot(out) if shot else None))
+    row, stored_clip = find_clip(dataset_folder, clip_id or (_default_id_for_shot(dataset_folder) if shot else None))
     pieces = [shots.Shot.of_clip(row, lambda row, parts: stored_clip)]
     if shot:
-        pieces = _join_video(out, row, with_other_shots=beside is None) or pieces
+        pieces = _join_video(dataset_folder, row, with_other_shots=beside is None) or pieces
     if clip_id is None:
         main_piece = max(pieces, key=lambda piece: piece.num_frames)
     else:
@@ -86,19 +95,21 @@ def look(
     pages = {}
     for piece, link in zip(pieces, links):
         if piece is not main_piece:
-            pages[link.file] = _render_piece(out, piece, {"": _as_clip(piece)}, links)
+            pages[link.file] = _render_piece(dataset_folder, piece, {"": _as_clip(piece)}, links)
+
     clip = _as_clip(main_piece)
     clips = {"": clip}
     if beside is not None:
         counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
-        clips = {Path(out).name: clip, Path(beside).name: _as_clip(counterpart)}
-    pages[MAIN_PAGE] = _render_piece(out, main_piece, clips, links)
+        clips = {Path(dataset_folder).name: clip, Path(beside).name: _as_clip(counterpart)}
+    pages[MAIN_PAGE] = _render_piece(dataset_folder, main_piece, clips, links)
     page = write_pages(pages, to)
 
     if ply is not None:
         files.write_whole(ply, as_ply(clip))
     if rerun is not None:
         write_rerun(clip, rerun)
+
     messages.result(str(page))
     if len(pieces) > 1:
         messages.note(f"The video is in {len(pieces)} pieces, each with its own world. The page links to all of them.")
@@ -108,37 +119,39 @@ def look(
     return page
 
 
-def find_clip(out: str, clip_id: str | None) -> tuple[IndexRow, AnnotatedClip]:
-    """The index row and the clip with this ID. The default is the kept clip with the fewest warnings, or before `curate` the first.
+def find_clip(dataset_folder: str, clip_id: str | None) -> tuple[IndexRow, AnnotatedClip]:
+    """Reads a clip of a dataset by its ID, and returns its index row and the clip.
 
-    While `annotate` works, finished clips are found even if their shard is not complete yet.
+    The default is the kept clip with the fewest warnings or, before `curate`, the first clip. While `annotate` is
+    running, finished clips are found even if their shard is not complete yet.
     """
     try:
-        row = find_row(out, clip_id or _default_id(out))
+        row = find_row(dataset_folder, clip_id or _default_id(dataset_folder))
     except InputError:
-        if (waiting := find_waiting(files.absolute(out), clip_id)) is None:
+        if (unpacked_clip := find_waiting(files.absolute(dataset_folder), clip_id)) is None:
             raise
-        found_id, members, row = shards.read_artifact(waiting)
-        return row, decode(found_id, members)
-    return row, shards.read_clip(shards.folder_of(out), row)
+        unpacked_id, members, row = shards.read_artifact(unpacked_clip)
+        return row, decode(unpacked_id, members)
+    return row, shards.read_clip(shards.folder_of(dataset_folder), row)
 
 
-def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
-    """Returns the clip of `find_clip`, alone or joined with the consecutive clips of its shot."""
-    row, clip = find_clip(out, clip_id)
+def find_shot(dataset_folder: str, clip_id: str | None, *, join: bool) -> shots.Shot:
+    """Reads a clip as a `Shot`. With `join`, the shot also includes the adjacent clips of the same video."""
+    row, clip = find_clip(dataset_folder, clip_id)
     if join:
-        for piece in _join_video(out, row, with_other_shots=False):
+        for piece in _join_video(dataset_folder, row, with_other_shots=False):
             if shots.has_clip(piece.rows, clip.id):
                 return piece
     return shots.Shot.of_clip(row, lambda row, parts: clip)
 
 
-def _join_video(out: str, row: IndexRow, *, with_other_shots: bool) -> list[shots.Shot]:
-    """Joins the clips of a row's shot, or of its whole video, and prints why some could not be joined.
+def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -> list[shots.Shot]:
+    """Joins the clip in `row` with its adjacent clips into shots, and warns about clips that cannot be joined.
 
-    Returns nothing for a clip that `annotate` has not packed into a shard yet.
+    `with_other_shots` also joins the other shots of the video, up to `MAX_SHOTS`. The list is empty for a clip that
+    `annotate` has not packed into a shard yet.
     """
-    video_rows = (other for other in ALL_CLIPS.rows(out, Counter()) if other["source"] == row["source"])
+    video_rows = (other for other in ALL_CLIPS.rows(dataset_folder, Counter()) if other["source"] == row["source"])
     groups = list(shots.consecutive(video_rows))
     position = next((index for index, group in enumerate(groups) if shots.has_clip(group, row["clip_id"])), None)
     if position is None:
@@ -153,7 +166,7 @@ def _join_video(out: str, row: IndexRow, *, with_other_shots: bool) -> list[shot
             "To see others, give the ID of one of their clips."
         )
 
-    read = functools.partial(shards.read_clip, shards.folder_of(out))
+    read = functools.partial(shards.read_clip, shards.folder_of(dataset_folder))
     pieces = []
     with messages.ProgressBar() as bar:
         for num_done, group in enumerate(shown_groups):
@@ -178,64 +191,74 @@ def _link_to(piece: shots.Shot, file: str) -> clip_page.PieceLink:
 
 
 def _render_piece(
-    out: str, piece: shots.Shot, clips: Mapping[str, AnnotatedClip], links: Sequence[clip_page.PieceLink]
+    dataset_folder: str, shot: shots.Shot, clips: Mapping[str, AnnotatedClip], links: Sequence[clip_page.PieceLink]
 ) -> str:
-    """Returns the page of one clip or of joined clips. The first of `clips` holds the frames to show of the piece."""
-    row = piece.rows[0]
-    notes = [*piece.warnings, piece.world.method_note]
-    if len(piece.rows) > 1:  # scores and verdicts belong to single clips
+    """Renders the HTML page of a shot, which is one clip or several joined clips.
+
+    `clips` holds the videos to show side by side, by title, beginning with the shot itself. `links` lead to the pages
+    of the video's shots.
+    """
+    row = shot.rows[0]
+    notes = [*shot.warnings, shot.world.method_note]
+    if len(shot.rows) > 1:  # scores and verdicts belong to single clips
         clip = next(iter(clips.values()))
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
-        row["last_frame"] = piece.rows[-1]["last_frame"]
-        num_shown = "all" if len(clip.rgb) == piece.num_frames else len(clip.rgb)
-        notes.append(
-            f"{len(piece.rows)} clips are joined, and {num_shown} of their {piece.num_frames} frames are shown"
-        )
+        row["last_frame"] = shot.rows[-1]["last_frame"]
+        num_shown = "all" if len(clip.rgb) == shot.num_frames else len(clip.rgb)
+        notes.append(f"{len(shot.rows)} clips are joined, and {num_shown} of their {shot.num_frames} frames are shown")
 
     recipe = CurateRecipe()
-    saved = files.join(out, "selection.yaml")
-    if files.exists(saved):
-        recipe = load(CurateRecipe, read_yaml(saved))
-    selected = find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None
-    return render_page(clips, row, selected, recipe, pieces=links, notes=list(filter(None, notes)))
+    recipe_uri = files.join(dataset_folder, "selection.yaml")
+    if files.exists(recipe_uri):
+        recipe = load(CurateRecipe, read_yaml(recipe_uri))
+    selection_row = find_selected(dataset_folder, row["clip_id"]) if is_current(dataset_folder, warn=True) else None
+    return render_page(clips, row, selection_row, recipe, pieces=links, notes=list(filter(None, notes)))
 
 
-def _default_id_for_shot(out: str) -> str | None:
+def _default_id_for_shot(dataset_folder: str) -> str | None:
     """Returns a clip of a video that has several clips. None means that the usual default clip is as good as any."""
-    long_videos = find_long_videos(out)
-    if not long_videos or find_row(out, _default_id(out))["source"] in long_videos:
+    long_videos = find_long_videos(dataset_folder)
+    if not long_videos or find_row(dataset_folder, _default_id(dataset_folder))["source"] in long_videos:
         return None
     return next(iter(long_videos.values()))
 
 
-def _default_id(out: str) -> str:
-    """The ID of the kept clip with the fewest warnings; if none is kept, that of the first annotated one."""
-    if (selection := read_selection(out, ["clip_id", "keep", "reasons", "shard"])) is not None:
+def _default_id(dataset_folder: str) -> str:
+    """Returns the ID of the kept clip with the fewest warnings or, if none is kept, of the first labeled clip."""
+    if (selection := read_selection(dataset_folder, ["clip_id", "keep", "reasons", "shard"])) is not None:
         kept = selection.filter(selection["keep"])
-        if is_current(out, warn=False):
-            kept = kept.filter(~in_shards(kept, check_current(out)))
+        if is_current(dataset_folder, warn=False):
+            kept = kept.filter(~in_shards(kept, check_current(dataset_folder)))
         if len(kept):
             warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
             return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
-    for table in shards.iter_index(out, ["clip_id", "status"]):
+
+    for table in shards.iter_index(dataset_folder, ["clip_id", "status"]):
         if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
             return annotated["clip_id"][0].as_py()
-    raise InputError(f"{out}: holds no annotated clip; `{status.command(out)}` shows the progress of labeling")
+    raise InputError(
+        f"{dataset_folder}: holds no annotated clip; `{status.command(dataset_folder)}` shows the progress of labeling"
+    )
 
 
 def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
-    """Position in the world and color of about `MAX_POINTS` pixels: static ones of all frames, dynamic ones of frame 0 only."""
+    """Samples about `MAX_POINTS` pixels of a clip, and returns their world positions and colors.
+
+    Static pixels come from all frames, and moving pixels only from the first.
+    """
     p_world = clip.pointmap()
     rgb = clip.rgb
     geometry = clip.depth if clip.points is None else clip.points
     assert geometry is not None  # else there is no pointmap
-    shown = geometry.valid.copy()
+
+    is_shown = geometry.valid.copy()
     if clip.motion is not None:
-        shown[1:] &= clip.motion.static()[1:]
-    p = p_world[shown]
-    color = rgb[shown]
-    step = max(1, len(p) // MAX_POINTS)
-    return p[::step], color[::step]
+        is_shown[1:] &= clip.motion.static()[1:]
+
+    positions = p_world[is_shown]
+    colors = rgb[is_shown]
+    step = max(1, len(positions) // MAX_POINTS)
+    return positions[::step], colors[::step]
 
 
 def as_ply(clip: AnnotatedClip) -> bytes:
@@ -245,7 +268,7 @@ def as_ply(clip: AnnotatedClip) -> bytes:
 
 
 def write_rerun(clip: AnnotatedClip, path: str) -> None:
-    """Write the labels, and the points and lines of the clip's page, on one time line for the viewer rerun.
+    """Writes a clip's frames, cameras, depth, motion masks and 3-D scene to a recording for the Rerun viewer.
 
     Raises InputError if the package rerun-sdk is not installed.
     """
@@ -253,23 +276,26 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
         import rerun as rr  # pyright: ignore[reportMissingImports]
     except ImportError:
         raise InputError("--rerun needs the package rerun-sdk: pip install rerun-sdk") from None
-    file = rr.RecordingStream("worldreel", recording_id=clip.id)
-    file.save(path)
+
+    recording = rr.RecordingStream("worldreel", recording_id=clip.id)
+    recording.save(path)
     scene = build_scene(clip)
     _, height, width = clip.shape
+
     for t, image in enumerate(clip.rgb):
-        file.set_time("frame", sequence=t)
+        recording.set_time("frame", sequence=t)
         if clip.cameras is not None:
             pose = clip.cameras.world_from_cam[t]
             fx, fy, cx, cy = clip.cameras.intrinsics[t]
-            file.log("world/camera", rr.Transform3D(translation=pose[:3, 3], mat3x3=pose[:3, :3]))
+            recording.log("world/camera", rr.Transform3D(translation=pose[:3, 3], mat3x3=pose[:3, :3]))
             pinhole = rr.Pinhole(focal_length=(fx, fy), principal_point=(cx, cy), width=width, height=height)
-            file.log("world/camera", pinhole)
-        file.log("world/camera/image", rr.Image(image).compress(jpeg_quality=90))
+            recording.log("world/camera", pinhole)
+        recording.log("world/camera/image", rr.Image(image).compress(jpeg_quality=90))
         if clip.depth is not None:
-            file.log("world/camera/depth", rr.DepthImage(clip.depth.z[t], meter=1.0))
+            recording.log("world/camera/depth", rr.DepthImage(clip.depth.z[t], meter=1.0))
         if clip.motion is not None:
-            file.log("world/camera/dynamic", rr.SegmentationImage(clip.motion.dynamic[t].astype("uint8")))
+            recording.log("world/camera/dynamic", rr.SegmentationImage(clip.motion.dynamic[t].astype("uint8")))
+
         if scene is None:
             continue
         for layer in scene.layers:
@@ -282,5 +308,5 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
                 shape = rr.LineStrips3D(p_world.reshape(-1, 2, 3), colors=colors[::2])
             else:
                 shape = rr.Points3D(p_world, colors=colors)
-            file.log(f"world/{layer.name}/{layer.instance}", shape)
-    file.flush()
+            recording.log(f"world/{layer.name}/{layer.instance}", shape)
+    recording.flush()

@@ -1,4 +1,4 @@
-"""What exports and publications must know of the folder that their clips come from."""
+"""Reads the splits, licences and hashes of the dataset that an export or a publication is made from."""
 
 import functools
 import sys
@@ -22,7 +22,7 @@ def has_index(row: ColumnValues) -> bool:
 
 
 class Origin:
-    """A folder with clips, such as a dataset folder."""
+    """The dataset from which clips are exported or published. Its splits, licences and hashes are read on demand."""
 
     def __init__(self, out: str) -> None:
         self.out = out
@@ -31,14 +31,14 @@ class Origin:
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
 
     def with_split(self, row: IndexRow) -> IndexRow:
-        """The index row with the split that `curate` gave the clip or another clip of its video, or else with None."""
+        """Returns the index row with the split that `curate` gave the clip or its video, or with the split None."""
         split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
-        return with_columns(
-            row, {"split": split if split in ("train", "validation", "test") else None}
-        )  # it enters file names
+        if split not in ("train", "validation", "test"):  # the split becomes a part of file names
+            split = None
+        return with_columns(row, {"split": split})
 
     def fingerprint(self, rows: Iterable[IndexRow], *options: Any) -> str:
-        """A hash of the options, of these index rows, and of the tars with their labels."""
+        """Hashes the options, these index rows, and the content of the tars that hold their labels."""
         return config.digest([options, [with_columns(row, {"shard": self._tar_sha256(row["shard"])}) for row in rows]])
 
     def hash_labels(self, row: IndexRow) -> str:
@@ -63,14 +63,15 @@ class Origin:
 
     @functools.cached_property
     def identity(self) -> list[str]:
-        """Two hashes, either of which identifies the dataset. Nothing is stored, so the folder may be read-only.
+        """Computes two hashes by which a later export recognizes this dataset. It is enough that one of them matches.
 
-        The first is that of the path, which stays if the dataset is deleted and labeled again. The second survives a
-        move. It comes from the first event of the journal or, in a folder without a journal, from the tars.
+        The first covers the path, so it stays if the dataset is deleted and labeled again. The second survives a move:
+        it covers the first line of the dataset's event log or, without a log, the tars. Nothing is stored, so the
+        folder may be read-only.
         """
-        beginning = journal.read_first_line(self.folder)
-        lasting_mark = beginning or [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
-        return [config.digest(self.folder, 8), config.digest(lasting_mark, 8)]
+        first_event = journal.read_first_line(self.folder)
+        content_mark = first_event or [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
+        return [config.digest(self.folder, 8), config.digest(content_mark, 8)]
 
     @functools.cached_property
     def clip_ids(self) -> set[str]:
@@ -106,7 +107,10 @@ class Origin:
 
     @functools.cached_property
     def _splits(self) -> dict[str, str]:
-        """The split by clip ID and by source. New labels do not change it, so an outdated selection gives it too."""
+        """Maps each clip ID and each source video to the train, validation or test split that `curate` assigned.
+
+        New labels do not change the splits, so an outdated selection is used too, with a warning.
+        """
         if not selection.has_selection(self.folder):
             return {}
         selection.is_current(self.folder, warn=True)

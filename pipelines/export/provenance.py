@@ -15,7 +15,10 @@ from .origin import Origin, has_index
 
 @dataclass(frozen=True, kw_only=True)
 class Provenance:
-    """What the files of one clip, or of consecutive clips, were made from. It is stored in the folder's record."""
+    """The dataset, labels and options from which a clip or shot was exported.
+
+    It is stored with the export, so that a later export can tell whether it may reuse or replace the files.
+    """
 
     dataset: list[str]
     """The `Origin.identity` of the dataset."""
@@ -40,7 +43,7 @@ class Provenance:
 
     @classmethod
     def of_rows(cls, origin: Origin, rows: list[IndexRow], label_hashes: dict[str, str] | None = None) -> "Provenance":
-        """Describes an export of these index rows. Without `label_hashes`, it reads the hashes from the shards."""
+        """Builds the provenance for an export of these clips. By default, label hashes are read from the shards."""
         if label_hashes is None:
             label_hashes = origin.hash_labels_by_id(rows)
         return cls(
@@ -58,7 +61,10 @@ class Provenance:
 
 
 class Provenances:
-    """The provenances of an export's results, by their keys. They stay packed, and share memory with the record."""
+    """Maps the key of each exported clip or shot to its `Provenance`.
+
+    To save memory, entries stay serialized until they are read, and are shared with the export folder's record.
+    """
 
     def __init__(self, facts_by_key: dict[str, Mapping[str, Any]]) -> None:
         self._facts_by_key = facts_by_key
@@ -80,7 +86,11 @@ ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore 
 
 
 def find_obstacle(origin: Origin, existing: Provenance, new: Provenance) -> str | None:
-    """Returns why the existing files must not be replaced, together with the remedy, or None if they may be."""
+    """Checks whether exporting a clip again would lose data that its existing export has.
+
+    For example, the existing files may come from another dataset, or from a source video that is now missing. Returns a
+    message with the reason and the remedy, or None if the files may be replaced.
+    """
     has_same_labels = existing.label_hashes and existing.label_hashes.items() <= new.label_hashes.items()
     if not origin.has_identity(existing.dataset) and not has_same_labels:
         return OTHER_DATASET

@@ -19,7 +19,7 @@ _MAX_SHOWN = 10
 
 @dataclass(kw_only=True)
 class Report:
-    """The outcomes of one command. All counts are numbers of clips."""
+    """Counts the clips that an export has written, reused, left out or failed on, and prints the summary."""
 
     filtered: Counter[str]
     """The clips that `--kept` or `--commercial` left out, by reason."""
@@ -54,9 +54,13 @@ class Report:
             self.captions.pop(name, None)
 
     def add(self, description: Description, *, is_new: bool) -> None:
-        """Counts and lists the described sequences."""
+        """Adds the clip counts, captions and warnings from the JSON metadata of an exported clip or shot.
+
+        `is_new` is False if the files were already up to date.
+        """
         self.captions |= descriptions.captions(description)
         self.unsuitable |= description.get("left_out", {})
+
         for sequence in description["sequences"]:
             count = len(sequence["clips"])
             self.held_out += count * (sequence["split"] not in (None, "train"))
@@ -65,13 +69,14 @@ class Report:
                 self.new += count
             else:
                 self.old += count
+
             if method_note := sequence.get("world", {}).get("note"):
                 self.method_notes[sequence["world"]["name"]] = method_note
             if len(self.notes) <= _MAX_SHOWN:
                 self.notes += (f"{sequence['name']}: {note}" for note in sequence["notes"])
 
     def show(self, to: str) -> None:
-        """Prints the result and the warnings. Raises InputError if the export is not up to date, or is empty."""
+        """Prints the summary and the warnings of an export. Raises InputError if the export is incomplete or empty."""
         existing = f"; {self.old:,} already there" if self.old else ""
         messages.result(f"Exported {number(self.new, 'clip')} to {to}{existing}.")
         if len(self.captions) < self.new + self.old:
@@ -80,6 +85,7 @@ class Report:
         if self.remaining:
             messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
         self.show_deletions()
+
         self._warn(to)
         if self.method_notes:
             messages.note(*_name(self.method_notes))
@@ -89,6 +95,7 @@ class Report:
                 f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing. "
                 "Do not train on those clips."
             )
+
         self._raise_if_incomplete(to)
 
     def show_deletions(self) -> None:
@@ -99,31 +106,37 @@ class Report:
             messages.warning("These files still show clips that were removed or filtered out:", *self.unwanted_files)
 
     def _raise_if_incomplete(self, to: str) -> None:
+        """Raises InputError if clips failed or are outdated, if removed clips remain, or if nothing was exported."""
         if self.failures:
             ((reason, _),) = Counter(self.failures.values()).most_common(1)
             raise InputError(
                 f"{to}: {number(len(self.failures), 'clip')} could not be exported ({reason}). "
                 "Fix the cause, and repeat the command to export the rest."
             )
+
         if self.outdated:
             ((reason, _),) = Counter(self.outdated.values()).most_common(1)
             count = number(len(self.outdated), "clip")
             raise InputError(f"{to}: {count} could not be updated, because {reason}, {REDO_ADVICE}.")
+
         if self.unwanted_files:
             raise InputError(
                 f"{to}: still shows removed clips, for example in {self.unwanted_files[0]}. "
                 "Delete those files, or repeat the command that exported them."
             )
+
         if not self.new + self.old:
             raise InputError(f"{to}: no clip could be exported, because all lack labels that this format needs")
 
     def _warn(self, to: str) -> None:
+        """Prints the warnings of the exported clips, and lists the outdated, unselected, skipped and failed clips."""
         for note in self.notes[:_MAX_SHOWN]:
             messages.warning(note)
         if len(self.notes) > _MAX_SHOWN:
             messages.warning(
                 f"More clips have such warnings. See `notes` in the files in {files.join(to, DESCRIPTIONS)}."
             )
+
         if self.outdated:
             messages.warning("The frames and labels of these clips were not updated:", *_name(self.outdated))
         if self.unselected:

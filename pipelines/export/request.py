@@ -18,7 +18,10 @@ class NoClipPasses(InputError):
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """The options that may differ between the commands that write to one export folder."""
+    """The options of one `worldreel export` command that choose which clips to export.
+
+    Unlike the format and the frame size, they may differ between commands that write to the same folder.
+    """
 
     clip_id: str | None
     shard: str | None
@@ -35,24 +38,28 @@ class Request:
         """Returns a hash of the options that choose the clips."""
         return config.digest([self.clip_id, self.shard, self.filters.kept, self.filters.commercial], 8)
 
-    def choose_groups(self, out: str, left_out: Counter[str], *, shot: bool) -> Iterator[shots.ClipGroup]:
-        """Returns the index rows of the chosen clips, in the groups that are exported together.
+    def choose_groups(self, dataset_folder: str, left_out: Counter[str], *, shot: bool) -> Iterator[shots.ClipGroup]:
+        """Selects the clips to export, with one group for each clip or, if `shot` is set, for each shot.
 
-        `left_out` counts the other clips by reason. Raises NoClipPasses at once if no clip is chosen.
+        `left_out` counts the other clips by reason. The groups are read lazily, but NoClipPasses is raised at once if
+        there are none.
         """
         if shot:
-            groups = shots.choose_groups(out, self.filters, left_out)
+            groups = shots.choose_groups(dataset_folder, self.filters, left_out)
         else:
-            groups = (shots.ClipGroup(rows=[row], solved_rows=[row]) for row in self.filters.rows(out, left_out))
+            groups = (
+                shots.ClipGroup(rows=[row], solved_rows=[row]) for row in self.filters.rows(dataset_folder, left_out)
+            )
+
         if self.clip_id is None:
             first_group = next(groups, None)
             if first_group is None:
-                raise NoClipPasses(f"{out}: no clip can be exported ({why_none(left_out)})")
+                raise NoClipPasses(f"{dataset_folder}: no clip can be exported ({why_none(left_out)})")
             return itertools.chain([first_group], groups)
 
-        reason = find_row(out, self.clip_id)["reason"] or "by --kept or --commercial"
+        reason = find_row(dataset_folder, self.clip_id)["reason"] or "by --kept or --commercial"
         for group in groups:
             if shots.has_clip(group.rows, self.clip_id):
                 left_out.clear()  # the user did not ask for the other clips
                 return iter([group])
-        raise NoClipPasses(f"{out}: clip {self.clip_id} is left out ({reason})")
+        raise NoClipPasses(f"{dataset_folder}: clip {self.clip_id} is left out ({reason})")

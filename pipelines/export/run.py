@@ -33,7 +33,7 @@ from .worker import Exporter, load_format, parse_size
 
 
 def export(
-    out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False, redo: bool = False
+    dataset_folder: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False, redo: bool = False
 ) -> Path:
     """Writes all labels of one clip, or of its shot, into the local folder `to`.
 
@@ -44,23 +44,24 @@ def export(
     """
     if files.is_remote(to):
         raise InputError(f"{to}: is not a local folder. To export to a bucket, add --format.")
-    origin = Origin(out)
-    options = config.digest([size, shot])
+
+    origin = Origin(dataset_folder)
+    options_hash = config.digest([size, shot])
     with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target, _withdraw_removed(target, origin):
-        joined = look.find_shot(out, clip_id, join=shot)
-        sequence = ExportSequence(joined, parse_size(size), SourceReader(out), even=False, undistort=False)
+        joined = look.find_shot(dataset_folder, clip_id, join=shot)
+        sequence = ExportSequence(joined, parse_size(size), SourceReader(dataset_folder), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
         staging = target.staging()
         single.write(sequence, Path(staging))
         contents = output.staged_files(staging) | splits_file({sequence.name: rows[0]["split"]})
 
-        journal.record(files.absolute(out), "exported", to=files.absolute(to), format=None)
+        journal.record(files.absolute(dataset_folder), "exported", to=files.absolute(to), format=None)
         key = rows[0]["clip_id"]
         has_source_frames = size == "stored" or sequence.has_source_frames
-        new = replace(Provenance.of_rows(origin, rows), has_source_frames=has_source_frames)
+        provenance = replace(Provenance.of_rows(origin, rows), has_source_frames=has_source_frames)
         if not redo:
-            _check_replacement(target, origin, options, new)
-        result = output.RecordEntry(fingerprint=options, files=sorted(contents), facts=vars(new))
+            _check_replacement(target, origin, options_hash, provenance)
+        result = output.RecordEntry(fingerprint=options_hash, files=sorted(contents), facts=vars(provenance))
         target.commit({**dict.fromkeys(target.results), key: result}, contents)
 
     messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")
@@ -72,9 +73,10 @@ def export(
 
 @contextmanager
 def _withdraw_removed(target: Output, origin: Origin) -> Iterator[None]:
-    """Deletes an export without `--format` if all its clips were removed from the dataset.
+    """Deletes a single-clip or single-shot export whose clips have all been removed from the dataset.
 
-    A shot that has lost only some clips is left for the block to replace. If the block refuses, the user gets a warning.
+    If only some of its clips were removed, the `with` block is expected to overwrite the export. If the block raises
+    InputError instead, a warning names the removed clips that are still visible.
     """
     shown_removed_ids = set()
     for key, result in list(target.results.items()):
@@ -93,13 +95,16 @@ def _withdraw_removed(target: Output, origin: Origin) -> Iterator[None]:
         raise
 
 
-def _check_replacement(target: Output, origin: Origin, options: str, new: Provenance) -> None:
-    """Raises InputError if the folder has the export of a single clip that only `--redo` may replace."""
+def _check_replacement(target: Output, origin: Origin, options_hash: str, new: Provenance) -> None:
+    """Raises InputError if a single-clip export would overwrite files of another clip or of other options.
+
+    It also raises if the new files would lose data that the existing ones have. `--redo` skips this check.
+    """
     for existing_id, result in target.results.items():
         existing = upgrade.read_single_provenance(existing_id, result, origin)
         if existing.clip_ids.isdisjoint(new.clip_ids):
             obstacle = f"it holds the export of another clip, {existing_id}; choose another folder"
-        elif result.fingerprint != options:
+        elif result.fingerprint != options_hash:
             obstacle = "it holds an export with other options (--size or --shot); choose another folder"
         else:
             obstacle = find_obstacle(origin, existing, new)
@@ -109,7 +114,7 @@ def _check_replacement(target: Output, origin: Origin, options: str, new: Proven
 
 
 def export_all(
-    out: str,
+    dataset_folder: str,
     to: str,
     format_name: str,
     *,
@@ -126,7 +131,7 @@ def export_all(
     """Writes clips in the format of another tool, or updates an earlier export, and prints the result.
 
     Args:
-        out: The dataset folder.
+        dataset_folder: The dataset to export.
         to: The folder or bucket of the export.
         format_name: The name of a module in `formats`.
         clip_id: The only clip to export. By default, all clips that pass the filters are exported.
@@ -142,24 +147,24 @@ def export_all(
     Raises:
         InputError: If no clip passes the filters, if `to` holds something else, or if some clips are not up to date.
     """
-    out = files.absolute(out)
+    dataset_folder = files.absolute(dataset_folder)
     format_ = load_format(format_name, motion=motion)
     pixels = parse_size(size)
     if format_.has_video and not isinstance(pixels, str) and (pixels[0] % 2 or pixels[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
 
-    origin = Origin(out)
+    origin = Origin(dataset_folder)
     settings = {"format": format_name, "size": size, "shot": shot}
     request = Request(
-        clip_id=clip_id and resolve_id(out, clip_id),
-        shard=current.split_uri(out)[1],
+        clip_id=clip_id and resolve_id(dataset_folder, clip_id),
+        shard=current.split_uri(dataset_folder)[1],
         filters=ClipFilter(kept=kept, commercial=commercial),
         has_motion=format_name == "npz" and motion,
         redo=redo,
     )
     report = Report(filtered=Counter())
     try:
-        groups = request.choose_groups(out, report.filtered, shot=shot)
+        groups = request.choose_groups(dataset_folder, report.filtered, shot=shot)
     except InputError as error:
         # Removals and licences reach an existing export even if there is nothing to write.
         if output.kind_of(to) is kinds.EXPORT:
@@ -173,11 +178,11 @@ def export_all(
 
     with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
         folder = ExportFolder(target, settings, format_, redo=redo)
-        journal.record(out, "exported", to=files.absolute(to), format=format_name)
+        journal.record(dataset_folder, "exported", to=files.absolute(to), format=format_name)
         update = ExportUpdate(origin, folder, request, report)
         with CpuWorkers(
             Exporter,
-            {"out": out, "to": target.folder, "format_name": format_name, "size": size, "motion": motion},
+            {"out": dataset_folder, "to": target.folder, "format_name": format_name, "size": size, "motion": motion},
             activity="Exporting",
             workers=workers if clip_id is None else 1,
             address=address,

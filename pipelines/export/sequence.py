@@ -1,4 +1,4 @@
-"""What every format is given: a clip or a joined shot as frames at the size of the export. Memory holds one clip at a time."""
+"""Gives the export formats a clip or a joined shot, frame by frame. Memory holds one clip at a time."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -90,7 +90,7 @@ class Frame:
 
 
 class ExportSequence:
-    """A clip or a joined shot at the size of the export. `notes` collects what the user should know about it."""
+    """Reads a clip or a joined shot at the resolution of the export. `notes` collects warnings for the user."""
 
     def __init__(
         self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool, undistort: bool = True
@@ -108,12 +108,14 @@ class ExportSequence:
         self.k1 = 0.0 if undistort else shot.world.piece.k1
         """The radial distortion of the exported frames, in OpenCV's model."""
         self._undistort = undistort
+
         self.name = shot.name
         self.num_frames = shot.num_frames
-        first = shot.world.read(shot.rows[0], ("rgb",))
-        self.fps = first.fps
-        self.caption = first.caption
-        self.source = first.source
+        first_clip = shot.world.read(shot.rows[0], ("rgb",))
+        self.fps = first_clip.fps
+        self.caption = first_clip.caption
+        self.source = first_clip.source
+
         self.notes: list[str] = []
         for row in shot.rows:
             if longest_kept_range(row):
@@ -123,16 +125,19 @@ class ExportSequence:
             self.notes.append(
                 f"this shot joins clips that have different frame rates; the whole shot is exported at {self.fps:g} fps"
             )
+
         self._sources = None if size == "stored" else sources
-        stored = full = first.shape[1:]
+        stored_size = full_size = first_clip.shape[1:]
         try:
-            full = self._sources.frames(first.cut(0, 0), None).shape[1:3] if self._sources else stored
+            full_size = self._sources.frames(first_clip.cut(0, 0), None).shape[1:3] if self._sources else stored_size
         except InputError as error:
             self._without_source(error)
         if isinstance(size, str):
-            self.view = Resize(stored, full, (full[0] // 2 * 2, full[1] // 2 * 2) if even else full)
+            self.view = Resize(
+                stored_size, full_size, (full_size[0] // 2 * 2, full_size[1] // 2 * 2) if even else full_size
+            )
         else:
-            self.view = Resize.covering(stored, size)
+            self.view = Resize.covering(stored_size, size)
 
     @property
     def has_source_frames(self) -> bool:
@@ -140,12 +145,12 @@ class ExportSequence:
         return self._sources is not None
 
     def has(self, label: str) -> bool:
-        """Whether every clip has this slot, such as `depth`."""
+        """Returns whether every clip has this label, such as `flow`. Pointmaps count as `depth`."""
         slots = {label, "points"} if label == "depth" else {label}
         return all(slots & set(dict(row["annotators"])) for row in self.shot.rows)
 
     def clips(self, parts: Collection[str] = PARTS) -> Iterator[AnnotatedClip]:
-        """The clips at their stored size. A clip that stores points in place of depth gets its depth from them."""
+        """Yields the clips at their stored size, with the labels in `parts`. Missing depth is taken from pointmaps."""
         has_depth = all("depth" in dict(row["annotators"]) for row in self.shot.rows)
         for clip in self.shot.clips(parts if has_depth else (*parts, "points"), undistort=self._undistort):
             if clip.depth is None and (points := clip.points) is not None:
@@ -154,6 +159,7 @@ class ExportSequence:
             yield clip.with_scale_source(self.shot.scale_source)
 
     def frames(self, parts: Collection[str] = PARTS) -> Iterator[Frame]:
+        """Yields the frames of all clips in order, at the size of the export, with the labels in `parts`."""
         start = 0
         for clip in self.clips(parts):
             for t, image in enumerate(self._rgb(clip)):
@@ -162,6 +168,7 @@ class ExportSequence:
             start += len(clip.rgb)
 
     def _rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
+        """Reads a clip's frames from its source video. Returns the stored frames if that is not wanted, or fails."""
         if self._sources is None:
             return clip.rgb
         try:
@@ -181,6 +188,8 @@ class ExportSequence:
 
 @dataclass(frozen=True, kw_only=True)
 class Format:
+    """An export format, such as COLMAP: the function that writes its files, and the labels that it needs."""
+
     write: Callable[[ExportSequence, Path], None]
     """Writes the files of a sequence into a folder that stands for the root of the export."""
     requires: tuple[str, ...]

@@ -20,30 +20,34 @@ _MAX_DIFFERENCE = 12.0
 
 
 class SourceReader:
-    """Reads source frames, and caches the last probe: probing reads the whole file, and a long video has many clips."""
+    """Reads the frames of clips from their original videos, which may have a higher resolution than the shards.
 
-    def __init__(self, out: str) -> None:
-        """`out` is the dataset folder whose manifest has the signed addresses of the videos."""
+    The last video's metadata is cached, because probing reads the whole file, and a long video has many clips.
+    """
+
+    def __init__(self, dataset_folder: str) -> None:
+        """Prepares the reader. The signed URLs of web videos come from the manifest of `dataset_folder`."""
         self._probe = functools.lru_cache(maxsize=1)(video.probe)
-        self._signed = functools.cache(functools.partial(manifest.signed_addresses, out))
+        self._signed = functools.cache(functools.partial(manifest.signed_addresses, dataset_folder))
 
     def stamp(self, source: str) -> str:
-        """A text that changes if the source is restored or replaced, or its address is renewed."""
+        """Returns a string that changes if the video is restored or replaced, or if its signed URL is renewed."""
         self._sign(source)
         return stamps.read(source)
 
     def frames(
         self, clip: Clip, size: Size | None, undistortion: Undistortion | None = None
     ) -> UInt8[np.ndarray, "T H W 3"]:
-        """Reads the clip's frames from its source. `undistortion` is the one that was applied to the clip, if any.
+        """Reads a clip's frames from its source video. `undistortion` is the one that was applied to the clip.
 
-        Raises InputError if the source is gone or differs from the stored frames.
+        Raises InputError if the video is gone or differs from the stored frames.
         """
         self._sign(clip.source)
         rgb = source_map.load_frames(clip, size, probe=self._probe)
         if undistortion and clip.source_map is None:  # otherwise, the source map includes the undistortion
             rgb = undistortion.resample_rgb(rgb)
 
+        # Thumbnails of the first frame show whether the video was replaced.
         read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
         if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
             raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")

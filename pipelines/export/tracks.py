@@ -17,14 +17,16 @@ _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "flow.backward",
 
 
 def track_sequence(sequence: ExportSequence) -> tuple[Queries, Tracks]:
-    """Returns queries, in the frames and pixels of the export, and their tracks.
+    """Samples query points in an exported clip or shot, and tracks them in 3-D.
 
-    A static point is tracked through the whole shot, and a moving point from the start of its own clip until it is lost.
-    The clips share the number of queries, so that the size of the tracks grows with the length of a shot, not with its
-    square.
+    A static point is tracked through the whole shot, and a moving point from the start of its own clip until it is
+    lost. The clips share one budget of queries, so that the result grows only linearly with the shot's length.
+
+    Returns:
+        The queries as rows of (frame, x, y) in the exported video, and their tracks.
     """
     num_clips = len(sequence.shot.rows)
-    found: list[tuple[int, Tracks]] = []
+    clip_tracks: list[tuple[int, Tracks]] = []
     all_queries = [np.zeros((0, 3))]
     colors = []
     start = 0
@@ -38,19 +40,22 @@ def track_sequence(sequence: ExportSequence) -> tuple[Queries, Tracks]:
             queries = queries[is_inside(sequence.view.pixels(queries[:, 1:]), sequence.view)]
             tracks = track(clip, queries)
             tracks.visible[~_is_in_view(clip, tracks.p_world, sequence.view)] = False
-            found.append((start, tracks))
+            clip_tracks.append((start, tracks))
             colors.append(resting.read_colors(clip.rgb, queries))
             all_queries.append(np.column_stack((start + queries[:, 0], sequence.view.pixels(queries[:, 1:]))))
         start += len(clip.rgb)
-    joined = join_tracks(found, sequence.num_frames)
-    if len(found) > 1:
-        is_static = np.concatenate([each.valid.all(0) & ~np.ptp(each.p_world, axis=0).any(-1) for _, each in found])
+
+    joined = join_tracks(clip_tracks, sequence.num_frames)
+    if len(clip_tracks) > 1:
+        is_static = np.concatenate(
+            [part.valid.all(0) & ~np.ptp(part.p_world, axis=0).any(-1) for _, part in clip_tracks]
+        )
         _continue_tracks(sequence, joined, is_static, np.concatenate(colors))
     return np.concatenate(all_queries), joined
 
 
 def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.ndarray, colors: resting.Colors) -> None:
-    """Extends the tracks, in place, into the other clips of the shot."""
+    """Extends point tracks, in place, from the clip of their query into the other clips of the shot."""
     p_world = tracks.p_world[tracks.valid.argmax(0), np.arange(len(is_static))]
     frames = slice(0, 0)
     earlier = None
@@ -60,12 +65,14 @@ def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.nda
             earlier = None
             continue
 
+        # Static points keep their position, so only their visibility must be found.
         points = np.flatnonzero(is_static & ~tracks.valid[frames].any(0))
         seen = resting.observe(Surfaces(clip), p_world[points], colors[points])
         tracks.valid[frames, points] = seen.valid
         tracks.p_world[frames, points] = np.where(seen.valid[..., None], p_world[points], 0)
         tracks.visible[frames, points] = seen.visible & _is_in_view(clip, tracks.p_world[frames, points], sequence.view)
 
+        # Moving points are tracked on from the last frame of the previous clip.
         if earlier is not None:
             points = np.flatnonzero(~is_static & tracks.visible[frames.start - 1])
             queries, has_crossed = _cross_seam(sequence, earlier, clip, tracks.p_world[frames.start - 1, points])
@@ -80,7 +87,10 @@ def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.nda
 def _cross_seam(
     sequence: ExportSequence, earlier: AnnotatedClip, later: AnnotatedClip, p_world: np.ndarray
 ) -> tuple[Queries, np.ndarray]:
-    """Turns points in one clip's last frame into queries of the next clip. Also returns which of them are reliable."""
+    """Moves points from one clip's last frame to the next clip's first frame by optical flow.
+
+    Returns tracking queries (frame, x, y) for the next clip, and a mask of those that are reliable.
+    """
     seam = sequence.shot.measure_seam(earlier, later)
     surfaces = Surfaces(earlier)
     uv, _ = surfaces.project(-1, p_world)

@@ -37,7 +37,7 @@ _COMPARING_THREADS = 32
 
 @dataclass(kw_only=True)
 class _Plan:
-    """A requested group of clips, and how it compares with what the folder has."""
+    """A clip or shot that is to be exported, and whether the files of an earlier export can be reused for it."""
 
     group: shots.ClipGroup
     fingerprint: str
@@ -79,7 +79,7 @@ class ExportUpdate:
         self._current_keys: set[str] = set()
 
     def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
-        """Lets the workers write the files of the groups that are not up to date, and commits them."""
+        """Exports the clips that are missing or outdated on the workers, and commits their files as they arrive."""
         queue = self._folder.queue
         for task, outcome in cpu_workers.run(self._make_tasks(groups, cpu_workers)):
             if commit_queue.is_move(task):
@@ -93,9 +93,10 @@ class ExportUpdate:
         queue.commit_batch()  # only results without new files can be left
 
     def finish(self, *, knows_clips: bool = True) -> None:
-        """Deletes or corrects the results that this update has not made current, and writes the lists.
+        """Cleans up the clips that remain from earlier exports, and writes the lists of all sequences.
 
-        `knows_clips` is False if the command could not find out which clips pass its filters.
+        Clips that were removed, filtered out or exported again as a part of another shot are deleted. `knows_clips` is
+        False if the command could not find out which clips pass its filters, so that none counts as filtered out.
         """
         report = self._report
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
@@ -123,7 +124,7 @@ class ExportUpdate:
         self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
 
     def _make_tasks(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> Iterator[Task]:
-        """Yields a task for each group that needs a worker, and counts the other groups as done."""
+        """Yields a worker task for each clip or shot whose files must be written, and counts the others as done."""
         is_remote = files.is_remote(self._folder.target.folder) or files.is_remote(self._origin.folder)
         plans = map(self._begin_plan, groups)
         while batch := list(islice(plans, _GROUPS_PER_BATCH)):
@@ -147,8 +148,13 @@ class ExportUpdate:
         return has_exported_clip or key_of(plan.first_id) in self._existing.keys
 
     def _compare(self, plan: _Plan) -> None:
-        """Completes a plan with what must be read from storage. Several threads do this at once."""
+        """Finds out whether a clip's previously exported files can be reused, and stores the answer in `plan`.
+
+        It reads from storage, so several threads run it at once. An unreadable shard is reported in `plan.error`.
+        """
         key = key_of(plan.first_id)
+
+        # The metadata file is read only if its hash differs from what the index predicts.
         plan.description = descriptions.predict_summary(plan.group.rows)
         recorded_hash = self._existing[key].summary_hash if key in self._existing.keys else None
         if recorded_hash != descriptions.hash_summary(plan.description):
@@ -164,7 +170,10 @@ class ExportUpdate:
             plan.error = str(error)
 
     def _compare_with_result(self, key: str, plan: _Plan) -> tuple[Provenance, bool]:
-        """Returns the provenance of a new export of the group, and whether the folder has its frames and labels."""
+        """Checks whether the frames and labels exported under `key` are complete and still match the dataset.
+
+        Returns the provenance that a new export would have, and whether the existing files can be reused.
+        """
         group = plan.group
         description = plan.description
         existing = self._existing[key]
@@ -190,7 +199,10 @@ class ExportUpdate:
         return new, descriptions.has_scale_sources(description, group.solved_rows)
 
     def _make_task(self, plan: _Plan) -> Task | None:
-        """Returns the task that writes the files of a group, or None if no worker is needed."""
+        """Creates the worker task that exports a clip or shot, or that only updates its metadata.
+
+        Returns None if the files are up to date, if they must not be replaced, or if the clip cannot be read.
+        """
         rows = plan.group.rows
         if plan.error is not None:
             self._fail(plan, plan.error)
@@ -216,13 +228,18 @@ class ExportUpdate:
         return make_task(plan.first_id, arguments, num_clips=len(rows))
 
     def _accept(self, plan: _Plan, answer: dict[str, Any], staging: str) -> None:
-        """Queues the files that a worker has staged, unless the existing files must stay. See `Exporter` for `answer`."""
+        """Queues the files that a worker has exported for their commit.
+
+        They are discarded instead if the worker's machine does not see the source video, or if they would lose data
+        that the existing files have. `answer` is the return value of `Exporter`.
+        """
         description = answer["description"]
         plan.provenance = replace(
             plan.provenance,
             label_hashes=answer.get("label_hashes", plan.provenance.label_hashes),
             has_source_frames=descriptions.has_source_frames(description),
         )
+
         source = plan.group.rows[0]["source"]
         if answer.get("is_source_missing") and files.exists(source):
             advice = "put the videos on a disk that all machines share, or use --size stored"
@@ -234,9 +251,11 @@ class ExportUpdate:
             self._queue_result(plan, description, answer["staged_files"])
 
     def _queue_result(self, plan: _Plan, description: Description, staged_files: dict[str, StagedFile]) -> None:
+        """Counts an exported clip or shot in the report, and queues its files for the next commit."""
         self._report.add(description, is_new=bool(staged_files))
         if not description["sequences"]:
             return
+
         key = key_of(plan.first_id)
         self._current_keys.add(key)
         self._folder.queue_result(
@@ -253,7 +272,7 @@ class ExportUpdate:
         self._report.failures |= {row["clip_id"]: reason for row in plan.group.rows}
 
     def _describe(self, group: shots.ClipGroup) -> Provenance:
-        """Returns the provenance of a new export of a group, without the label hashes."""
+        """Describes the dataset, options and filters of a new export of these clips. Label hashes are added later."""
         rows = group.rows
 
         # `--kept` states its exclusions in columns that the index does not have.
@@ -279,9 +298,13 @@ class ExportUpdate:
         return options
 
     def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:
-        """Reports the clips as outdated, and returns True, if a result that holds one of them must not be replaced."""
+        """Returns True, and reports the clips as outdated, if overwriting their exported files would lose data.
+
+        `new` describes the export that would replace them. With `--redo`, nothing is refused.
+        """
         if self._request.redo:
             return False
+
         for key in sorted({key for clip_id in new.clip_ids for key in self._keys_by_clip.get(clip_id, ())}):
             existing = self._existing[key]
             obstacle = find_obstacle(self._origin, existing, new)
@@ -298,7 +321,10 @@ class ExportUpdate:
         return False
 
     def _is_responsible_for(self, existing: Provenance) -> bool:
-        """Returns whether this command deletes the clips of a result if it does not request them."""
+        """Returns whether this command may delete previously exported clips that it no longer selects.
+
+        It may if they were exported from the same dataset with the same filters, or if `--redo` replaces them.
+        """
         request = self._request
         if self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids):
             return True
@@ -308,7 +334,11 @@ class ExportUpdate:
         )
 
     def _keep(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
-        """Keeps a result that is not current. It gets today's licences, and its unwanted clips leave the lists."""
+        """Updates a previously exported clip or shot that this command has neither rewritten nor dropped.
+
+        Its licences are refreshed. A sequence that consists only of `unwanted_ids` is deleted if its files are known.
+        Other sequences with such clips are taken off the lists, and their files are reported to the user.
+        """
         existing = self._existing[key]
         licences = {clip_id: self._origin.licences.get(clip_id, old) for clip_id, old in existing.licences.items()}
         if licences != existing.licences and self._origin.has_identity(existing.dataset):
@@ -322,6 +352,7 @@ class ExportUpdate:
                 unselected_ids = sorted(existing.clip_ids - self._requested_ids)
                 self._report.unselected |= dict.fromkeys(unselected_ids, "an earlier command exported it")
             return
+
         for sequence in self._folder.read_description(key)["sequences"]:
             name = sequence["name"]
             clip_ids = {clip["clip_id"] for clip in sequence["clips"]}

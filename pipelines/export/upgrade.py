@@ -19,17 +19,21 @@ from .request import Request
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
-    """Enters files that are about to be exported in the record, if the result `key` or `marker` is of an earlier release.
+    """Registers files of an old export as worldreel's own, so that they may be overwritten.
 
-    That release wrote the same names, but did not list them.
+    Early releases wrote the same `names`, but did not list them in the folder's record. Such an export is recognized by
+    an entry `key` or `marker` without a fingerprint.
     """
-    if any(each in target.results and not target.results[each].fingerprint for each in (key, marker)):
-        before = target.results.get(key, RecordEntry())
-        target.commit({key: RecordEntry(files=sorted({*before.files, *names}), facts=before.facts)})
+    if any(name in target.results and not target.results[name].fingerprint for name in (key, marker)):
+        entry = target.results.get(key, RecordEntry())
+        target.commit({key: RecordEntry(files=sorted({*entry.files, *names}), facts=entry.facts)})
 
 
 def read_provenances(target: Output, keys: set[str], origin: Origin, request: Request) -> Provenances:
-    """Returns the provenance of these results of an export. For an earlier release, it comes from their descriptions."""
+    """Reads from which dataset and with which options each clip or shot in an export folder was exported.
+
+    Earlier releases did not store this, so it is reconstructed from the JSON metadata of their clips.
+    """
     facts = {key: target.results[key].facts for key in keys}
     provenances = Provenances({key: facts[key] for key in keys if "dataset" in facts[key]})
     old_keys = keys - provenances.keys
@@ -79,34 +83,41 @@ def _recognize_choices(
     origin: Origin,
     request: Request,
 ) -> dict[str | None, str]:
-    """Returns the hash of the filters for each `choice` that belongs to this dataset, or "" if they are unknown.
+    """Works out which exports of an earlier release came from this dataset, and which clip filters they used.
 
-    Earlier releases recorded one hash of the dataset's path and the filters, which they called `choice`.
-    `foreign_choices` have exported videos that this dataset does not know, so only their hash can tie them to it.
+    Those releases stored only one hash of the dataset's path and the filters, which they called `choice`.
+    `foreign_choices` have exported videos that this dataset lacks, so they count only if their hash matches.
+
+    Returns:
+        For each `choice` of this dataset, the hash of its filters, or "" if the filters are unknown.
     """
     old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
     folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
     was_exported_here = os.path.basename(export_folder) in folder_names
 
-    requests: dict[str | None, str] = {}
+    filter_hashes: dict[str | None, str] = {}
     for choice, clip_ids in clips_by_choice.items():
         # After a move, the hash tells nothing. The journal does, and the command is taken to be a repetition.
         if clip_ids & origin.clip_ids or clip_ids & origin.removed_ids:
             if choice is None:
-                requests[choice] = ""
+                filter_hashes[choice] = ""
             elif was_exported_here and choice not in foreign_choices:
-                requests[choice] = request.hash_filters() if request.is_for_whole_dataset else ""
+                filter_hashes[choice] = request.hash_filters() if request.is_for_whole_dataset else ""
 
+        # Try every combination of filters until one gives the stored hash.
         for clip_id, kept, commercial in itertools.product((None, *clip_ids), (False, True), (False, True)):
             if config.digest([origin.out, clip_id, kept, commercial]) == choice:
                 filters = ClipFilter(kept=kept, commercial=commercial)
-                requests[choice] = replace(request, clip_id=clip_id, filters=filters).hash_filters()
+                filter_hashes[choice] = replace(request, clip_id=clip_id, filters=filters).hash_filters()
                 break
-    return requests
+    return filter_hashes
 
 
 def read_single_provenance(clip_id: str, result: RecordEntry, origin: Origin) -> Provenance:
-    """Returns the provenance of an export without `--format`. Earlier releases did not record its dataset."""
+    """Reads which dataset and inputs a single-clip export was made from.
+
+    Earlier releases did not record the dataset, so it is assumed to be `origin`.
+    """
     if "dataset" in result.facts:
         return Provenance(**result.facts)
     inputs = result.facts.get("made_with", ["source video"])

@@ -14,9 +14,10 @@ from .request import NoClipPasses
 
 @contextlib.contextmanager
 def withdraw_on_refusal(origin: Origin, copy_folder: str, kind: Kind) -> Iterator[None]:
-    """If the block raises InputError, names the copy's tars that hold removed clips or outdated licences.
+    """Checks a copy of a dataset, such as a publication, for removed or relicensed clips if updating it fails.
 
-    If none of the copy's clips may stay, its files are deleted instead, because no later update could replace them.
+    If the `with` block raises InputError, a warning lists the tars that still hold such clips. If none of the copy's
+    clips may stay, its files are deleted instead, because no later update could replace them.
     """
     try:
         yield
@@ -28,6 +29,7 @@ def withdraw_on_refusal(origin: Origin, copy_folder: str, kind: Kind) -> Iterato
 
 
 def _withdraw(origin: Origin, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
+    """Warns about removed or relicensed clips in a copy of a dataset, or empties the copy if no clip may stay."""
     # Another dataset may state other licences for the same clips, which is no reason to delete them.
     deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)
 

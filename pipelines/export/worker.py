@@ -42,7 +42,7 @@ class CorrectionArguments(TypedDict):
 
 
 class _Stager:
-    """Collects the files of one task in its staging folder, which may be in a bucket."""
+    """Puts the files that a worker exports into a staging folder, local or in a bucket, until they are committed."""
 
     def __init__(self, staging: str, export_folder: str) -> None:
         self.staged_files: dict[str, output.StagedFile] = {}
@@ -73,11 +73,11 @@ class Exporter:
         self._size: SizeChoice = parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        """Exports clips, corrects their exported files if the task has a description, or moves committed files.
+        """Runs one export task: it exports clips, updates only their metadata, or moves committed files into place.
 
         Returns:
-            The `description` of the clips, and their `staged_files` by name. An export also returns the `label_hashes`,
-            and `is_source_missing` if the source video should be on a disk, but this machine does not have it.
+            The clips' JSON metadata as `description`, and their `staged_files` by name. An export also returns the
+            `label_hashes`, and `is_source_missing` if this machine lacks a source video that should be on a disk.
         """
         if commit_queue.is_move(task):
             commit_queue.move_files(task)
@@ -104,9 +104,10 @@ class Exporter:
         return answer | {"description": description, "staged_files": stager.staged_files}
 
     def _export(self, arguments: ExportArguments, stager: _Stager) -> dict[str, Any]:
-        """Stages the frames and labels of the clips, and returns their description.
+        """Writes the frames and labels of a clip or shot to the staging folder, and returns their JSON metadata.
 
-        It has `left_out` if sequences lack labels, and `source_stamp` if the source video could not be read.
+        The metadata has `left_out` if clips lack required labels, and `source_stamp` if the source video could not be
+        read.
         """
         description: dict[str, Any] = {"sequences": []}
         for shot in shots.join_clips(arguments["solved_rows"], self._read, arguments["rows"]):
@@ -129,11 +130,17 @@ class Exporter:
                 self._format.recaption(name, caption, self._export_folder, scratch)
 
     def _write(self, sequence: ExportSequence, stager: _Stager) -> dict[str, Any]:
+        """Writes one sequence in the export format, and returns its metadata, such as its size and its licences.
+
+        Raises MissingLabels if the sequence lacks a label that the format needs.
+        """
         shot = sequence.shot
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
             raise MissingLabels(f"it has no {' and no '.join(missing)}, which this format needs")
+
         with stager.scratch_folder() as scratch:
             self._format.write(sequence, scratch)
+
         columns = ("clip_id", "first_frame", "last_frame", "num_frames", "degenerate", "licence", "annotator_licences")
         seams = shot.world.piece.seams[shot.first_index : shot.first_index + len(shot.rows) - 1]
         description = {
@@ -156,7 +163,10 @@ class Exporter:
 
 
 def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
-    """Says how the cameras of a sequence were solved. Sequences whose worlds have the same name share coordinates."""
+    """Returns JSON metadata on how the cameras of a joined shot were solved.
+
+    Sequences with the same `name` in this metadata share one world coordinate frame.
+    """
     world = sequence.shot.world
     return {
         "name": world.name,
@@ -179,11 +189,12 @@ def load_format(name: str, *, motion: bool) -> Format:
 
 
 def parse_size(text: str) -> SizeChoice:
+    """Parses `--size`. It returns `source` and `stored` unchanged, and WIDTHxHEIGHT as (height, width)."""
     if text == "source" or text == "stored":
         return text
-    found = re.fullmatch(r"(\d{2,4})x(\d{2,4})", text)
-    if found is None or min(int(found[1]), int(found[2])) < 16:
+    match = re.fullmatch(r"(\d{2,4})x(\d{2,4})", text)
+    if match is None or min(int(match[1]), int(match[2])) < 16:
         raise InputError(
             f"--size {text}: expected source, stored, or WIDTHxHEIGHT from 16 to 9999 pixels, such as 1280x720"
         )
-    return int(found[2]), int(found[1])
+    return int(match[2]), int(match[1])

@@ -23,10 +23,13 @@ def write(sequence: ExportSequence, root: Path) -> None:
 
 
 def note_fixed_camera(sequence: ExportSequence) -> None:
-    """Adds a note if the camera stays in one place. nerfstudio and gsplat divide the scene by the spread of its cameras."""
-    cameras = [clip.cameras for clip in sequence.clips(("cameras", "depth")) if clip.cameras is not None]
-    centers = np.concatenate([one.world_from_cam[:, :3, 3] for one in cameras])
-    if np.allclose(centers, centers[0]) or all(WITHOUT_PARALLAX.intersection(one.flags) for one in cameras):
+    """Adds a warning to the export if the camera does not translate.
+
+    nerfstudio and gsplat fail on such a scene, because they normalize it by the spread of its cameras.
+    """
+    camera_paths = [clip.cameras for clip in sequence.clips(("cameras", "depth")) if clip.cameras is not None]
+    centers = np.concatenate([path.world_from_cam[:, :3, 3] for path in camera_paths])
+    if np.allclose(centers, centers[0]) or all(WITHOUT_PARALLAX.intersection(path.flags) for path in camera_paths):
         sequence.notes.append(
             "the camera stays in one place, so this clip does not suit Gaussian splatting or NeRF; "
             "nerfstudio and gsplat fail when they scale the scene by the spread of the cameras"
@@ -38,7 +41,10 @@ def image_name(number: int) -> str:
 
 
 def write_image_and_mask(frame: Frame, folder: Path) -> None:
-    """Writes a frame and its mask, which is 0 where a reconstruction should ignore it: on what may move, and on overlays."""
+    """Writes a frame and its mask.
+
+    The mask is 0 on overlays and on pixels that may move, which COLMAP should ignore.
+    """
     name = image_name(frame.number)
     mask = ~(frame.may_move | frame.overlay) * np.uint8(255)
     writers.new_file(folder / "images" / name).write_bytes(writers.png(frame.rgb))
@@ -46,7 +52,7 @@ def write_image_and_mask(frame: Frame, folder: Path) -> None:
 
 
 def write_model(sequence: ExportSequence, folder: Path) -> None:
-    """Writes `sparse/0`, and the same points as a PLY file."""
+    """Writes a COLMAP text model to `sparse/0`, and its points to a PLY file."""
     model = folder / "sparse" / "0"
     with (
         open(writers.new_file(model / "cameras.txt"), "w") as cameras,
@@ -60,7 +66,10 @@ def write_model(sequence: ExportSequence, folder: Path) -> None:
 def _write_clips(
     sequence: ExportSequence, cameras: TextIO, images: TextIO, points_3d: TextIO
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Appends each clip to the three files, and yields its points and their colors. Each image has its own camera."""
+    """Writes each clip to COLMAP's three text files, and yields its 3-D points and their colors.
+
+    Each image has its own camera.
+    """
     first_image = 1
     first_point = 1
     height, width = sequence.view.size
@@ -68,20 +77,24 @@ def _write_clips(
         assert clip.cameras is not None
         tracked = points.track(clip, sequence.view, sequence.k1)
         starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
+
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
-            image = first_image + t
+            image_id = first_image + t
             seen = slice(starts[t], starts[t + 1])
             intrinsics = writers.numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
             if sequence.k1:
-                cameras.write(f"{image} OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0\n")
+                cameras.write(f"{image_id} OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0\n")
             else:
-                cameras.write(f"{image} PINHOLE {width} {height} {intrinsics}\n")
+                cameras.write(f"{image_id} PINHOLE {width} {height} {intrinsics}\n")
+
             quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
             images.write(
-                f"{image} {writers.numbers((*quaternion, *cam_from_world[:3, 3]))} {image} {image_name(image - 1)}\n"
+                f"{image_id} {writers.numbers((*quaternion, *cam_from_world[:3, 3]))} {image_id} {image_name(image_id - 1)}\n"
             )
             observed = zip(tracked.uv[seen].tolist(), (first_point + tracked.point[seen]).tolist())
             images.write(" ".join(f"{u:.2f} {v:.2f} {point}" for (u, v), point in observed) + "\n")
+
+        # A point's track lists its observations as (image ID, index among that image's 2-D points).
         elements = np.stack((first_image + tracked.frame, np.arange(len(tracked.frame)) - starts[tracked.frame]), 1)
         lengths = np.bincount(tracked.point)
         tracks = np.split(elements[np.argsort(tracked.point, kind="stable")], np.cumsum(lengths)[:-1])
@@ -90,6 +103,7 @@ def _write_clips(
         for point, (p_world, (red, green, blue), error, track) in enumerate(rows, first_point):
             pairs = " ".join(map(str, track.ravel().tolist()))
             points_3d.write(f"{point} {writers.numbers(p_world)} {red} {green} {blue} {error:.3f} {pairs}\n")
+
         first_image = first_image + len(clip.rgb)
         first_point = first_point + len(tracked.p_world)
         yield tracked.p_world, tracked.color

@@ -22,24 +22,30 @@ MAX_HOLE_WIDTH = 0.04
 
 
 def write(sequence: ExportSequence, root: Path) -> None:
+    """Writes the control videos for VACE and Cosmos-Transfer: RGB, masked RGB, depth, flow and the motion mask.
+
+    The caption is written beside them as the prompt.
+    """
     folder = root / sequence.name
     far, near = _inverse_depth_range(sequence)
     with ExitStack() as stack:
-        video, masked, depth, flow, mask = (
+        add_rgb, add_masked, add_depth, add_flow, add_mask = (
             stack.enter_context(writers.video(folder / f"{name}.mp4", sequence))
             for name in ("video", "masked", "depth", "flow", "mask")
         )
         arriving = None
         for frame in sequence.frames():
-            video(frame.rgb)
-            masked(np.where(frame.may_move[..., None], np.uint8(MISSING_GRAY), frame.rgb))
-            depth(np.rint(255 * ((_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
-            mask(frame.may_move * np.uint8(255))
-            # As in VACE, a frame shows the flow that arrives at it. The first frame of a clip shows the flow that leaves it.
+            add_rgb(frame.rgb)
+            add_masked(np.where(frame.may_move[..., None], np.uint8(MISSING_GRAY), frame.rgb))
+            add_depth(np.rint(255 * ((_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
+            add_mask(frame.may_move * np.uint8(255))
+
+            # As in VACE, a frame shows the flow that arrives at it. A clip's first frame shows the outgoing flow.
             leaving = None if (vectors := frame.flow) is None else flow_colors(vectors)
             shown = leaving if arriving is None else arriving
-            flow(np.full_like(frame.rgb, 255) if shown is None else shown)
+            add_flow(np.full_like(frame.rgb, 255) if shown is None else shown)
             arriving = leaving
+
     _write_prompts(sequence.name, sequence.caption, root)
 
 
@@ -58,7 +64,10 @@ def _write_prompts(name: str, caption: str, root: Path) -> None:
 
 
 def _inverse_depth_range(sequence: ExportSequence) -> tuple[float, float]:
-    """The smallest and largest inverse depth of the whole sequence. One range for all frames keeps the video from flickering."""
+    """Returns the far and near inverse depth of a whole sequence, ignoring outliers.
+
+    Normalizing all frames by this one range keeps the depth video from flickering.
+    """
     ranges = [
         np.percentile(1 / clip.depth.z[clip.depth.valid], (0.5, 99.5))
         for clip in sequence.clips(("depth",))
@@ -66,22 +75,28 @@ def _inverse_depth_range(sequence: ExportSequence) -> tuple[float, float]:
     ]
     if not ranges:
         raise MissingLabels("no pixel has depth, which a depth video needs; annotate with a depth network")
+
     far = float(np.min(ranges))
     near = float(np.max(ranges))
     return min(far, 0.9 * near), near
 
 
 def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
-    """Inverse depth without holes, which a control video cannot express. The sky and large holes are infinitely far, because
-    depth networks leave the sky empty. Small holes take the nearest valid value."""
+    """Returns a frame's inverse depth with all holes filled, because a control video cannot mark missing values.
+
+    The sky and large holes are infinitely far, because depth networks leave the sky empty. Small holes take the nearest
+    valid value.
+    """
     depth = frame.clip.depth
     motion = frame.clip.motion
     assert depth is not None
     z = depth.z[frame.t]
     valid = depth.valid[frame.t]
+
     is_far = _large_parts(~valid)
     if motion is not None and motion.sky is not None:
         is_far |= motion.sky[frame.t]
+
     inverse = np.divide(1, z, out=np.zeros_like(z), where=valid & ~is_far)
     nearest = ndimage.distance_transform_edt(~(valid | is_far), return_distances=False, return_indices=True)
     return frame.view.linear(inverse[tuple(np.asarray(nearest))])

@@ -23,7 +23,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
 
 
 def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path) -> None:
-    """Writes everything but the point cloud."""
+    """Writes the images, masks, 16-bit depth maps and `transforms.json` of a nerfstudio dataset."""
     entries = []
     has_depth = sequence.has("depth")
     has_cameras = sequence.has("cameras")
@@ -32,20 +32,21 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
         colmap.write_image_and_mask(frame, folder)
         entry: dict[str, object] = {"file_path": f"images/{name}", "mask_path": f"masks/{name}"}
         if has_depth:
-            steps = np.rint(frame.depth * DEPTH_PNG_SCALE)
-            depth = np.where(steps <= np.iinfo(np.uint16).max, steps, 0).astype(np.uint16)
+            scaled_depth = np.rint(frame.depth * DEPTH_PNG_SCALE)
+            depth = np.where(scaled_depth <= np.iinfo(np.uint16).max, scaled_depth, 0).astype(np.uint16)
             writers.new_file(folder / "depth" / name).write_bytes(writers.png(depth))
             entry["depth_file_path"] = f"depth/{name}"
         if has_cameras:
             entry["transform_matrix"] = (frame.world_from_cam @ OPENCV_FROM_OPENGL).tolist()
             entries.append(entry | dict(zip(("fl_x", "fl_y", "cx", "cy"), frame.intrinsics.tolist())))
+
     if has_cameras:
         height, width = sequence.view.size
-        about = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
-        about["scale_source"] = sequence.shot.scale_source
+        header = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
+        header["scale_source"] = sequence.shot.scale_source
         if sequence.k1:
-            about |= {"k1": sequence.k1, "k2": 0.0, "p1": 0.0, "p2": 0.0}
-        writers.write_json(folder / "transforms.json", about | {"frames": entries})
+            header |= {"k1": sequence.k1, "k2": 0.0, "p1": 0.0, "p2": 0.0}
+        writers.write_json(folder / "transforms.json", header | {"frames": entries})
 
 
 FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False)

@@ -19,30 +19,43 @@ _MOTION_PARTS = (*PARTS, *seam_motion.PARTS)
 
 
 def write(sequence: ExportSequence, root: Path, *, with_motion: bool) -> None:
-    """Appends each frame to arrays on disk, and zips them at the end."""
+    """Writes the frames and labels of a sequence to one `.npz` file. `with_motion` adds flow and point tracks.
+
+    Each frame is appended to arrays on disk, which are zipped at the end, so the video need not fit into memory.
+    """
     with tempfile.TemporaryDirectory(dir=root) as folder:
-        arrays = Path(folder)
-        before = None
+        array_folder = Path(folder)
+        previous_frame = None
         for frame in sequence.frames(_MOTION_PARTS if with_motion else PARTS):
-            _append(arrays, _of_frame(frame), sequence.num_frames)
-            if with_motion and before is not None:
-                _append(arrays, _of_step(sequence, before, frame), sequence.num_frames - 1)
-            before = frame
-        whole: dict[str, Any] = {"prompt": sequence.caption, "fps": sequence.fps, "metric": sequence.shot.metric}
-        whole["scale_source"] = sequence.shot.scale_source
+            _append(array_folder, _of_frame(frame), sequence.num_frames)
+            if with_motion and previous_frame is not None:
+                _append(array_folder, _of_step(sequence, previous_frame, frame), sequence.num_frames - 1)
+            previous_frame = frame
+
+        sequence_values: dict[str, Any] = {
+            "prompt": sequence.caption,
+            "fps": sequence.fps,
+            "metric": sequence.shot.metric,
+        }
+        sequence_values["scale_source"] = sequence.shot.scale_source
         if with_motion:
             _, tracks = track_sequence(sequence)
-            whole |= {"tracks": tracks.p_world, "tracks_visible": tracks.visible, "tracks_valid": tracks.valid}
-        for name, value in whole.items():
-            np.save(arrays / name, value)
+            sequence_values |= {
+                "tracks": tracks.p_world,
+                "tracks_visible": tracks.visible,
+                "tracks_valid": tracks.valid,
+            }
+        for name, value in sequence_values.items():
+            np.save(array_folder / name, value)
+
         with _create_archive(root / f"{sequence.name}.npz") as archive:
-            for path in sorted(arrays.iterdir()):
+            for path in sorted(array_folder.iterdir()):
                 with archive.open(path.name, "w", force_zip64=True) as member, open(path, "rb") as file:
                     shutil.copyfileobj(file, member)
 
 
 def recaption(name: str, caption: str, export_folder: str, root: Path) -> None:
-    """Copies an exported file to `root`, with a new caption in its array `prompt`."""
+    """Copies an exported `.npz` file to `root`, with a new caption in its array `prompt`."""
     with (
         files.open_input(files.join(export_folder, f"{name}.npz")) as file,
         zipfile.ZipFile(file) as existing,
@@ -62,7 +75,7 @@ def _create_archive(path: Path) -> zipfile.ZipFile:
 
 
 def _append(folder: Path, arrays: dict[str, Any], length: int) -> None:
-    """Appends one entry to each of these arrays, which will have `length` entries."""
+    """Appends one frame of each array to its `.npy` file. `length` is the final number of frames, for the header."""
     for name, array in arrays.items():
         with open(folder / f"{name}.npy", "ab") as file:
             if file.tell() == 0:
@@ -72,6 +85,7 @@ def _append(folder: Path, arrays: dict[str, Any], length: int) -> None:
 
 
 def _of_frame(frame: Frame) -> dict[str, Any]:
+    """Returns a frame's image and labels under the names that they have in the `.npz` file."""
     return {
         "video": frame.rgb,
         "poses": frame.world_from_cam,
@@ -85,12 +99,12 @@ def _of_frame(frame: Frame) -> dict[str, Any]:
     }
 
 
-def _of_step(sequence: ExportSequence, frame: Frame, later: Frame) -> dict[str, Any]:
-    """Returns the labels that lead from a frame to the next."""
+def _of_step(sequence: ExportSequence, frame: Frame, next_frame: Frame) -> dict[str, Any]:
+    """Returns the optical flow and scene flow from a frame to the next, also across the boundary of two clips."""
     view = frame.view
     flow = frame.flow
-    if later.clip is not frame.clip:
-        seam = sequence.shot.measure_seam(frame.clip, later.clip)
+    if next_frame.clip is not frame.clip:
+        seam = sequence.shot.measure_seam(frame.clip, next_frame.clip)
         flow = view.flow(seam.flow)
         scene_flow = seam.scene_flow
         valid = seam.scene_flow_valid

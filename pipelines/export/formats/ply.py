@@ -11,7 +11,10 @@ BEGINNING = b"ply\nformat binary_little_endian 1.0\ncomment worldreel\n"
 
 
 def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarray]]) -> None:
-    """Writes batches of positions and RGB colors. They are buffered on disk, because the header states their number."""
+    """Writes batches of (positions, RGB colors) as a binary PLY point cloud.
+
+    The points are buffered on disk, because the header must state their number.
+    """
     count = 0
     with tempfile.TemporaryFile() as body:
         for positions, colors in batches:
@@ -20,8 +23,9 @@ def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarra
             rows["color"] = colors
             body.write(rows.tobytes())
             count += len(rows)
+
         properties = [*(f"float {axis}" for axis in "xyz"), *(f"uchar {name}" for name in ("red", "green", "blue"))]
-        header = "".join(f"property {one}\n" for one in properties)
+        header = "".join(f"property {declaration}\n" for declaration in properties)
         file.write(BEGINNING + f"element vertex {count}\n{header}end_header\n".encode())
         body.seek(0)
         shutil.copyfileobj(body, file)

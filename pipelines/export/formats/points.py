@@ -20,7 +20,10 @@ MAX_ERROR_PX = 1.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Tracked:
-    """Points, and their observations in the order of the frames. Pixels are those of the view."""
+    """A sparse point cloud as in COLMAP: N colored 3-D points and their M 2-D observations.
+
+    The observations are sorted by frame, and given in pixels of the exported images.
+    """
 
     p_world: Float64[np.ndarray, "N 3"]
     color: UInt8[np.ndarray, "N 3"]
@@ -31,16 +34,17 @@ class Tracked:
 
 
 def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Tracked:
-    """Starts a point from depth in every grid cell that has none, and follows it by optical flow while it reprojects there.
+    """Builds a sparse point cloud of a clip's static scene, with the 2-D observations of each point.
 
-    Points with only one observation are left out. In a clip without flow, the observations are the projections.
-    `k1` is the radial distortion of the clip's frames.
+    Points are unprojected from depth on a grid, and followed by optical flow while their reprojection error is small.
+    In a clip without flow, the observations are the projections. `k1` is the radial distortion of the clip's frames.
     """
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
     cell = max(1, round((height * width / POINTS_PER_FRAME) ** 0.5))
     grid = np.mgrid[cell // 2 : height : cell, cell // 2 : width : cell][::-1].reshape(2, -1).T + camera.CENTER
     z = np.zeros(clip.shape, np.float32) if clip.depth is None else clip.depth.z
+
     p_world = np.zeros((0, 3))
     color = np.zeros((0, 3), np.uint8)
     observations = []
@@ -48,6 +52,8 @@ def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Tracked:
     uv = np.zeros((0, 2))
     for t, pose, intrinsics in zip(range(num_frames), clip.cameras.world_from_cam, clip.cameras.intrinsics):
         usable = static_with_depth(clip, t)
+
+        # Follow the existing points, and end the tracks that drift from their projections.
         p_cam = camera.transform(camera.invert(pose), p_world[alive])
         projected = distort_pixels(camera.project(p_cam, intrinsics, near=1e-9), intrinsics, k1)
         uv = uv + _sample(clip.flow.forward[t - 1], uv) if t and clip.flow else projected
@@ -57,28 +63,33 @@ def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Tracked:
         alive = alive[seen]
         uv = uv[seen]
         projected = projected[seen]
+
+        # Start a point in every grid cell that has none.
         occupied = np.zeros((height // cell + 1, width // cell + 1), bool)
         occupied[tuple((uv // cell).astype(int).T[::-1])] = True
-        new = grid[~sample_nearest(occupied, grid / cell) & sample_nearest(usable, grid) & _is_inside(grid, view)]
-        alive = np.concatenate((alive, len(p_world) + np.arange(len(new))))
-        uv = np.concatenate((uv, new))
-        projected = np.concatenate((projected, new))
-        new_p_cam = camera.unproject(undistort_pixels(new, intrinsics, k1), sample_nearest(z[t], new), intrinsics)
+        new_uv = grid[~sample_nearest(occupied, grid / cell) & sample_nearest(usable, grid) & _is_inside(grid, view)]
+        alive = np.concatenate((alive, len(p_world) + np.arange(len(new_uv))))
+        uv = np.concatenate((uv, new_uv))
+        projected = np.concatenate((projected, new_uv))
+        new_p_cam = camera.unproject(undistort_pixels(new_uv, intrinsics, k1), sample_nearest(z[t], new_uv), intrinsics)
         p_world = np.concatenate((p_world, camera.transform(pose, new_p_cam)))
-        color = np.concatenate((color, sample_nearest(clip.rgb[t], new)))
+        color = np.concatenate((color, sample_nearest(clip.rgb[t], new_uv)))
+
         error_px = np.linalg.norm(view.pixels(uv) - view.pixels(projected), axis=1)
         observations.append((alive, np.full(len(alive), t), view.pixels(uv), error_px))
+
+    # Drop the points with only one observation.
     point, frame, uv, error_px = (np.concatenate(column) for column in zip(*observations))
     kept = np.bincount(point, minlength=len(p_world)) > 1
-    of_kept = kept[point]
+    is_kept_observation = kept[point]
     new_number = np.cumsum(kept) - 1
     return Tracked(
         p_world=p_world[kept],
         color=color[kept],
-        point=new_number[point[of_kept]],
-        frame=frame[of_kept],
-        uv=uv[of_kept],
-        error_px=error_px[of_kept],
+        point=new_number[point[is_kept_observation]],
+        frame=frame[is_kept_observation],
+        uv=uv[is_kept_observation],
+        error_px=error_px[is_kept_observation],
     )
 
 

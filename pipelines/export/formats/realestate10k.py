@@ -18,8 +18,11 @@ POSES = "pose_files/{}.txt"
 
 
 def write(sequence: ExportSequence, root: Path) -> None:
-    """Writes a video and its pose file, whose first line names the video. Each other line has the time in microseconds,
-    intrinsics as shares of the width and height, two zeros, and the first three rows of cam_from_world."""
+    """Writes a video and its pose file in the format of RealEstate10K.
+
+    The first line of the pose file names the video. Each other line has the time in microseconds, the intrinsics
+    divided by the width and height, two zeros, and the first three rows of cam_from_world.
+    """
     lines = [VIDEO.format(sequence.name)]
     size = np.tile(sequence.view.size[::-1], 2)
     with writers.video(root / VIDEO.format(sequence.name), sequence) as append:

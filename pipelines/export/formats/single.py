@@ -21,6 +21,8 @@ def write(sequence: ExportSequence, folder: Path) -> None:
 
 
 def _with_labels_written(frame: Frame, folder: Path) -> Frame:
+    """Writes a frame's depth (EXR), optical flow (.flo) and instance IDs (PNG), and returns the frame unchanged."""
+
     def path(label: str, ending: str) -> Path:
         return writers.new_file(folder / label / f"{frame.number:05d}.{ending}")
 

@@ -17,12 +17,14 @@ _NOTED_ZOOM = 0.01
 
 
 def write(sequence: ExportSequence, root: Path) -> None:
+    """Writes the frames and 3-D point tracks of a sequence as an `.npz` file in the format of TAPVid-3D."""
     queries, tracks = track_sequence(sequence)
     if not len(queries):
         raise MissingLabels("it has no tracks, which need pixels with depth and valid scene flow")
+
     images = []
     poses = []
-    of_frames = []
+    frame_intrinsics = []
     query_frames, query_x, query_y = queries.astype(int).T
     is_moving = np.zeros(len(queries), bool)
     for frame in sequence.frames():
@@ -30,14 +32,15 @@ def write(sequence: ExportSequence, root: Path) -> None:
             cv2.imencode(".jpg", frame.rgb[..., ::-1], (cv2.IMWRITE_JPEG_QUALITY, _JPEG_QUALITY))[1].tobytes()
         )
         poses.append(frame.world_from_cam)
-        of_frames.append(frame.intrinsics)
+        frame_intrinsics.append(frame.intrinsics)
         starts_here = query_frames == frame.number
         is_moving[starts_here] = frame.dynamic[query_y[starts_here], query_x[starts_here]]
 
     cam_from_world = camera.invert(np.stack(poses))
     p_cam = camera.transform(cam_from_world[:, None], _hold_lost(tracks))
+
     # The layout has one set of intrinsics. Under it, each point keeps its pixel and its depth.
-    intrinsics = np.stack(of_frames)[:, None]
+    intrinsics = np.stack(frame_intrinsics)[:, None]
     common = np.median(intrinsics[:, 0], axis=0)
     z = p_cam[..., 2:]
     p_cam[..., :2] = (p_cam[..., :2] * intrinsics[..., :2] + z * (intrinsics[..., 2:] - common[2:])) / common[:2]
@@ -46,34 +49,36 @@ def write(sequence: ExportSequence, root: Path) -> None:
             f"the camera zooms, but TAPVid-3D stores one focal length. To keep each point on its pixel, "
             f"its x and y were rescaled by up to {zoom:.0%}."
         )
+
     # TAPVid-3D cannot mark a position as unknown, so its readers would take a point that is lost in view for occluded.
     is_in_view = (z[..., 0] > 0) & is_inside(camera.project(p_cam, common, near=1e-6), sequence.view)
-    kept = np.asarray((tracks.valid | ~is_in_view).all(0))
-    if not kept.any():
+    is_complete = np.asarray((tracks.valid | ~is_in_view).all(0))
+    if not is_complete.any():
         raise MissingLabels("all its tracks are lost inside the image")
-    if not kept.all():
-        sequence.notes.append(_describe_partial_tracks(sequence, ~kept, is_moving))
+    if not is_complete.all():
+        sequence.notes.append(_describe_partial_tracks(sequence, ~is_complete, is_moving))
+
     np.savez_compressed(
         root / f"{sequence.name}.npz",
         images_jpeg_bytes=np.array(images, np.bytes_),  # strings of one length need no pickle
-        queries_xyt=queries[kept][:, (1, 2, 0)],
-        tracks_XYZ=p_cam[:, kept].astype(np.float32),
-        visibility=tracks.visible[:, kept],
+        queries_xyt=queries[is_complete][:, (1, 2, 0)],
+        tracks_XYZ=p_cam[:, is_complete].astype(np.float32),
+        visibility=tracks.visible[:, is_complete],
         fx_fy_cx_cy=common,
         extrinsics_w2c=cam_from_world,
-        valid=tracks.valid[:, kept],
+        valid=tracks.valid[:, is_complete],
         scale_source=sequence.shot.scale_source,
-        partial_queries_xyt=queries[~kept][:, (1, 2, 0)],
-        partial_tracks_XYZ=p_cam[:, ~kept].astype(np.float32),
-        partial_visibility=tracks.visible[:, ~kept],
-        partial_valid=tracks.valid[:, ~kept],
+        partial_queries_xyt=queries[~is_complete][:, (1, 2, 0)],
+        partial_tracks_XYZ=p_cam[:, ~is_complete].astype(np.float32),
+        partial_visibility=tracks.visible[:, ~is_complete],
+        partial_valid=tracks.valid[:, ~is_complete],
     )
 
 
 def _describe_partial_tracks(
     sequence: ExportSequence, is_partial: Bool[np.ndarray, " N"], is_moving: Bool[np.ndarray, " N"]
 ) -> str:
-    """Returns the warning about the tracks that a reader of TAPVid-3D's own arrays does not get."""
+    """Builds the warning that counts the tracks left out of a TAPVid-3D export because they are lost while in view."""
     text = f"{is_partial.sum()} of {len(is_partial)} tracks were left out of `tracks_XYZ`"
     if is_moving.any():
         is_left_out = is_partial[is_moving]
@@ -90,7 +95,7 @@ def _describe_partial_tracks(
 
 
 def _hold_lost(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
-    """World positions in which a lost point stays where it was last known, because readers project every point."""
+    """Returns world positions in which a lost point stays where it was last known. Readers project every point."""
     num_frames, num_points = tracks.valid.shape
     known_frames = np.where(tracks.valid, np.arange(num_frames)[:, None], tracks.valid.argmax(0))
     return tracks.p_world[np.maximum.accumulate(known_frames), np.arange(num_points)]

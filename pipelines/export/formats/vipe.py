@@ -17,6 +17,8 @@ GEN3C_FRAMES = 121
 
 
 def write(sequence: ExportSequence, root: Path) -> None:
+    """Writes the video, depth, instance masks, poses and intrinsics of a sequence in the folder layout of ViPE."""
+
     def path(folder: str, ending: str) -> Path:
         return writers.new_file(root / folder / f"{sequence.name}{ending}")
 
@@ -26,6 +28,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
             f"the exported sequence has {sequence.num_frames} frames, "
             f"but GEN3C needs {GEN3C_FRAMES} and will repeat the last frame.{advice}"
         )
+
     poses = []
     intrinsics = []
     classes = ()
@@ -39,14 +42,17 @@ def write(sequence: ExportSequence, root: Path) -> None:
             append(frame.rgb)
             poses.append(frame.world_from_cam)
             intrinsics.append(frame.intrinsics)
+
             depth = frame.depth
             depth = np.where(frame.sky, max(SKY_DEPTH, float(depth.max())), depth)
             half = depth.clip(max=np.finfo(np.float16).max).astype(np.float16)  # readers assume half floats
             depths.writestr(zipfile.ZipInfo(f"{frame.number:05d}.exr"), exr.write({"Z": half}))
+
             mask = _mask(frame)
             masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.png(mask))
             classes = frame.clip.motion.classes if frame.clip.motion else classes
             highest_value = max(highest_value, int(mask.max()))
+
     if highest_value > np.iinfo(np.uint8).max:
         sequence.notes.append(
             f"the instance masks have values up to {highest_value}, so some of them are 16-bit PNG images. "

@@ -26,7 +26,10 @@ def new_file(path: Path) -> Path:
 
 @contextmanager
 def video(path: Path, sequence: ExportSequence) -> Iterator[Callable[[np.ndarray], None]]:
-    """Gives a function that appends an RGB or gray frame to an H.264 video, in the color space that readers assume (BT.601)."""
+    """Opens an H.264 video for writing, and yields a function that appends an RGB or gray frame.
+
+    The color space is BT.601, which readers assume.
+    """
     with av.open(str(new_file(path)), "w", options={"fflags": "+bitexact"}) as container:
         stream: Any = container.add_stream("libx264", Fraction(sequence.fps).limit_denominator(1001), _X264)
         stream.codec_context.height, stream.codec_context.width = sequence.view.size

@@ -34,21 +34,22 @@ from .shard_jobs import write_shards
 _PREVIEW_WIDTH = 960
 
 
-def describe(out: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
-    """Counts the clips that `publish` would write, and makes their card. Nothing is written and the hub is not contacted.
+def describe(dataset_folder: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
+    """Does a dry run of `publish`, and returns the statistics for the dataset card.
 
-    Raises InputError if no clip is left, or if DEST is a folder of another kind.
+    Nothing is written, and the Hugging Face Hub is not contacted. Raises InputError if no clip passes the filters, or
+    if `dest` holds another kind of output.
     """
-    origin = Origin(out)
+    origin = Origin(dataset_folder)
     published = Published(dest=dest, codec=codec)
-    output.check(_local_folder(out, dest), kinds.PUBLICATION, inputs=[origin.folder])
+    output.check(_local_folder(dataset_folder, dest), kinds.PUBLICATION, inputs=[origin.folder])
     for _ in plan.group_rows(origin, which, published):
         pass
     return published
 
 
 def publish(
-    out: str,
+    dataset_folder: str,
     dest: str,
     which: ClipFilter = ALL_CLIPS,
     *,
@@ -64,7 +65,7 @@ def publish(
     repeated. A clip that fails does not stop the others, so pass the result to `raise_if_incomplete`.
 
     Args:
-        out: The dataset folder.
+        dataset_folder: The dataset to publish.
         dest: A folder, a bucket, or `hf://datasets/USER/NAME`.
         which: The clips to publish.
         codec: How the labels are stored.
@@ -76,9 +77,9 @@ def publish(
     Raises:
         InputError: If no clip is left, if `dest` holds other clips or a README.md of the user's, or if the hub refuses.
     """
-    origin = Origin(out)
+    origin = Origin(dataset_folder)
     published = Published(dest=dest, codec=codec)
-    folder = _local_folder(out, dest)
+    folder = _local_folder(dataset_folder, dest)
     repository = hub.repository(dest, "dataset")
 
     with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _discard_on_refusal(origin, folder):
@@ -88,7 +89,7 @@ def publish(
 
         with output.write(folder, kinds.PUBLICATION, inputs=[origin.folder]) as target:
             _check_update(target, origin, is_for_hub=bool(repository), redo=redo)
-            journal.record(files.absolute(out), "published", to=files.absolute(dest))
+            journal.record(files.absolute(dataset_folder), "published", to=files.absolute(dest))
 
             planned = _plan_shards(target, origin, groups, published)
             shard_keys = write_shards(target, origin, planned, published, workers=workers, address=address)
@@ -121,7 +122,10 @@ def raise_if_incomplete(published: Published) -> None:
 
 @contextlib.contextmanager
 def _discard_on_refusal(origin: Origin, folder: str) -> Iterator[None]:
-    """If the block raises InputError, deletes the removed clips that an interrupted command has left in the folder."""
+    """Cleans up after an earlier, interrupted `publish` if the `with` block raises InputError.
+
+    It deletes the unfinished files that hold clips which have since been removed from the dataset.
+    """
     try:
         yield
     except InputError:
@@ -137,7 +141,7 @@ def _start_grouping(origin: Origin, which: ClipFilter, published: Published) -> 
 
 
 def _check_update(target: Output, origin: Origin, *, is_for_hub: bool, redo: bool) -> None:
-    """Raises InputError if publishing would replace a file of the user's, or clips that only `--redo` may replace."""
+    """Raises InputError if publishing would overwrite a user's file or, without `redo`, lose published data."""
     upgrade.check_card(target, hub.CARD)
     target.check_names([hub.CARD, READER, PREVIEWS])
     if redo:
@@ -152,6 +156,7 @@ def _check_update(target: Output, origin: Origin, *, is_for_hub: bool, redo: boo
 def _plan_shards(
     target: Output, origin: Origin, groups: Iterable[plan.RowGroup], published: Published
 ) -> list[plan.PlannedShard]:
+    """Plans one output shard for each group of clips, and shows a progress bar for large datasets."""
     plan_shard = functools.partial(plan.plan_shard, target, origin, published.codec)
     planned = []
     with messages.ProgressBar() as bar:
@@ -163,7 +168,10 @@ def _plan_shards(
 
 
 def _commit(target: Output, origin: Origin, shard_keys: list[str], published: Published, *, is_for_hub: bool) -> None:
-    """Makes these shards current, drops all others, and writes the card with its files, all in one step."""
+    """Switches a published dataset to the new shards in one atomic commit, and deletes all other shards.
+
+    The same commit writes the dataset card, its preview image and the standalone reader script.
+    """
     previews = _draw_previews(origin, [row for row in published.previewed if row["clip_id"] not in published.failures])
     if previews is None:
         published.previewed.clear()
@@ -181,7 +189,7 @@ def _commit(target: Output, origin: Origin, shard_keys: list[str], published: Pu
 
 
 def _draw_previews(origin: Origin, rows: list[IndexRow]) -> bytes | None:
-    """Returns one JPEG with a line of images for each clip, or None if there is no clip to show."""
+    """Draws the dataset card's preview JPEG, with one row of images per clip. Returns None if no clip can be read."""
     lines = []
     for row in rows:
         try:
@@ -207,18 +215,22 @@ def _draw_preview(origin: Origin, row: IndexRow) -> np.ndarray:
     return cv2.resize(line, (_PREVIEW_WIDTH, height), interpolation=cv2.INTER_AREA)
 
 
-def _local_folder(out: str, dest: str) -> str:
-    """The folder that is written: DEST itself, or one in the dataset from which the hub gets its files."""
+def _local_folder(dataset_folder: str, dest: str) -> str:
+    """Returns the folder that `publish` writes: `dest` itself or, for the Hub, an upload folder inside the dataset.
+
+    Raises InputError if a dataset for the Hub is in a bucket, or is only a partial copy.
+    """
     if (repository := hub.repository(dest, "dataset")) is None:
         return dest
-    if files.is_remote(out):
+
+    if files.is_remote(dataset_folder):
         raise InputError(
-            f"{out}: a bucket cannot be uploaded directly. Publish it to a local folder first, "
+            f"{dataset_folder}: a bucket cannot be uploaded directly. Publish it to a local folder first, "
             f"and then publish that folder to {repository}."
         )
-    if absent.is_partial(out):
+    if absent.is_partial(dataset_folder):
         advice = "fetch its absent files, or publish it to a local folder first"
         raise InputError(
-            f"{out}: is a partial copy, so publishing it would replace all clips of {repository}; {advice}"
+            f"{dataset_folder}: is a partial copy, so publishing it would replace all clips of {repository}; {advice}"
         )
-    return files.join(out, "published", repository.replace("/", "--"))
+    return files.join(dataset_folder, "published", repository.replace("/", "--"))

@@ -44,7 +44,10 @@ def needs_conversion(row: IndexRow, codec: Codec) -> bool:
 
 
 def convert(folder: str, row: IndexRow, codec: Codec) -> Conversion:
-    """Applies the exclusions of an index row to its clip, and encodes the frames and labels that have changed."""
+    """Re-encodes a stored clip for publishing, in `codec` and without the frames and labels that `curate` excluded.
+
+    Returns only the tar members and index columns that this changes.
+    """
     stored_members = _read_verified(folder, row)
     stored = shards.decode(row["clip_id"], stored_members)
 
@@ -60,7 +63,11 @@ def convert(folder: str, row: IndexRow, codec: Codec) -> Conversion:
 
 
 def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> ShardItem:
-    """Reads a stored clip, and combines it with its conversion and with the current facts of its index row."""
+    """Builds a clip's entry in a published shard, and returns its ID, its tar members and its index row.
+
+    The stored members are copied, except for those that `conversion` has re-encoded. The JSON metadata gets the current
+    source, caption and licence from `row`.
+    """
     members = _read_verified(folder, row) if conversion is None else _complete_members(folder, row, conversion)
     if conversion is not None and conversion.columns:
         # `things` is the former name of `instances`, and is filled in again when the index is written.
@@ -96,7 +103,7 @@ def without_paths(facts: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(value, str):
             return public_source if value == source else _FOLDERS.sub("", value)
         if isinstance(value, dict):
-            return {name: shorten(each) for name, each in value.items()}
+            return {name: shorten(item) for name, item in value.items()}
         if isinstance(value, (list, tuple)):
             return type(value)(map(shorten, value))
         return value
@@ -114,7 +121,7 @@ def _has_other_codec(row: IndexRow, codec: Codec) -> bool:
 
 
 def _read_verified(folder: str, row: IndexRow, parts: set[str] | None = None) -> dict[str, bytes]:
-    """Reads members of a stored clip. Raises InputError if one of them is damaged."""
+    """Reads the tar members of a clip, and verifies their checksums. Raises InputError if one is damaged."""
     members = shards.read_members(folder, row, parts)
     try:
         verify_members(row["clip_id"], members)
@@ -131,7 +138,10 @@ def _complete_members(folder: str, row: IndexRow, conversion: Conversion) -> dic
 
 
 def _score_again(kept: AnnotatedClip, stored: AnnotatedClip) -> AnnotatedClip:
-    """Measures the scores on what is kept of a clip. Scores that only `annotate` can measure are carried over."""
+    """Recomputes a clip's quality scores after the excluded frames and labels were removed from it.
+
+    Scores that only `annotate` can measure are carried over from the `stored` clip.
+    """
     from ....curate import measure  # imported late: copying a clip needs no torch
     from ....curate.frame_ranges import SEPARATOR
 

@@ -34,7 +34,7 @@ _ARRAYS = {
 
 @dataclass(kw_only=True)
 class Published:
-    """The counts of a publication, from which its card is written."""
+    """The statistics of a published dataset, from which its Hugging Face dataset card is written."""
 
     dest: str
     codec: Codec
@@ -58,7 +58,7 @@ class Published:
     """The IDs of the failed clips that are published nonetheless, because the publication already had them."""
 
     def add(self, row: IndexRow) -> str:
-        """Counts a clip, and returns the name prefix of the shards of its table and split."""
+        """Adds a clip to the dataset card's statistics, and returns its shard prefix, such as `clips-validation`."""
         labels = _labels_of(row)
         if {"depth", "motion.dynamic"} <= set(labels) and len(self.previewed) < _MAX_PREVIEWS:
             self.previewed.append(row)
@@ -68,7 +68,7 @@ class Published:
         return _prefix(table_name, row["split"] or "train")
 
     def remove(self, row: IndexRow) -> None:
-        """Counts a clip as left out because it has failed. Call it only after all clips were added."""
+        """Takes a failed clip out of the statistics, and counts it as left out. Call it after all clips were added."""
         labels = _labels_of(row)
         self._count(row, self.tables[labels], -1)
         self.left_out["could not be read or converted"] += 1
@@ -77,6 +77,7 @@ class Published:
             del self.tables[labels]
 
     def _count(self, row: IndexRow, table_name: str, change: int) -> None:
+        """Adds a clip to all totals of the dataset card if `change` is 1, or subtracts it if `change` is -1."""
         self.clips += change
         self.num_bytes += change * sum(part["size"] for part in row["parts"])
         self.seconds += change * row["num_frames"] / row["fps"]
@@ -84,8 +85,8 @@ class Published:
         _change_count(self.splits, (table_name, row["split"] or "train"), change)
         _change_count(self.licences, row["licence"] or "not stated", change)
         _change_count(self.scale_sources, scale.source_of_row(row), change)
-        for slot, source in dict(row["annotators"] or {}).items():
-            _change_count(self.annotators, f"{slot}: {source}", change)
+        for label, source in dict(row["annotators"] or {}).items():
+            _change_count(self.annotators, f"{label}: {source}", change)
 
         rule = Licences(commercial_ok=True)
         for reason in (refusal(rule, row["licence"], ()), refusal(rule, "own", row["annotator_licences"] or ())):
@@ -94,18 +95,21 @@ class Published:
 
     @property
     def card(self) -> str:
+        """Renders the README.md of the dataset, with the YAML metadata that the Hugging Face Hub reads."""
         repository = hub.repository(self.dest, "dataset")
         configs = {name: [] for name in self.tables.values()}
         for name, split in sorted(self.splits, key=lambda pair: (pair[1] != "train", pair)):
             configs[name].append({"split": split, "path": f"shards/{_prefix(name, split)}-0*.tar"})
         first_split = next(iter(configs.values()))[0]["split"]
+
         title = (repository or files.absolute(self.dest).rstrip("/")).rpartition("/")[2]
-        about = {
+        metadata = {
             "pretty_name": title,
             **self._licence_fields(),
             "tags": ["video", "depth-estimation", "optical-flow", "camera-pose", "4d", "webdataset"],
             "configs": [{"config_name": name, "data_files": splits} for name, splits in configs.items()],
         }
+
         contents = {
             f"{name}, {split}: {', '.join(labels)}": count
             for labels, name in self.tables.items()
@@ -114,7 +118,7 @@ class Published:
         }
         units = {f"{name}: {scale.describe_unit(name)}": count for name, count in self.scale_sources.most_common()}
         return f"""---
-{yaml.safe_dump(about, sort_keys=False)}---
+{yaml.safe_dump(metadata, sort_keys=False)}---
 # {as_markdown(title)}
 
 {self.clips:,} video clips ({self.seconds / 60:,.1f} minutes) with depth, cameras, optical flow, scene flow and
@@ -150,7 +154,10 @@ says where that unit comes from.
 """
 
     def _licence_fields(self) -> dict[str, str]:
-        """The licence of the videos, if all have the same one and no annotator restricts their labels."""
+        """Returns the licence entries of the dataset card's YAML metadata.
+
+        A licence is named only if all videos share it, the Hub knows it, and no labeling model restricts it.
+        """
         name, *others = {re.sub(r"\s+", "-", licence.strip().lower()) for licence in self.licences}
         is_plain = not others and not any(" of an annotator " in reason for reason in self.restrictions)
         if is_plain and (name == "not-stated" or _HUB_LICENCES.fullmatch(name)):
@@ -174,8 +181,8 @@ def _prefix(name: str, split: str) -> str:
 
 
 def _usage(published: Published, split: str, repository: str | None) -> str:
-    """Code that loads all tables by `datasets`, reads a clip of this split of the first, and reads the tars by `webdataset`."""
-    group = next(iter(published.tables))
+    """Renders the dataset card's examples, which load the clips with `datasets` and with `webdataset`."""
+    labels = next(iter(published.tables))
     reader = f'"{READER}"'
     dataset = "os.getcwd()"
     folder = "os.getcwd()"
@@ -185,12 +192,14 @@ def _usage(published: Published, split: str, repository: str | None) -> str:
         module = "huggingface_hub"
         reader = f'huggingface_hub.hf_hub_download({dataset}, {reader}, repo_type="dataset")'
         folder = f'huggingface_hub.snapshot_download({dataset}, repo_type="dataset")'
+
     lines = ['video = clip["rgb.mp4"]["bytes"]  # an MP4 file']
-    if "cameras" in group:
+    if "cameras" in labels:
         lines += [
             'poses = np.array(clip["cameras.npz"]["world_from_cam"])  # frames, 4, 4; camera to world, OpenCV axes',
             'intrinsics = np.array(clip["cameras.npz"]["intrinsics"])  # frames, 4; fx fy cx cy in pixels',
         ]
+
     imports = ""
     read = "np.array"
     ending = "npy"
@@ -202,8 +211,9 @@ def _usage(published: Published, split: str, repository: str | None) -> str:
     lines += [
         f'{name.rpartition(".")[2]} = {read}(clip["{name}.{ending}"])  # {meaning}'
         for name, meaning in _ARRAYS.items()
-        if name in group
+        if name in labels
     ]
+
     code = "\n".join(lines)
     return f"""{"Anywhere" if repository else "In the folder of this file"}, after `pip install datasets webdataset`:
 
@@ -214,7 +224,7 @@ from datasets import Video, load_dataset
 
 names = {json.dumps([*published.tables.values()])}  # clips with the same labels share a table
 tables = {{name: load_dataset({dataset}, name, streaming=True) for name in names}}
-clips = tables["{published.tables[group]}"]["{split}"]  # each table has its splits, which are listed below
+clips = tables["{published.tables[labels]}"]["{split}"]  # each table has its splits, which are listed below
 clip = next(iter(clips.cast_column("rgb.mp4", Video(decode=False))))
 {code}
 ```

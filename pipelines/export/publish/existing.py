@@ -15,9 +15,10 @@ from .content import without_paths
 
 
 def check_same_clips(target: Output, origin: Origin) -> None:
-    """Raises InputError if an update would delete clips of unrelated videos, or clips whose shards are missing.
+    """Raises InputError if publishing would delete an unrelated dataset, or clips that a partial copy lacks.
 
-    A video is known by its clips, its content or its path, since `--redo`, a change and a move each alter some of them.
+    Datasets are related if they share a clip ID, a video checksum or a video path. Any one is enough, because
+    relabeling, editing and moving a video each change some of them.
     """
     columns = ["clip_id", "source", "source_sha256"]
 
@@ -58,7 +59,10 @@ def check_same_labels(target: Output, origin: Origin) -> None:
 
 
 def check_inputs(target: Output, origin: Origin) -> None:
-    """Raises InputError if a clip was published with a selection or an index that the dataset now lacks."""
+    """Raises InputError if publishing again would lose metadata, because a shard index or the selection is missing.
+
+    The index holds corrected captions and licences, and the selection of `curate` holds the splits.
+    """
     columns = ["clip_id", "source", "split", "annotator_licences"]
     published_rows = _read_published_rows(target, columns)
     published = {row["clip_id"]: (has_index(row), bool(row.get("split"))) for row in published_rows}
@@ -85,7 +89,10 @@ def _read_rows(shards_uri: str, columns: list[str]) -> Iterator[IndexRow]:
 
 
 def _read_published_rows(target: Output, columns: list[str], *, only_current: bool = False) -> Iterator[IndexRow]:
-    """Yields the index rows of all shards that have both files, by default also those of an interrupted command."""
+    """Yields the index rows of the published shards whose tar and index both exist.
+
+    This includes the shards that an interrupted `publish` has written, unless `only_current` is set.
+    """
     tars = []
     for result in target.results.values():
         name = current.name_of(result)

@@ -43,47 +43,58 @@ _PROMPT = "a red ball rolls to the left, the camera pans right"
 
 
 def publish(run: str, dest: str, step: int | None = None, *, private: bool = False, dry_run: bool = False) -> str:
-    """Copy a run's model with its recipe and a card to `dest`, a folder or `hf://USER/NAME`. Returns the card.
+    """Publishes a trained model with its recipe and a model card, and returns the card.
 
-    `run` may also be the folder of a model. Raises InputError if one of the model's files is missing or damaged.
-    `step` names a checkpoint; by default it is the finished model, or the newest checkpoint. `dry_run`: nothing goes to `dest`.
+    Args:
+        run: A run folder, or the folder of a model.
+        dest: A folder, or `hf://USER/NAME` for the Hugging Face Hub.
+        step: The checkpoint to publish. The default is the finished model, or else the newest checkpoint.
+        private: Whether the repository on the Hub must be private.
+        dry_run: Whether to only return the card, and write nothing to `dest`.
+
+    Raises:
+        InputError: If one of the model's files is missing or damaged.
     """
     repository = hub.repository(dest, "model")
     if not repository:
         output.check(dest, kinds.MODEL, inputs=[run])
+
     folder = export.folder(paths.of(run), step)
     integrity.check(folder, _CHECKED)
-    done = record.read_model(folder)
-    owner = lineage.find_run(run) if kinds.holds_model(run) else paths.of(run)
+    history = record.read_model(folder)
+    run_folder = lineage.find_run(run) if kinds.holds_model(run) else paths.of(run)
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
+
     with _in_todays_layout(folder) as model:
-        ancestry, clips = lineage.find_licences(done, owner)
+        ancestry, clips = lineage.find_licences(history, run_folder)
         licence = model_licence.of_base(model, ancestry)
-        card = _card(model, done, clips, ancestry, licence, Path(dest).name, repository)
+        card = _card(model, history, clips, ancestry, licence, Path(dest).name, repository)
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
+
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
-        extra = {
+        extra_files = {
             **licence.texts,
             **({pipeline.name: pipeline.read_bytes()} if (model / pipeline.name).exists() else {}),
             _IMAGE: (SHIPPED / "room.png").read_bytes(),
-            "recipe.yaml": save(done.recipe),
+            "recipe.yaml": save(history.recipe),
             hub.CARD: hub.seal(card) if repository else card.encode(),
         }
+
         if dry_run:
             return card
         if repository:
-            hub.upload(model, repository, "model", extra)
+            hub.upload(model, repository, "model", extra_files)
             return card
-        contents = {name: partial(_copy, model / name) for name in _list_published(model)} | extra
+        contents = {name: partial(_copy, model / name) for name in _list_published(model)} | extra_files
         with output.write(dest, kinds.MODEL) as target:
             target.put("model", digest([(model / record.TRAINING).read_text(), card]), contents)
     return card
 
 
 def _list_published(model: Path) -> list[str]:
-    """The files of a model, without the record that it has if it was published before."""
+    """Lists the files of a model, without Python caches and the folder record of an earlier `publish`."""
     names = (name for name in integrity.list_files(model) if (model / name).is_file())
     return [name for name in names if "__pycache__" not in name and not name.startswith(f"{FOLDER}/")]
 
@@ -95,32 +106,35 @@ def _copy(path: Path, to: BinaryIO) -> None:
 
 def _card(
     model: Path,
-    done: TrainingHistory,
+    history: TrainingHistory,
     clips: Licensed,
     ancestry: Ancestry,
     licence: Licence,
     folder: str,
     repository: str | None,
 ) -> str:
-    recipe = done.recipe
+    """Renders the README.md of a published model, with usage examples, its training history and its licence."""
+    recipe = history.recipe
     base = recipe.model.base
     index = model / "model_index.json"
-    restricted = _describe_restrictions([*clips, *(each for earlier in ancestry.runs for each in earlier.clips)])
-    about: dict[str, Any] = {
+    restricted = _describe_restrictions([*clips, *(group for earlier in ancestry.runs for group in earlier.clips)])
+
+    metadata: dict[str, Any] = {
         **licence.fields(has_restricted_data=bool(restricted)),
         "tags": ["video-generation", "image-to-video", "4d", "worldreel"],
         "pipeline_tag": "image-to-video",
     }
     if index.exists():  # diffusers can load it as a whole
-        about["library_name"] = "diffusers"
+        metadata["library_name"] = "diffusers"
     if hub.was_downloaded(base):
-        about["base_model"] = base
+        metadata["base_model"] = base
+
     return f"""---
-{yaml.safe_dump(about, sort_keys=False)}---
+{yaml.safe_dump(metadata, sort_keys=False)}---
 # {(repository or folder).rpartition("/")[2]}
 
 From one image and a prompt, this model generates a video of {recipe.clip_sizes[-1].frames} frames with depth, pointmaps, cameras,
-scene flow and a motion mask. It was trained with worldreel from `{base}`, for {done.step:,} steps;
+scene flow and a motion mask. It was trained with worldreel from `{base}`, for {history.step:,} steps;
 `recipe.yaml` holds every option.
 
 ## Use it
@@ -133,7 +147,7 @@ This generates the video with all labels, and a page that shows it in 3-D.
 {_in_diffusers(index, recipe, repository) if index.exists() else ""}
 ## What it was trained on
 
-{_describe_run(done.describe(), clips)}
+{_describe_run(history.describe(), clips)}
 {"".join(map(_describe_earlier_run, reversed(ancestry.runs)))}
 ## Licence
 
@@ -145,25 +159,27 @@ This generates the video with all labels, and a page that shows it in 3-D.
 
 def _commands(repository: str | None) -> str:
     generate = f'worldreel generate {repository or "."} new --image {_IMAGE} --prompt "{_PROMPT}"'
-    return (
-        f"hf download {repository} {_IMAGE} --local-dir .\n{generate}"
-        if repository
-        else f"{generate}  # in this folder"
-    )
+    if repository:
+        return f"hf download {repository} {_IMAGE} --local-dir .\n{generate}"
+    return f"{generate}  # in this folder"
 
 
 def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
-    """Code that runs the model without worldreel."""
+    """Renders the section of the model card that shows how to run the model with diffusers alone."""
     size = recipe.sizes[-1]
     model = load(ModelConfig, index.with_name("model.yaml"))
     fps = model.fps or sample.FPS
     has_geometry = model.geometry_latent
+
     download = ""
     image = f'"{_IMAGE}"'
     if repository:
         download = "\nfrom huggingface_hub import hf_hub_download"
         image = f'hf_hub_download("{repository}", {image})'
-    made = "video, geometry = made.frames[0], made.geometry[0]  # the channels of geometry: depth, flow in x, flow in y"
+
+    unpacking = (
+        "video, geometry = made.frames[0], made.geometry[0]  # the channels of geometry: depth, flow in x, flow in y"
+    )
     return f"""
 Without worldreel, diffusers makes the video{" and its geometry" if has_geometry else ""}:
 
@@ -183,16 +199,17 @@ made = pipeline(
     num_inference_steps={model.sampling_steps},
     guidance_scale={model.guidance or bases.find(index.parent).guidance},
 )
-{made if has_geometry else "video = made.frames[0]"}
+{unpacking if has_geometry else "video = made.frames[0]"}
 ```
 """
 
 
 def _describe_run(steps: list[str], clips: Licensed) -> str:
-    """The steps of one run, and the licences of its videos."""
+    """Renders the model card's summary of a training run: its history, and a table of its videos' licences."""
     licences = Counter[str]()
-    for each in filter(None, clips):
-        licences[each.licence or "not stated"] += each.count
+    for group in filter(None, clips):
+        licences[group.licence or "not stated"] += group.count
+
     paragraphs = ["\n".join(f"* {as_markdown(line)}" for line in steps)]
     if licences:
         paragraphs.append(table("licence of the videos it was trained on", "clips", licences))
@@ -206,11 +223,12 @@ def _describe_earlier_run(run: EarlierRun) -> str:
 
 
 def _describe_restrictions(clips: Licensed) -> str:
-    """Why some of these clips are not for commercial use; empty if all are."""
+    """Renders the model card's warning about non-commercial training data, or "" if all of it allows commercial use."""
     reasons = Counter[str]()
-    for each in filter(None, clips):
-        if reason := refusal(Licences(commercial_ok=True), each.licence, each.annotators):
-            reasons[reason] += each.count
+    for group in filter(None, clips):
+        if reason := refusal(Licences(commercial_ok=True), group.licence, group.annotators):
+            reasons[reason] += group.count
+
     if not reasons:
         return "Its data may be non-commercial." if None in clips else ""
     warning = "**Some of its training videos or labels are non-commercial, or not known to allow commercial use.**"
@@ -219,14 +237,15 @@ def _describe_restrictions(clips: Licensed) -> str:
 
 @contextmanager
 def _in_todays_layout(folder: Path) -> Iterator[Path]:
-    """The folder of an exported model, or for an old one a temporary folder with the same model in today's layout."""
+    """Yields a model's folder. A model in the layout of an earlier release is converted to a temporary folder first."""
     if not upgrade.has_old_layout(folder):
         yield folder
         return
+
     with TemporaryDirectory() as temporary:
         world_model.load(folder).save(temporary)
         if (folder / "adapters").is_dir():  # those of a loaded model are new
             shutil.copytree(folder / "adapters", Path(temporary, "adapters"), dirs_exist_ok=True)
-        about = json.loads((folder / record.TRAINING).read_text()) | integrity.describe_files(Path(temporary))
-        Path(temporary, record.TRAINING).write_text(json.dumps(about, indent=1))
+        metadata = json.loads((folder / record.TRAINING).read_text()) | integrity.describe_files(Path(temporary))
+        Path(temporary, record.TRAINING).write_text(json.dumps(metadata, indent=1))
         yield Path(temporary)

@@ -11,7 +11,7 @@ from ....train.run.checkpoint.record import Ancestry
 
 @dataclass(frozen=True, kw_only=True)
 class Licence:
-    """What is known of the licence of a base."""
+    """The licence that a fine-tuned model inherits from its base model, as its model card states it."""
 
     name: str | None
     """The licence's identifier on the hub, such as apache-2.0 or other; None for weights that were trained from scratch."""
@@ -24,10 +24,14 @@ class Licence:
         return self.name is not None and not self.texts
 
     def fields(self, *, has_restricted_data: bool) -> dict[str, str]:
-        """The card's metadata. Without a base, the owner has to choose a licence."""
+        """Returns the licence entries of the model card's YAML metadata."""
         name = "other" if has_restricted_data else self.name or "unknown"
-        link = {"license_link": min(self.texts)} if self.texts else {}
-        return {"license": name, **({"license_name": "see-the-card", **link} if name == "other" else {})}
+        metadata = {"license": name}
+        if name == "other":
+            metadata["license_name"] = "see-the-card"
+            if self.texts:
+                metadata["license_link"] = min(self.texts)
+        return metadata
 
     def describe(self) -> str:
         if self.name is None:
@@ -39,11 +43,12 @@ class Licence:
 
 
 def of_base(model: Path, ancestry: Ancestry) -> Licence:
-    """The licence of an exported model. If worldreel trained its base too, it is that of the first base."""
+    """Returns the licence that a model inherits from the base model at the start of its fine-tuning history."""
     texts = snapshot.read_licences(model)
     name = ancestry.licence
     if name is None:
         return Licence(name=None, texts=texts)
+
     restriction = bases.find(model).restriction if name == "other" else ""
     if "-nc" in name:
         restriction = "**They are non-commercial.**"

@@ -28,7 +28,7 @@ RowGroup = tuple[str, list[IndexRow]]
 
 @dataclass(frozen=True, kw_only=True)
 class PlannedShard:
-    """A shard of the publication. If it is up to date, it has no `clips` and no file of rows."""
+    """A shard that `publish` will write, with its clips and size. `clips` is empty if it is already up to date."""
 
     stem: str
     """The shard's table, split and number, such as `clips-validation-000003`."""
@@ -40,7 +40,9 @@ class PlannedShard:
 
 
 def group_rows(origin: Origin, which: ClipFilter, published: Published) -> Iterator[RowGroup]:
-    """Yields the stem of each shard with its index rows, and counts the clips in `published`.
+    """Divides the clips to publish into shards, and yields each shard's base name with its index rows.
+
+    The clips of a shard have the same split and the same kinds of labels. Each clip is counted in `published`.
 
     Raises:
         NoClipPasses: If the filters leave no clip.
@@ -63,7 +65,10 @@ def group_rows(origin: Origin, which: ClipFilter, published: Published) -> Itera
 
 
 def plan_shard(target: Output, origin: Origin, codec: Codec, group: RowGroup) -> PlannedShard:
-    """Plans the shard for one result of `group_rows`, and stages its rows unless it is up to date."""
+    """Plans one shard of a published dataset, and writes its index rows to a temporary file for the workers.
+
+    If an earlier command has already written the same shard, the plan has no clips.
+    """
     stem, rows = group
     fingerprint = origin.fingerprint(rows, codec, _VERSION)
     if is_written(target, stem, fingerprint):

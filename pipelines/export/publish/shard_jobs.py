@@ -124,7 +124,7 @@ class _ShardJob:
         return bool(self.failures) and not self.remaining_clips
 
     def open_task(self, step: str, clips: list[PlannedClip]) -> Task:
-        """Returns a task for `Publisher`, and notes that the shard waits for it."""
+        """Creates a worker task that converts, checks or packs these clips of the shard, and counts it as pending."""
         num_counted = min(len(clips), self.num_uncounted_clips)
         self.num_uncounted_clips -= num_counted
         self.num_open_tasks += 1
@@ -141,7 +141,7 @@ class _ShardJob:
         return make_task(f"{step} {self.name} {clips[0].id}", arguments, num_clips=num_counted)
 
     def report_failures(self, published: Published) -> None:
-        """Notes the failed clips in `published`, and takes those that the shard lacks out of its counts."""
+        """Adds the shard's failed clips to the summary, and subtracts the unpublished ones from its statistics."""
         published.failures |= dict(sorted(self.failures.items()))
         published.carried_over.update(self.published_tars)
 
@@ -188,7 +188,10 @@ class _JobRunner:
             yield from self._next_tasks(job)
 
     def _next_tasks(self, job: _ShardJob) -> list[Task]:
-        """Returns the tasks of a shard's next step, and those of all shards that may be packed now."""
+        """Advances a shard to its next step (checking, converting or packing), and returns the new worker tasks.
+
+        Only a limited number of shards is packed at once, so the tasks may also pack shards that were waiting.
+        """
         tasks = []
         job.to_convert = [clip for clip in job.to_convert if clip not in job.to_check]  # a check converts too
         if job.to_check:
@@ -215,6 +218,10 @@ class _JobRunner:
         return job.open_task("pack", job.remaining_clips)
 
     def _finish_packing(self, job: _ShardJob, outcome: Done | Failure) -> None:
+        """Commits a shard that a worker has packed or, if packing failed, schedules a check of each of its clips.
+
+        Raises InputError if packing has failed for the second time.
+        """
         self._free_packing_slots += 1
         if isinstance(outcome, Done):
             self._commit(job)
@@ -236,6 +243,7 @@ class _JobRunner:
         job.is_committed = True
 
     def _fail_clip(self, job: _ShardJob, clip: PlannedClip, failure: Failure) -> None:
+        """Records that a clip could not be read or converted, and falls back to its published copy if there is one."""
         if clip.id in job.published_tars:  # its published copy is of no use either
             del job.published_tars[clip.id]
             return

@@ -24,7 +24,7 @@ class PlannedClip(NamedTuple):
 
 
 def encode_rows(rows: list[IndexRow], codec: content.Codec) -> tuple[bytes, list[PlannedClip]]:
-    """Returns the content of the file, and the place of each clip in it."""
+    """Serializes index rows as JSON lines, and returns the bytes together with each clip's offset and size."""
     lines = bytearray()
     clips = []
     for row in rows:
@@ -35,7 +35,7 @@ def encode_rows(rows: list[IndexRow], codec: content.Codec) -> tuple[bytes, list
 
 
 def read_rows(rows_uri: str, clips: list[PlannedClip]) -> Iterator[IndexRow]:
-    """Reads the staged index rows of some clips of one shard, with one request. The clips must be in their order."""
+    """Reads the index rows of these clips from a JSON lines file in one request. `clips` must be in file order."""
     start = clips[0].offset
     lines = files.read_range(rows_uri, start, clips[-1].offset + clips[-1].size - start)
     for clip in clips:

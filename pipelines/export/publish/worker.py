@@ -47,7 +47,7 @@ class Publisher:
         self._codec: Codec = codec
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        """Does one step for some clips of a shard: `convert`, `check` or `pack`. See `shard_jobs` for their order."""
+        """Runs one publishing task: it re-encodes a clip, checks that a clip is readable, or packs a shard."""
         arguments = cast(PublishArguments, task.arguments)
         clips = [PlannedClip(*fields) for fields in arguments["clips"]]
         rows = list(read_rows(arguments["rows_uri"], clips))
@@ -71,6 +71,11 @@ class Publisher:
     def _read_items(
         self, rows: list[IndexRow], conversion_uris: Mapping[str, str], published_tars: Mapping[str, str]
     ) -> Iterator[ShardItem]:
+        """Yields the ID, the tar members and the index row of each clip, ready to be packed into a shard.
+
+        A clip in `published_tars` is copied from its published shard. All others come from the dataset, with their
+        re-encoded labels if they are in `conversion_uris`.
+        """
         for row in rows:
             heartbeat.move_on()
             clip_id = row["clip_id"]

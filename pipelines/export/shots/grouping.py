@@ -27,10 +27,10 @@ class ClipGroup:
 
 
 def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[str]) -> Iterator[ClipGroup]:
-    """Yields a group for each shot that has a clip which passes the filters. `left_out` counts the other clips.
+    """Groups the clips that pass the filters by their shot. `left_out` counts the other clips by reason.
 
-    A clip that `curate` did not keep still connects its neighbors, so it takes part in the solve. A clip whose licence
-    fails `--commercial` does not, because the result would be derived from it.
+    A clip that `curate` dropped still connects its neighbors, so it is used to solve the shot's cameras. A clip whose
+    licence fails `--commercial` is not used, because the result would be derived from it.
     """
     chosen_rows = filters.rows(dataset_folder, left_out)
     next_chosen = next(chosen_rows, None)

@@ -22,7 +22,7 @@ IdMap = Int32[np.ndarray, "H W"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ShotInstances:
-    """The objects of a shot, numbered in the order of their first clips."""
+    """Maps the instance IDs of each clip to IDs that are consistent throughout the shot."""
 
     id_tables: list[np.ndarray]
     """For each clip, an array that maps its stored IDs to those of the shot."""
@@ -34,7 +34,10 @@ class ShotInstances:
 
 
 def link_instances(motions: Iterable[Motion | None], flow_after: Callable[[int], Flow]) -> ShotInstances:
-    """Matches the objects of consecutive clips. `flow_after` returns the flow from the clip of an index to the next."""
+    """Gives each object one ID throughout a shot, by matching instance masks at the boundaries of its clips.
+
+    `flow_after(i)` returns the optical flow from the last frame of clip i to the first frame of the next clip.
+    """
     id_tables = []
     shot_classes: list[str] = []
     last_ids = None
@@ -47,6 +50,7 @@ def link_instances(motions: Iterable[Motion | None], flow_after: Callable[[int],
         clip_classes = [*motion.classes, *[""] * num_unnamed]
         id_table = np.zeros(len(clip_classes) + 1, np.int32)
 
+        # Match the masks greedily, beginning with the highest IoU.
         if last_ids is not None:
             first_ids = _find_first_masks(motion.instances)
             for iou, shot_id, clip_id in sorted(_overlaps(last_ids, first_ids, flow_after(index - 1)), reverse=True):
@@ -56,6 +60,7 @@ def link_instances(motions: Iterable[Motion | None], flow_after: Callable[[int],
                     id_table[clip_id] = shot_id
                     shot_classes[shot_id - 1] = shot_classes[shot_id - 1] or clip_classes[clip_id - 1]
 
+        # Objects without a match get new IDs.
         for clip_id, name in enumerate(clip_classes, 1):
             if not id_table[clip_id]:
                 shot_classes.append(name)
@@ -75,7 +80,7 @@ def _find_first_masks(ids: Int32[np.ndarray, "T H W"]) -> IdMap:
 
 
 def _overlaps(last_ids: IdMap, first_ids: IdMap, flow: Flow) -> Iterator[tuple[float, int, int]]:
-    """Yields the IoU and the two IDs of all masks that overlap once the flow has aligned the two frames."""
+    """Warps one frame's instance masks to the next frame, and yields (IoU, old ID, new ID) for each overlap."""
     origins = camera.pixel_centers(*first_ids.shape).numpy() + flow.backward[0]
     before = sample_nearest(last_ids, origins.reshape(-1, 2))
     after = first_ids.ravel()

@@ -66,7 +66,7 @@ class Undistortion:
         return uv + corners.mean(corners.read(self._offsets))
 
     def apply(self, clip: AnnotatedClip) -> AnnotatedClip:
-        """Returns the clip as the pinhole would have recorded it."""
+        """Removes the lens distortion from a clip's frames and labels, and gives it the new pinhole intrinsics."""
         cameras = clip.cameras and replace(clip.cameras, intrinsics=np.tile(self.intrinsics, (len(clip.rgb), 1)))
         return clip.with_(
             rgb=self.resample_rgb(clip.rgb),
@@ -95,7 +95,10 @@ class Undistortion:
         return distort_pixels((uv - center) / self._zoom + center, self._lens_intrinsics, self._k1).astype(np.float32)
 
     def _resample_label(self, label: Any, **resamplers: Callable[[np.ndarray], np.ndarray]) -> Any:
-        """Resamples each array of a label: by the function under its name in `resamplers`, or by nearest neighbor."""
+        """Undistorts all arrays of a label, such as `Depth`, frame by frame.
+
+        `resamplers` gives the function for a field by its name. Other fields use the nearest neighbor.
+        """
         if label is None:
             return None
         arrays = {}
@@ -119,14 +122,19 @@ class Undistortion:
         return self._zoom * (vectors + end_offsets - start_offsets)
 
     def _extend_source_map(self, source_map: SourceMap) -> SourceMap:
-        """Returns the map with which frames that are read from the source video are undistorted in the same way."""
+        """Adds this undistortion to the mapping from a clip's pixels to those of its source video.
+
+        Frames that are read from the source video are then undistorted like the stored ones.
+        """
         assert source_map.distortion_model is None, "the solve finds no distortion in frames that were undistorted"
+
         corner = np.array(source_map.window[:2])
         extent = np.array(source_map.window[2:])
         source_px_per_px = extent / self._size[::-1]
         focal = self._lens_intrinsics[:2] * source_px_per_px
         center = self._lens_intrinsics[2:] * source_px_per_px + corner
         window = np.concatenate((center + (corner - center) / self._zoom, extent / self._zoom))
+
         return replace(
             source_map,
             window=tuple(window.tolist()),

@@ -12,30 +12,32 @@ from .shot import Shot
 
 
 def join_tracks(parts: Sequence[tuple[int, Tracks]], num_frames: int, stride: int = 1) -> Tracks:
-    """Combines the tracks of consecutive clips, each given with its first frame, and keeps every n-th frame.
+    """Concatenates the point tracks of consecutive clips on one timeline, and keeps every `stride`-th frame.
 
-    A point is not valid outside its clip.
+    `parts` has the start frame and the tracks of each clip. A point is marked as invalid outside its clip.
     """
     shape = (math.ceil(num_frames / stride), sum(tracks.valid.shape[1] for _, tracks in parts))
     p_world = np.zeros((*shape, 3), np.float32)
     visible, valid = np.zeros((2, *shape), bool)
+
     column = 0
     for start, tracks in parts:
-        taken = slice(-start % stride, None, stride)
-        length, count = tracks.valid[taken].shape
+        kept_frames = slice(-start % stride, None, stride)
+        length, count = tracks.valid[kept_frames].shape
         row = math.ceil(start / stride)
         block = np.s_[row : row + length, column : column + count]
-        p_world[block] = tracks.p_world[taken]
-        visible[block] = tracks.visible[taken]
-        valid[block] = tracks.valid[taken]
+        p_world[block] = tracks.p_world[kept_frames]
+        visible[block] = tracks.visible[kept_frames]
+        valid[block] = tracks.valid[kept_frames]
         column += count
     return Tracks(p_world=p_world, visible=visible, valid=valid, source=tracker.SOURCE)
 
 
 def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
-    """Returns the shot as one clip to look at, with every n-th frame if it is longer than `max_frames`.
+    """Concatenates a shot's clips into one clip for the 3-D viewer, subsampled to at most `max_frames` frames.
 
-    Optical flow still leads to the next frame of the shot, and is 0 at a join. Scene flow is scaled to the lower frame rate.
+    Optical flow still leads to the next frame of the full shot, and is 0 between clips. Scene flow is scaled to the
+    lower frame rate.
     """
     stride = math.ceil(shot.num_frames / max_frames)
     start = 0
@@ -44,31 +46,32 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
     for clip in shot.clips():
         if (tracks := tracker.find_trails(clip)) is not None:
             trails.append((start, tracks))
-        chosen = np.arange(-start % stride, len(clip.rgb), stride)
-        samples.append({name: array[chosen] for name, array in _per_frame(clip).items()})
+        kept_frames = np.arange(-start % stride, len(clip.rgb), stride)
+        samples.append({name: array[kept_frames] for name, array in _per_frame(clip).items()})
         start += len(clip.rgb)
-    whole = {name: np.concatenate([sample.pop(name) for sample in samples]) for name in list(samples[0])}
+
+    arrays = {name: np.concatenate([sample.pop(name) for sample in samples]) for name in list(samples[0])}
     assert clip.cameras and clip.depth  # noqa: PT018
-    no_flow = np.broadcast_to(np.float32(0), whole["flow"][1:].shape)
+    no_flow = np.broadcast_to(np.float32(0), arrays["flow"][1:].shape)
     return AnnotatedClip(
         id=shot.name,
-        rgb=whole["rgb"],
+        rgb=arrays["rgb"],
         fps=clip.fps / stride,
         source=clip.source,
-        frames=whole["frames"],
+        frames=arrays["frames"],
         caption=shot.rows[0]["caption"] or "",
         licence=clip.licence,
-        cameras=replace(clip.cameras, world_from_cam=whole["poses"], intrinsics=whole["intrinsics"], degenerate=None),
-        depth=replace(clip.depth, z=whole["z"], valid=whole["z"] > 0, confidence=None),
+        cameras=replace(clip.cameras, world_from_cam=arrays["poses"], intrinsics=arrays["intrinsics"], degenerate=None),
+        depth=replace(clip.depth, z=arrays["z"], valid=arrays["z"] > 0, confidence=None),
         tracks=join_tracks(trails, shot.num_frames, stride),
-        flow=clip.flow and Flow(forward=whole["flow"][:-1], backward=no_flow, source=clip.flow.source),
+        flow=clip.flow and Flow(forward=arrays["flow"][:-1], backward=no_flow, source=clip.flow.source),
         motion=clip.motion
         and Motion(
-            dynamic=whole["dynamic"],
-            unknown=whole["unknown"],
-            scene_flow=whole["scene_flow"][:-1] * stride,
-            scene_flow_valid=whole["scene_flow_valid"][:-1],
-            instances=whole["instances"] if whole["instances"].any() else None,
+            dynamic=arrays["dynamic"],
+            unknown=arrays["unknown"],
+            scene_flow=arrays["scene_flow"][:-1] * stride,
+            scene_flow_valid=arrays["scene_flow_valid"][:-1],
+            instances=arrays["instances"] if arrays["instances"].any() else None,
             classes=clip.motion.classes,
             source=clip.motion.source,
         ),
@@ -76,7 +79,10 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
 
 
 def _per_frame(clip: AnnotatedClip) -> dict[str, np.ndarray]:
-    """The arrays of an overview with one entry for each frame. What the clip does not have is 0."""
+    """Returns a clip's frames and labels by name, as arrays with one entry for each frame.
+
+    Missing labels, and the flow of the last frame, are filled with zeros.
+    """
     assert clip.cameras and clip.depth  # noqa: PT018
     motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")
 

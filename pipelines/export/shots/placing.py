@@ -16,7 +16,7 @@ _SAME_SURFACE = 0.05
 
 
 def cut_placement(placement: Placement, frames: slice) -> Placement:
-    """Returns the placement of some of a clip's frames."""
+    """Slices a clip's solved poses, intrinsics and depth corrections to a range of frames."""
     return replace(
         placement,
         world_from_cam=placement.world_from_cam[frames],
@@ -26,7 +26,9 @@ def cut_placement(placement: Placement, frames: slice) -> Placement:
 
 
 def place_clip(clip: AnnotatedClip, placement: Placement, lens: Undistortion | None, *, metric: bool) -> AnnotatedClip:
-    """Returns the clip in the world of its shot. Stored points and tracks are dropped, because they can be derived.
+    """Moves a clip's cameras, depth and scene flow into the common coordinate frame of its shot.
+
+    Stored pointmaps and tracks are dropped, because they can be derived.
 
     Args:
         clip: The stored clip. If its scene flow was read, its depth and cameras must have been read too.
@@ -63,7 +65,10 @@ def _place_scene_flow(
     placement: Placement,
     lens: Undistortion | None,
 ) -> Float32[np.ndarray, "H W 3"]:
-    """Corrects the scene flow between two frames. Both ends of a vector keep their pixels, and get the new depth."""
+    """Recomputes the scene flow between two frames for the new cameras and depth corrections in `placement`.
+
+    Both ends of each vector keep their pixel positions, and are unprojected with the corrected depth.
+    """
     assert clip.cameras is not None
     assert clip.depth is not None
     start, end = frames

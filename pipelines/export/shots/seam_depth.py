@@ -41,7 +41,11 @@ class SeamCorrection:
 
 
 def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamCorrection:
-    """Finds the correction that makes the depth of two clips in one world continuous. `flow` leads across their seam."""
+    """Measures the jump in depth between two consecutive clips, and returns corrections that split it evenly.
+
+    The corrections are per-pixel log factors for the last frame of `earlier` and the first frame of `later`. Both clips
+    must be in one coordinate frame, and `flow` is the optical flow between those two frames.
+    """
     assert earlier.cameras is not None
     assert later.cameras is not None
     uv = camera.pixel_centers(*earlier.shape[1:]).numpy()
@@ -65,6 +69,7 @@ def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow)
     is_measured &= np.abs(jumps) < MAX_LOG_JUMP
     before = _fill_gaps(jumps / 2, is_measured, last_dynamic)
 
+    # The later frame gets the opposite correction, warped to its pixels.
     start_uv = uv + flow.backward[0]
     is_carried = sample_image(is_measured, start_uv, cv2.INTER_NEAREST)
     is_carried &= first_dynamic == sample_image(last_dynamic, start_uv, cv2.INTER_NEAREST)
@@ -75,16 +80,17 @@ def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow)
 def blend_placement(
     placement: Placement, clip: AnnotatedClip, at_start: SeamCorrection | None, at_end: SeamCorrection | None
 ) -> Placement:
-    """Adds the corrections of a clip's seams to its placement, which then has a depth factor for each pixel.
+    """Adds per-pixel depth corrections to a clip, so that its depth continues smoothly into the adjacent clips.
 
     Args:
-        placement: The placement that the solve has given the clip.
+        placement: The clip's poses and depth factors from the joint solve of its shot. A changed copy is returned.
         clip: All frames of the stored clip, with `BLENDING_PARTS`.
-        at_start: The correction of the seam before the clip, if there is one.
-        at_end: The correction of the seam after the clip, if there is one.
+        at_start: The correction at the boundary with the previous clip, if there is one.
+        at_end: The correction at the boundary with the next clip, if there is one.
     """
     if clip.flow is None:
         return placement
+
     frames = range(len(clip.rgb))
     factors = np.stack([placement.depth_factor(t, clip.shape[1:]) for t in frames])
     if at_start is not None:
@@ -101,7 +107,11 @@ def _fade_into_clip(
     frames: range,
     flows_to_seam: Float32[np.ndarray, "T-1 H W 2"],
 ) -> None:
-    """Multiplies `factors` in place by a correction that follows its surfaces. `frames` count away from the seam."""
+    """Propagates a log-depth correction from one end of a clip along the optical flow, and fades it out.
+
+    The depth `factors` are multiplied in place. `frames` begins at that end, and `flows_to_seam` leads from each
+    further frame back to the one before it in `frames`.
+    """
     uv = camera.pixel_centers(*clip.shape[1:]).numpy().astype(np.float32)
     length = min(FADE_FRAMES, len(frames) - 1)  # the frame at the clip's other seam must not change
     is_object = _find_moving_objects(clip)
@@ -133,7 +143,10 @@ def _find_moving_objects(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
 
 
 def _fill_gaps(values: Field, is_known: Mask, dynamic: Mask) -> Field:
-    """Fills in unknown values from nearby ones, separately for static and moving pixels. Far from all, they become 0."""
+    """Fills unknown pixels with the mean of nearby known ones, separately for static and moving regions.
+
+    A pixel without any known neighbor becomes 0.
+    """
     filled = values.copy()
     for layer in (dynamic, ~dynamic):
         gaps = layer & ~is_known

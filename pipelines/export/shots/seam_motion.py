@@ -20,7 +20,7 @@ MAX_SPEED_CHANGE = 0.5
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class SeamMotion:
-    """The motion of each pixel of a clip's last frame, which no clip stores."""
+    """The optical flow and scene flow from a clip's last frame to the next clip's first, which no clip stores."""
 
     flow: Float32[np.ndarray, "H W 2"]
     scene_flow: Float32[np.ndarray, "H W 3"]
@@ -28,7 +28,11 @@ class SeamMotion:
 
 
 def measure_seam(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamMotion:
-    """Lifts the optical flow between two undistorted clips in one world to 3-D."""
+    """Computes the scene flow from the last frame of one clip to the first frame of the next.
+
+    It lifts the optical `flow` between these frames to 3-D. Both clips must be undistorted, and in one coordinate
+    frame.
+    """
     size = earlier.shape[1:]
     seam = SeamMotion(
         flow=flow.forward[0], scene_flow=np.zeros((*size, 3), np.float32), scene_flow_valid=np.zeros(size, bool)

@@ -29,7 +29,7 @@ Read = Callable[[IndexRow, Collection[str] | None], AnnotatedClip]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class World:
-    """Clips that were solved together, before any filter. The first camera is the origin."""
+    """Consecutive clips in one coordinate frame, before any filter. The first camera is the origin."""
 
     rows: Sequence[IndexRow]
     piece: Piece
@@ -49,7 +49,7 @@ class World:
 
     @functools.cached_property
     def undistortion(self) -> Undistortion | None:
-        """Removes the lens distortion that the solve found; None if it found none."""
+        """Returns the resampler that removes the shot's estimated lens distortion, or None if it has none."""
         if not self.piece.k1:
             return None
         size = (self.rows[0]["height"], self.rows[0]["width"])
@@ -67,7 +67,7 @@ class World:
         return Flow(forward=flows[:1], backward=flows[1:], source="seam")
 
     def blend_placement(self, index: int) -> Placement:
-        """Returns the placement of a clip, with depth factors that also remove the jumps at its seams."""
+        """Returns a clip's solved cameras and depth factors, adjusted so that depth does not jump between clips."""
         placement = self.piece.placements[index]
 
         # If the solve has only scaled the depth, as it does with measured or imported labels, its shape must stay.
@@ -80,7 +80,7 @@ class World:
         return seam_depth.blend_placement(placement, clip, at_start, at_end)
 
     def _correction_after(self, index: int) -> seam_depth.SeamCorrection:
-        """Returns the correction of the depth at the seam after the clip with this index."""
+        """Measures and caches the correction that removes the jump in depth between clip `index` and the next."""
         cache = self._seam_corrections
         if index not in cache:
             if len(cache) == _MAX_CACHED_SEAMS:
@@ -99,7 +99,7 @@ class World:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Shot:
-    """Consecutive frames of a world. If `--kept` leaves gaps, several shots share one world."""
+    """A gapless series of clips in one coordinate frame. If `--kept` leaves gaps, several shots share a `World`."""
 
     world: World
     rows: Sequence[IndexRow]
@@ -137,9 +137,10 @@ class Shot:
         return least_reliable(map(source_of_row, self.world.rows))
 
     def clips(self, parts: Collection[str] | None = None, *, undistort: bool = True) -> Iterator[AnnotatedClip]:
-        """Yields one clip at a time, with the cameras, depth and instance IDs of the world.
+        """Yields the shot's clips one at a time, in a common coordinate frame and with consistent instance IDs.
 
-        `parts` names the members to read. Without `undistort`, frames and labels have the distortion `world.piece.k1`.
+        `parts` names the labels to read, by default all. Without `undistort`, frames and labels keep the radial
+        distortion `world.piece.k1`.
         """
         undistortion = self.world.undistortion if undistort else None
         for index, row in enumerate(self.rows, self.first_index):
@@ -156,18 +157,19 @@ class Shot:
         return measure_seam(earlier, later, flow)
 
     def _read_placed(self, index: int, row: IndexRow, parts: Collection[str] | None) -> AnnotatedClip:
+        """Reads one clip, and converts its cameras, depth, scene flow and instance IDs to those of the whole shot."""
         world = self.world
 
         # Correcting scene flow needs depth and cameras, even if the caller does not ask for them.
-        slots = {part.partition(".")[0] for part in parts or ()}
-        extra_slots = {"depth", "cameras"} - slots if "motion" in slots else set()
-        clip = world.read(row, parts and (*parts, *extra_slots))
+        labels = {part.partition(".")[0] for part in parts or ()}
+        extra_labels = {"depth", "cameras"} - labels if "motion" in labels else set()
+        clip = world.read(row, parts and (*parts, *extra_labels))
 
         placement = world.piece.placements[index] if clip.depth is None else world.blend_placement(index)
         if kept_range := longest_kept_range(row):
             placement = cut_placement(placement, slice(kept_range.first, kept_range.last + 1))
         clip = place_clip(clip, placement, world.undistortion, metric=self.metric)
-        clip = clip.with_(**dict.fromkeys(extra_slots))
+        clip = clip.with_(**dict.fromkeys(extra_labels))
 
         if clip.cameras is not None and world.piece.focal_source:
             clip = clip.with_(cameras=replace(clip.cameras, focal_source=world.piece.focal_source, focal_rel_ci=None))
@@ -177,12 +179,14 @@ class Shot:
 
 
 def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[IndexRow] | None = None) -> Iterator[Shot]:
-    """Solves consecutive clips, and yields them as one shot, or as several where they cannot be joined.
+    """Aligns consecutive clips in one coordinate frame, and yields them as a shot.
+
+    There are several shots if some clips cannot be aligned, or if `chosen_rows` leaves gaps.
 
     Args:
         rows: The unfiltered index rows of the clips.
         read: Reads a clip.
-        chosen_rows: The clips and frames to yield, if not all. The world is the same as without this choice.
+        chosen_rows: The clips and frames to yield, if not all. They do not affect the alignment.
     """
     chosen_by_id = {row["clip_id"]: row for row in chosen_rows or rows}
     split_reasons = []
@@ -198,18 +202,21 @@ def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[Index
 
 
 def _find_unbroken_runs(rows: Sequence[IndexRow], chosen_by_id: dict[str, IndexRow]) -> list[list[int]]:
-    """Groups the positions of the chosen clips so that no frame is left out within a group."""
+    """Splits the chosen clips into gapless runs, and returns each run as a list of indices into `rows`.
+
+    A gap is a clip that was not chosen, or frames that were trimmed from the start or the end of a chosen clip.
+    """
     runs: list[list[int]] = []
-    reaches_seam = False
+    previous_has_last_frame = False
     for index, row in enumerate(rows):
         chosen = chosen_by_id.get(row["clip_id"])
         if chosen is None:
-            reaches_seam = False
+            previous_has_last_frame = False
             continue
-        if not reaches_seam or chosen["first_frame"] != row["first_frame"]:
+        if not previous_has_last_frame or chosen["first_frame"] != row["first_frame"]:
             runs.append([])
         runs[-1].append(index)
-        reaches_seam = chosen["last_frame"] == row["last_frame"]
+        previous_has_last_frame = chosen["last_frame"] == row["last_frame"]
     return runs
 
 
