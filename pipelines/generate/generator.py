@@ -1,4 +1,4 @@
-"""A loaded model with the options of one command. It generates clips whose ID and record say what made them."""
+"""Loads a trained model and generates clips, whose IDs and provenance identify the model and the options."""
 
 import hashlib
 import logging
@@ -61,26 +61,37 @@ class ClipGenerator:
         conditions: Mapping[str, str] | None = None,
         camera_scale: float = 1.0,
     ) -> None:
-        """Loads the model. A clip is made in several windows if `then` has further prompts, or if `frames` exceeds one window.
+        """Loads the model.
 
-        `conditions` and `camera_scale` apply to every clip that does not give its own.
+        Args:
+            run: A run folder, a model folder or a model on the Hub. None means the included model.
+            sampler: The options for denoising.
+            step: The checkpoint to load.
+            then: Further prompts. Each continues the video with another window of frames.
+            frames: The length of the video. If it exceeds the model's clip length, several windows are generated.
+            overlap: The number of frames that consecutive windows share.
+            conditions: The default for each condition as the user gave it, such as a file name for `camera`.
+            camera_scale: The default factor for the translations of a camera path.
         """
         requests.check_camera_scale(camera_scale, "the camera scale")
         root, folder = locate(run, step)
-        found = (path for entry in integrity.LOADED for path in (folder / entry, *folder.glob(f"{entry}/*")))
-        paths = sorted(path for path in found if path.is_file())
-        self._device = device.announce(is_large=sum(path.stat().st_size for path in paths) > LARGE_MODEL_BYTES)
+        candidates = (path for entry in integrity.LOADED for path in (folder / entry, *folder.glob(f"{entry}/*")))
+        model_files = sorted(path for path in candidates if path.is_file())
+        self._device = device.announce(is_large=sum(path.stat().st_size for path in model_files) > LARGE_MODEL_BYTES)
+
         models = world_model.load(folder)
-        trained = snapshot.read_json(folder, record.TRAINING)
-        self._recipe = _with_used_sizes(read_recipe(root), trained)
+        training_metadata = snapshot.read_json(folder, record.TRAINING)
+        self._recipe = _with_used_sizes(read_recipe(root), training_metadata)
         self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())
         self.camera_range = camera_range.read(folder)
         self.camera_scale = float(camera_scale)
+
         self._parallel = self._recipe.parallel.changed(
             **({"precision": "float32"} if self._device.type == "cpu" else {})
         )
         self._models = placement.place(models, self._parallel, self._recipe.sizes, self._device)
         self._sampler = sampler.resolve(models)
+
         self._then = list(then)
         self._frames = frames
         self._overlap = overlap
@@ -88,9 +99,10 @@ class ClipGenerator:
         self.takes_camera_paths = isinstance(self.conditions.get("camera"), Camera)
         # rows of a list often share a file, which is then read and commented on once
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
+
         self.settings: dict[str, Any] = {
-            "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in paths}, 12),
-            "step": trained.get("step"),
+            "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in model_files}, 12),
+            "step": training_metadata.get("step"),
             **vars(self._sampler),
             "then": self._then,
             "frames": frames,
@@ -104,10 +116,15 @@ class ClipGenerator:
         self.options[SCALE_OPTION] = None if camera_scale == 1 else self.camera_scale
 
     def request(self, image: Image, texts: Mapping[str, str], camera_scale: float | None = None) -> Requested:
-        """Reads the values of a clip's conditions. Raises InputError for a condition that the model cannot follow."""
+        """Loads a clip's conditioning inputs, such as its camera path, for the size and length of the video.
+
+        `texts` has the user's value for each condition, such as a file name, and overrides the generator's defaults.
+        Raises InputError for a condition that the model cannot follow.
+        """
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._windows(size)
         frames = self._frames or overlap + count * (size.frames - overlap)
+
         texts = {**self._default_texts, **texts}
         values = {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
         if self.takes_camera_paths and "camera" in values:
@@ -123,21 +140,22 @@ class ClipGenerator:
         return camera_range.cover([camera_range.measure_path(torch.from_numpy(piece)) for piece in pieces])
 
     def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:
-        """Sentences that say how well a clip follows its conditions."""
+        """Returns sentences that say how well a generated clip follows its conditions."""
         sentences = (self.conditions[name].describe(values, clip) for name, values in conditions.items())
         return list(filter(None, sentences))
 
     def clip_id(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> str:
-        """A hash of all that decides the bytes of a clip. `more` holds further entries of its provenance."""
+        """Hashes all inputs and settings that determine a clip. `more` holds further entries of its provenance."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         return sampling.clip_id_of(image, prompt, str(size), self.settings, more, conditions=conditions)
 
     def _windows(self, size: Size) -> tuple[int, int]:
-        """The number of frames that consecutive windows share, and the number of windows."""
+        """Returns the overlap in frames and the number of the sliding windows in which a video is generated."""
         num_prompts = 1 + len(self._then)
         overlap = self._overlap
         if overlap is None:  # a single step starts from noise alone: it sees one frame, not how objects moved before
             overlap = 1 if self._sampler.steps == 1 else min(9, size.frames - 4)
+
         count = num_prompts if self._frames is None else windows.count(self._frames, size.frames, overlap)
         if count < num_prompts:
             raise InputError(
@@ -147,12 +165,13 @@ class ClipGenerator:
         return overlap, count
 
     def measure_crop(self, image: Image) -> float:
-        """The share of an image that is cut off, so that it has the shape of the model's frames."""
+        """Returns the fraction of an image that is lost by cropping it to the model's aspect ratio."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         height, width = covering_size(image.shape[:2], (size.height, size.width))
         return 1 - size.height * size.width / (height * width)
 
     def __call__(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> AnnotatedClip:
+        """Generates a labeled clip that starts with `image`. `more` holds further entries of its provenance."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         prompts = [prompt, *self._then]
         overlap, count = self._windows(size)
@@ -167,21 +186,27 @@ class ClipGenerator:
                 sampler=self._sampler,
                 conditions=conditions,
             )
+
         for seam, drift in enumerate(drifts, 1):
             differences = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
             log.debug(f"Windows {seam} and {seam + 1} differ in their shared frames by: {differences}")
         if self._frames is not None and self._frames < len(clip.rgb):
             clip = windows.shorten(clip, self._frames)
-        made = clip.provenance["generate"] | self.settings | more
+
+        provenance = clip.provenance["generate"] | self.settings | more
         if conditions:
-            made["conditions"] = sorted(conditions)
-        made["vae_tiles"] = getattr(self._models.vae, "use_tiling", False)
-        return replace(clip, id=self.clip_id(image, prompt, conditions, **more), provenance={"generate": made})
+            provenance["conditions"] = sorted(conditions)
+        provenance["vae_tiles"] = getattr(self._models.vae, "use_tiling", False)
+        return replace(clip, id=self.clip_id(image, prompt, conditions, **more), provenance={"generate": provenance})
 
     def warn(self, prompts: Sequence[tuple[str | None, str]]) -> None:
-        """Warns about options that the model was not trained for, and about parts of prompts that it cannot read."""
+        """Warns about sampling options that the model was not trained for, and about prompts that it cannot fully read.
+
+        `prompts` has the name, if any, and the prompt of each clip.
+        """
         stages = [phase.stage for phase in self._recipe.phases if isinstance(phase.stage, Generator | Joint)]
         steps = self._sampler.steps
+
         notes = []
         if stages and steps != 1 and all(stage.least_time == 1 for stage in stages):
             notes.append(
@@ -193,19 +218,26 @@ class ClipGenerator:
             )
         if self._sampler.guidance == 1 and self._sampler.negative_prompt:
             notes.append("The negative prompt has no effect, because guidance is 1. Raise --guidance to use it.")
+
         for name, prompt in (*prompts, *((None, later) for later in self._then)):
             text, *negative = sampling.texts(self._models, prompt, self._sampler)
             notes += self._describe_unread(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
             notes += self._describe_unread("the negative prompt", "".join(negative))
+
         for note in dict.fromkeys(notes):
             log.warning(note)
 
     def _describe_unread(self, subject: str, text: str) -> list[str]:
+        """Returns warnings if a prompt has words that the text encoder does not know, or exceeds its token limit.
+
+        `subject` names the prompt in these warnings.
+        """
         encoder = self._models.text
         notes = []
         if not isinstance(encoder, text_encoders.T5):
             encoder([text])  # a prompt that the cache lacks is refused before any work
             return notes
+
         if unknown := encoder.unknown_words(text):
             notes.append(f"{subject} has unknown words, which the text encoder cannot read: {', '.join(unknown)}")
         if cut := encoder.cut_part(text):

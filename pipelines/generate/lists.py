@@ -32,7 +32,7 @@ _FILE_SUFFIX = re.compile(r"\w\.[a-z][a-z0-9]{1,6}$", re.IGNORECASE)
 
 @dataclass(frozen=True, kw_only=True)
 class Item:
-    """One clip to generate."""
+    """The inputs for generating one clip: a first frame, a prompt, and optional conditions such as a camera path."""
 
     read_image: Callable[[], UInt8[np.ndarray, "H W 3"]]
     prompt: str
@@ -71,56 +71,74 @@ class ImageList:
         return requests.has_camera_paths(self._rows, self._uri)
 
     def items(self, unusable_columns: Collection[str] = ()) -> list[Item]:
-        """Returns an item for each distinct row. Rows that would share a name get a hash of their cells appended to it.
+        """Returns the image, prompt and conditions of each row of the table, and skips duplicate rows.
 
-        `unusable_columns` are not read, although their names are known; see `resuming.read_items`.
+        Rows that would share a video name get a hash appended to it. `unusable_columns` are ignored, although their
+        names are known; see `resuming.read_items`.
         """
         unread = self._find_unread_columns(unusable_columns)
         by_cells: dict[tuple[str, ...], Item] = {}
         for row, name in zip(self._rows, self._names):
             item = self._read_row(row, name, unread)
-            given = [*item.conditions, *([] if item.camera_scale is None else [CAMERA_SCALE])]
-            cells = (name, _text(row, "image"), item.prompt, *(f"{column}={row.cells[column]}" for column in given))
+            optional_columns = [*item.conditions, *([] if item.camera_scale is None else [CAMERA_SCALE])]
+            cells = (
+                name,
+                _text(row, "image"),
+                item.prompt,
+                *(f"{column}={row.cells[column]}" for column in optional_columns),
+            )
             by_cells.setdefault(cells, item)
-        if repeated := len(self._rows) - len(by_cells):
-            log.warning(f"{self._uri}: skipping {number(repeated, 'row')} with the same cells as an earlier row.")
-        if empty := sum(not item.prompt for item in by_cells.values()):
-            log.warning(f"{self._uri}: the column `prompt` is empty in {number(empty, 'row')}.")
-        uses = Counter(name.casefold() for name, *_ in by_cells)
+
+        if num_duplicates := len(self._rows) - len(by_cells):
+            log.warning(f"{self._uri}: skipping {number(num_duplicates, 'row')} with the same cells as an earlier row.")
+        if num_empty := sum(not item.prompt for item in by_cells.values()):
+            log.warning(f"{self._uri}: the column `prompt` is empty in {number(num_empty, 'row')}.")
+
+        name_counts = Counter(name.casefold() for name, *_ in by_cells)
         return [
-            item if uses[cells[0].casefold()] == 1 else replace(item, name=f"{item.name}-{digest(cells, 4)}")
+            item if name_counts[cells[0].casefold()] == 1 else replace(item, name=f"{item.name}-{digest(cells, 4)}")
             for cells, item in by_cells.items()
         ]
 
     def _find_unread_columns(self, unusable_columns: Collection[str]) -> tuple[str, ...]:
-        """Returns the columns that are ignored, and warns about them."""
+        """Returns the columns of the input table that generation ignores, and warns about them.
+
+        A column is ignored if its name is unknown, if it is one of `unusable_columns`, or if its cells do not fit its
+        name.
+        """
         present = {column for row in self._rows for column in row.cells if _text(row, column)}
         unknown = present - set(self._known)
         if unknown:
             log.warning(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
+
         reasons = {}
         for column in present - unknown - set(_BASIC_COLUMNS):
             if tables.column_name(column) in map(tables.column_name, unusable_columns):
                 reasons[column] = (
                     "no row has a camera path" if column == CAMERA_SCALE else "the model lacks that condition"
                 )
+
         if "camera" in present and not self.has_camera_paths:
             reasons["camera"] = "none of its cells names a camera path (an .npz or .txt file)"
         has_numbers = any(re.fullmatch(r"[-+\d.,eE]+", _text(row, CAMERA_SCALE)) for row in self._rows)
         if CAMERA_SCALE in present - registered_conditions().keys() and not has_numbers:
             reasons[CAMERA_SCALE] = "none of its cells is a number"
+
         for column, reason in sorted(reasons.items()):
             log.warning(f"{self._uri}: the column `{column}` is not read, because {reason}.")
         return tuple(sorted({*unknown, *reasons}))
 
     def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> Item:
+        """Parses a table row into the inputs for generating one clip, ignoring the columns in `unread`."""
         refusal = self._explain_lost_condition(row, unread)
         row = replace(row, cells={column: cell for column, cell in row.cells.items() if column not in unread})
         conditions = requests.texts_of_row(row.cells, self._uri)
+
         scale = None
         if _text(row, CAMERA_SCALE) and CAMERA_SCALE not in conditions:
             scale = row.number(CAMERA_SCALE)
             requests.check_camera_scale(scale, f"{row.where}: {CAMERA_SCALE}")
+
         path = os.path.join(os.path.dirname(self._uri), os.path.expanduser(_text(row, "image")))
         return Item(
             read_image=partial(_read_image, path, row.where),
@@ -133,7 +151,10 @@ class ImageList:
         )
 
     def _explain_lost_condition(self, row: tables.Row, unread: Collection[str]) -> str:
-        """Says which of its conditions a row would lose through the unread columns. Returns "" if it loses none."""
+        """Returns an error message if a row asks for a condition, such as a camera path, in an ignored column.
+
+        `unread` names the ignored columns. The message is empty if the row has no such condition.
+        """
         for column in registered_conditions():
             cell = _text(row, column)
             if not cell or column not in unread:
@@ -157,10 +178,15 @@ def without_hash(name: str) -> str:
 
 
 def _name_row(row: tables.Row) -> str:
+    """Returns the name of a row's output video: its `name` cell, or else the stem of its image file.
+
+    Raises InputError if the row has no image, or if the name is not a valid file name.
+    """
     if not (image := _text(row, "image")):
         raise InputError(
             f"{row.where}: has no column `image`. Expected the path of the image that the video starts with."
         )
+
     name = _text(row, "name") or os.path.splitext(os.path.basename(image))[0]
     if not name.isprintable() or {"/", "\\"} & set(name) or not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
         raise InputError(

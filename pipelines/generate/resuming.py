@@ -27,7 +27,7 @@ from .lists import CAMERA_SCALE, ImageList, Item, without_hash
 
 @dataclass(frozen=True, kw_only=True)
 class PlannedClip:
-    """A clip that the command is asked for."""
+    """A clip to generate, with the hashes by which a resumed command sees whether it already exists or has changed."""
 
     item: Item
     id: str
@@ -49,29 +49,32 @@ class PlannedClip:
 
 
 def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip:
-    """Identifies the clip of an item. Raises InputError if the model cannot follow one of its conditions."""
+    """Hashes the inputs and options of a clip before it is generated, so that an existing clip can be recognized.
+
+    Raises InputError if the model cannot follow one of the clip's conditions.
+    """
     conditions = generator.request(image, item.conditions, item.camera_scale)
-    pixels = hashlib.sha256(image.tobytes()).hexdigest()
+    image_hash = hashlib.sha256(image.tobytes()).hexdigest()
     return PlannedClip(
         item=item,
         id=generator.clip_id(image, item.prompt, conditions, **item.provenance),
-        row=digest([pixels, image.shape, item.prompt, requests.identify(item.conditions), item.camera_scale]),
+        row=digest([image_hash, image.shape, item.prompt, requests.identify(item.conditions), item.camera_scale]),
         options={**generator.options, "test_set": item.test_set},
     )
 
 
-def read_items(table: ImageList, out: str, generator: ClipGenerator) -> list[Item]:
-    """Reads the rows of a list for the output folder `out`.
+def read_items(table: ImageList, output_folder: str, generator: ClipGenerator) -> list[Item]:
+    """Reads a table of images and prompts, consistently with the clips that `output_folder` already has.
 
-    A list may have a column of the user's, such as `camera`, whose name got a meaning only in a later release. If the
-    folder's clips were generated without such a column, and it still cannot affect them, it stays unread.
+    A table may have a column of the user's, such as `camera`, whose name got a meaning only in a later release. If the
+    existing clips were generated without that column, and it still cannot affect them, it stays ignored.
     """
     unusable_columns = registered_conditions().keys() - generator.conditions.keys()
     has_paths = generator.takes_camera_paths and (table.has_camera_paths or generator.options["camera"] is not None)
     if not has_paths and CAMERA_SCALE not in generator.conditions:
         unusable_columns.add(CAMERA_SCALE)
 
-    record = output.read(out)
+    record = output.read(output_folder)
     if record is None:
         return table.items()
 
@@ -84,9 +87,10 @@ def read_items(table: ImageList, out: str, generator: ClipGenerator) -> list[Ite
 
 
 def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGenerator, *, redo: bool) -> list[int]:
-    """Returns the indexes of the clips to generate.
+    """Returns the indices of the clips that must still be generated, and prints what happens to the existing ones.
 
-    Raises InputError if one of them cannot follow its row, or if it would replace a clip of other options without `redo`.
+    Raises InputError if a clip asks for a condition that cannot be used or, without `redo`, if it would overwrite a
+    video that was generated with other options.
     """
     missing = [index for index, clip in enumerate(clips) if not target.is_up_to_date(f"videos/{clip.name}", clip.id)]
     changed = []
@@ -94,6 +98,7 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
         if clip.item.refusal:
             raise InputError(clip.item.refusal)
         target.check_names([f"videos/{clip.name}.mp4", f"images/{clip.name}.png"])
+
         earlier = target.results.get(f"videos/{clip.name}")
         if earlier is None or earlier.fingerprint == clip.id:
             continue
@@ -107,37 +112,40 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
 
     cause = "row or options have" if redo else "row has"
     names = {clip.name for clip in clips}
-    others = {key.removeprefix("videos/") for key in target.results} - names
+    other_names = {key.removeprefix("videos/") for key in target.results} - names
     stems = set(map(without_hash, names))
-    outdated = sorted(name for name in others if without_hash(name) in stems)
-    for verb, count, which in (
+    outdated = sorted(name for name in other_names if without_hash(name) in stems)
+    for verb, count, explanation in (
         ("Skipping", len(clips) - len(missing), "already generated."),
         ("Replacing", len(changed), f"whose {cause} changed: {', '.join(changed)}"),
         ("Keeping", len(outdated), f"whose row has changed or is gone: {', '.join(outdated)}"),
-        ("Keeping", len(others) - len(outdated), "that earlier commands wrote to this folder."),
+        ("Keeping", len(other_names) - len(outdated), "that earlier commands wrote to this folder."),
     ):
         if count:
-            messages.note(f"{verb} {number(count, 'clip')} {which}")
+            messages.note(f"{verb} {number(count, 'clip')} {explanation}")
     return missing
 
 
 def _describe_other_options(
     target: Output, earlier: RecordEntry, clip: PlannedClip, generator: ClipGenerator
 ) -> str | None:
-    """Says how the options of an earlier clip differ from the command's. Returns None if only the row has changed."""
+    """Describes how the options of an already generated clip differ from the current ones, for an error message.
+
+    Returns None if only the clip's row in the input table has changed, in which case the clip may be replaced.
+    """
     if unread := set(earlier.facts.get("read_columns", ())) & set(clip.item.unread_columns):
         return f"the column `{min(unread)}`, whose files cannot be found now"
     if "row" not in earlier.facts and clip.item.camera_scale not in (None, 1):
         # The column may be new, or it may have held the user's own numbers all along.
         return f"an earlier release, which did not read the column `{CAMERA_SCALE}`"
 
-    skipped = set(clip.item.conditions)  # the row overrides these options
+    ignored_options = set(clip.item.conditions)  # the row overrides these options
     if clip.item.camera_scale is not None:
-        skipped.add(SCALE_OPTION)
+        ignored_options.add(SCALE_OPTION)
     if "row" not in earlier.facts:
-        skipped |= set(generator.conditions)
+        ignored_options |= set(generator.conditions)
     for name, value in clip.options.items():
-        if name not in skipped and earlier.facts.get(name) != value:
+        if name not in ignored_options and earlier.facts.get(name) != value:
             return f"{name} {earlier.facts.get(name)!r}, now it is {value!r}"
     if "row" not in earlier.facts:
         return _compare_unrecorded_conditions(target, earlier, clip.item, generator)
@@ -147,10 +155,14 @@ def _describe_other_options(
 def _compare_unrecorded_conditions(
     target: Output, earlier: RecordEntry, item: Item, generator: ClipGenerator
 ) -> str | None:
-    """Earlier releases did not record options such as `--camera`, so they are compared through the ID of the stored clip."""
-    names = generator.conditions.keys() - item.conditions.keys()
+    """Checks whether a clip of an earlier release was generated with other conditions, such as another `--camera`.
+
+    Those releases did not record the conditions, so they are compared through the clip's ID, which is a hash of all
+    inputs. Returns a description of the possible difference, or None.
+    """
+    suspect_conditions = generator.conditions.keys() - item.conditions.keys()
     shard = f"shards/generated-{earlier.fingerprint}"
-    if names and all(files.exists(target.uri(shard + suffix)) for suffix in (".tar", ".parquet")):
+    if suspect_conditions and all(files.exists(target.uri(shard + suffix)) for suffix in (".tar", ".parquet")):
         (stored,) = shards.read_clips(target.uri(f"{shard}.tar"), parts=("input_image",))
         image = item.read_image()
         conditions = generator.request(image, item.conditions, item.camera_scale)
@@ -160,10 +172,10 @@ def _compare_unrecorded_conditions(
         earlier_names = set(stored.provenance["generate"].get("conditions", ()))
         if _starts_with_other_image(stored, image):
             # The image explains the other ID, so only an option that was added or dropped can be noticed.
-            names &= earlier_names ^ conditions.keys()
+            suspect_conditions &= earlier_names ^ conditions.keys()
         else:
-            names &= earlier_names | conditions.keys()
-    return f"another image or another value of the option {min(names)}" if names else None
+            suspect_conditions &= earlier_names | conditions.keys()
+    return f"another image or another value of the option {min(suspect_conditions)}" if suspect_conditions else None
 
 
 def _starts_with_other_image(stored: AnnotatedClip, image: Image) -> bool:

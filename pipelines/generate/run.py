@@ -35,7 +35,7 @@ _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 
 def generate(
     run: str | None,
-    out: str,
+    output_folder: str,
     inputs: ImageList | Sequence[Item],
     sampler: Sampler,
     *,
@@ -43,40 +43,51 @@ def generate(
     redo: bool = False,
     **options: Any,
 ) -> list[str]:
-    """Generates the clips that `out` lacks, and returns the IDs of all clips. Under torchrun, the ranks share the work.
+    """Generates the clips that the output folder still lacks, and returns the IDs of all requested clips.
 
-    `step` selects a checkpoint of the run, and `options` are those of `ClipGenerator`. Raises InputError before any clip is
-    generated if an input cannot be read, or if a clip would replace one that another model or other options made,
-    unless `redo` allows that.
+    Under torchrun, the ranks share the work. `step` selects a checkpoint of the run, and `options` are those of
+    `ClipGenerator`.
+
+    Raises:
+        InputError: Before any clip is generated, if an input cannot be read or, without `redo`, if a clip would
+            replace one that another model or other options made.
     """
     with parallel.join() as world, ExitStack() as stack:
         target = None
         planned = []
         missing = []
+
         with world.together():
             if world.is_first:
-                output.check(out, kinds.GENERATION)
+                output.check(output_folder, kinds.GENERATION)
                 locate(run, step)  # one rank exports the checkpoint
+
         with world.together():
-            make = ClipGenerator(run, sampler, step=step, **options)
-            items = resuming.read_items(inputs, out, make) if isinstance(inputs, ImageList) else inputs
+            clip_generator = ClipGenerator(run, sampler, step=step, **options)
+            items = (
+                resuming.read_items(inputs, output_folder, clip_generator) if isinstance(inputs, ImageList) else inputs
+            )
+
         with world.together():
             if world.is_first:
-                planned = _inspect(make, items)
-                target = stack.enter_context(output.write(out, kinds.GENERATION))
-                missing = resuming.find_missing(target, planned, make, redo=redo)
+                planned = _inspect(clip_generator, items)
+                target = stack.enter_context(output.write(output_folder, kinds.GENERATION))
+                missing = resuming.find_missing(target, planned, clip_generator, redo=redo)
         ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
+
         bar = stack.enter_context(messages.ProgressBar())
         started = time.monotonic()
         for first in range(0, len(missing), world.size):
             if world.is_first and len(items) > 1:
                 _show_progress(bar, first, len(missing), time.monotonic() - started)
+
+            # Each rank generates one clip, and the first rank writes them all.
             batch = missing[first : first + world.size]
-            made = None
+            encoded_clip = None
             with world.together():
-                for index in batch[world.rank : world.rank + 1]:
-                    made = _encode(_make(make, items[index]))
-            clips = world.gather(made)
+                if world.rank < len(batch):
+                    encoded_clip = _encode(_make(clip_generator, items[batch[world.rank]]))
+            clips = world.gather(encoded_clip)
             with world.together():
                 for index, clip in zip(batch, clips):
                     if target is not None:
@@ -84,9 +95,13 @@ def generate(
     return ids
 
 
-def read(out: str, ids: Sequence[str]) -> Iterator[AnnotatedClip]:
+def read(output_folder: str, ids: Sequence[str]) -> Iterator[AnnotatedClip]:
     """Reads generated clips by their IDs."""
-    return (clip for clip_id in ids for clip in shards.read_clips(files.join(out, f"shards/generated-{clip_id}.tar")))
+    return (
+        clip
+        for clip_id in ids
+        for clip in shards.read_clips(files.join(output_folder, f"shards/generated-{clip_id}.tar"))
+    )
 
 
 def is_first_rank() -> bool:
@@ -94,30 +109,35 @@ def is_first_rank() -> bool:
     return os.environ.get("RANK", "0") == "0"
 
 
-def _inspect(make: ClipGenerator, items: Sequence[Item]) -> list[resuming.PlannedClip]:
-    """Reads every input, warns about those that the model will handle badly, and identifies the clips."""
+def _inspect(clip_generator: ClipGenerator, items: Sequence[Item]) -> list[resuming.PlannedClip]:
+    """Reads all inputs before generation starts, and returns a plan with the ID of each clip.
+
+    It warns about heavy cropping, camera paths beyond the training range, and prompts that the model cannot read.
+    """
     planned = []
     cropped = []
-    paths = []
+    camera_paths = []
     for item in items:
         image = item.read_image()
-        planned.append(resuming.plan_clip(make, item, image))
-        if (lost := make.measure_crop(image)) > _NOTABLE_CROP:
-            cropped.append(f"{lost:.0%} of {item.name or 'the image'}")
-        if path := steering.measure_request(make, item, image):
-            paths.append(path)
-    if make.camera_scale != 1 and not paths:
+        planned.append(resuming.plan_clip(clip_generator, item, image))
+        if (cropped_share := clip_generator.measure_crop(image)) > _NOTABLE_CROP:
+            cropped.append(f"{cropped_share:.0%} of {item.name or 'the image'}")
+        if path := steering.measure_request(clip_generator, item, image):
+            camera_paths.append(path)
+
+    if clip_generator.camera_scale != 1 and not camera_paths:
         raise InputError("--camera-scale needs a camera path. Add --camera FILE, or a column `camera` to the list.")
-    if make.camera_range is not None:
-        steering.warn_beyond_range(paths, make.camera_range)
+    if clip_generator.camera_range is not None:
+        steering.warn_beyond_range(camera_paths, clip_generator.camera_range)
+
     if cropped:
         more = f", and much of {len(cropped) - _MAX_LISTED} more images" if len(cropped) > _MAX_LISTED else ""
         messages.warning(
             f"Cropping to the model's aspect ratio cuts off {', '.join(cropped[:_MAX_LISTED])}{more}. "
             "To choose what stays in view, crop your images first."
         )
-    make.warn([(item.name, item.prompt) for item in items])
-    if make.is_shipped:
+    clip_generator.warn([(item.name, item.prompt) for item in items])
+    if clip_generator.is_shipped:
         messages.note(
             "The included model is a demonstration that only knows synthetic rooms. Photographs will dissolve into fog."
         )
@@ -129,12 +149,12 @@ def _show_progress(bar: messages.ProgressBar, done: int, total: int, seconds: fl
     bar.update(f"Generating: {done} of {number(total, 'clip')} done{remaining}", done, total)
 
 
-def _make(make: ClipGenerator, item: Item) -> AnnotatedClip:
+def _make(clip_generator: ClipGenerator, item: Item) -> AnnotatedClip:
     """Generates a clip, and reports how well it follows its conditions."""
     image = item.read_image()
-    conditions = make.request(image, item.conditions, item.camera_scale)
-    clip = make(image, item.prompt, conditions, **item.provenance)
-    for sentence in make.describe(clip, conditions):
+    conditions = clip_generator.request(image, item.conditions, item.camera_scale)
+    clip = clip_generator(image, item.prompt, conditions, **item.provenance)
+    for sentence in clip_generator.describe(clip, conditions):
         log.info(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
     return clip
 
@@ -152,12 +172,12 @@ def _commit(target: Output, name: str, fingerprint: str, clip: _Encoded, facts: 
 
 
 def generator(run: str | None, *, render: bool = True, match_objects: bool = False) -> ClipGenerator:
-    """A function that generates a clip from an image and a prompt, as `generate` does by default. The model is loaded once."""
+    """Loads a model, and returns a callable that generates a clip from an image and a prompt with default options."""
     return ClipGenerator(run, Sampler(render=render, match_objects=match_objects))
 
 
 def size_of(run: str | None) -> Size:
-    """The first size of the clips that the model generates."""
+    """Returns the first of the clip sizes in a model's training recipe."""
     return read_recipe(locate(run)[0]).clip_sizes[0]
 
 

@@ -18,7 +18,7 @@ _MAX_LISTED = 10
 
 @dataclass(frozen=True, kw_only=True)
 class RequestedPath:
-    """The camera path of one clip."""
+    """How far the camera path requested for a clip moves and turns, for comparison with the model's training range."""
 
     name: str | None
     """The name of the clip's row; None for a clip that is not from a list."""
@@ -30,7 +30,7 @@ class RequestedPath:
 
 
 def measure_request(generator: ClipGenerator, item: Item, image: Image) -> RequestedPath | None:
-    """Measures the camera path of an item. Returns None if the item has no path."""
+    """Measures how far the camera path requested for a clip moves and turns. Returns None if there is no path."""
     values = generator.request(image, item.conditions, item.camera_scale).get("camera")
     if values is None or not generator.takes_camera_paths:
         return None
@@ -43,32 +43,40 @@ def measure_request(generator: ClipGenerator, item: Item, image: Image) -> Reque
 
 
 def warn_beyond_range(paths: Sequence[RequestedPath], learned: Extent) -> None:
-    """Gives one warning for all paths that move too far, and one for all that turn too far."""
-    if far := [path for path in paths if path.extent.move > _TOLERANCE * learned.move + _NEGLIGIBLE.move]:
-        _warn_about_moves(far, learned.move)
-    if far := [path for path in paths if path.extent.turn_deg > _TOLERANCE * learned.turn_deg + _NEGLIGIBLE.turn_deg]:
+    """Warns about camera paths that move or turn farther than the cameras that the model was trained on."""
+    max_move = _TOLERANCE * learned.move + _NEGLIGIBLE.move
+    long_moves = [path for path in paths if path.extent.move > max_move]
+    if long_moves:
+        _warn_about_moves(long_moves, learned.move)
+
+    max_turn_deg = _TOLERANCE * learned.turn_deg + _NEGLIGIBLE.turn_deg
+    wide_turns = [path for path in paths if path.extent.turn_deg > max_turn_deg]
+    if wide_turns:
         messages.warning(
-            f"The camera turns by up to {max(path.extent.turn_deg for path in far):.0f}°, but the model was trained "
+            f"The camera turns by up to {max(path.extent.turn_deg for path in wide_turns):.0f}°, but the model was trained "
             f"on turns of up to {learned.turn_deg:g}°, so it may not follow. Use a shorter part of the path, or "
             "spread the path over a longer video with `--frames`.",
-            *_shorten([f"{path.name}: turns by {path.extent.turn_deg:.0f}°" for path in far if path.name]),
+            *_shorten([f"{path.name}: turns by {path.extent.turn_deg:.0f}°" for path in wide_turns if path.name]),
         )
 
 
 def _warn_about_moves(paths: Sequence[RequestedPath], learned: float) -> None:
-    fitting = [_round_down(path.scale * learned / path.extent.move) for path in paths]
-    option = f"`--camera-scale {min(fitting):g}` (in Python, `camera_scale={min(fitting):g}`)"
+    """Warns that camera paths move farther than in training, and suggests a `--camera-scale` at which they fit."""
+    fitting_scales = [_round_down(path.scale * learned / path.extent.move) for path in paths]
+    option = f"`--camera-scale {min(fitting_scales):g}` (in Python, `camera_scale={min(fitting_scales):g}`)"
     rows = [
         f"{path.name}: moves by {path.extent.move:.2g}; a camera_scale of {scale:g} fits"
-        for path, scale in zip(paths, fitting)
+        for path, scale in zip(paths, fitting_scales)
         if path.name
     ]
+
     if any(path.has_own_scale for path in paths):
         remedy = "Lower the values in the list's column `camera_scale`:"
     elif rows:
         remedy = f"Generate into a new folder with {option}, or give each row its own value in a column `camera_scale`:"
     else:
         remedy = f"To shorten the path, use {option}."
+
     messages.warning(
         f"The camera moves by up to {max(path.extent.move for path in paths):.2g} times the distance to the scene, "
         f"but the model was trained on moves of up to {learned:g}, so the video may turn into noise. {remedy}",

@@ -1,4 +1,4 @@
-"""What `generate` makes clips from: the rows of a table, or one of the paper's two test sets of a curated dataset."""
+"""Reads the inputs of `generate`: a table, or one of the paper's two test sets of a curated dataset."""
 
 from functools import partial
 
@@ -16,7 +16,10 @@ from .lists import ImageList, Item
 
 
 def read(source: str, test_set: str | None = None) -> ImageList | list[Item]:
-    """Reads a table of images and prompts, or a test set (by default `general`) if `source` is a folder."""
+    """Reads the images and prompts to generate videos from, either from a table or from a curated dataset folder.
+
+    For a dataset, they are the first frames and the captions of `test_set`, which is `general` by default.
+    """
     if files.is_folder(source):
         name = test_set or "general"
         return [
@@ -28,6 +31,7 @@ def read(source: str, test_set: str | None = None) -> ImageList | list[Item]:
             )
             for row in rows(source, name)
         ]
+
     if test_set is not None:
         raise InputError(
             f"{source}: is not a folder, but --test-set needs a curated dataset folder. For a table, leave that option out."
@@ -36,30 +40,40 @@ def read(source: str, test_set: str | None = None) -> ImageList | list[Item]:
     return ImageList(source)
 
 
-def rows(out: str, test_set: str) -> list[SelectionRow]:
-    """Returns the selection's rows of the test set `general` or `complex`. Raises InputError if it has no clips."""
-    summary = files.join(out, "report", "summary.json")
-    curate = terminal.command("worldreel", "curate", out)
-    if not has_selection(out) or not files.exists(summary):
-        raise InputError(f"{out}: has no test sets, because it was not curated; run `{curate}`")
-    absent = check_current(out)
-    sets = tables.read_json(summary)["evaluation"]
-    if test_set not in sets:
-        raise InputError(f"{out}: has no test set {test_set!r}, expected {' or '.join(sets)}")
-    if not (ids := set(sets[test_set])):
+def rows(dataset_folder: str, test_set: str) -> list[SelectionRow]:
+    """Returns the metadata rows of the clips in a curated dataset's test set, which is `general` or `complex`.
+
+    Clips whose shards were not downloaded are skipped. Raises InputError if no clip is left, or if the dataset must be
+    curated first.
+    """
+    summary = files.join(dataset_folder, "report", "summary.json")
+    curate = terminal.command("worldreel", "curate", dataset_folder)
+    if not has_selection(dataset_folder) or not files.exists(summary):
+        raise InputError(f"{dataset_folder}: has no test sets, because it was not curated; run `{curate}`")
+    absent_shards = check_current(dataset_folder)
+
+    test_sets = tables.read_json(summary)["evaluation"]
+    if test_set not in test_sets:
+        raise InputError(f"{dataset_folder}: has no test set {test_set!r}, expected {' or '.join(test_sets)}")
+    if not (ids := set(test_sets[test_set])):
         raise InputError(
-            f"{out}: has no kept clip in its validation split, from which test sets are taken. "
+            f"{dataset_folder}: has no kept clip in its validation split, from which test sets are taken. "
             f"Run `{curate} --set splits.validation=0.2`"
         )
-    found = [row for batch in iter_selection(out, CURATED.names) for row in batch if row["clip_id"] in ids]
-    if len(found) < len(ids):
+
+    test_rows = [
+        row for batch in iter_selection(dataset_folder, CURATED.names) for row in batch if row["clip_id"] in ids
+    ]
+    if len(test_rows) < len(ids):
         raise InputError(
-            f"{out}: {len(ids) - len(found)} clips of the test set {test_set} are gone; run `{curate}` again"
+            f"{dataset_folder}: {len(ids) - len(test_rows)} clips of the test set {test_set} are gone; run `{curate}` again"
         )
-    if not (present := [row for row in found if row["shard"] not in absent]):
-        raise InputError(f"{out}: lacks all shards of the test set {test_set}. Copy or download them into this folder.")
-    return present
+    if not (present_rows := [row for row in test_rows if row["shard"] not in absent_shards]):
+        raise InputError(
+            f"{dataset_folder}: lacks all shards of the test set {test_set}. Copy or download them into this folder."
+        )
+    return present_rows
 
 
-def _first_frame(out: str, row: ClipRow) -> UInt8[np.ndarray, "H W 3"]:
-    return read_kept(out, row, ["rgb"]).rgb[0].copy()
+def _first_frame(dataset_folder: str, row: ClipRow) -> UInt8[np.ndarray, "H W 3"]:
+    return read_kept(dataset_folder, row, ["rgb"]).rgb[0].copy()

@@ -25,7 +25,10 @@ def list_rows(recipe: TrainRecipe) -> list[dict[str, Any]]:
 
 
 def fetch(recipe: TrainRecipe) -> list[dict[str, Any]]:
-    """Downloads the missing files of the recipe's base model, and describes it. Raises InputError if that fails."""
+    """Downloads the base model of a training recipe, and returns its row for the table of `tools weights`.
+
+    Raises InputError if the download fails or is incomplete.
+    """
     base = recipe.model.base
     if not bases.is_published(base):
         return []
@@ -44,7 +47,7 @@ def fetch(recipe: TrainRecipe) -> list[dict[str, Any]]:
 
 
 def check(recipe: TrainRecipe) -> list[dict[str, Any]]:
-    """Describes the recipe's base model. Raises InputError unless all its weight files are on this machine."""
+    """Raises InputError unless the recipe's base model is fully downloaded. Returns its row for `tools weights`."""
     rows = list_rows(recipe)
     if any(row["path"] is None for row in rows):
         raise InputError(

@@ -31,7 +31,7 @@ _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 @dataclass(frozen=True, kw_only=True)
 class Source:
-    """A kind of synthetic clip. Each clip is determined by its number."""
+    """A procedural generator of synthetic training clips, such as rooms. Each clip is determined by its number."""
 
     noun: str
     """What one clip is called. Its ID is this word and its number."""
@@ -59,75 +59,88 @@ SOURCES = (
 )
 
 
-def source_of(out: str) -> Source | None:
-    """The source that an argument such as `rooms:4000` names; None for a folder."""
-    return next((source for source in SOURCES if out.startswith(f"{source.name}:")), None)
+def source_of(dataset: str) -> Source | None:
+    """Returns the synthetic source that an argument such as `rooms:4000` names, or None for a folder."""
+    return next((source for source in SOURCES if dataset.startswith(f"{source.name}:")), None)
 
 
-def prepare_data(out: str, folder: AnyPath, size: Size, *, held_out: int = 0) -> str:
-    """The dataset folder to train on: `out` itself or, for `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
-    source = source_of(out)
+def prepare_data(dataset: str, run_folder: AnyPath, size: Size, *, held_out: int = 0) -> str:
+    """Returns the dataset folder to train on. A dataset such as `rooms:4000` is first rendered into the run folder."""
+    source = source_of(dataset)
     if source is None:
-        return out
-    return render(out.partition(":")[2], folder / source.folder, size, held_out=held_out, source=source)
+        return dataset
+    return render(dataset.partition(":")[2], run_folder / source.folder, size, held_out=held_out, source=source)
 
 
-def planned(out: str, folder: AnyPath, size: Size) -> pa.Table | None:
-    """The selection that `prepare_data` would render, or None if there is nothing to render. The first clip stands for all."""
-    source = source_of(out)
-    if source is None or has_selection(str(folder / source.folder)):
+def planned(dataset: str, run_folder: AnyPath, size: Size) -> pa.Table | None:
+    """Predicts the table of clips of a synthetic dataset such as `rooms:4000`, for a dry run of training.
+
+    Only the first clip is rendered, and its row is repeated. Returns None if the dataset is a folder, or is already
+    rendered.
+    """
+    source = source_of(dataset)
+    if source is None or has_selection(str(run_folder / source.folder)):
         return None
-    numbers = source.numbers(out.partition(":")[2])
+
+    numbers = source.numbers(dataset.partition(":")[2])
     row = {**_item(source, size, numbers[0])[2], **_KEPT, "split": "train"}
     return pa.Table.from_pylist([{**row, "clip_id": source.clip_id(number)} for number in numbers], schema=SELECTION)
 
 
-def render(numbers: str, out: AnyPath, size: Size = SMALL, *, held_out: int = 0, source: Source = ROOMS) -> str:
-    """Writes clips (COUNT or FIRST-LAST) as a dataset folder with all of them selected. Finished shards are kept.
+def render(
+    numbers: str, dataset_folder: AnyPath, size: Size = SMALL, *, held_out: int = 0, source: Source = ROOMS
+) -> str:
+    """Renders synthetic clips into a dataset folder that is ready for training, and returns its path.
 
-    The first `held_out` clips of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
+    `numbers` is COUNT or FIRST-LAST, and `held_out` further clips form the test split. Finished shards are reused. Of
+    several ranks, one renders and the others wait.
     """
     for_training = source.numbers(numbers)
-    while not has_selection(str(out)):
+    while not has_selection(str(dataset_folder)):
         try:
-            with output.write(str(out), kinds.ROOMS, working=[FILE_NAME]) as target:
-                if not has_selection(str(out)):
+            with output.write(str(dataset_folder), kinds.ROOMS, working=[FILE_NAME]) as target:
+                if not has_selection(str(dataset_folder)):
                     _render(source, for_training, target, size, held_out)
         except InputError:
-            if not output.is_busy(str(out), kinds.ROOMS) and not has_selection(str(out)):
+            if not output.is_busy(str(dataset_folder), kinds.ROOMS) and not has_selection(str(dataset_folder)):
                 raise
             time.sleep(_POLL_SECONDS)
+
+    # The folder may have been rendered earlier, with other clips or at another size.
     columns = ["clip_id", "num_frames", "height", "width"]
-    rows = (row for batch in iter_selection(str(out), [*columns, "split"]) for row in batch)
+    rows = (row for batch in iter_selection(str(dataset_folder), [*columns, "split"]) for row in batch)
     rendered = {tuple(row[name] for name in columns) for row in rows if row["split"] == "train"}
     if rendered != {(source.clip_id(number), size.frames, size.height, size.width) for number in for_training}:
         advice = "use a new run folder, or make a dataset of the new clips with `worldreel annotate`"
         raise InputError(
-            f"{out}: holds {len(rendered)} other {source.name} than {source.name}:{numbers} at {size}; {advice}"
+            f"{dataset_folder}: holds {len(rendered)} other {source.name} than {source.name}:{numbers} at {size}; {advice}"
         )
-    return str(out)
+    return str(dataset_folder)
 
 
 def _render(source: Source, for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
-    out = paths.of(target.folder)
+    """Renders the missing shards of a synthetic dataset, and writes a selection that keeps all its clips."""
+    dataset_folder = paths.of(target.folder)
     for_test = HELD_OUT[:held_out]
     keys = []
-    for part in (*_parts(for_training), *_parts(for_test)):
-        name = f"{source.name}-{part[0]:08d}"
-        fingerprint = f"{size}, {len(part)} {source.name} to {part[-1]}"
-        keys.append(key := f"shards/{name}")
+    for numbers in (*_parts(for_training), *_parts(for_test)):
+        name = f"{source.name}-{numbers[0]:08d}"
+        fingerprint = f"{size}, {len(numbers)} {source.name} to {numbers[-1]}"
+        key = f"shards/{name}"
+        keys.append(key)
         if not target.is_up_to_date(key, fingerprint):
             staging = target.staging()
-            shards.write_shard(f"{staging}/shards", name, (_item(source, size, number) for number in part))
+            shards.write_shard(f"{staging}/shards", name, (_item(source, size, number) for number in numbers))
             target.put(key, fingerprint, output.staged_files(staging))
     target.keep_only(keys)
+
     test_ids = set(map(source.clip_id, for_test))
     selection = []
-    for row in shards.read_index(str(out / "shards")).to_pylist():
+    for row in shards.read_index(str(dataset_folder / "shards")).to_pylist():
         split = "test" if row["clip_id"] in test_ids else "train"
         selection.append({**row, **_KEPT, "shard": f"shards/{row['shard']}", "split": split})
     table = pa.Table.from_pylist(selection, schema=SELECTION)
-    write_selection(str(out), [table], compression="snappy")
+    write_selection(str(dataset_folder), [table], compression="snappy")
 
 
 def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:

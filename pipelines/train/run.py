@@ -28,8 +28,8 @@ STOPPED_STATUS = 143
 
 
 def train(
-    out: str | Sequence[str],
-    run: str,
+    datasets: str | Sequence[str],
+    run_folder: str,
     recipe: TrainRecipe,
     *,
     address: str | None = None,
@@ -38,25 +38,43 @@ def train(
     typed: Command | None = None,
     is_last_work: bool = False,
 ) -> None:
-    """Train on the selection of the annotated folder `out`, or of several, into the folder `run`, or resume that.
+    """Trains a model on one or more curated datasets, or resumes the run in `run_folder`.
 
-    `out` may be `rooms:3000`: these synthetic rooms are rendered into `run`/data first. `address` is a Ray cluster to train on;
-    without it, `ranks` processes of this machine are used. If a signal stops the run, it saves a checkpoint and exits with a status
-    other than 0. It also exits if the run finishes in spite of a signal, unless that was the command's last work.
+    If a signal stops the run, it saves a checkpoint and exits with a nonzero status.
+
+    Args:
+        datasets: Dataset folders, or synthetic data such as `rooms:3000`, which is rendered into the run folder first.
+        run_folder: The folder for checkpoints, logs and the model.
+        recipe: The training options.
+        address: The address of a Ray cluster, or None to train on this machine.
+        ranks: The number of training processes.
+        back_to: The step of an earlier checkpoint to return to.
+        typed: The options as the user gave them on the command line.
+        is_last_work: Whether the command ends after training. If not, a signal makes it exit even if the run finishes.
     """
-    output.check(run, kinds.TRAINING)  # before rooms are rendered into it
-    outs = [rooms.prepare_data(one, paths.of(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
+    output.check(run_folder, kinds.TRAINING)  # before rooms are rendered into it
+    names = [datasets] if isinstance(datasets, str) else datasets
+    dataset_folders = [rooms.prepare_data(name, paths.of(run_folder), recipe.sizes[0]) for name in names]
+
     train_rank = partial(
-        _train_rank, messages.is_verbose(), recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed
+        _train_rank,
+        messages.is_verbose(),
+        recipe,
+        dataset_folders,
+        run_folder,
+        show=viewer.show,
+        back_to=back_to,
+        typed=typed,
     )
     if address is not None:
         outcome = run_on_cluster(train_rank, address, ranks)
     else:
         outcome = train_rank() if ranks is None else run_here(train_rank, ranks)
+
     if os.environ.get("RANK", "0") == "0":
-        _show_outcome(outcome, run)
+        _show_outcome(outcome, run_folder)
         if outcome.finished and is_last_work:
-            status.suggest_generating(run, recipe)
+            status.suggest_generating(run_folder, recipe)
     if not outcome.finished or (outcome.was_asked_to_stop and not is_last_work):
         raise SystemExit(STOPPED_STATUS)
 
@@ -68,28 +86,36 @@ def _train_rank(is_verbose: bool, *arguments: Any, **named: Any) -> loop.Outcome
     return loop.train(*arguments, **named)
 
 
-def _show_outcome(outcome: loop.Outcome, run: str) -> None:
+def _show_outcome(outcome: loop.Outcome, run_folder: str) -> None:
     messages.result(outcome.message, *status.describe_decoder(outcome.decoder_errors))
-    if (curves := paths.of(run) / "loss.png").exists():
+    if (curves := paths.of(run_folder) / "loss.png").exists():
         messages.result(f"Loss curves: {curves}")
     status.warn_about_decoder(outcome.decoder_errors)
 
 
-def describe_recipe(name_or_file: str, run: str) -> str:
+def describe_recipe(name_or_file: str, run_folder: str) -> str:
     """Returns the line that says where the options of a command come from."""
-    if not config.is_file_name(name_or_file) and (saved := saved_options.find_recipe(run)):
+    if not config.is_file_name(name_or_file) and (saved := saved_options.find_recipe(run_folder)):
         return f"Recipe: {saved}"
     return f"Recipe: {name_or_file}" + (", a quick test that learns nothing useful" if name_or_file == "tiny" else "")
 
 
-def show_forecast(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> None:
-    """Prints what `train` would read and need. Synthetic clips are rendered only if they are mixed with other data."""
-    checks.check_folders([out for out in outs if rooms.source_of(out) is None], run, unlabeled=recipe.unlabeled)
-    table = rooms.planned(outs[0], paths.of(run), recipe.sizes[0]) if len(outs) == 1 else None
+def show_forecast(
+    datasets: Sequence[str], run_folder: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None
+) -> None:
+    """Prints the report of `train --dry-run`: the data that training would read, and the resources that it needs.
+
+    A synthetic dataset is rendered only if it is mixed with other data.
+    """
+    checks.check_folders(
+        [dataset for dataset in datasets if rooms.source_of(dataset) is None], run_folder, unlabeled=recipe.unlabeled
+    )
+    table = rooms.planned(datasets[0], paths.of(run_folder), recipe.sizes[0]) if len(datasets) == 1 else None
     if table is None:
-        outs = [rooms.prepare_data(out, paths.of(run), recipe.sizes[0]) for out in outs]
+        datasets = [rooms.prepare_data(dataset, paths.of(run_folder), recipe.sizes[0]) for dataset in datasets]
+
     with messages.warnings_last():
-        forecast = dry_run.report(recipe, outs, run, ranks, table, typed)
+        forecast = dry_run.report(recipe, datasets, run_folder, ranks, table, typed)
         messages.result(*messages.table(forecast.rows), *(forecast.details if messages.is_verbose() else ()))
         for finding in forecast.findings:
             report = messages.warning if finding.is_warning else messages.note
@@ -97,12 +123,13 @@ def show_forecast(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int
         messages.next_step("repeat the command without `--dry-run` to train.")
 
 
-def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
+def cache_text(dataset_folder: str, folder: str, recipe: TrainRecipe) -> None:
     """Writes the text embedding of every prompt that this recipe can sample, and of the empty prompt."""
-    output.check(folder, kinds.TEXT_CACHE, inputs=[out])
-    clips.check_current(out)
-    selection = clips.Selection(out, shards_elsewhere=True)  # no shard is read
+    output.check(folder, kinds.TEXT_CACHE, inputs=[dataset_folder])
+    clips.check_current(dataset_folder)
+    selection = clips.Selection(dataset_folder, shards_elsewhere=True)  # no shard is read
     captions = sorted(set(prompts.of_selection(selection, recipe)))
+
     model = origin.inherit(recipe).model
     encoder = world_model.text_encoder(model)
     assert isinstance(encoder, text_encoders.T5)
@@ -111,6 +138,7 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
         messages.warning(too_long)
     if unknown := prompts.describe_unknown(captions, encoder.unknown_words):
         messages.warning(unknown)
+
     with output.write(folder, kinds.TEXT_CACHE, working=["encoder.yaml"]):
         text_cache.claim(Path(folder), encoder, model)
         text_encoders.cache_text(encoder, captions, Path(folder))

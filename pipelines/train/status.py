@@ -31,27 +31,31 @@ _PROBLEMS = {
 """The events that `status` warns about. `--verbose` counts all others too."""
 
 
-def show(run: str, *, as_json: bool = False) -> None:
-    """Print the progress, and draw the losses so far. In a bucket, only the trainer draws them."""
-    folder = paths.of(run)
+def show(run_folder: str, *, as_json: bool = False) -> None:
+    """Prints the progress of a training run. For a local run folder, it also redraws the loss curves."""
+    folder = paths.of(run_folder)
     if isinstance(folder, Path) and (folder / "metrics.jsonl").exists():
         log.plot(folder / "metrics.jsonl", folder / "loss.png")
-    found = facts(folder)
+
+    status = facts(folder)
     if as_json:
-        messages.result(*json.dumps(found, indent=1).splitlines())
+        messages.result(*json.dumps(status, indent=1).splitlines())
         return
-    messages.result(_describe_state(found), *messages.table(_rows(folder, found)), *describe_decoder(found["outputs"]))
-    _warn(folder, found)
-    if found["complete"]:
-        suggest_generating(run, load(TrainRecipe, folder / "recipe.yaml"))
-    elif not found["at_work"] and not found["failure"]:
+
+    messages.result(
+        _describe_state(status), *messages.table(_rows(folder, status)), *describe_decoder(status["outputs"])
+    )
+    _warn(folder, status)
+    if status["complete"]:
+        suggest_generating(run_folder, load(TrainRecipe, folder / "recipe.yaml"))
+    elif not status["at_work"] and not status["failure"]:
         messages.next_step("repeat the `worldreel train` command to resume.")
 
 
-def suggest_generating(run: str, recipe: TrainRecipe) -> None:
+def suggest_generating(run_folder: str, recipe: TrainRecipe) -> None:
     """Prints the next step after a finished run, if the run has trained the generator."""
     if any(isinstance(phase.stage, Generator | Joint) for phase in recipe.phases):
-        messages.next_step(messages.command("generate", run, "new", "--image", "IMAGE", "--prompt", "TEXT"))
+        messages.next_step(messages.command("generate", run_folder, "new", "--image", "IMAGE", "--prompt", "TEXT"))
 
 
 def describe_decoder(lines: Sequence[str]) -> list[str]:
@@ -65,117 +69,130 @@ def warn_about_decoder(lines: Sequence[str]) -> None:
         messages.warning(f"{' '.join(problems)} It needs more steps or more data to learn these outputs.")
 
 
-def facts(run: AnyPath) -> dict[str, Any]:
-    """Step, speed, losses, checkpoints and unusual events of a run."""
-    # written when the model is loaded and every part was tried
-    recipe = load(TrainRecipe, run / "recipe.yaml") if (run / "recipe.yaml").exists() else None
-    measured = [line for line in log.read(run / "metrics.jsonl") if "samples_per_second" in line]
-    last = measured[-1] if measured else {}
-    saved = committed(run / "checkpoints")
-    model = record.of_model(run / "model")
-    checkpoints = [int(path.name) for path in saved]
-    done = model
-    if saved and (model is None or model.step < checkpoints[-1]):
+def facts(run_folder: AnyPath) -> dict[str, Any]:
+    """Reads the step, speed, loss, checkpoints and unusual events of a training run from its folder."""
+    # The recipe is written only after the model has been loaded and checked.
+    recipe = load(TrainRecipe, run_folder / "recipe.yaml") if (run_folder / "recipe.yaml").exists() else None
+    metrics = [line for line in log.read(run_folder / "metrics.jsonl") if "samples_per_second" in line]
+    latest = metrics[-1] if metrics else {}
+
+    checkpoint_folders = committed(run_folder / "checkpoints")
+    model = record.of_model(run_folder / "model")
+    checkpoints = [int(path.name) for path in checkpoint_folders]
+    history = model
+    if checkpoint_folders and (model is None or model.step < checkpoints[-1]):
         with suppress(InputError, OSError):  # it is damaged, or the trainer has just deleted it
-            done = record.of_checkpoint(saved[-1])
-    # a run can be saved before it is measured
-    step = max(int(last.get("step", 0)), *checkpoints, model.step if model else 0)
-    speed = float(last.get("samples_per_second", 0))
-    losses = [line["loss.total"] for line in measured if "loss.total" in line]  # none where no sample could be read
-    logged = log.read(run / "events.jsonl")
+            history = record.of_checkpoint(checkpoint_folders[-1])
+
+    # A checkpoint can be newer than the last logged metrics.
+    step = max(int(latest.get("step", 0)), *checkpoints, model.step if model else 0)
+    speed = float(latest.get("samples_per_second", 0))
+    seconds_left = None
+    if recipe and speed:
+        seconds_left = (recipe.num_samples(recipe.num_steps) - recipe.num_samples(step)) / speed
+    losses = [line["loss.total"] for line in metrics if "loss.total" in line]  # none where no sample could be read
+
+    logged = log.read(run_folder / "events.jsonl")
     events = Counter(str(event["event"]) for event in logged)
-    ends = [event for event in logged if event["event"] in (*_ORDINARY, "failed")]
+    lifecycle_events = [event for event in logged if event["event"] in (*_ORDINARY, "failed")]
     return {
         "step": step,
         "steps": recipe and recipe.num_steps,
-        "phase": last.get("phase", ""),
+        "phase": latest.get("phase", ""),
         "loss": losses[-1] if losses else None,
         "samples_per_second": speed,
-        "seconds_left": (recipe.num_samples(recipe.num_steps) - recipe.num_samples(step)) / speed
-        if recipe and speed
-        else None,
-        "at_work": is_busy(run, kinds.TRAINING),
+        "seconds_left": seconds_left,
+        "at_work": is_busy(run_folder, kinds.TRAINING),
         "complete": recipe is not None and model is not None and model.step == recipe.num_steps,
         "model_step": model and model.step,
-        "failure": ends[-1].get("reason") if ends else None,
-        "diverged": bool((ends and ends[-1].get("diverged")) or (done and done.health.num_diverged)),
+        "failure": lifecycle_events[-1].get("reason") if lifecycle_events else None,
+        "diverged": bool(
+            (lifecycle_events and lifecycle_events[-1].get("diverged")) or (history and history.health.num_diverged)
+        ),
         "checkpoints": checkpoints,
-        "kept": kept(run / "checkpoints"),
-        "record": done.describe() if done else [],
-        "outputs": done.outputs if done else [],
+        "kept": kept(run_folder / "checkpoints"),
+        "record": history.describe() if history else [],
+        "outputs": history.outputs if history else [],
         "events": {kind: times for kind, times in events.items() if kind not in (*_ORDINARY, *_OF_CACHE)},
-        "samples": sorted(map(str, (run / "samples").glob("*.mp4"))),
+        "samples": sorted(map(str, (run_folder / "samples").glob("*.mp4"))),
     }
 
 
-def _describe_state(found: dict[str, Any]) -> str:
-    if found["steps"] is None:
-        return (
-            "Training is loading the model and checking the setup."
-            if found["at_work"]
-            else "Training stopped before its first step."
-        )
-    progress = f"{found['step']:,} of {found['steps']:,} steps"
-    if found["complete"]:
+def _describe_state(status: dict[str, Any]) -> str:
+    """Returns a sentence that says whether training is starting, running, complete, stopped or has failed."""
+    if status["steps"] is None:
+        if status["at_work"]:
+            return "Training is loading the model and checking the setup."
+        return "Training stopped before its first step."
+
+    progress = f"{status['step']:,} of {status['steps']:,} steps"
+    if status["complete"]:
         return f"Training is complete: {progress} are done."
-    if found["at_work"]:
+    if status["at_work"]:
         return f"Training is running: {progress} are done."
-    return (
-        f"Training failed after {progress}: {found['failure']}"
-        if found["failure"]
-        else f"Training stopped after {progress}."
-    )
+    if status["failure"]:
+        return f"Training failed after {progress}: {status['failure']}"
+    return f"Training stopped after {progress}."
 
 
-def _rows(run: AnyPath, found: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    if found["loss"] is not None:
-        yield "Loss", f"{found['loss']:.4g} in the {found['phase']} phase"
-    if found["at_work"] and found["seconds_left"]:
-        left = messages.duration(found["seconds_left"])
-        yield "Speed", f"{found['samples_per_second']:.3g} samples per second; {left} left at this speed"
-    if found["at_work"] and (num_windows := _count_windows_being_encoded(run)):
+def _rows(run_folder: AnyPath, status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yields the (title, text) rows of a training run's status table, such as its loss, speed and checkpoints."""
+    if status["loss"] is not None:
+        yield "Loss", f"{status['loss']:.4g} in the {status['phase']} phase"
+    if status["at_work"] and status["seconds_left"]:
+        left = messages.duration(status["seconds_left"])
+        yield "Speed", f"{status['samples_per_second']:.3g} samples per second; {left} left at this speed"
+    if status["at_work"] and (num_windows := _count_windows_being_encoded(run_folder)):
         yield "Now", f"encoding {number(num_windows, 'window')} for the latent cache, before the next step"
-    if (run / "loss.png").exists():
-        yield "Loss curves", f"{run}/loss.png"
-    if found["checkpoints"]:
-        yield "Saved steps", ", ".join(map(str, found["checkpoints"]))
-    if found["model_step"]:
-        yield "Model", f"{run}/model" + ("" if found["complete"] else f" (still that of step {found['model_step']})")
-    if found["samples"]:
-        yield "Last preview", found["samples"][-1]
-    for index, line in enumerate(found["record"]):
+
+    if (run_folder / "loss.png").exists():
+        yield "Loss curves", f"{run_folder}/loss.png"
+    if status["checkpoints"]:
+        yield "Saved steps", ", ".join(map(str, status["checkpoints"]))
+    if status["model_step"]:
+        yield (
+            "Model",
+            f"{run_folder}/model" + ("" if status["complete"] else f" (still that of step {status['model_step']})"),
+        )
+    if status["samples"]:
+        yield "Last preview", status["samples"][-1]
+
+    for index, line in enumerate(status["record"]):
         yield "" if index else "History", line
-    if found["events"] and messages.is_verbose():
-        yield "Events", ", ".join(f"{kind} ({count})" for kind, count in found["events"].items())
+    if status["events"] and messages.is_verbose():
+        yield "Events", ", ".join(f"{kind} ({count})" for kind, count in status["events"].items())
 
 
-def _count_windows_being_encoded(run: AnyPath) -> int:
+def _count_windows_being_encoded(run_folder: AnyPath) -> int:
     """Returns the number of windows with which the run is filling its latent cache, or 0 if it is not doing that."""
-    events = log.read(run / "events.jsonl")
+    events = log.read(run_folder / "events.jsonl")
     return int(events[-1]["windows"]) if events and events[-1]["event"] == "encoding" else 0
 
 
-def _warn_if_waiting(run: AnyPath) -> None:
+def _warn_if_waiting(run_folder: AnyPath) -> None:
     """Warns if the devices mostly waited for data in the latest steps."""
-    metrics = [line for line in log.read(run / "metrics.jsonl") if "samples_per_second" in line]
-    if problem := waiting.describe(metrics, load(TrainRecipe, run / "recipe.yaml")):
+    metrics = [line for line in log.read(run_folder / "metrics.jsonl") if "samples_per_second" in line]
+    if problem := waiting.describe(metrics, load(TrainRecipe, run_folder / "recipe.yaml")):
         # The advice depends on the machines of the run, which earlier releases did not record.
         advice = "To start as many loader workers as the machines allow, add `--set reading.workers=null`."
-        for event in log.read(run / "events.jsonl"):
+        for event in log.read(run_folder / "events.jsonl"):
             advice = event.get("loading_advice", advice)
         messages.warning(f"{problem} {advice}")
 
 
-def _warn(run: AnyPath, found: dict[str, Any]) -> None:
-    if found["steps"] and not found["complete"]:
-        _warn_if_waiting(run)
-    if found["diverged"] and not found["failure"]:
+def _warn(run_folder: AnyPath, status: dict[str, Any]) -> None:
+    """Warns about the problems of a training run, such as slow data loading, divergence and unreadable clips."""
+    if status["steps"] and not status["complete"]:
+        _warn_if_waiting(run_folder)
+    if status["diverged"] and not status["failure"]:
         messages.warning("Training had diverged at its newest checkpoint. Use `--back-to` to return to an earlier one.")
-    if problems := [f"{text}: {found['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in found["events"]]:
-        messages.warning(f"The run has had these problems, which {run}/events.jsonl describes:", *problems)
-    warn_about_decoder(found["outputs"])
-    for step in found["kept"]:
+    if problems := [
+        f"{text}: {status['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in status["events"]
+    ]:
+        messages.warning(f"The run has had these problems, which {run_folder}/events.jsonl describes:", *problems)
+    warn_about_decoder(status["outputs"])
+    for step in status["kept"]:
         messages.note(
             f"The checkpoint of step {step} is kept, because the run diverged after it. "
-            f"To allow its deletion, run `{release_command(run / 'checkpoints', step)}`."
+            f"To allow its deletion, run `{release_command(run_folder / 'checkpoints', step)}`."
         )
