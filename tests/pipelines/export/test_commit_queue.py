@@ -17,7 +17,7 @@ def add_clip(queue: CommitQueue, target: Output, name: str) -> None:
     queue.add(name, RecordEntry(files=[name]), {name: staged})
 
 
-def test_clips_that_finish_during_a_move_share_the_next_commit(tmp_path: Path) -> None:
+def test_commit_queue_batches_clips_that_finish_while_files_are_being_moved(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         queue = CommitQueue(target)
         add_clip(queue, target, "a")
@@ -33,7 +33,7 @@ def test_clips_that_finish_during_a_move_share_the_next_commit(tmp_path: Path) -
         assert output.read(tmp_path).version == 2
 
 
-def test_a_move_can_be_repeated_after_its_worker_is_lost(tmp_path: Path) -> None:
+def test_moving_exported_files_into_place_is_idempotent(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         queue = CommitQueue(target)
         add_clip(queue, target, "a")
@@ -45,7 +45,7 @@ def test_a_move_can_be_repeated_after_its_worker_is_lost(tmp_path: Path) -> None
         assert list(visible_files(tmp_path)) == ["a"]
 
 
-def test_the_main_process_makes_up_for_a_failed_move(tmp_path: Path) -> None:
+def test_commit_queue_moves_the_files_itself_if_the_worker_crashes(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         queue = CommitQueue(target)
         add_clip(queue, target, "a")
@@ -56,7 +56,7 @@ def test_the_main_process_makes_up_for_a_failed_move(tmp_path: Path) -> None:
         assert list(visible_files(tmp_path)) == ["a"]
 
 
-def test_a_staged_file_does_not_replace_a_file_of_the_user(tmp_path: Path) -> None:
+def test_commit_queue_refuses_to_overwrite_a_file_that_the_user_created(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("mine")
     with output.write(tmp_path, kinds.EXPORT) as target:
         queue = CommitQueue(target)
@@ -66,7 +66,7 @@ def test_a_staged_file_does_not_replace_a_file_of_the_user(tmp_path: Path) -> No
             queue.commit_batch()
 
 
-def test_a_staged_file_does_not_replace_a_file_that_the_user_has_edited(tmp_path: Path) -> None:
+def test_commit_queue_refuses_to_overwrite_an_exported_file_that_the_user_edited(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         target.put("a", "1", {"a": b"ours"})
         (tmp_path / "a").write_text("edited")

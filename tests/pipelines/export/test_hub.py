@@ -49,7 +49,7 @@ print(json.dumps(found))
 
 @pytest.fixture
 def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[hub_server.Hub]:
-    """A server that the client takes for the hub, and that knows its user."""
+    """Starts a local mock of the Hugging Face Hub, and points the client at it with a valid token."""
     with hub_server.serve(tmp_path / "hub") as server:
         settings = {
             "ENDPOINT": server.url,
@@ -80,32 +80,39 @@ def code(card: Path) -> str:
 
 
 @pytest.mark.slow
-def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, tmp_path: Path) -> None:
-    """On the hub by name, and in a folder. It leads to all clips, each in its split."""
+def test_dataset_card_example_loads_all_clips_without_worldreel(hub: hub_server.Hub, tmp_path: Path) -> None:
+    """The example runs once against the Hub and once in a local folder, and must find each clip in its split."""
     out = held_out_run(tmp_path / "run")
     worldreel("publish", out, "hf://datasets/someone/worlds")
     worldreel("publish", out, tmp_path / "folder")
+
     cards = [(tmp_path, hub.folder / "datasets/someone/worlds"), (tmp_path / "folder", tmp_path / "folder")]
     codes = json.dumps([(str(folder), code(place / "README.md")) for folder, place in cards])
     settings = {"HF_ENDPOINT": hub.url, "HF_HOME": str(tmp_path / "home"), "PATH": os.defpath}
-    done = subprocess.run([sys.executable, "-I", "-c", OUTSIDER, codes], capture_output=True, text=True, env=settings)
-    assert done.returncode == 0, done.stderr
-    ours = next(iter(shards.read_clips(out)))
-    assert ours.depth is not None
-    assert ours.flow is not None
-    assert ours.motion is not None
-    assert ours.cameras is not None
-    found = json.loads(done.stdout.splitlines()[-1])
-    assert len(found) == 2
-    for splits, depth, flow, moving, poses in found:
+    process = subprocess.run(
+        [sys.executable, "-I", "-c", OUTSIDER, codes], capture_output=True, text=True, env=settings
+    )
+
+    assert process.returncode == 0, process.stderr
+    expected = next(iter(shards.read_clips(out)))
+    assert expected.depth is not None
+    assert expected.flow is not None
+    assert expected.motion is not None
+    assert expected.cameras is not None
+
+    results = json.loads(process.stdout.splitlines()[-1])
+    assert len(results) == 2
+    for splits, depth, flow, moving, poses in results:
         assert splits == sorted([row["clip_id"], row["split"]] for row in selection.read_selection(out).to_pylist())
-        assert depth == pytest.approx(ours.depth.z.sum(), rel=1e-5)
-        assert flow == pytest.approx(ours.flow.forward.sum(), abs=1e-2)
-        assert moving == ours.motion.dynamic.sum()
-        np.testing.assert_allclose(poses, ours.cameras.world_from_cam)
+        assert depth == pytest.approx(expected.depth.z.sum(), rel=1e-5)
+        assert flow == pytest.approx(expected.flow.forward.sum(), abs=1e-2)
+        assert moving == expected.motion.dynamic.sum()
+        np.testing.assert_allclose(poses, expected.cameras.world_from_cam)
 
 
-def test_an_upload_that_broke_off_resumes(hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_hub_upload_resumes_without_resending_files_and_deletes_stale_shards(
+    hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(plan, "CLIPS_PER_SHARD", 1)
     dest = "hf://datasets/someone/worlds"
     hub.accepts = 2
@@ -114,29 +121,33 @@ def test_an_upload_that_broke_off_resumes(hub: hub_server.Hub, out: str, monkeyp
     assert len(sent) == 2
 
     hub.accepts = 1000
-    old = hub.folder / "datasets/someone/worlds/shards/clips-000007.tar"
-    old.parent.mkdir(parents=True)
-    old.touch()
+    stale_shard = hub.folder / "datasets/someone/worlds/shards/clips-000007.tar"
+    stale_shard.parent.mkdir(parents=True)
+    stale_shard.touch()
     worldreel("publish", out, dest)
     assert {path: path.stat().st_mtime_ns for path in sent} == sent
-    assert not old.exists()
+    assert not stale_shard.exists()
     arrived = shards.read_clips(str(hub.folder / "datasets/someone/worlds"))
     assert [clip.id for clip in arrived] == [clip.id for clip in shards.read_clips(out)]
 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("default")  # diffusers' own are not ours to fix
-def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_path: Path) -> None:
-    """By `worldreel generate`, and by diffusers with the code of its card."""
+def test_model_published_to_the_hub_loads_by_name_in_worldreel_and_diffusers(
+    hub: hub_server.Hub, trained: Path, tmp_path: Path
+) -> None:
+    """diffusers runs the example code of the model card."""
     worldreel("publish", trained / "run", "hf://someone/world")
-    arrived = hub.folder / "models" / "someone" / "world"
-    assert "worldreel generate someone/world new --image first.png" in (arrived / "README.md").read_text()
+    repository = hub.folder / "models" / "someone" / "world"
+    assert "worldreel generate someone/world new --image first.png" in (repository / "README.md").read_text()
     for name in "someone/world", "hf://someone/world":
         assert generate.generator(name).settings["model"]
-    names = dict[str, Any]()
-    exec(code(arrived / "README.md").replace("num_inference_steps=50", "num_inference_steps=1"), names)
-    assert names["video"].shape == names["geometry"].shape == (9, 64, 96, 3)
-    image = "--image", arrived / "first.png"
+
+    namespace = dict[str, Any]()
+    exec(code(repository / "README.md").replace("num_inference_steps=50", "num_inference_steps=1"), namespace)
+    assert namespace["video"].shape == namespace["geometry"].shape == (9, 64, 96, 3)
+
+    image = "--image", repository / "first.png"
     assert "someone/word: the hub has no repository of this name" in refusal(
         "generate", "someone/word", tmp_path / "new", *image
     )
@@ -144,37 +155,47 @@ def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("source", "dest"), [("data", "hf://datasets/me/world"), ("run", "hf://me/world")])
-def test_a_readme_of_the_users_is_not_replaced(
+def test_publishing_to_the_hub_refuses_to_overwrite_an_edited_readme(
     hub: hub_server.Hub, trained: Path, tmp_path: Path, source: str, dest: str
 ) -> None:
     folder = shutil.copytree(trained / source, tmp_path / source)
     worldreel("publish", folder, dest)
     (card,) = hub.folder.glob("*/me/world/README.md")
-    ours = card.read_text()
-    for text in ("# Mine\n", f"{ours}Thanks.\n", ours.replace("\n## ", "\nThanks.\n## ", 1)):
+    original = card.read_text()
+
+    for text in ("# Mine\n", f"{original}Thanks.\n", original.replace("\n## ", "\nThanks.\n## ", 1)):
         card.write_text(text)
         assert "README.md is not as worldreel wrote it" in refusal("publish", folder, dest)
         assert card.read_text() == text
-    for text in (ours, ours.partition("\n<!--")[0]):  # earlier releases wrote no checksum
+
+    for text in (original, original.partition("\n<!--")[0]):  # earlier releases wrote no checksum
         card.write_text(text)
         worldreel("publish", folder, dest)
-        assert card.read_text() == ours
+        assert card.read_text() == original
 
 
-def test_a_refusal_says_what_to_do(hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_publish_dry_run_prints_the_dataset_card_and_uploads_nothing(hub: hub_server.Hub, out: str) -> None:
     dest = "hf://datasets/someone/worlds"
-    said = worldreel("publish", out, dest, "--dry-run")
-    assert 'load_dataset("someone/worlds"' in said
-    assert "nothing is written" in said
+    printed = worldreel("publish", out, dest, "--dry-run")
+    assert 'load_dataset("someone/worlds"' in printed
+    assert "nothing is written" in printed
     assert not (hub.folder / "datasets").exists()
+    assert not Path(out, "published").exists()
 
+
+def test_publish_explains_a_bad_address_a_bad_token_and_an_unreachable_hub(
+    hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dest = "hf://datasets/someone/worlds"
     assert "expected hf://datasets/USER/NAME" in refusal("publish", out, "hf://someone/worlds", "--dry-run")
+
     monkeypatch.setenv("HF_TOKEN", "wrong")
     assert "does not know your token: log in with `hf auth login`" in refusal("publish", out, dest)
     monkeypatch.setenv("HF_TOKEN", "reader")
     assert "use one with write access to someone" in refusal("publish", out, dest)
     monkeypatch.delenv("HF_TOKEN")
     assert "no token for the hub was found" in refusal("publish", out, dest)
+
     monkeypatch.setenv("HF_TOKEN", "secret")
     monkeypatch.setattr(huggingface_hub.constants, "ENDPOINT", "http://127.0.0.1:9")
     assert "the hub at http://127.0.0.1:9 cannot be reached" in refusal("publish", out, dest)
@@ -184,10 +205,11 @@ def test_a_refusal_says_what_to_do(hub: hub_server.Hub, out: str, monkeypatch: p
 
 
 @pytest.mark.parametrize("kind", ["dataset", "model"])
-def test_private_is_refused_for_a_repository_that_is_public(hub: hub_server.Hub, kind: Any) -> None:
+def test_creating_a_private_hub_repository_fails_if_it_already_exists_as_public(hub: hub_server.Hub, kind: Any) -> None:
     for _ in range(2):  # an upload is resumed by the same command
         create("me/hidden", kind, private=True)
     assert hub.private == {"me/hidden"}
+
     create("me/open", kind, private=False)
     with pytest.raises(InputError, match="me/open: exists on the hub and is public, but --private was given"):
         create("me/open", kind, private=True)

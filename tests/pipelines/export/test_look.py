@@ -28,11 +28,12 @@ def run(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
     return shot.store_with_blind_copy(truth, tmp_path_factory.mktemp("run"))
 
 
-def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
+def test_ply_point_cloud_has_the_bounding_box_of_the_world_pointmap(truth: AnnotatedClip) -> None:
     head, _, body = look.as_ply(truth).partition(b"end_header\n")
     count = int(re.search(rb"element vertex (\d+)", head).group(1))
     rows = np.frombuffer(body, [("p", "<f4", 3), ("color", "u1", 3)])
     assert len(rows) == count
+
     static = ~truth.motion.dynamic
     static[0] = True
     expected = truth.pointmap()[truth.depth.valid & static]
@@ -41,42 +42,50 @@ def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
 
 
 @pytest.mark.slow
-def test_only_files_that_look_wrote_are_replaced(run: str, truth: AnnotatedClip, tmp_path: Path) -> None:
+def test_look_command_overwrites_its_own_page_and_ply_but_not_the_users_files(
+    run: str, truth: AnnotatedClip, tmp_path: Path
+) -> None:
     page = tmp_path / "index.html"
     points = tmp_path / "points.ply"
-    for mine in (page, points):
-        mine.write_text("mine")
-        with pytest.raises(InputError, match=f"{mine.name}: .*move it away"):
+    for user_file in (page, points):
+        user_file.write_text("mine")
+        with pytest.raises(InputError, match=f"{user_file.name}: .*move it away"):
             look.look(run, "blind", str(tmp_path), ply=str(points))
-        assert [(path, path.read_text()) for path in tmp_path.iterdir()] == [(mine, "mine")]
-        mine.unlink()
+        assert [(path, path.read_text()) for path in tmp_path.iterdir()] == [(user_file, "mine")]
+        user_file.unlink()
+
     before = look.look(run, "blind", str(tmp_path)).read_bytes()
     shutil.rmtree(tmp_path / ".worldreel")  # as an earlier release left it
     points.write_bytes(look.as_ply(truth))
     assert look.look(run, truth.id, str(tmp_path), ply=str(points)).read_bytes() != before
 
 
-def test_a_wrong_id_names_the_nearest(run: str, tmp_path: Path) -> None:
+def test_look_command_suggests_the_nearest_id_for_an_unknown_clip(run: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip blond; the nearest is blind"):
         look.look(run, "blond", str(tmp_path))
 
 
-def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_rerun_export_says_which_package_to_install(
+    truth: AnnotatedClip, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setitem(sys.modules, "rerun", None)
     with pytest.raises(InputError, match="pip install rerun-sdk"):
         look.write_rerun(truth, str(tmp_path / "clip.rrd"))
 
 
 @pytest.mark.slow
-def test_without_an_id_the_least_unreliable_clip_is_shown(truth: AnnotatedClip, tmp_path: Path) -> None:
+def test_viewer_defaults_to_the_kept_clip_with_the_fewest_warnings(truth: AnnotatedClip, tmp_path: Path) -> None:
     folder = str(tmp_path)
     ids = ("one", "two")
     assert truth.cameras is not None
-    doubtful = replace(truth.cameras, degenerate="focal_weak")
-    for at in ids:  # whichever comes first in the selection
-        items = [replace(truth, id=name, cameras=doubtful if name == at else truth.cameras) for name in ids]
-        judged = [clip.with_(scores=measure.scores(clip)) for clip in items]
-        rows = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in judged]
-        shards.write_shard(f"{folder}/{at}/shards", "a-000000", rows)
-        assert select.curate(f"{folder}/{at}", CurateRecipe()).kept == 2
-        assert look.find_clip(f"{folder}/{at}", None)[1].id != at
+    flagged_cameras = replace(truth.cameras, degenerate="focal_weak")
+
+    for flagged_id in ids:  # whichever comes first in the selection
+        items = [
+            replace(truth, id=name, cameras=flagged_cameras if name == flagged_id else truth.cameras) for name in ids
+        ]
+        scored_clips = [clip.with_(scores=measure.scores(clip)) for clip in items]
+        rows = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored_clips]
+        shards.write_shard(f"{folder}/{flagged_id}/shards", "a-000000", rows)
+        assert select.curate(f"{folder}/{flagged_id}", CurateRecipe()).kept == 2
+        assert look.find_clip(f"{folder}/{flagged_id}", None)[1].id != flagged_id

@@ -28,19 +28,23 @@ def project(p_cam: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
 
 
 @pytest.mark.slow
-def test_npz_has_motion_that_fits_its_other_arrays(export: Export) -> None:  # noqa: F811
+def test_exported_flow_and_tracks_agree_with_the_depth_and_cameras_of_the_npz(export: Export) -> None:  # noqa: F811
     arrays = load(export("npz", "--size", "160x80") / f"{NAME}.npz")
     assert arrays["flow"].shape == (shot.FRAMES - 1, 80, 160, 2)
     assert arrays["scene_flow_valid"][JOINS].mean() > 0.8
+
     uv = np.stack(np.meshgrid(np.arange(160), np.arange(80)), -1) + 0.5
-    for t, (pose, later) in enumerate(zip(arrays["poses"], arrays["poses"][1:])):
+    for t, (pose, next_pose) in enumerate(zip(arrays["poses"], arrays["poses"][1:])):
+        # Projected scene flow equals the optical flow.
         intrinsics = arrays["intrinsics"][t]
         p_cam = np.dstack(((uv - intrinsics[2:]) / intrinsics[:2], np.ones((80, 160)))) * arrays["depth"][t, ..., None]
         moved = p_cam @ pose[:3, :3].T + pose[:3, 3] + arrays["scene_flow"][t]
-        flow = project((moved - later[:3, 3]) @ later[:3, :3], arrays["intrinsics"][t + 1]) - uv
-        off = np.linalg.norm(flow - arrays["flow"][t], axis=-1)
-        assert np.median(off[~arrays["masks"][t]]) < 0.3
-        assert np.median(off[arrays["masks"][t] & arrays["scene_flow_valid"][t]]) < 0.1
+        flow = project((moved - next_pose[:3, 3]) @ next_pose[:3, :3], arrays["intrinsics"][t + 1]) - uv
+        error_px = np.linalg.norm(flow - arrays["flow"][t], axis=-1)
+        assert np.median(error_px[~arrays["masks"][t]]) < 0.3
+        assert np.median(error_px[arrays["masks"][t] & arrays["scene_flow_valid"][t]]) < 0.1
+
+        # Visible track points lie on the depth map.
         points = (arrays["tracks"][t, arrays["tracks_visible"][t]] - pose[:3, 3]) @ pose[:3, :3]
         pixels = project(points, intrinsics)
         assert len(pixels) > 100
@@ -51,7 +55,7 @@ def test_npz_has_motion_that_fits_its_other_arrays(export: Export) -> None:  # n
 
 
 @pytest.mark.slow
-def test_tracks_on_a_moving_object_cross_the_seams(export: Export) -> None:  # noqa: F811
+def test_exported_tracks_follow_a_moving_object_across_clip_boundaries(export: Export) -> None:  # noqa: F811
     arrays = load(export("npz", "--size=stored") / f"{NAME}.npz")
     motion = shot.ground_truth().motion
     true_travel = sum(scene_flow[dynamic].mean(0) for scene_flow, dynamic in zip(motion.scene_flow, motion.dynamic))
@@ -65,24 +69,27 @@ def test_tracks_on_a_moving_object_cross_the_seams(export: Export) -> None:  # n
 
 
 @pytest.mark.slow
-def test_no_motion_leaves_out_only_motion_and_an_export_follows_the_option(tmp_path: Path) -> None:
+def test_repeating_an_npz_export_without_no_motion_adds_only_flow_and_tracks(tmp_path: Path) -> None:
     clip = scene.tiny("lateral")
     out = shot.store([clip], tmp_path / "out")
     command = ("export", out, "--format=npz", "--size=stored", "--workers=1", "--to", tmp_path / "to")
+
     worldreel(*command, "--no-motion")
-    without = load(tmp_path / "to" / f"{clip.id}.npz")
+    without_motion = load(tmp_path / "to" / f"{clip.id}.npz")
     worldreel(*command)
-    whole = load(tmp_path / "to" / f"{clip.id}.npz")
-    assert whole.keys() - without.keys() == MOTION
-    assert all(np.array_equal(whole[name], array) for name, array in without.items())
+    with_motion = load(tmp_path / "to" / f"{clip.id}.npz")
+
+    assert with_motion.keys() - without_motion.keys() == MOTION
+    assert all(np.array_equal(with_motion[name], array) for name, array in without_motion.items())
 
 
 @pytest.mark.slow
-def test_tapvid3d_as_its_reader_takes_it_even_of_a_zoom(tmp_path: Path) -> None:
+def test_tapvid3d_tracks_project_onto_their_query_pixels_even_if_the_camera_zooms(tmp_path: Path) -> None:
     clip = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
     zooming = replace(clip.cameras, intrinsics=clip.cameras.intrinsics * np.linspace(1, (1.1, 1.1, 1, 1), 9))
     out = shot.store([clip, clip.with_(id="zoom", cameras=zooming)], tmp_path / "out")
     worldreel("export", out, "--format=tapvid3d", "--size=192x96", "--workers=1", "--to", tmp_path / "to")
+
     assert "one focal length" in (tmp_path / "to" / "exported" / "zoom.json").read_text()
     for name in ("zoom", clip.id):
         arrays = load(tmp_path / "to" / f"{name}.npz")
@@ -90,6 +97,8 @@ def test_tapvid3d_as_its_reader_takes_it_even_of_a_zoom(tmp_path: Path) -> None:
         at_query = arrays["queries_xyt"][:, 2].astype(int), np.arange(pixels.shape[1])
         assert arrays["visibility"][at_query].all()
         np.testing.assert_allclose(pixels[at_query], arrays["queries_xyt"][:, :2], atol=0.01)
+
+    # Without zoom, the tracks also keep their colors in the frames, and most are static in the world.
     video = np.stack([Image.open(io.BytesIO(frame)) for frame in arrays["images_jpeg_bytes"]]).astype(int)
     assert video.shape == (9, 96, 192, 3)
     assert np.abs(video.mean((0, 1, 2)) - clip.rgb[:, 16:80].mean((0, 1, 2))).max() < 2
@@ -101,19 +110,21 @@ def test_tapvid3d_as_its_reader_takes_it_even_of_a_zoom(tmp_path: Path) -> None:
     assert np.median(np.ptp(p_world, axis=0)) < 1e-4, "most points are static"
 
 
-def test_tracks_keep_their_frames_in_an_overview_of_every_third() -> None:
+def test_joined_tracks_stay_aligned_in_time_when_every_third_frame_is_kept() -> None:
     parts = []
     for start in (0, 5, 10):
-        known = np.ones((5, 1), bool)
+        valid = np.ones((5, 1), bool)
         p_world = np.arange(start, start + 5, dtype=np.float32)[:, None, None].repeat(3, 2)
-        parts.append((start, Tracks(p_world=p_world, valid=known, visible=known, source="test")))
+        parts.append((start, Tracks(p_world=p_world, valid=valid, visible=valid, source="test")))
+
     joined = join_tracks(parts, 15, 3)
+
     assert joined.p_world[joined.valid][:, 0].tolist() == [0, 3, 6, 9, 12]
     assert joined.valid.argmax(1).tolist() == [0, 0, 1, 1, 2]
 
 
 @pytest.mark.slow
-def test_tapvid3d_of_a_shot_calls_only_hidden_points_occluded(export: Export) -> None:  # noqa: F811
+def test_tapvid3d_visibility_matches_the_true_occlusions_across_joined_clips(export: Export) -> None:  # noqa: F811
     arrays = load(export("tapvid3d") / f"{NAME}.npz")
     pixels = project(arrays["tracks_XYZ"], arrays["fx_fy_cx_cy"])
     query_frames = arrays["queries_xyt"][:, 2].astype(int)
@@ -121,28 +132,31 @@ def test_tapvid3d_of_a_shot_calls_only_hidden_points_occluded(export: Export) ->
     np.testing.assert_allclose(
         pixels[query_frames, np.arange(len(query_frames))], arrays["queries_xyt"][:, :2], atol=0.01
     )
+
     is_inside = ((pixels >= 0) & (pixels < shot.SIZE[::-1])).all(-1)
     frames, points = np.nonzero(is_inside)
     x, y = pixels[is_inside].astype(int).T
     is_in_plain_view = shot.ground_truth().depth.z[frames, y, x] > 0.95 * arrays["tracks_XYZ"][frames, points, 2]
+
     assert (arrays["visibility"][is_inside] == is_in_plain_view).mean() > 0.97
     assert arrays["visibility"][is_inside][~is_in_plain_view].mean() < 0.3
     assert arrays["valid"][is_inside].all()
 
 
 @pytest.mark.slow
-def test_a_clip_that_cannot_have_tracks_is_left_out(tmp_path: Path) -> None:
+def test_tapvid3d_export_skips_a_clip_without_valid_depth(tmp_path: Path) -> None:
     clip = scene.tiny("lateral")
     flat = clip.with_(id="flat", depth=replace(clip.depth, z=0 * clip.depth.z, valid=np.zeros(clip.shape, bool)))
     out = shot.store([clip, flat], tmp_path / "out")
     options = ("--format=tapvid3d", "--size=stored", "--workers=1", "--to", tmp_path / "to")
+
     assert "flat: it has no tracks" in terminal_output("export", out, *options)
     assert [path.stem for path in (tmp_path / "to").glob("*.npz")] == [clip.id]
     assert "no clip could be exported" in worldreel("export", out, "flat", *options, code=1)
 
 
 @pytest.mark.slow
-def test_tapvid3d_has_every_track_of_npz_in_one_of_its_arrays(export: Export) -> None:  # noqa: F811
+def test_complete_and_partial_tapvid3d_tracks_together_equal_the_npz_tracks(export: Export) -> None:  # noqa: F811
     arrays = load(export("tapvid3d") / f"{NAME}.npz")
     expected = load(export("npz") / f"{NAME}.npz")
 
@@ -154,7 +168,7 @@ def test_tapvid3d_has_every_track_of_npz_in_one_of_its_arrays(export: Export) ->
 
 
 @pytest.mark.slow
-def test_tapvid3d_reports_how_many_moving_tracks_are_partial(export: Export) -> None:  # noqa: F811
+def test_tapvid3d_export_reports_how_many_tracks_on_moving_objects_are_incomplete(export: Export) -> None:  # noqa: F811
     folder = export("tapvid3d")
     arrays = load(folder / f"{NAME}.npz")
     masks = load(export("npz") / f"{NAME}.npz")["masks"]

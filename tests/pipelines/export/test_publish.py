@@ -50,16 +50,16 @@ def run(curated: Path, tmp_path: Path) -> Path:
 
 
 def in_tars(folder: Path, suffix: str) -> dict[str, bytes]:
-    """A member of each clip by the clip's ID, as a reader of plain tars gets it."""
-    found = {}
+    """Reads the member with this suffix of each clip with `tarfile`, and returns the contents by clip ID."""
+    contents = {}
     for path in sorted(folder.glob("shards/*.tar")):
         with tarfile.open(path) as tar:
             for member in tar:
                 clip_id, _, name = member.name.partition(".")
                 if name == suffix:
-                    assert clip_id not in found
-                    found[clip_id] = tar.extractfile(member).read()
-    return found
+                    assert clip_id not in contents
+                    contents[clip_id] = tar.extractfile(member).read()
+    return contents
 
 
 def facts(folder: Path, name: str) -> dict[str, str]:
@@ -70,17 +70,18 @@ def splits(folder: Path) -> dict[str, str]:
     return {row["clip_id"]: row["split"] for row in selection.read_selection(folder).to_pylist()}
 
 
-def test_clips_with_other_labels_are_a_table_of_their_own(out: str, tmp_path: Path) -> None:
+def test_publish_puts_clips_with_different_label_sets_into_separate_shards(out: str, tmp_path: Path) -> None:
     dest = str(tmp_path / "data")
-    found = publishing.publish(out, dest)
-    assert found.splits == {("clips", "train"): 2, ("clips-2", "train"): 1}
+    summary = publishing.publish(out, dest)
+
+    assert summary.splits == {("clips", "train"): 2, ("clips-2", "train"): 1}
     assert [len(shards.read_index(tar)) for tar in sorted(Path(dest).glob("shards/*.tar"))] == [2, 1]
     card = Path(dest, "README.md").read_text()
     assert "| CC0 | 2 |" in card
     assert Path(dest, "previews.jpg").stat().st_size > 1000
 
 
-def test_the_metadata_says_which_model_wrote_a_caption(tmp_path: Path) -> None:
+def test_published_metadata_names_the_captioning_model(tmp_path: Path) -> None:
     clip = replace(scene.tiny("orbit"), caption_source="a captioner")
     shards.write_shard(
         tmp_path / "shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))]
@@ -89,9 +90,10 @@ def test_the_metadata_says_which_model_wrote_a_caption(tmp_path: Path) -> None:
     assert facts(tmp_path / "data", "caption_source") == {clip.id: "a captioner"}
 
 
-def test_licences_are_text_in_the_card() -> None:
+def test_dataset_card_escapes_markdown_and_html_in_licence_names() -> None:
     names = ("CC | BY\n\n# A heading", "<script>x</script>", "\x1b[31mred", "own, see [here](x)", "CC-BY-4.0")
     _, _, *rows = data_card.table("licence", "clips", dict.fromkeys(names, 1)).split("\n")
+
     assert rows == [
         "| CC \\| BY # A heading | 1 |",
         "| \\<script\\>x\\</script\\> | 1 |",
@@ -101,26 +103,28 @@ def test_licences_are_text_in_the_card() -> None:
     ]
 
 
-def test_clips_are_chosen_by_verdict_and_by_commercial_licence(out: str, tmp_path: Path) -> None:
+def test_publish_filters_clips_by_curation_and_by_commercial_licence(out: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="run `worldreel curate"):
         publishing.publish(out, str(tmp_path / "a"), ClipFilter(kept=True))
+
     select(out, CurateRecipe())
-    kept = {row["clip_id"] for row in shards.read_index(out).to_pylist() if row["licence"]}
-    sold = publishing.publish(out, str(tmp_path / "b"), ClipFilter(kept=True, commercial=True))
-    assert sold.clips == 2
-    assert {clip.id for clip in shards.read_clips(str(tmp_path / "b"))} == kept
-    assert sum(sold.left_out.values()) == 1
+    licensed_ids = {row["clip_id"] for row in shards.read_index(out).to_pylist() if row["licence"]}
+    summary = publishing.publish(out, str(tmp_path / "b"), ClipFilter(kept=True, commercial=True))
+
+    assert summary.clips == 2
+    assert {clip.id for clip in shards.read_clips(str(tmp_path / "b"))} == licensed_ids
+    assert sum(summary.left_out.values()) == 1
 
 
 @pytest.mark.slow
-def test_it_resumes_after_an_interruption_that_readers_do_not_see(
+def test_interrupted_publish_keeps_the_old_version_readable_and_resumes(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dest = tmp_path / "data"
     written = []
     write = shards.write_shard
 
-    def write_but_second(folder: str, name: str, *arguments: object, **options: object) -> None:
+    def interrupt_second_write(folder: str, name: str, *arguments: object, **options: object) -> None:
         written.append(name)
         if len(written) == 2:
             raise KeyboardInterrupt
@@ -128,10 +132,12 @@ def test_it_resumes_after_an_interruption_that_readers_do_not_see(
 
     publishing.publish(str(run), str(dest))
     before = shards.read_index(dest).to_pylist()
-    monkeypatch.setattr(shards, "write_shard", write_but_second)
+
+    monkeypatch.setattr(shards, "write_shard", interrupt_second_write)
     with pytest.raises(KeyboardInterrupt):
         publishing.publish(str(run), str(dest), codec="plain")
     assert shards.read_index(dest).to_pylist() == before
+
     for _ in range(2):
         publishing.publish(str(run), str(dest), codec="plain")
     assert len(written) == len(set(written)) + 1  # only the interrupted shard is begun twice
@@ -141,12 +147,15 @@ def test_it_resumes_after_an_interruption_that_readers_do_not_see(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["licence", "caption", "codec", "split", "record"])
-def test_publishing_again_gives_what_a_first_publication_gives(run: Path, tmp_path: Path, change: str) -> None:
+def test_republishing_a_changed_dataset_gives_the_same_files_as_a_fresh_publish(
+    run: Path, tmp_path: Path, change: str
+) -> None:
     dest = tmp_path / "again" / "data"
     fresh = tmp_path / "fresh" / "data"
     options = ["--kept", "--codec=plain"] if change == "codec" else ["--kept"]
     worldreel("publish", run, dest, "--kept")
     before = visible_files(dest)
+
     if change == "record":  # as an earlier release left it, or as it is downloaded
         shutil.rmtree(dest / ".worldreel")
     if change in ("licence", "caption", "record"):
@@ -154,27 +163,32 @@ def test_publishing_again_gives_what_a_first_publication_gives(run: Path, tmp_pa
     published.select(run, validation=0 if change == "split" else 0.5)
     for folder in (dest, fresh):
         worldreel("publish", run, folder, *options)
+
     assert visible_files(dest) == visible_files(fresh) != before
     if change in ("licence", "caption"):
         assert facts(dest, change)["c0"] == "CC-BY-NC-4.0"
         assert json.loads(in_tars(dest, "worldreel.txt")["c0"])[change] == "CC-BY-NC-4.0"
 
 
-def test_files_of_others_are_never_replaced(run: Path, out: str, tmp_path: Path) -> None:
+def test_publish_never_overwrites_a_users_readme_another_dataset_or_its_input(
+    run: Path, out: str, tmp_path: Path
+) -> None:
     def refused(source: object, dest: Path) -> str:
         before = visible_files(dest)
-        said = refusal("publish", source, dest)
+        message = refusal("publish", source, dest)
         assert visible_files(dest) == before
-        return said
+        return message
 
     (dest := tmp_path / "project").mkdir()
     (dest / "README.md").write_text("my project")
     assert "README.md: was not written by worldreel" in refused(run, dest)
+
     (dest / "README.md").rename(dest / "notes.md")
     worldreel("publish", run, dest)
     assert (dest / "notes.md").read_text() == "my project"
     assert "holds other clips" in refused(out, dest)
     assert "is also the input" in refused(run, run)
+
     (dest / "README.md").write_text((dest / "README.md").read_text() + "\nPlease cite us.\n")
     assert "README.md: " in refused(run, dest)
     shutil.rmtree(dest / ".worldreel")
@@ -182,23 +196,26 @@ def test_files_of_others_are_never_replaced(run: Path, out: str, tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_a_clip_keeps_its_split_in_the_copy_and_in_a_copy_of_that(run: Path, tmp_path: Path) -> None:
+def test_train_and_validation_splits_survive_republishing_and_curating_again(run: Path, tmp_path: Path) -> None:
     expected = splits(run)
     worldreel("publish", run, tmp_path / "first")
     worldreel("publish", tmp_path / "first", tmp_path / "second")
+
     for folder in (tmp_path / "first", tmp_path / "second"):
         assert facts(folder, "split") == expected
         living.curate(folder)
         assert splits(folder) == expected
 
 
-def test_an_outdated_selection_is_refused_with_kept_and_named_otherwise(
+def test_outdated_curation_is_an_error_with_the_kept_option_and_a_warning_without(
     run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     living.correct_index(run, "a-00", {"c0": {"licence": "CC-BY-NC-4.0"}})
+
     for command in (("publish", run, tmp_path / "a"), ("export", run, "--format=npz", "--to", tmp_path / "a")):
         assert "is out of date" in refusal(*command, "--kept")
         assert not (tmp_path / "a").exists()
+
     for write in (
         lambda: publishing.publish(str(run), str(tmp_path / "b")),
         lambda: export_all(str(run), str(tmp_path / "c"), "npz", clip_id="c0"),
@@ -209,7 +226,7 @@ def test_an_outdated_selection_is_refused_with_kept_and_named_otherwise(
 
 
 @pytest.mark.slow
-def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
+def test_publish_strips_local_paths_but_keeps_urls_and_captions(tmp_path: Path) -> None:
     clip = scene.tiny("orbit")
     home = "/home/somebody"
     clip = clip.with_(
@@ -220,15 +237,17 @@ def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
     sources = [f"{home}/a/v.mp4", f"{home}/b (old)/v.mp4", f"file://{home}/v.mp4", f"sintel:{home}/alley"]
     sources += ["https://example.org/get?id=/a/v.mp4", "s3://bucket/a/v.mp4"]
     clips = [clip.with_(id=f"c{number}", source=source) for number, source in enumerate(sources)]
-    items = [(each.id, shards.encode(each, shards.Store()), shards.index_row(each)) for each in clips]
+    items = [(variant.id, shards.encode(variant, shards.Store()), shards.index_row(variant)) for variant in clips]
     shards.write_shard(tmp_path / "out" / "shards", "a-00", items)
+
     worldreel("publish", tmp_path / "out", dest := tmp_path / "data")
+
     texts = [path.read_bytes() for path in dest.rglob("*") if path.is_file()]
     texts.append(repr(shards.read_index(dest).to_pylist()).encode())
     assert not [text[:50] for text in texts if b"somebody" in text or bytes(tmp_path) in text]
     copies = list(shards.read_clips(dest))
-    assert len({each.source for each in copies}) == len(sources)
-    assert [each.source for each in copies[-2:]] == sources[-2:]
+    assert len({variant.source for variant in copies}) == len(sources)
+    assert [variant.source for variant in copies[-2:]] == sources[-2:]
     assert copies[0].caption == clip.caption
 
 
@@ -242,18 +261,19 @@ def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
         (("",), "mit", "unknown", True),
     ],
 )
-def test_the_card_states_the_licence(
+def test_dataset_card_derives_its_licence_from_the_videos_and_the_labeling_models(
     out: str, licences: tuple[str, ...], annotator: str, field: str, is_restricted: bool
 ) -> None:
-    counted = data_card.Published(dest="data", codec="compact")
+    summary = data_card.Published(dest="data", codec="compact")
     row = shards.read_index(out).to_pylist()[0]
     for licence in licences:
-        counted.add(row | {"licence": licence, "annotator_licences": [annotator]})
-    assert yaml.safe_load(counted.card.split("---")[1])["license"] == field
-    assert ("are non-commercial" in counted.card) == is_restricted
+        summary.add(row | {"licence": licence, "annotator_licences": [annotator]})
+
+    assert yaml.safe_load(summary.card.split("---")[1])["license"] == field
+    assert ("are non-commercial" in summary.card) == is_restricted
 
 
-def test_the_arrays_have_the_codec_that_the_card_reads(out: str, tmp_path: Path) -> None:
+def test_publish_converts_depth_between_the_plain_and_compact_codecs(out: str, tmp_path: Path) -> None:
     publishing.publish(out, str(tmp_path / "plain"), codec="plain")
     depth = np.load(io.BytesIO(in_tars(tmp_path / "plain", "depth.npy").popitem()[1]))
     assert depth.shape[0] == 9
@@ -262,7 +282,7 @@ def test_the_arrays_have_the_codec_that_the_card_reads(out: str, tmp_path: Path)
     np.testing.assert_allclose(again, depth, rtol=0.01)
 
 
-def test_the_reader_of_one_file_agrees_with_the_codecs() -> None:
+def test_standalone_reader_decodes_every_label_exactly_like_the_library() -> None:
     random = np.random.default_rng(0)
     depth = np.exp(random.normal(0, 1, (3, 20, 30))).astype(np.float32)
     depth[0, :3] = 0
@@ -277,6 +297,7 @@ def test_the_reader_of_one_file_agrees_with_the_codecs() -> None:
         "mask": random.random((3, 20, 31)) > 0.5,
         "instances": random.integers(0, 9, (3, 20, 30)).astype(np.int32),
     }
+
     decoders = dict(members._COMPACT.values())
     for kind, array in arrays.items():
         encode = getattr(codecs, f"encode_{kind}")
@@ -286,7 +307,7 @@ def test_the_reader_of_one_file_agrees_with_the_codecs() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["training.json", "model.yaml"])
-def test_a_file_of_the_users_does_not_turn_a_dataset_into_a_model(tmp_path: Path, name: str) -> None:
+def test_publish_does_not_mistake_a_dataset_with_a_stray_model_file_for_a_model(tmp_path: Path, name: str) -> None:
     out = held_out_run(tmp_path / "out")
     (out / name).write_text("{}")
     worldreel("publish", out, tmp_path / "to")

@@ -79,7 +79,7 @@ def test_a_damaged_clip_is_reported_and_the_others_are_published(dataset: Path, 
     assert "| CC0 | 2 |" in (dest / "README.md").read_text()
 
 
-def test_a_partly_usable_clip_with_damaged_metadata_costs_only_itself(dataset: Path, dest: Path) -> None:
+def test_publish_skips_only_the_trimmed_clip_whose_metadata_is_damaged(dataset: Path, dest: Path) -> None:
     edit_selection(dataset, "c1", keep=False, partial_weight=1.0, kept_frames=[{"first": 0, "last": 4}])
     flip_bit(dataset, "c1", "json")
 
@@ -88,7 +88,7 @@ def test_a_partly_usable_clip_with_damaged_metadata_costs_only_itself(dataset: P
 
 
 @pytest.mark.slow
-def test_a_clip_that_crashes_its_worker_costs_only_itself(dataset: Path, dest: Path, monkeypatch) -> None:
+def test_publish_skips_only_the_clip_that_crashes_its_worker(dataset: Path, dest: Path, monkeypatch) -> None:
     monkeypatch.setattr(shard_jobs, "Publisher", CrashingPublisher)
 
     result = publish(str(dataset), str(dest), workers=2)
@@ -97,7 +97,7 @@ def test_a_clip_that_crashes_its_worker_costs_only_itself(dataset: Path, dest: P
     assert list(rows_by_id(dest)) == ["c0", "c2"]
 
 
-def test_the_card_omits_a_table_whose_only_clip_is_damaged(tmp_path: Path, dest: Path) -> None:
+def test_dataset_card_omits_a_subset_whose_only_clip_is_damaged(tmp_path: Path, dest: Path) -> None:
     clip = scene.tiny("orbit", frames=9)
     dataset = shot.store([clip.with_(id="c0"), clip.with_(id="c1", depth=None)], tmp_path / "dataset")
     flip_bit(dataset, "c0")
@@ -118,7 +118,7 @@ def test_nothing_is_published_if_all_clips_are_damaged(dataset: Path, dest: Path
     assert not visible_files(dest)
 
 
-def test_publishing_after_a_repair_gives_the_files_of_a_new_publication(dataset: Path, dest: Path) -> None:
+def test_republishing_after_repairing_a_clip_gives_the_same_files_as_a_fresh_publish(dataset: Path, dest: Path) -> None:
     flip_bit(dataset, "c1")
     refusal("publish", dataset, dest)
     flip_bit(dataset, "c1")
@@ -147,7 +147,8 @@ def test_the_published_copy_of_a_damaged_clip_stays_and_gets_its_new_licence(dat
     assert [clip.licence for clip in shards.read_clips(dest)] == ["CC0", "MIT", "CC0"]
 
 
-def test_the_published_copy_of_a_damaged_clip_is_dropped_if_it_lacks_an_exclusion(dataset: Path, dest: Path) -> None:
+def test_publish_does_not_fall_back_to_an_outdated_copy_of_a_damaged_clip(dataset: Path, dest: Path) -> None:
+    """The published copy is outdated because curation has since excluded one of the clip's instances."""
     worldreel("publish", dataset, dest)
     flip_bit(dataset, "c1")
     edit_selection(dataset, "c1", doubted_instances=[1])
@@ -157,7 +158,7 @@ def test_the_published_copy_of_a_damaged_clip_is_dropped_if_it_lacks_an_exclusio
     assert list(rows_by_id(dest)) == ["c0", "c2"]
 
 
-def test_converted_clips_survive_an_interruption(dataset: Path, dest: Path, monkeypatch) -> None:
+def test_resumed_publish_reuses_the_clips_that_were_already_reencoded(dataset: Path, dest: Path, monkeypatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(shards, "write_shard", interrupt)
         with pytest.raises(KeyboardInterrupt):
@@ -170,7 +171,7 @@ def test_converted_clips_survive_an_interruption(dataset: Path, dest: Path, monk
     assert not list(dest.rglob("converted"))
 
 
-def test_a_converted_clip_is_not_reused_after_its_exclusions_have_changed(
+def test_resumed_publish_reencodes_a_clip_if_curation_has_since_excluded_an_instance(
     dataset: Path, dest: Path, monkeypatch
 ) -> None:
     with monkeypatch.context() as patch:
@@ -185,7 +186,9 @@ def test_a_converted_clip_is_not_reused_after_its_exclusions_have_changed(
     assert not motion.scene_flow_valid[motion.dynamic[:-1]].any()
 
 
-def test_excluding_an_instance_encodes_only_the_validity_of_scene_flow(dataset: Path, monkeypatch) -> None:
+def test_publishing_a_clip_with_an_excluded_instance_reencodes_only_its_scene_flow_masks(
+    dataset: Path, monkeypatch
+) -> None:
     monkeypatch.setattr(codecs, "encode_rgb", must_not_run)
     row = rows_by_id(dataset)["c1"] | {"doubted_instances": [1]}
 

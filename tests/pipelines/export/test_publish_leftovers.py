@@ -41,7 +41,7 @@ def publish_until(module: ModuleType, function: str, dataset: Path, dest: Path) 
         clips.publish(str(dataset), str(dest), codec="plain")
 
 
-def test_remove_deletes_the_clips_that_were_converted_for_the_hub(dataset: Path, clip_id: str) -> None:
+def test_removing_a_clip_also_deletes_it_from_an_interrupted_hub_upload_folder(dataset: Path, clip_id: str) -> None:
     copy_for_hub = dataset / "published" / "me--set"
     publish_until(shards, "write_shard", dataset, copy_for_hub)
     assert living.files_with(clip_id, copy_for_hub)
@@ -52,9 +52,10 @@ def test_remove_deletes_the_clips_that_were_converted_for_the_hub(dataset: Path,
 
 
 @pytest.mark.parametrize(("module", "function"), [(shards, "write_shard"), (clips, "_commit")])
-def test_a_refused_update_deletes_unfinished_work_with_a_removed_clip(
+def test_failed_publish_still_deletes_leftover_files_of_a_removed_clip(
     dataset: Path, clip_id: str, module: ModuleType, function: str
 ) -> None:
+    """The files were left by an earlier, interrupted `publish`."""
     dest = dataset.with_name("publication")
     publish_until(module, function, dataset, dest)
     remove(str(dataset), [clip_id])
@@ -65,7 +66,8 @@ def test_a_refused_update_deletes_unfinished_work_with_a_removed_clip(
     assert not living.files_with(clip_id, dest)
 
 
-def test_a_refused_update_keeps_unfinished_shards_without_a_removed_clip(dataset: Path, clip_id: str) -> None:
+def test_failed_publish_keeps_leftover_shards_that_hold_no_removed_clip(dataset: Path, clip_id: str) -> None:
+    """The shards were left by an earlier, interrupted `publish`."""
     dest = dataset.with_name("publication")
     remove(str(dataset), [clip_id])
     publish_until(clips, "_commit", dataset, dest)

@@ -39,43 +39,45 @@ def folder(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> Pa
     return exporting.export(str(out), None, str(out / "export"))
 
 
-def test_colmap_sees_points_where_they_are(truth: AnnotatedClip, folder: Path) -> None:
-    """A point of the world falls on the pixel that shows it."""
+def test_exported_colmap_cameras_project_world_points_onto_their_pixels(truth: AnnotatedClip, folder: Path) -> None:
     model = pycolmap.Reconstruction(str(folder / "sparse" / "0"))
     assert model.num_images() == len(truth.rgb)
     assert model.num_points3D() > 1000
     assert model.compute_mean_track_length() > 3
+
     for t in (0, 5):
         image = model.images[t + 1]
         assert image.name == f"{t:05d}.png"
         v, u = np.argwhere(truth.depth.valid[t])[500]
-        seen = image.project_point(truth.pointmap()[t, v, u].astype(np.float64))
-        assert seen == pytest.approx((u + 0.5, v + 0.5), abs=0.02)
+        projected = image.project_point(truth.pointmap()[t, v, u].astype(np.float64))
+        assert projected == pytest.approx((u + 0.5, v + 0.5), abs=0.02)
 
 
-def test_nerfstudio_s_cameras_look_along_minus_z(truth: AnnotatedClip, folder: Path) -> None:
-    """By the conventions of its documentation: camera to world, x right, y up, z backward."""
-    about = json.loads((folder / "transforms.json").read_text())
-    assert (folder / about["ply_file_path"]).read_bytes().startswith(b"ply")
-    frame = about["frames"][7]
+def test_exported_nerfstudio_poses_use_opengl_axes(truth: AnnotatedClip, folder: Path) -> None:
+    """nerfstudio expects camera-to-world matrices with x right, y up and z backward."""
+    transforms = json.loads((folder / "transforms.json").read_text())
+    assert (folder / transforms["ply_file_path"]).read_bytes().startswith(b"ply")
+
+    frame = transforms["frames"][7]
     t = 7
     v, u = np.argwhere(truth.depth.valid[t])[300]
     z = cv2.imread(str(folder / frame["depth_file_path"]), cv2.IMREAD_UNCHANGED)[v, u] / 1000
     x, y = (u + 0.5 - frame["cx"]) / frame["fl_x"], (v + 0.5 - frame["cy"]) / frame["fl_y"]
-    found = np.array(frame["transform_matrix"]) @ (x * z, -y * z, -z, 1)
-    assert found[:3] == pytest.approx(truth.pointmap()[t, v, u], abs=0.02 * z)
+    p_world = np.array(frame["transform_matrix"]) @ (x * z, -y * z, -z, 1)
+    assert p_world[:3] == pytest.approx(truth.pointmap()[t, v, u], abs=0.02 * z)
+
     mask = cv2.imread(str(folder / frame["mask_path"]), cv2.IMREAD_UNCHANGED)
     assert ((mask == 0) == truth.motion.dynamic[t]).all()
 
 
 @pytest.mark.parametrize("name", ["instances", "things"])
-def test_every_instance_has_its_id(truth: AnnotatedClip, folder: Path, name: str) -> None:
+def test_exported_instance_masks_keep_their_ids(truth: AnnotatedClip, folder: Path, name: str) -> None:
     ids = cv2.imread(str(folder / name / "00003.png"), cv2.IMREAD_UNCHANGED)
     assert (ids == truth.motion.instances[3]).all()
     assert ids.any()
 
 
-def test_depth_and_flow_are_those_of_the_clip(truth: AnnotatedClip, folder: Path) -> None:
+def test_exported_exr_depth_and_flo_flow_match_the_clip(truth: AnnotatedClip, folder: Path) -> None:
     z = exr.read((folder / "depth_exr" / "00003.exr").read_bytes())["Z"]
     assert z == pytest.approx(np.where(truth.depth.valid[3], truth.depth.z[3], 0), rel=0.01)
     flow = cv2.readOpticalFlow(str(folder / "flow" / "00003.flo"))
@@ -95,7 +97,7 @@ def test_in_a_pipe_the_export_of_one_clip_prints_only_its_folder(truth: Annotate
     assert worldreel("export", out, "--to", tmp_path / "one") == f"{tmp_path / 'one'}\n"
 
 
-def test_a_clip_without_labels_gives_its_frames(truth: AnnotatedClip, tmp_path: Path) -> None:
+def test_export_of_an_unlabeled_clip_writes_only_images_and_masks(truth: AnnotatedClip, tmp_path: Path) -> None:
     out = shot.store([truth.with_(depth=None, cameras=None, flow=None, motion=None)], tmp_path / "out")
     worldreel("export", out, "--to", tmp_path / "one")
     assert sorted(path.name for path in (tmp_path / "one").glob("[!.]*")) == ["images", "masks"]
@@ -124,30 +126,34 @@ def listed(to: object) -> dict[str, str]:
 
 
 @pytest.mark.slow
-def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> None:
+def test_repeated_export_writes_only_missing_or_changed_clips(run: Path, tmp_path: Path) -> None:
     out = shutil.copytree(run, tmp_path / "out")
     to = tmp_path / "to"
     assert f"Exported 3 clips to {to}." in export(out, to)
-    whole = visible_files(to)
+    complete_files = visible_files(to)
+
     (to / "exported" / "clip1.json").unlink()  # as if it had been interrupted
     (to / "pose_files" / "clip1.txt").unlink()
     assert f"Exported 1 clip to {to}; 2 already there" in export(out, to)
-    assert visible_files(to) == whole
+    assert visible_files(to) == complete_files
+
     living.correct_index(out, "a-00", {"clip2": {"caption": "corrected"}})
     living.curate(out, min_frames=5)
-    said = export(out, to, "--kept")
-    assert "1 already there.\nLeft out 1 clip: not kept" in said
-    assert "also holds 1 clip from earlier exports" in said
+    printed = export(out, to, "--kept")
+    assert "1 already there.\nLeft out 1 clip: not kept" in printed
+    assert "also holds 1 clip from earlier exports" in printed
     assert listed(to) == {"clip0": "a room, part 0", "clip2": "corrected"}
 
 
 @pytest.mark.slow
-def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) -> None:
+def test_export_deletes_a_deselected_clip_only_if_the_same_filters_exported_it(run: Path, tmp_path: Path) -> None:
     out = shutil.copytree(run, tmp_path / "out")
     to = tmp_path / "to"
     export(out, to, "clip0")
     assert "also holds 1 clip from earlier exports" in export(out, to, "clip1")
     export(out, to, "--kept")
+
+    # Curation now keeps only clip0. clip2 was exported by `--kept`, but clip1 by its ID.
     living.correct_index(out, "a-00", {"clip0": {"licence": "own"}})
     living.curate(out, min_frames=5, licences=Licences(allowed=("own",)))
     assert "Deleted the files of 1 clip" in export(out, to, "--kept")
@@ -156,34 +162,39 @@ def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_held_out_clips_are_marked(tmp_path: Path) -> None:
+def test_export_records_the_split_of_each_clip_and_mentions_held_out_clips(tmp_path: Path) -> None:
     out = held_out_run(tmp_path / "out")
     to = tmp_path / "to"
     for validation in (0.5, 0):
         select(out, validation)
         assert ("as held out" in export(out, to, "--kept")) == bool(validation)
+
         expected = {row["clip_id"]: row["split"] for row in selection.read_selection(out).to_pylist()}
         assert json.loads((to / "splits.json").read_text()) == expected
         assert {
-            each["clip_name"]: each["split"] for each in json.loads((to / "annotations.json").read_text())
+            entry["clip_name"]: entry["split"] for entry in json.loads((to / "annotations.json").read_text())
         } == expected
 
 
-def test_an_export_of_an_earlier_release_is_resumed(run: Path, tmp_path: Path) -> None:
+def test_export_resumes_a_folder_of_an_earlier_release_and_keeps_the_users_files(run: Path, tmp_path: Path) -> None:
     export(run, tmp_path)
-    whole = visible_files(tmp_path)
+    complete_files = visible_files(tmp_path)
     shutil.rmtree(tmp_path / ".worldreel")
     for name in ("splits.json", "exported/clip1.json"):  # it was interrupted before the record of this clip
         (tmp_path / name).unlink()
     (tmp_path / "pose_files" / "clip0.mine.txt").write_text("mine")
+
     export(run, tmp_path, "clip0", "--size=64x48", code=1)
     export(run, tmp_path)
-    assert visible_files(tmp_path) == whole | {"pose_files/clip0.mine.txt": b"mine"}
+
+    assert visible_files(tmp_path) == complete_files | {"pose_files/clip0.mine.txt": b"mine"}
     assert "3 already there" in export(run, tmp_path)
 
 
 @pytest.mark.slow
-def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, bucket: str) -> None:
+def test_parallel_export_to_a_bucket_gives_the_same_files_as_a_local_export(
+    run: Path, tmp_path: Path, bucket: str
+) -> None:
     export(run, tmp_path, "--kept")
     export(run, f"{bucket}/poses", "--kept", "--workers=2")
     assert [
@@ -193,20 +204,26 @@ def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, buc
 
 
 @pytest.mark.slow
-def test_a_refused_join_splits_the_shot(run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_shot_export_keeps_clips_separate_around_one_with_unreliable_cameras(
+    run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     exporting.export_all(str(run), str(tmp_path), "realestate10k", shot=True, workers=1)
     assert "clips clip0 and clip1 are not joined at frame 5: the cameras of clip clip1" in capsys.readouterr().err
     assert list(listed(tmp_path)) == ["clip0", "clip1", "clip2"]
 
 
-def test_a_repeated_export_reads_no_description(run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unchanged_export_does_not_read_the_metadata_files_of_its_clips(
+    run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     export(run, tmp_path, "clip0")
     monkeypatch.setattr(descriptions, "read", pytest.fail)
 
     assert "1 already there" in export(run, tmp_path, "clip0")
 
 
-def test_a_source_is_probed_once(run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_export_probes_a_source_video_once_for_all_its_clips(
+    run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     probed = []
     probe = video.probe
     monkeypatch.setattr(video, "probe", lambda uri: probed.append(uri) or probe(uri))
@@ -215,13 +232,15 @@ def test_a_source_is_probed_once(run: Path, tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_without_its_source_a_clip_has_its_stored_frames(
+def test_export_falls_back_to_stored_frames_if_the_source_video_is_missing_or_changed(
     clips: list[AnnotatedClip], tmp_path: Path, capsys: pytest.CaptureFixture[str], is_replaced: bool
 ) -> None:
     if is_replaced:
         (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(255 - shot.ground_truth().rgb, 8.0))
     out = shot.store([replace(clips[0], source=str(tmp_path / "a.mp4"))], tmp_path / "out")
+
     exporting.export_all(str(out), str(tmp_path / "to"), "npz", workers=1)
+
     assert "clip0: the frames come from the shards" in capsys.readouterr().err
     with np.load(tmp_path / "to" / "clip0.npz") as arrays:
         assert (arrays["video"] == next(shards.read_clips(out)).rgb).all()
@@ -234,7 +253,7 @@ def test_a_clip_without_the_needed_labels_is_left_out(clips: list[AnnotatedClip]
     assert list(listed(tmp_path / "to")) == ["clip1"]
 
 
-def test_wrong_options_are_refused(run: Path, tmp_path: Path) -> None:
+def test_export_rejects_invalid_options_with_a_specific_message(run: Path, tmp_path: Path) -> None:
     assert "need a --format" in refusal("export", run, "--kept")
     assert "WIDTHxHEIGHT" in export(run, tmp_path, "--size=720p", code=1)
     assert "an even width and height" in export(run, tmp_path, "--size=65x48", code=1)
@@ -242,12 +261,13 @@ def test_wrong_options_are_refused(run: Path, tmp_path: Path) -> None:
     assert "clip clip1 is left out (by --kept" in export(run, tmp_path, "clip1", "--kept", code=1)
     assert "no clip can be exported (" in export(run, tmp_path, "--commercial", code=1)
     assert "is also the input" in export(run, run, code=1)
+
     export(run, tmp_path, "clip1")
     assert list(listed(tmp_path)) == ["clip1"]
     assert "holds an export with other options" in export(run, tmp_path, "--size=64x48", code=1)
 
 
-def test_a_damaged_clip_costs_only_itself(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+def test_export_reports_a_damaged_clip_and_still_writes_the_others(clips: list[AnnotatedClip], tmp_path: Path) -> None:
     out = shot.store(clips[:2], tmp_path / "out")
     with open(out / "shards/a-00.tar", "r+b") as tar:
         tar.seek(shards.read_index(out)["parts"][0][0]["offset"].as_py())
@@ -256,9 +276,10 @@ def test_a_damaged_clip_costs_only_itself(clips: list[AnnotatedClip], tmp_path: 
     assert list(listed(tmp_path / "to")) == ["clip1"]
 
 
-def test_a_clip_fails_if_only_the_main_process_sees_its_video(
+def test_export_fails_for_a_clip_whose_source_video_the_worker_cannot_see(
     clips: list[AnnotatedClip], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The video appears only after the worker's task, as if only the main process had access to it."""
     out = shot.store([replace(clips[0], source=str(tmp_path / "a.mp4"))], tmp_path / "out")
     run_task = Exporter.__call__
 
@@ -273,7 +294,7 @@ def test_a_clip_fails_if_only_the_main_process_sees_its_video(
     assert listed(tmp_path / "to") == {}
 
 
-def test_a_new_licence_alone_reaches_the_description(run: Path, tmp_path: Path) -> None:
+def test_repeated_export_writes_a_changed_licence_to_the_clips_metadata(run: Path, tmp_path: Path) -> None:
     out = shutil.copytree(run, tmp_path / "out")
     export(out, tmp_path / "to", "clip0")
     living.correct_index(out, "a-00", {"clip0": {"licence": "CC-BY-NC-4.0"}})

@@ -24,7 +24,11 @@ def exact(clips: list[AnnotatedClip]) -> shots.Shot:  # noqa: F811
 
 
 def with_depth_error(exact: shots.Shot, region: np.ndarray, ratio: float) -> shots.Shot:
-    """Multiplies a region of the second clip's depth. The solve is as before, but has a grid of factors, as for estimates."""
+    """Returns the shot with the second clip's depth multiplied by `ratio` in a region.
+
+    The solved depth factors are expanded to a grid, as for estimated depth, so that blending between the clips is
+    enabled.
+    """
     first, second = (exact.world.read(row, None) for row in exact.rows)
     z = np.where(region, ratio * second.depth.z, second.depth.z)
     clips_by_id = {first.id: first, second.id: second.with_(depth=replace(second.depth, z=z))}
@@ -53,14 +57,16 @@ def test_a_jump_in_an_objects_distance_is_spread_over_both_clips(exact: shots.Sh
         assert np.quantile(ratio[mask], [0.1, 0.9]) == pytest.approx(expected_ratio, abs=0.01)
 
 
-def test_the_correction_of_an_object_leaves_the_background_alone(exact: shots.Shot, dynamic: np.ndarray) -> None:
+def test_blending_an_objects_depth_between_clips_leaves_the_background_unchanged(
+    exact: shots.Shot, dynamic: np.ndarray
+) -> None:
     ratios = depth_of(with_depth_error(exact, dynamic[5:], 1.2)) / depth_of(with_depth_error(exact, dynamic[5:], 1.0))
 
     assert np.quantile(np.abs(ratios[~dynamic] - 1), 0.999) < 0.01
 
 
 @pytest.mark.parametrize(("ratio", "is_valid"), [(1.1, True), (2.0, False)])
-def test_an_object_has_scene_flow_at_a_seam_unless_its_jump_is_huge(
+def test_scene_flow_between_clips_is_valid_unless_the_objects_depth_jumps_too_far(
     exact: shots.Shot, dynamic: np.ndarray, ratio: float, is_valid: bool
 ) -> None:
     shot = with_depth_error(exact, dynamic[5:], ratio)
@@ -70,7 +76,9 @@ def test_an_object_has_scene_flow_at_a_seam_unless_its_jump_is_huge(
     assert (seam.scene_flow_valid[dynamic[4]].mean() > 0.5) == is_valid
 
 
-def test_a_static_detail_meets_the_other_clip_halfway(exact: shots.Shot, dynamic: np.ndarray) -> None:
+def test_depth_blending_splits_a_local_disagreement_evenly_between_two_clips(
+    exact: shots.Shot, dynamic: np.ndarray
+) -> None:
     region = np.zeros(dynamic.shape[1:], bool)
     region[PATCH] = True
 
@@ -79,7 +87,9 @@ def test_a_static_detail_meets_the_other_clip_halfway(exact: shots.Shot, dynamic
     assert np.median(ratios[5][PATCH]) == pytest.approx(1.1, abs=0.01)
 
 
-def test_an_object_keeps_its_correction_when_it_stops_moving(exact: shots.Shot, dynamic: np.ndarray) -> None:
+def test_depth_correction_between_clips_fades_smoothly_on_an_object_that_stops_moving(
+    exact: shots.Shot, dynamic: np.ndarray
+) -> None:
     clip = exact.world.read(exact.rows[1], None)
     is_object = dynamic[5:]
     moves = is_object.copy()
@@ -96,7 +106,7 @@ def test_an_object_keeps_its_correction_when_it_stops_moving(exact: shots.Shot, 
     assert medians == pytest.approx([0.2, 0.15, 0.1, 0.05, 0], abs=0.01)
 
 
-def test_given_depth_is_only_scaled(exact: shots.Shot) -> None:
+def test_joining_clips_only_rescales_ground_truth_depth(exact: shots.Shot) -> None:
     for row, clip in zip(exact.rows, exact.clips()):
         stored = exact.world.read(row, None).depth
         ratios = clip.depth.z[stored.valid] / stored.z[stored.valid]
@@ -109,7 +119,9 @@ def test_blending_hardly_changes_depth_that_is_right(exact: shots.Shot, dynamic:
     assert np.quantile(np.abs(ratios - 1), 0.99) < 0.005
 
 
-def test_memory_does_not_grow_with_the_number_of_seams(exact: shots.Shot, dynamic: np.ndarray) -> None:
+def test_cache_of_depth_corrections_stays_bounded_in_a_shot_of_many_clips(
+    exact: shots.Shot, dynamic: np.ndarray
+) -> None:
     world = with_depth_error(exact, dynamic[5:], 1.1).world
     piece = replace(world.piece, placements=world.piece.placements * 20, seam_flows=world.piece.seam_flows * 39)
     world = replace(world, rows=world.rows * 20, piece=piece)
@@ -120,7 +132,7 @@ def test_memory_does_not_grow_with_the_number_of_seams(exact: shots.Shot, dynami
     assert len(world._seam_corrections) < 20
 
 
-def test_scene_flow_that_ends_behind_another_surface_ignores_its_correction(exact: shots.Shot) -> None:
+def test_scene_flow_of_an_occluded_point_ignores_the_depth_correction_of_the_occluder(exact: shots.Shot) -> None:
     clip = exact.world.read(exact.rows[0], None)
     z = clip.depth.z.copy()
     z[1] /= 10  # something near the camera covers the second frame

@@ -69,7 +69,9 @@ def test_read_shots_refuses_kept_before_curation_at_once() -> None:
         ([{"first": 0, "last": 2}], [range(8), range(10, 15)]),
     ],
 )
-def test_kept_frames_have_the_labels_of_the_whole_shot(kept_frames: list[dict], expected: list[range]) -> None:
+def test_dropping_frames_from_a_shot_does_not_change_the_poses_or_scene_flow_of_the_rest(
+    kept_frames: list[dict], expected: list[range]
+) -> None:
     keep_of_middle_clip(*kept_frames)
     (whole,) = read_shots("out")
     whole_clips = {clip.id: clip for clip in whole.clips()}
@@ -85,7 +87,8 @@ def test_kept_frames_have_the_labels_of_the_whole_shot(kept_frames: list[dict], 
             np.testing.assert_allclose(clip.motion.scene_flow, scene_flow, atol=1e-4)
 
 
-def test_new_labels_of_a_clip_that_is_not_kept_update_its_neighbors(clips: Clips) -> None:  # noqa: F811
+def test_shot_export_is_updated_if_a_filtered_out_clip_gets_new_labels(clips: Clips) -> None:  # noqa: F811
+    """The middle clip is not exported, but it is still used to align the cameras of its neighbors."""
     keep_of_middle_clip()
     export(KEPT)
     before = exported_files()
@@ -99,7 +102,8 @@ def test_new_labels_of_a_clip_that_is_not_kept_update_its_neighbors(clips: Clips
     assert before != exported_files() == fresh_files(KEPT)
 
 
-def test_an_export_stays_if_the_shard_of_a_clip_that_is_not_kept_is_missing(clips: Clips) -> None:  # noqa: F811
+def test_shot_export_fails_and_keeps_its_files_if_a_filtered_out_clips_shard_is_missing(clips: Clips) -> None:  # noqa: F811
+    """That clip is not exported, but it is still needed to solve the shot's cameras."""
     store(clips[:1])
     item = (clips[1].id, shards.encode(clips[1], shards.Store()), shards.index_row(clips[1]))
     shards.write_shard("out/shards", "b-00", [item])
@@ -113,7 +117,7 @@ def test_an_export_stays_if_the_shard_of_a_clip_that_is_not_kept_is_missing(clip
     assert exported_files() == before
 
 
-def test_a_clip_that_fails_commercial_takes_no_part_in_the_solve() -> None:
+def test_commercial_shot_export_does_not_use_a_non_commercial_clip_to_align_the_others() -> None:
     correct("clip1", licence=NON_COMMERCIAL)
 
     export(f"{SHOTS} --commercial")
@@ -129,7 +133,7 @@ def test_a_new_version_of_the_solve_outdates_exported_shots(monkeypatch: pytest.
     assert "Exported 3 clips" in export(SHOTS)
 
 
-def test_every_reader_of_a_shot_shows_the_warnings_of_the_solve(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_camera_solver_warnings_reach_the_export_the_viewer_and_the_python_api(monkeypatch: pytest.MonkeyPatch) -> None:
     warning = "tracking was lost after frame 7"
     solve_shot = solve.solve_shot
     monkeypatch.setattr(solve, "solve_shot", lambda *args: [replace(*solve_shot(*args), warnings=[warning])])

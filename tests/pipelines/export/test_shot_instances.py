@@ -41,7 +41,7 @@ def test_two_objects_never_get_the_same_id() -> None:
 
 
 @pytest.mark.parametrize(("left", "name", "expected"), [(4, "car", 1), (8, "car", 2), (4, "dog", 2), (1, "truck", 1)])
-def test_another_class_needs_a_larger_overlap(left: int, name: str, expected: int) -> None:
+def test_matching_instances_of_different_classes_needs_a_larger_overlap(left: int, name: str, expected: int) -> None:
     assert shot_ids(objects(0, name="car"), objects(left, name=name)) == [[1], [expected]]
 
 
@@ -64,7 +64,7 @@ def test_an_unnamed_object_gets_the_class_that_a_later_clip_detects() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mask_value", "warns"), [(255, False), (256, True)])
-def test_vipe_warns_if_its_masks_need_16_bits(mask_value: int, warns: bool, tmp_path: Path) -> None:
+def test_vipe_export_warns_if_instance_ids_need_16_bit_masks(mask_value: int, warns: bool, tmp_path: Path) -> None:
     clip = scene.tiny("lateral")
     instance_id = mask_value - 2  # the values 1 and 2 stand for the sky and for other moving pixels
     ids = np.zeros(clip.shape, np.int32)

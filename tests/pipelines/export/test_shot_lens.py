@@ -66,7 +66,9 @@ def opencv_undistort(image: np.ndarray, k1: float, pinhole: np.ndarray) -> np.nd
 
 
 @pytest.mark.parametrize("size", ["stored", "source"])
-def test_a_pinhole_format_gets_undistorted_frames(dataset: Path, k1: float, size: str, tmp_path: Path) -> None:
+def test_npz_export_undistorts_frames_like_opencv_without_empty_corners(
+    dataset: Path, k1: float, size: str, tmp_path: Path
+) -> None:
     export(dataset, tmp_path, "--format=npz", "--no-motion", f"--size={size}")
 
     arrays = dict(np.load(tmp_path / f"{NAME}.npz"))
@@ -85,7 +87,7 @@ def test_depth_is_corrected_and_then_undistorted(dataset: Path, k1: float) -> No
     assert np.quantile(np.abs(ratio / np.median(ratio) - 1), 0.9) < 0.002
 
 
-def test_scene_flow_ends_where_flow_and_the_next_depth_map_say(dataset: Path, k1: float) -> None:
+def test_undistorted_scene_flow_agrees_with_optical_flow_and_the_next_depth_map(dataset: Path, k1: float) -> None:
     _, clip = next(read_shots(dataset)).clips()
     moving = clip.motion.dynamic[0] & clip.motion.scene_flow_valid[0]
 
@@ -100,7 +102,9 @@ def test_scene_flow_ends_where_flow_and_the_next_depth_map_say(dataset: Path, k1
     assert not clip.motion.scene_flow[0][~clip.motion.dynamic[0]].any()
 
 
-def test_colmap_gets_the_coefficient_and_points_that_fit_it(dataset: Path, k1: float, tmp_path: Path) -> None:
+def test_colmap_export_has_the_distortion_coefficient_and_points_that_reproject_with_it(
+    dataset: Path, k1: float, tmp_path: Path
+) -> None:
     export(dataset, tmp_path, "--format=colmap")
 
     model = pycolmap.Reconstruction(str(tmp_path / NAME / "sparse" / "0"))
@@ -110,7 +114,9 @@ def test_colmap_gets_the_coefficient_and_points_that_fit_it(dataset: Path, k1: f
     assert np.abs(errors).max() < 0.02
 
 
-def test_nerfstudio_gets_the_coefficient_and_unchanged_frames(dataset: Path, k1: float, tmp_path: Path) -> None:
+def test_nerfstudio_export_has_the_distortion_coefficient_and_unchanged_frames(
+    dataset: Path, k1: float, tmp_path: Path
+) -> None:
     export(dataset, tmp_path, "--format=nerfstudio", "--size=stored")
 
     image = cv2.imread(str(tmp_path / NAME / "images" / "00000.png"))
@@ -118,13 +124,13 @@ def test_nerfstudio_gets_the_coefficient_and_unchanged_frames(dataset: Path, k1:
     assert np.array_equal(image[..., ::-1], next(read_clips(dataset)).rgb[0])
 
 
-def test_an_export_without_a_format_gets_the_coefficient(dataset: Path, k1: float, tmp_path: Path) -> None:
+def test_default_export_has_the_distortion_coefficient(dataset: Path, k1: float, tmp_path: Path) -> None:
     worldreel("export", dataset, "--shot", "--size=stored", "--to", tmp_path)
 
     assert json.loads((tmp_path / "transforms.json").read_text())["k1"] == k1
 
 
-def test_the_flow_across_a_seam_is_undistorted(dataset: Path, k1: float) -> None:
+def test_optical_flow_between_consecutive_clips_is_undistorted_like_opencv(dataset: Path, k1: float) -> None:
     joined = look.find_shot(str(dataset), None, join=True)
     earlier, later = joined.clips()
     stored_flow = joined.world.flow_after(0).forward[0]

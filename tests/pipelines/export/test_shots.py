@@ -27,23 +27,25 @@ def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
     return list(shots.join_clips([shards.index_row(clip) for clip in clips], lambda row, parts: by_id[row["clip_id"]]))
 
 
-def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
+def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clips: list[AnnotatedClip]) -> None:
     (whole,) = joined(clips)
     truth = shot.ground_truth()
     clip = overview(whole, 100)
+
     poses = clip.cameras.world_from_cam
     true_poses = truth.cameras.world_from_cam
     assert np.abs(poses[:, :3, 3] - true_poses[:, :3, 3]).max() < 0.02 * np.linalg.norm(true_poses[-1, :3, 3])
     assert labeling.rotation_deg(poses, true_poses).max() < 0.15
     assert np.median(clip.depth.z, (1, 2)) == pytest.approx(np.median(truth.depth.z, (1, 2)), rel=0.01)
-    moved, true_moved = (one.motion.scene_flow[12][one.motion.dynamic[12]].mean(0) for one in (clip, truth))
+
+    moved, true_moved = (version.motion.scene_flow[12][version.motion.dynamic[12]].mean(0) for version in (clip, truth))
     assert moved == pytest.approx(true_moved, abs=0.002)
     assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1]
     assert overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
 
 
 @pytest.mark.parametrize(("depth_ratio", "is_valid"), [(1.0, True), (1.1, False)])
-def test_a_jump_in_an_objects_given_depth_stays_and_is_not_scene_flow(
+def test_scene_flow_between_clips_is_invalid_where_an_objects_ground_truth_depth_jumps(
     clips: list[AnnotatedClip], depth_ratio: float, is_valid: bool
 ) -> None:
     depth = clips[1].depth
@@ -74,11 +76,11 @@ def test_only_neighbors_in_one_source_are_consecutive() -> None:
     assert [[row["first_frame"] for row in run] for run in shots.consecutive(rows)] == [[0, 9], [20, 47, 72], [97]]
 
 
-def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedClip]) -> None:
-    held = []
+def test_joining_a_long_shot_reads_each_clip_once_and_keeps_at_most_three_in_memory(clips: list[AnnotatedClip]) -> None:
+    alive_counts = []
 
     def read(row: dict, parts: object) -> AnnotatedClip:
-        held.append(len(alive))
+        alive_counts.append(len(alive))
         clip = replace(clips[0], id=row["clip_id"], rgb=clips[0].rgb[[0] * 5])
         alive.add(clip)
         return clip
@@ -86,9 +88,10 @@ def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedCli
     alive: weakref.WeakSet[AnnotatedClip] = weakref.WeakSet()
     rows = [shards.index_row(clips[0]) | {"clip_id": str(number)} for number in range(12)]
     (whole,) = shots.join_clips(rows, read)
-    assert len(held) == 12
+
+    assert len(alive_counts) == 12
     assert sum(1 for _ in whole.clips()) == 12
-    assert max(held) <= 3
+    assert max(alive_counts) <= 3
 
 
 @pytest.mark.slow
@@ -101,7 +104,9 @@ def test_look_shows_the_shot_of_a_clip(clips: list[AnnotatedClip], tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_look_links_all_pieces_and_deletes_those_of_an_earlier_page(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+def test_viewer_writes_linked_pages_for_the_shots_of_a_video_and_deletes_stale_pages(
+    clips: list[AnnotatedClip], tmp_path: Path
+) -> None:
     out = shot.store([_cut(clips[0]), *clips[1:]], tmp_path / "out")
     folder = tmp_path / "look"
 
@@ -126,7 +131,7 @@ def test_annotate_suggests_the_shot_view_only_if_a_video_gave_several_clips(
     assert ("--shot" in "".join(capsys.readouterr())) == suggests_shot
 
 
-def test_look_names_a_refused_join(
+def test_viewer_warns_about_clips_that_cannot_be_joined(
     clips: list[AnnotatedClip], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = shot.store([*clips[:2], _cut(clips[2])], tmp_path / "out")

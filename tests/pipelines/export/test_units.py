@@ -20,7 +20,7 @@ WARNING = "warning: Lengths in 1 clip are in meters as guessed"
 
 @pytest.fixture
 def out(tmp_path: Path) -> Path:
-    """Each clip has its scale source as its ID."""
+    """Writes a dataset with one clip for each source of metric scale. The clip's ID names that source."""
     items = []
     for name, scores in SCORES.items():
         clip = scene.tiny("lateral").with_(id=name, scores=scores)
@@ -31,7 +31,7 @@ def out(tmp_path: Path) -> Path:
     return tmp_path / "out"
 
 
-def test_an_export_has_the_scale_source(out: Path, tmp_path: Path) -> None:
+def test_export_records_where_the_metric_scale_comes_from_and_warns_if_it_is_guessed(out: Path, tmp_path: Path) -> None:
     to = tmp_path / "to"
     assert WARNING in terminal_output("export", out, "--format=npz", "--no-motion", "--workers=1", "--to", to)
     for name in SCORES:
@@ -39,11 +39,14 @@ def test_an_export_has_the_scale_source(out: Path, tmp_path: Path) -> None:
         with np.load(to / f"{name}.npz") as arrays:
             assert arrays["scale_source"] == name
             assert arrays["metric"] == (name != "arbitrary")
+
     assert WARNING in terminal_output("export", out, "network", "--to", tmp_path / "one")
     assert json.loads((tmp_path / "one/transforms.json").read_text())["scale_source"] == "network"
 
 
-def test_a_publication_has_the_scale_source(out: Path, tmp_path: Path) -> None:
+def test_publish_records_where_the_metric_scale_comes_from_and_warns_if_it_is_guessed(
+    out: Path, tmp_path: Path
+) -> None:
     assert WARNING in terminal_output("publish", out, tmp_path / "to")
     (path,) = tmp_path.glob("to/shards/*.tar")
     with tarfile.open(path) as tar:

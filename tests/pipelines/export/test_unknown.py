@@ -36,16 +36,18 @@ MARKED = {"npz": _npz, "colmap": _black_in_mask, "nerfstudio": _black_in_mask, "
 
 
 @pytest.mark.parametrize("name", MARKED)
-def test_a_format_marks_unknown_pixels(name, tmp_path):
-    made = unreliable.make()
-    item = (made.clip.id, shards.encode(made.clip, shards.Store()), shards.index_row(made.clip))
+def test_export_masks_mark_pixels_of_unknown_motion_as_possibly_moving(name, tmp_path):
+    example = unreliable.make()
+    item = (example.clip.id, shards.encode(example.clip, shards.Store()), shards.index_row(example.clip))
     shards.write_shard(tmp_path / "out" / "shards", "a", [item])
+
     worldreel("export", tmp_path / "out", "--format", name, "--workers=1", "--to", tmp_path / "to")
+
     marked = MARKED[name](tmp_path / "to")
-    assert marked[made.unknown[0]].all()
-    assert not marked[made.sky[0]].any()
+    assert marked[example.unknown[0]].all()
+    assert not marked[example.sky[0]].any()
 
 
 def test_unknown_pixels_give_no_points_of_the_static_scene():
-    made = unreliable.make()
-    assert not static_with_depth(made.clip, 0)[made.unknown[0]].any()
+    example = unreliable.make()
+    assert not static_with_depth(example.clip, 0)[example.unknown[0]].any()

@@ -90,7 +90,9 @@ def record_as_earlier_release(*, commercial: bool = False) -> None:
 
 
 @pytest.mark.parametrize(("clip_id", "is_old_export"), [("clip0", False), ("clip1", False), ("clip1", True)])
-def test_a_clip_removed_from_a_moved_dataset_leaves_its_shot(clips: Clips, clip_id: str, is_old_export: bool) -> None:
+def test_reexport_drops_a_removed_clip_from_its_shot_even_after_the_dataset_was_moved(
+    clips: Clips, clip_id: str, is_old_export: bool
+) -> None:
     export(SHOTS)
     if is_old_export:
         record_as_earlier_release()
@@ -103,7 +105,10 @@ def test_a_clip_removed_from_a_moved_dataset_leaves_its_shot(clips: Clips, clip_
 
 
 @pytest.mark.parametrize("clip_id", ["clip0", "clip1"])
-def test_a_shot_with_a_removed_clip_and_no_video_is_named_until_redo(clips: Clips, clip_id: str) -> None:
+def test_reexport_of_a_shot_with_a_removed_clip_needs_redo_if_the_source_video_is_gone(
+    clips: Clips, clip_id: str
+) -> None:
+    """Without `--redo`, the command fails and names the exported video that still shows the clip."""
     export(SHOTS)
     remove(clips, clip_id)
     Path("video.mp4").unlink()
@@ -115,7 +120,7 @@ def test_a_shot_with_a_removed_clip_and_no_video_is_named_until_redo(clips: Clip
     assert exported_files() == fresh_files(SHOTS)
 
 
-def test_a_removed_clip_that_was_not_joined_is_deleted_without_the_video(clips: Clips) -> None:
+def test_reexport_deletes_a_removed_standalone_clip_even_if_the_source_video_is_gone(clips: Clips) -> None:
     store([clips[0], clips[1].with_(cameras=replace(clips[1].cameras, degenerate="poor_fit")), clips[2]])
     export(SHOTS)
     remove(clips, "clip1")
@@ -126,7 +131,7 @@ def test_a_removed_clip_that_was_not_joined_is_deleted_without_the_video(clips: 
     assert sorted(path.stem for path in Path("to/video_clips").iterdir()) == listed_names() == ["clip0", "clip2"]
 
 
-def test_a_removal_does_not_outdate_the_other_clips_of_its_shard(clips: Clips) -> None:
+def test_reexport_after_removing_a_clip_reuses_the_files_of_the_other_clips(clips: Clips) -> None:
     export()
     remove(clips, "clip0")
     expected = fresh_files()
@@ -139,7 +144,7 @@ def test_a_removal_does_not_outdate_the_other_clips_of_its_shard(clips: Clips) -
 @pytest.mark.parametrize(
     ("requested_id", "code", "listed"), [("clip0", 0, ["clip0"]), ("clip1", 1, ["clip0", "clip2"])]
 )
-def test_removals_and_licences_reach_unrequested_clips(
+def test_exporting_one_clip_also_applies_removals_and_licence_changes_to_the_others(
     clips: Clips, requested_id: str, code: int, listed: list[str]
 ) -> None:
     export()
@@ -153,7 +158,7 @@ def test_removals_and_licences_reach_unrequested_clips(
     assert listed_names() == listed
 
 
-def test_a_removed_clip_leaves_an_export_without_a_format(clips: Clips) -> None:
+def test_single_clip_export_is_deleted_after_its_clip_was_removed(clips: Clips) -> None:
     export("clip1")
     remove(clips, "clip1")
 
@@ -163,7 +168,7 @@ def test_a_removed_clip_leaves_an_export_without_a_format(clips: Clips) -> None:
 
 
 @pytest.mark.parametrize("is_old_export", [False, True])
-def test_a_commercial_export_loses_even_its_last_clips(clips: Clips, is_old_export: bool) -> None:
+def test_commercial_export_is_emptied_if_all_clips_become_non_commercial(clips: Clips, is_old_export: bool) -> None:
     export(f"{POSES} --commercial")
     if is_old_export:
         record_as_earlier_release(commercial=True)
@@ -176,7 +181,7 @@ def test_a_commercial_export_loses_even_its_last_clips(clips: Clips, is_old_expo
 
 
 @pytest.mark.parametrize(("name", "is_old_export"), [("realestate10k", True), ("npz", False), ("control", False)])
-def test_captions_licences_and_splits_are_updated_without_the_video(name: str, is_old_export: bool) -> None:
+def test_reexport_updates_captions_licences_and_splits_without_the_source_video(name: str, is_old_export: bool) -> None:
     options = f"clip0 --format={name}"
     export(options)
     if is_old_export:
@@ -191,7 +196,9 @@ def test_captions_licences_and_splits_are_updated_without_the_video(name: str, i
 
 
 @pytest.mark.parametrize("has_record", [True, False])
-def test_new_labels_without_the_video_fail_but_update_the_licence(clips: Clips, has_record: bool) -> None:
+def test_reexport_of_new_labels_fails_without_the_source_video_but_updates_the_licence(
+    clips: Clips, has_record: bool
+) -> None:
     export()
     video = exported_files()["video_clips/clip0.mp4"]
     if not has_record:
@@ -205,7 +212,7 @@ def test_new_labels_without_the_video_fail_but_update_the_licence(clips: Clips, 
     assert exported_licence("clip0") == NON_COMMERCIAL
 
 
-def test_a_clip_whose_update_fails_stays_in_the_lists(clips: Clips) -> None:
+def test_exported_clip_stays_listed_if_its_reexport_fails(clips: Clips) -> None:
     export()
     store(with_other_cameras(clips))
     parts = shards.read_index("out")["parts"][1].as_py()
@@ -217,7 +224,7 @@ def test_a_clip_whose_update_fails_stays_in_the_lists(clips: Clips) -> None:
     assert listed_names() == ["clip0", "clip1", "clip2"]
 
 
-def test_a_clip_that_has_lost_its_cameras_leaves_the_export(clips: Clips) -> None:
+def test_reexport_deletes_a_clip_that_no_longer_has_cameras(clips: Clips) -> None:
     export()
     store([clips[0].with_(cameras=None), *clips[1:]])
 
@@ -226,7 +233,7 @@ def test_a_clip_that_has_lost_its_cameras_leaves_the_export(clips: Clips) -> Non
     assert exported_files() == fresh_files()
 
 
-def test_a_dataset_that_was_deleted_and_labeled_again_replaces_its_export(clips: Clips) -> None:
+def test_reexport_accepts_a_dataset_that_was_deleted_and_relabeled_at_the_same_path(clips: Clips) -> None:
     living.curate("out", min_frames=5)
     export()
     shutil.rmtree("out")
@@ -237,7 +244,7 @@ def test_a_dataset_that_was_deleted_and_labeled_again_replaces_its_export(clips:
     assert exported_files() == fresh_files()
 
 
-def test_stored_frames_are_replaced_when_the_video_is_back() -> None:
+def test_reexport_switches_to_the_original_frames_once_the_source_video_is_back() -> None:
     Path("video.mp4").rename("away")
     export()
     Path("away").rename("video.mp4")
@@ -248,7 +255,9 @@ def test_stored_frames_are_replaced_when_the_video_is_back() -> None:
 
 
 @pytest.mark.parametrize(("options", "is_old_export"), [(POSES, False), (POSES, True), ("clip0", False)])
-def test_other_labels_from_another_dataset_need_redo(clips: Clips, options: str, is_old_export: bool) -> None:
+def test_overwriting_an_export_with_labels_from_another_dataset_requires_redo(
+    clips: Clips, options: str, is_old_export: bool
+) -> None:
     export(options)
     if is_old_export:
         record_as_earlier_release()
@@ -280,7 +289,7 @@ def test_another_dataset_with_the_same_labels_shares_the_folder(clips: Clips) ->
         ("clip0", "clip1"),
     ],
 )
-def test_other_options_need_redo(first: str, second: str) -> None:
+def test_overwriting_an_export_with_different_options_requires_redo(first: str, second: str) -> None:
     correct("clip0", licence=NON_COMMERCIAL)
     export(first)
     before = exported_files()
@@ -292,14 +301,14 @@ def test_other_options_need_redo(first: str, second: str) -> None:
     assert exported_files() == fresh_files(second)
 
 
-def test_other_options_are_refused_without_the_file_of_settings() -> None:
+def test_export_detects_different_options_even_if_its_settings_file_was_deleted() -> None:
     export()
     Path("to/export.json").unlink()
 
     assert "other options" in export(f"{POSES} --size=64x48", code=1)
 
 
-def test_an_export_without_a_format_keeps_its_full_size_frames() -> None:
+def test_single_clip_export_keeps_its_full_size_frames_if_the_source_video_is_gone() -> None:
     export("--size=source")
     before = exported_files()
     Path("video.mp4").unlink()
@@ -308,7 +317,7 @@ def test_an_export_without_a_format_keeps_its_full_size_frames() -> None:
     assert exported_files() == before
 
 
-def test_publishing_other_labels_from_another_dataset_needs_redo(clips: Clips) -> None:
+def test_overwriting_a_published_dataset_with_labels_from_another_requires_redo(clips: Clips) -> None:
     terminal_output("publish", "out", "to")
     before = exported_files()
     store(with_other_cameras(clips), "other")
@@ -320,7 +329,7 @@ def test_publishing_other_labels_from_another_dataset_needs_redo(clips: Clips) -
     assert exported_files() != before
 
 
-def test_a_publication_follows_the_new_labels_of_a_moved_dataset(clips: Clips) -> None:
+def test_republishing_accepts_new_labels_after_the_dataset_was_moved(clips: Clips) -> None:
     terminal_output("publish", "out", "to")
     Path("out").rename("moved")
     store(with_other_cameras(clips), "moved")
@@ -330,7 +339,7 @@ def test_a_publication_follows_the_new_labels_of_a_moved_dataset(clips: Clips) -
     assert shards.read_index("to")["work_key"].to_pylist() == ["moved"] * 3
 
 
-def test_a_publication_of_only_removed_clips_is_replaced(clips: Clips) -> None:
+def test_republishing_succeeds_after_all_published_clips_were_removed_from_the_dataset(clips: Clips) -> None:
     store(clips[:1])
     terminal_output("publish", "out", "to")
     remove([clips[0], clips[1].with_(source="new.mp4")], "clip0")
@@ -340,7 +349,7 @@ def test_a_publication_of_only_removed_clips_is_replaced(clips: Clips) -> None:
     assert living.ids_in_tars(Path("to")) == {"clip1"}
 
 
-def test_a_commercial_publication_loses_even_its_last_clips(clips: Clips) -> None:
+def test_commercial_publication_is_emptied_if_all_clips_become_non_commercial(clips: Clips) -> None:
     terminal_output("publish", "out", "to", "--commercial")
     store([clip.with_(licence=NON_COMMERCIAL) for clip in clips])
 
@@ -349,7 +358,7 @@ def test_a_commercial_publication_loses_even_its_last_clips(clips: Clips) -> Non
     assert not exported_files()
 
 
-def test_a_refused_publication_names_the_tar_with_a_removed_clip(clips: Clips) -> None:
+def test_failed_publish_reports_the_tar_that_still_holds_a_removed_clip(clips: Clips) -> None:
     terminal_output("publish", "out", "to")
     remove(clips, "clip0")
     Path("to/README.md").write_text("edited")
@@ -360,7 +369,7 @@ def test_a_refused_publication_names_the_tar_with_a_removed_clip(clips: Clips) -
     assert tar.name in printed
 
 
-def test_a_removed_clip_leaves_the_repaired_clips_of_a_sample(clips: Clips) -> None:
+def test_repeated_audit_deletes_its_repaired_copy_of_a_clip_removed_from_the_dataset(clips: Clips) -> None:
     audit = ("evaluate", "audit", "out", "report", "--repair=to", "--sample=1", "--workers=1")
     terminal_output(*audit)
     (sampled_id,) = living.ids_in_tars(Path("to"))
@@ -371,7 +380,7 @@ def test_a_removed_clip_leaves_the_repaired_clips_of_a_sample(clips: Clips) -> N
     assert sampled_id not in living.ids_in_tars(Path("to"))
 
 
-def test_the_licences_of_another_dataset_delete_no_publication(clips: Clips) -> None:
+def test_published_clips_are_not_deleted_if_another_dataset_calls_them_non_commercial(clips: Clips) -> None:
     terminal_output("publish", "out", "to", "--commercial")
     before = exported_files()
     store([clip.with_(licence=NON_COMMERCIAL) for clip in clips], "other")
@@ -381,7 +390,8 @@ def test_the_licences_of_another_dataset_delete_no_publication(clips: Clips) -> 
     assert exported_files() == before
 
 
-def test_an_old_export_keeps_the_clips_of_an_overlapping_dataset(clips: Clips) -> None:
+def test_redo_from_an_overlapping_dataset_keeps_the_other_clips_of_a_legacy_export(clips: Clips) -> None:
+    """The export was made by an earlier release, from a dataset that has one more video than the second one."""
     store([clips[0], clips[1].with_(source="other.mp4")])
     export()
     record_as_earlier_release()
@@ -393,7 +403,7 @@ def test_an_old_export_keeps_the_clips_of_an_overlapping_dataset(clips: Clips) -
     assert Path("to/video_clips/clip1.mp4").exists()
 
 
-def test_an_old_export_loses_a_clip_that_its_moved_dataset_no_longer_cuts(clips: Clips) -> None:
+def test_updating_a_legacy_export_deletes_a_clip_that_the_moved_dataset_no_longer_has(clips: Clips) -> None:
     export()
     record_as_earlier_release()
     Path("out").rename("moved")
@@ -404,7 +414,7 @@ def test_an_old_export_loses_a_clip_that_its_moved_dataset_no_longer_cuts(clips:
     assert exported_files() == fresh_files(POSES, "moved")
 
 
-def test_a_dataset_without_any_labeled_clip_deletes_no_export(clips: Clips) -> None:
+def test_reexport_keeps_its_files_if_labeling_has_failed_for_every_clip(clips: Clips) -> None:
     export()
     before = exported_files()
     for clip in clips:
@@ -414,7 +424,7 @@ def test_a_dataset_without_any_labeled_clip_deletes_no_export(clips: Clips) -> N
     assert exported_files() == before
 
 
-def test_a_stricter_filter_warns_about_the_clips_that_stay() -> None:
+def test_reexport_with_a_stricter_filter_warns_that_excluded_clips_remain_in_the_folder() -> None:
     correct("clip1", licence=NON_COMMERCIAL)
     export()
 
@@ -424,7 +434,7 @@ def test_a_stricter_filter_warns_about_the_clips_that_stay() -> None:
     assert "--redo" in warning
 
 
-def test_a_shot_without_a_format_is_named_if_its_requested_clip_was_removed(clips: Clips) -> None:
+def test_single_shot_export_warns_that_it_still_shows_the_removed_clip(clips: Clips) -> None:
     export("clip1 --shot")
     remove(clips, "clip1")
 
@@ -432,7 +442,9 @@ def test_a_shot_without_a_format_is_named_if_its_requested_clip_was_removed(clip
 
 
 @pytest.mark.parametrize("removed_id", ["clip0", "clip1"])
-def test_a_shot_without_a_format_loses_a_removed_clip(clips: Clips, removed_id: str) -> None:
+def test_reexport_of_a_single_shot_drops_a_clip_that_was_removed_from_the_dataset(
+    clips: Clips, removed_id: str
+) -> None:
     export("clip2 --shot")
     remove(clips, removed_id)
 
@@ -441,7 +453,8 @@ def test_a_shot_without_a_format_loses_a_removed_clip(clips: Clips, removed_id: 
     assert exported_files() == fresh_files("clip2 --shot")
 
 
-def test_a_shot_without_a_format_keeps_its_full_size_frames_after_a_removal(clips: Clips) -> None:
+def test_reexport_of_a_single_shot_only_warns_of_a_removed_clip_if_the_video_is_gone(clips: Clips) -> None:
+    """The command fails and keeps the files, because their full-size frames could not be written again."""
     options = "clip2 --shot --size=source"
     export(options)
     before = exported_files()
@@ -452,7 +465,7 @@ def test_a_shot_without_a_format_keeps_its_full_size_frames_after_a_removal(clip
     assert exported_files() == before
 
 
-def test_a_new_pixel_filter_reaches_the_export_of_kept_clips() -> None:
+def test_reexport_applies_a_changed_pixel_filter_of_the_curation() -> None:
     options = "clip0 --kept --format=npz --no-motion --size=stored"
     living.curate("out", min_frames=5)
     export(options)
@@ -464,7 +477,7 @@ def test_a_new_pixel_filter_reaches_the_export_of_kept_clips() -> None:
     assert before != exported_files() == fresh_files(options)
 
 
-def test_the_clips_of_a_missing_shard_stay_in_the_export(clips: Clips) -> None:
+def test_reexport_fails_and_keeps_its_files_if_a_shard_of_the_dataset_is_missing(clips: Clips) -> None:
     store(clips[:1])
     item = (clips[1].id, shards.encode(clips[1], shards.Store()), shards.index_row(clips[1]))
     shards.write_shard("out/shards", "b-00", [item])

@@ -53,35 +53,41 @@ PIXELS = """new Promise((done) => requestAnimationFrame(() => requestAnimationFr
 })))"""
 
 
-def test_the_world_is_drawn_and_moves_with_the_slider(
+def test_viewer_draws_the_scene_and_follows_the_time_slider_without_network_requests(
     run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
     page = look.look(run, truth.id, str(tmp_path))
     browser.open(f"{page.as_uri()}#0")
-    share, first = browser.run(PIXELS)
-    assert share > 0.1
+    bright_share, first_checksum = browser.run(PIXELS)
+    assert bright_share > 0.1
+
     browser.run("$('time').value = 8; $('time').oninput()")
     assert browser.run("$('at').value") == "9 / 9"
-    assert browser.run(PIXELS)[1] != first
+    assert browser.run(PIXELS)[1] != first_checksum
     browser.wait("Math.floor(stages[0].video.currentTime * CLIPS[0].fps) === 8 && !stages[0].video.seeking")
     browser.key("ArrowLeft")
     assert browser.run("$('at').value") == "8 / 9"
+
     assert not [uri for uri in browser.requests if not uri.startswith(("file://", "blob:"))]
     assert [uri for uri in browser.requests if uri.startswith("file://")] == [f"{page.as_uri()}#0".partition("#")[0]]
     assert browser.errors == []
 
 
-def test_the_camera_sees_its_own_frame(truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
-    """With a sky, which has no depth, in the upper rows."""
+def test_viewer_rendering_from_the_clips_camera_reproduces_the_video_frame(
+    truth: AnnotatedClip, browser: Browser, tmp_path: Path
+) -> None:
+    """The upper rows are sky, which must be drawn although it has no depth."""
     sky = np.zeros(truth.shape, bool)
     sky[:, :10] = True
     depth = replace(truth.depth, z=np.where(sky, 0, truth.depth.z), valid=~sky)
     clip = truth.with_(depth=depth, motion=replace(truth.motion, sky=sky & ~truth.motion.dynamic))
+
     browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
     address = browser.run("""
         Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths').add('tracks');
         stages[0].draw(true); stages[0].canvas.toDataURL()""")
     drawn = cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
+
     border = (drawn.shape[1] - drawn.shape[0] * 64 // 48) // 2
     frame = cv2.resize(drawn[:, border:-border], (64, 48), interpolation=cv2.INTER_AREA)
     error = np.abs(frame.astype(int) - clip.rgb[4]).mean(-1)[1:-1, 1:-1]
@@ -91,7 +97,7 @@ def test_the_camera_sees_its_own_frame(truth: AnnotatedClip, browser: Browser, t
 
 
 @pytest.mark.parametrize(("known", "shown"), [("person", "person 1"), ("", "object 1"), ("</script>", "</script> 1")])
-def test_an_instance_is_named_by_its_class(
+def test_viewer_labels_an_instance_with_its_class_name(
     truth: AnnotatedClip, browser: Browser, tmp_path: Path, known: str, shown: str
 ) -> None:
     clip = truth.with_(motion=replace(truth.motion, classes=[known]))
@@ -99,7 +105,7 @@ def test_an_instance_is_named_by_its_class(
     assert shown in browser.run("[...$('instances').children].map((group) => group.childNodes[1].textContent)")
 
 
-def test_an_instance_can_be_hidden_isolated_and_frozen(
+def test_viewer_can_hide_isolate_and_freeze_an_instance(
     run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
     browser.open(f"{look.look(run, truth.id, str(tmp_path)).as_uri()}#4")
@@ -112,7 +118,9 @@ def test_an_instance_can_be_hidden_isolated_and_frozen(
     hidden = click("hide")
     assert hidden[1] != whole[1]
     assert click("hide") == whole, "a second click shows it again"
+
     assert 0 < click("isolate")[0] < 0.3 * whole[0]
+
     alone = click("freeze")
     browser.run("$('time').value = 8; $('time').oninput()")
     browser.run("hidden.add('camera')")
@@ -123,7 +131,7 @@ def test_an_instance_can_be_hidden_isolated_and_frozen(
     assert browser.errors == []
 
 
-def test_a_clip_without_depth_says_so_and_what_others_wrote_is_text(run: str, browser: Browser, tmp_path: Path) -> None:
+def test_viewer_reports_missing_depth_and_escapes_html_in_metadata(run: str, browser: Browser, tmp_path: Path) -> None:
     browser.open(look.look(run, "blind", str(tmp_path)).as_uri())
     assert "no pixel with depth" in browser.run("document.querySelector('.space').textContent")
     assert browser.run("document.title") != "gotcha"
@@ -132,17 +140,21 @@ def test_a_clip_without_depth_says_so_and_what_others_wrote_is_text(run: str, br
     assert browser.errors == []
 
 
-def test_a_generated_clip_stands_beside_the_true_one(truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
+def test_viewer_shows_a_generated_clip_and_its_ground_truth_at_the_same_frame(
+    truth: AnnotatedClip, browser: Browser, tmp_path: Path
+) -> None:
     browser.open(f"{viewer.show(truth, str(tmp_path), truth=truth).as_uri()}#3")
     assert browser.run("[stages.length, stages.every((stage) => stage.frame === 3)]") == [2, True]
     assert browser.errors == []
 
 
-def test_another_run_s_clip_stands_beside(run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
-    """As a person asks for it: two runs that annotated the same clip."""
+def test_viewer_shows_the_same_clip_of_two_datasets_side_by_side(
+    run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
+) -> None:
     shutil.copytree(run, tmp_path / "truth")
     arguments = ["look", run, truth.id, "--beside", str(tmp_path / "truth"), "--to", str(tmp_path / "page")]
     assert CliRunner().invoke(cli.app, arguments).exit_code == 0
+
     browser.open(f"{(tmp_path / 'page' / 'index.html').as_uri()}#3")
     assert browser.run("[...document.querySelectorAll('.stage > b')].map((name) => name.textContent)") == [
         Path(run).name,
@@ -150,22 +162,27 @@ def test_another_run_s_clip_stands_beside(run: str, truth: AnnotatedClip, browse
     ]
 
 
-def test_the_gallery_saves_reviews(run: str, browser: Browser, tmp_path: Path) -> None:
-    """Keys mark clips and move on; the file they are saved in is what `curate --reviews` obeys."""
+def test_curation_report_saves_manual_reviews_that_curate_then_applies(
+    run: str, browser: Browser, tmp_path: Path
+) -> None:
     curation.curate(run, CurateRecipe())
     browser.open((Path(run) / "report" / "index.html").as_uri())
     order = browser.run("articles.map((article) => article.dataset.id)")
+
+    # Keep the first clip, and reject the second for its depth.
     for key in ("ArrowRight", "k", "d"):
         browser.key(key)
     browser.run("$('save').click()")
     saved = browser.profile / "reviews.json"
     browser.wait("true", until=saved.exists)
     assert json.loads(saved.read_text()) == {order[0]: "keep", order[1]: "wrong depth"}
+
     browser.open((Path(run) / "report" / "index.html").as_uri())
     assert browser.run("Object.keys(reviews).length") == 2  # they outlive the page
     browser.run("filters[0].value = 'Dropped'; filter()")
     assert browser.run("articles.some((article) => !article.hidden && article.dataset.verdict !== 'Dropped')") is False
     assert browser.errors == []
+
     summary = curation.curate(run, CurateRecipe(reviews=str(saved)))
     assert summary is not None
     assert summary.failed_by["review"] == 1

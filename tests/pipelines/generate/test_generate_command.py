@@ -49,67 +49,80 @@ def _results(out):
 
 
 @pytest.mark.slow
-def test_a_list_resumes_and_follows_its_rows_but_keeps_the_videos_of_other_options(model, table, tmp_path, monkeypatch):
+def test_repeated_generate_redoes_only_missing_or_changed_rows_and_rejects_a_new_seed(
+    model, table, tmp_path, monkeypatch
+):
     out = tmp_path / "out"
-    made = []
+    generated_prompts = []
     call = ClipGenerator.__call__
-    monkeypatch.setattr(ClipGenerator, "__call__", lambda *a, **more: made.append(a[2]) or call(*a, **more))
+    monkeypatch.setattr(
+        ClipGenerator, "__call__", lambda *a, **more: generated_prompts.append(a[2]) or call(*a, **more)
+    )
+
     worldreel("generate", model, out, "--list", table)
     for clip in shards.read_clips(str(out)):
-        record = clip.provenance["generate"]
-        assert (record["prompt"], record["seed"], record["postprocessing"]) == (
+        provenance = clip.provenance["generate"]
+        assert (provenance["prompt"], provenance["seed"], provenance["postprocessing"]) == (
             clip.caption,
             0,
             ["gate_scene_flow=true"],
         )
-        assert np.array_equal(clip.input_image, Image.open(tmp_path / f"{record['name']}.png"))
-        assert np.array_equal(codecs.decode_rgb((out / "videos" / f"{record['name']}.mp4").read_bytes()), clip.rgb)
+        assert np.array_equal(clip.input_image, Image.open(tmp_path / f"{provenance['name']}.png"))
+        assert np.array_equal(codecs.decode_rgb((out / "videos" / f"{provenance['name']}.mp4").read_bytes()), clip.rgb)
+
     (out / "videos" / "a.mp4").unlink()
     table.write_text(table.read_text().replace("three", "four"))
     worldreel("generate", model, out, "--list", table)
-    assert made == ["one", "two", "three", "one", "four"]
+    assert generated_prompts == ["one", "two", "three", "one", "four"]
     assert [clip.caption for clip in api.generate(table, tmp_path / "fresh", run=model)] == ["one", "two", "four"]
+
     with pytest.raises(InputError, match=r"a\.mp4: was generated with seed 0, now it is 1"):
         api.generate(table, out, run=model, seed=1)
     assert _results(out) == _results(tmp_path / "fresh")
 
 
 @pytest.mark.slow
-def test_a_large_crop_and_the_old_clip_of_a_shared_image_are_reported(model, table, tmp_path, capsys):
+def test_generate_reports_heavy_cropping_and_a_leftover_clip_whose_prompt_was_edited(model, table, tmp_path, capsys):
     Image.new("RGB", (32, 32)).save(tmp_path / "a.png")
     Image.new("RGB", (32, 18)).save(tmp_path / "b.png")
     table.write_text("image,prompt\na.png,one\nb.png,two\nb.png,three\n")
     api.generate(table, tmp_path / "out", run=model)
     assert "cuts off 50% of a." in capsys.readouterr().err
-    old = test_sets.read(str(table)).items()[-1].name
+
+    # Rows that share an image are named by a hash of their cells, so a new prompt gives a new name.
+    old_name = test_sets.read(str(table)).items()[-1].name
     table.write_text(table.read_text().replace("three", "four"))
     api.generate(table, tmp_path / "out", run=model)
-    assert f"Keeping 1 clip whose row has changed or is gone: {old}\n" in capsys.readouterr().err
+    assert f"Keeping 1 clip whose row has changed or is gone: {old_name}\n" in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_a_second_model_does_not_replace_the_clip_of_the_first(model, table, tmp_path):
+def test_two_models_generate_separate_clips_from_the_same_input_in_one_folder(model, table, tmp_path):
     other = shutil.copytree(model, tmp_path / "other")
     examples.built(sampling_steps=1, guidance=1.0, seed=1).dit.save_pretrained(other / "transformer")
     (other / "training.json").write_text('{"step": 4}')
+
     for run in (model, other):
         api.generate([(tmp_path / "a.png", "one")], tmp_path / "out", run=run)
+
     records = [clip.provenance["generate"] for clip in shards.read_clips(str(tmp_path / "out"))]
     assert len({record["model"] for record in records}) == 2
     assert {record["step"] for record in records} == {None, 4}
 
 
 @pytest.mark.slow
-def test_a_bad_row_is_refused_before_any_work(model, table, tmp_path):
+def test_generate_rejects_a_missing_image_before_it_writes_anything(model, table, tmp_path):
     table.write_text(table.read_text() + "d.png,four\n")
     with pytest.raises(InputError, match=r"line 5: .*d\.png: no such file"):
         api.generate(table, tmp_path / "out", run=model)
     assert not (tmp_path / "out").exists()
 
 
-def test_every_row_has_its_own_video_or_is_reported(table, capsys):
+def test_prompt_table_gives_unique_video_names_and_warns_about_suspicious_content(table, capsys):
+    """The table has an unknown column, a duplicate row and an empty prompt."""
     table.write_text("Image;Prompt;seed\na.png;one;1\na.png;two;1\nx/A.jpg;one;1\nb.png;;1\nb.png;;1\n")
     assert len({item.name.lower() for item in test_sets.read(str(table)).items()}) == 4
+
     notes = [line.rpartition(".csv: ")[2] for line in capsys.readouterr().err.splitlines()]
     assert [note.split()[:3] for note in notes] == [
         ["these", "columns", "are"],
@@ -119,15 +132,18 @@ def test_every_row_has_its_own_video_or_is_reported(table, capsys):
 
 
 @pytest.mark.slow
-def test_a_test_set_starts_from_the_first_frames_of_its_clips(model, tmp_path):
+def test_generating_from_a_test_set_uses_the_first_frame_and_caption_of_each_clip(model, tmp_path):
     root = corpus.write(tmp_path / "root", height=16, width=32)
     rows = read_selection(root).to_pylist()
     sets = {"general": [rows[0]["clip_id"]], "complex": [rows[2]["clip_id"]]}
     files.write_whole(str(root / "report" / "summary.json"), json.dumps({"evaluation": sets}).encode())
+
     worldreel("generate", model, tmp_path / "out", "--list", root, "--test-set", "complex")
     (clip,) = shards.read_clips(str(tmp_path / "out"))
     real = shards.read_clip(str(root), rows[2])
     assert np.array_equal(clip.input_image, real.rgb[0])
+
+    # The same clip in another test set must not overwrite the video.
     sets["general"] = sets["complex"]
     files.write_whole(str(root / "report" / "summary.json"), json.dumps({"evaluation": sets}).encode())
     with pytest.raises(InputError, match="with test_set 'complex', now it is 'general'"):
@@ -142,7 +158,7 @@ def test_a_gpu_generates_a_list(model, table, tmp_path, capsys):
 
 
 @pytest.mark.release
-def test_two_ranks_write_what_one_writes(model, table, tmp_path):
+def test_generating_on_two_ranks_gives_the_same_files_as_on_one(model, table, tmp_path):
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2", "--rdzv-backend=c10d"]
     command = ["--no-python", sys.executable, "-c", "import worldreel; worldreel.main()", "generate", model]
     local = ["--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
@@ -152,7 +168,7 @@ def test_two_ranks_write_what_one_writes(model, table, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_shipped_model_ignores_punctuation_and_says_what_it_does_not_read(capsys):
+def test_bundled_model_ignores_punctuation_and_warns_about_unknown_words_and_long_prompts(capsys):
     shipped = generator(None)
     plain = "a red ball rolls closer the camera pans right"
     tokens = shipped._models.text.tokenize
@@ -161,6 +177,7 @@ def test_the_shipped_model_ignores_punctuation_and_says_what_it_does_not_read(ca
         "“a red-ball (rolls) closer”…_the_ camera\tpans right？",
     ):
         assert tokens([prompt]).input_ids.tolist() == tokens([plain]).input_ids.tolist()
+
     capsys.readouterr()
     shipped.warn([(None, f"{plain}!"), ("a", "the camera turns right, 镜头"), ("b", "red " * 15 + "camera pans right")])
     assert capsys.readouterr().err.splitlines() == [
@@ -169,8 +186,11 @@ def test_the_shipped_model_ignores_punctuation_and_says_what_it_does_not_read(ca
     ]
 
 
-def test_later_prompts_are_checked_too_and_step_needs_checkpoints(model, capsys):
+def test_generator_warns_about_a_continuation_prompt_that_is_too_long(model, capsys):
     ClipGenerator(str(model), Sampler(), then=["a long prompt for bytes"]).warn([(None, "short")])
     assert "cut off: 'for bytes'" in capsys.readouterr().err
+
+
+def test_generator_rejects_a_checkpoint_step_for_the_bundled_model():
     with pytest.raises(InputError, match="has no checkpoints"):
         ClipGenerator(None, Sampler(), step=2)

@@ -62,31 +62,36 @@ def _record_as_earlier_release(out):
     ("first", "second"),
     [(["--camera=left.npz"], ["--camera=right.npz"]), (["--camera=left.npz"], []), ([], ["--camera=left.npz"])],
 )
-def test_another_camera_option_is_refused_but_a_changed_row_replaces_its_clip(model, tmp_path, first, second, is_old):
+def test_resumed_generate_rejects_a_different_camera_path_but_accepts_an_edited_prompt(
+    model, tmp_path, first, second, is_old
+):
     command = ("generate", model, "out", "--list", "list.csv")
     worldreel(*command, *first)
     if is_old:
         _record_as_earlier_release(tmp_path / "out")
     before = _clips()
+
     assert "camera" in refusal(*command, *second).rpartition("a.mp4")[2]
     (tmp_path / "list.csv").write_text("image,prompt\na.png,two\n")
     assert "camera" in refusal(*command, *second).rpartition("a.mp4")[2]
     assert _clips() == before
+
     worldreel(*command, *first)
     assert list(_clips().values()) == ["two"]
 
 
-def test_the_camera_option_is_compared_by_the_content_of_its_file(model, tmp_path):
+def test_resumed_generate_compares_camera_files_by_content_and_not_by_name(model, tmp_path):
     api.generate("list.csv", "out", run=model, camera="left.npz")
     (tmp_path / "left.npz").rename("moved.npz")
     (tmp_path / "list.csv").write_text("image,prompt\na.png,two\n")
     api.generate("list.csv", "out", run=model, camera="moved.npz")
+
     _write_path("moved.npz", 0.05)
     with pytest.raises(InputError, match="was generated with camera"):
         api.generate("list.csv", "out", run=model, camera="moved.npz")
 
 
-def test_an_unchanged_row_keeps_its_clip_even_if_no_recorded_option_differs(model, monkeypatch):
+def test_resumed_generate_refuses_to_overwrite_a_clip_whose_id_changed_for_no_known_reason(model, monkeypatch):
     api.generate("list.csv", "out", run=model)
     monkeypatch.setattr(generator.ClipGenerator, "clip_id", lambda *_, **__: "of a future option")
     with pytest.raises(InputError, match="was generated with other settings"):
@@ -132,7 +137,7 @@ def old_command(model, tmp_path):
     return command
 
 
-def test_a_finished_row_keeps_the_cells_that_an_earlier_release_ignored(old_command, tmp_path):
+def test_resumed_generate_still_ignores_camera_columns_that_an_earlier_release_ignored(old_command, tmp_path):
     before = _clips()
     (tmp_path / "list.csv").write_text("image,prompt,camera,camera_scale\na.png,one,left.npz,-3\n")
 
@@ -148,7 +153,7 @@ def test_a_new_row_is_refused_if_the_model_cannot_follow_its_path(old_command, t
 
 
 @pytest.mark.parametrize("first_cells", ["pan left,", "left.npz,wide"])
-def test_a_corrected_list_gives_the_clips_of_a_new_folder(model, tmp_path, first_cells):
+def test_regenerating_after_fixing_the_camera_columns_gives_the_same_clips_as_a_fresh_run(model, tmp_path, first_cells):
     header = "image,name,camera,camera_scale\n"
     (tmp_path / "list.csv").write_text(f"{header}a.png,a,{first_cells}\n")
     api.generate("list.csv", "out", run=model)
@@ -160,7 +165,7 @@ def test_a_corrected_list_gives_the_clips_of_a_new_folder(model, tmp_path, first
     assert _clips() == _clips("fresh")
 
 
-def test_a_camera_scale_replaces_a_clip_of_an_earlier_release_only_with_redo(model, tmp_path):
+def test_new_camera_scale_column_requires_redo_for_a_clip_generated_by_an_earlier_release(model, tmp_path):
     command = ("generate", model, "out", "--list=list.csv", "--camera=left.npz")
     worldreel(*command)
     _record_as_earlier_release(tmp_path / "out")
@@ -170,7 +175,7 @@ def test_a_camera_scale_replaces_a_clip_of_an_earlier_release_only_with_redo(mod
     assert "moves by 0.02 " in terminal_output(*command, "--redo")
 
 
-def test_a_changed_image_replaces_a_clip_that_an_earlier_release_steered(model, tmp_path):
+def test_new_input_image_regenerates_a_camera_conditioned_clip_of_an_earlier_release(model, tmp_path):
     api.generate("list.csv", "out", run=model, camera="left.npz")
     _record_as_earlier_release(tmp_path / "out")
     Image.new("RGB", (32, 16), "blue").save("a.png")
@@ -203,18 +208,19 @@ def test_a_pipe_gets_only_the_path_of_the_result(model, option, path):
     assert worldreel("generate", model, "out", option, "--camera=left.npz") == f"{path}\n"
 
 
-def test_a_clip_survives_the_loss_of_its_camera_file(model, tmp_path):
+def test_resumed_generate_fails_and_keeps_the_clip_if_its_camera_file_was_deleted(model, tmp_path):
     path = (tmp_path / "left.npz").rename("left.pose")
     (tmp_path / "list.csv").write_text("image,prompt,camera\na.png,one,left.pose\n")
     command = ("generate", model, "out", "--list", "list.csv")
     worldreel(*command)
     before = _clips()
     path.unlink()
+
     assert "there is no such file" in refusal(*command)
     assert _clips() == before
 
 
-def test_a_clip_survives_the_loss_of_a_camera_file_whose_name_looks_like_a_note(model, tmp_path):
+def test_resumed_generate_fails_if_a_camera_file_without_an_extension_was_deleted(model, tmp_path):
     path = (tmp_path / "left.npz").rename("left")
     (tmp_path / "list.csv").write_text("image,prompt,camera\na.png,one,left\n")
     command = ("generate", model, "out", "--list", "list.csv")

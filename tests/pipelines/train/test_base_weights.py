@@ -32,7 +32,7 @@ def hub(once, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_fetched_base_loads_without_a_network(hub, monkeypatch):
+def test_downloaded_base_model_loads_offline(hub, monkeypatch):
     worldreel("tools", "weights", "fetch", "--recipe=wan-2.2")
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
 

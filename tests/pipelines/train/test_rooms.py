@@ -17,6 +17,7 @@ from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
 from worldreel.train.config import ModelConfig, TrainRecipe
+from worldreel.train.config.model import SHIPPED as SHIPPED_FOLDER
 from worldreel.train.data.stream import Stream
 from worldreel.train.experiments.recipes import ROOMS, SHIPPED, SHIPPED_CAMERA, SHIPPED_MOTION
 from worldreel.train.generate.sampling import Sampler
@@ -24,19 +25,23 @@ from worldreel.train.run.checkpoint import record
 
 
 @pytest.mark.slow
-def test_the_shipped_model_moves_what_the_caption_says():
-    """Means over two rooms, with thresholds a little worse than what the weights reach on them."""
+def test_bundled_model_generates_accurate_geometry_and_the_motion_that_the_prompt_describes():
+    """Scores are averaged over two held-out synthetic rooms.
+
+    The thresholds are a little worse than what the weights reach.
+    """
     generate_clip = generate.generator(None)
     scores = []
     for number in rooms.HELD_OUT[:2]:
         room = partial(made_rooms.clip, number, **generate.size_of(None).model_dump())
         true = room()
         true_other = room(reverse="object")
-        clip, other = (generate_clip(true.rgb[0], one.caption) for one in (true, true_other))
+        clip, other = (generate_clip(true.rgb[0], version.caption) for version in (true, true_other))
         assert clip.shape == (17, 128, 192)
         reversed_object = rooms_evaluation.score_reversed_object(clip, other, true, true_other)
         flow_px = np.median(np.linalg.norm(clip.flow.backward - true.flow.backward, axis=-1))
         scores.append(vars(rooms_evaluation.score(clip, true, None)) | reversed_object | {"flow_px": flow_px})
+
     mean = {name: np.mean([score[name] for score in scores]) for name in scores[0]}
     assert mean["second_half"] > mean["copied_second_half"] + 7
     assert mean["mask_iou_of_all"] > 0.78
@@ -50,23 +55,22 @@ def test_the_shipped_model_moves_what_the_caption_says():
 
 
 @pytest.mark.slow
-def test_the_shipped_model_follows_a_camera_path():
+def test_bundled_model_follows_a_camera_path():
     generate_clip = generate.generator(None)
     true = made_rooms.clip(rooms.HELD_OUT[1], **generate.size_of(None).model_dump(), path=0)
     clip = generate_clip(true.rgb[0], true.caption, camera_control._request(true))
     last = true.cameras.world_from_cam[-1]
-    assert camera_control._angle(
-        camera_control.locate_last_camera(clip.rgb, true), last
-    ) < 0.15 * camera_control._angle(np.eye(4), last)
+    rotation_error = camera_control._angle(camera_control.locate_last_camera(clip.rgb, true), last)
+    assert rotation_error < 0.15 * camera_control._angle(np.eye(4), last)
 
 
 def test_the_shipped_model_was_trained_by_its_recipes():
-    stored = load(TrainRecipe, generate.SHIPPED / "recipe.yaml")
+    stored = load(TrainRecipe, SHIPPED_FOLDER / "recipe.yaml")
     parallel = SHIPPED.parallel.changed(compile=True, precision="bfloat16")
     assert stored == SHIPPED.changed(parallel=parallel, latent_cache_gb=1000.0)
-    assert record.of_model(generate.SHIPPED / "model").step == SHIPPED.num_steps
+    assert record.of_model(SHIPPED_FOLDER / "model").step == SHIPPED.num_steps
     added = {"decoder": SHIPPED_MOTION.model.decoder, "conditions": SHIPPED_CAMERA.model.conditions}
-    assert load(ModelConfig, generate.SHIPPED / "model" / "model.yaml") == SHIPPED.model.changed(**added, fps=8.0)
+    assert load(ModelConfig, SHIPPED_FOLDER / "model" / "model.yaml") == SHIPPED.model.changed(**added, fps=8.0)
 
 
 @pytest.mark.slow
@@ -76,11 +80,13 @@ def test_sampling_options_that_a_model_was_not_trained_for_are_reported(capsys):
 
 
 @pytest.mark.slow
-def test_rooms_become_a_selection_to_train_on(tmp_path):
+def test_synthetic_rooms_render_to_a_dataset_with_train_and_test_splits(tmp_path):
     folder = rooms.render("7-9", tmp_path, held_out=1)
     stream = Stream(folder, seed=0, batch=2, sizes=ROOMS.sizes)
     assert {stream[position].clip_id for position in range(6)} == {"room-7", "room-8", "room-9"}
     assert Stream(folder, seed=0, batch=1, sizes=ROOMS.sizes, splits=("test",))[0].clip_id == "room-90000000"
+
+    # The folder is reused only for the same rooms at the same size.
     assert rooms.render("7-9", tmp_path) == folder
     with pytest.raises(InputError, match="holds 3 other rooms than rooms:7-10"):
         rooms.render("7-10", tmp_path)
@@ -88,10 +94,10 @@ def test_rooms_become_a_selection_to_train_on(tmp_path):
         rooms.render("7-9", tmp_path, rooms.SMALL.changed(frames=17))
 
 
-def test_one_of_several_ranks_renders(tmp_path, monkeypatch):
+def test_synthetic_rooms_are_rendered_once_if_several_ranks_ask_for_them(tmp_path, monkeypatch):
     written = []
     write = shards.write_shard
-    monkeypatch.setattr(shards, "write_shard", lambda *given: (written.append(given[1]), write(*given)))
+    monkeypatch.setattr(shards, "write_shard", lambda *arguments: (written.append(arguments[1]), write(*arguments)))
     with ThreadPoolExecutor() as ranks:
         assert set(ranks.map(lambda _: rooms.render("2", tmp_path), range(3))) == {str(tmp_path)}
     assert written == ["rooms-00000000"]

@@ -17,6 +17,7 @@ SPEED = {"phase": "generator", "samples_per_second": 2.0}
 def status_lines(
     run: Path, *records: dict[str, object], checkpoint: int | None = None, events: tuple[str, ...] = ("start",)
 ) -> list[str]:
+    """Fakes a run folder with these metrics and events, and returns the lines that `worldreel status` prints."""
     (run / "checkpoints").mkdir(exist_ok=True)
     (run / "recipe.yaml").write_bytes(config.save(TINY))
     (run / "events.jsonl").write_text("".join(f"{json.dumps({'event': kind})}\n" for kind in events))
@@ -35,24 +36,25 @@ def test_steps_whose_samples_could_not_be_read_have_no_loss(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("locked", [True, False])
-def test_a_run_can_be_saved_before_it_is_measured(
+def test_training_status_takes_the_step_from_a_checkpoint_if_no_metrics_were_logged(
     tmp_path: Path, locked: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status, "is_busy", lambda *_: locked)
-    found = status_lines(tmp_path, checkpoint=3)
-    assert found[0] == (
+    lines = status_lines(tmp_path, checkpoint=3)
+
+    assert lines[0] == (
         "Training is running: 3 of 50 steps are done." if locked else "Training stopped after 3 of 50 steps."
     )
-    assert found[-1].startswith("Next: repeat") != locked
+    assert lines[-1].startswith("Next: repeat") != locked
 
 
-def test_problems_are_counted(tmp_path: Path) -> None:
-    found = status_lines(tmp_path, {"step": 1, **SPEED}, events=("start", "corrupt", "corrupt", "no_captions"))
-    assert found[1].startswith("warning: ")
-    assert found[2:-1] == ["  Clips that could not be read: 2"]
+def test_training_status_counts_unreadable_clips(tmp_path: Path) -> None:
+    lines = status_lines(tmp_path, {"step": 1, **SPEED}, events=("start", "corrupt", "corrupt", "no_captions"))
+    assert lines[1].startswith("warning: ")
+    assert lines[2:-1] == ["  Clips that could not be read: 2"]
 
 
-def test_a_run_that_still_loads_its_model_is_a_training(tmp_path: Path) -> None:
+def test_training_status_recognizes_a_run_that_is_still_loading_its_model(tmp_path: Path) -> None:
     (tmp_path / "checkpoints").mkdir()
     with write(tmp_path, kinds.TRAINING):
         assert worldreel("status", tmp_path) == "Training is loading the model and checking the setup.\n"
