@@ -1,4 +1,4 @@
-"""Says what a partial copy of a folder lacks. A part of a dataset is a dataset: readers use the shards that are there."""
+"""Reports the shards that are missing from a partial copy of a dataset. Readers use the shards that are present."""
 
 import functools
 import logging
@@ -15,35 +15,41 @@ log = logging.getLogger(__name__)
 
 
 def announce(listing: Listing, selected: Mapping[str, int] | None = None) -> None:
-    """Warns of the shards that are absent or have no index. Raises InputError if all are absent.
+    """Warns if a dataset folder lacks some of its tars or indexes. Raises InputError if all tars are missing.
 
-    `selected` counts the clips that a selection has in absent shards, by the shard's name.
+    `selected` maps the name of each missing shard to its number of clips in selection.parquet.
     """
-    if sentence := describe(listing, selected):
+    if message := describe(listing, selected):
         if not listing.present:
-            raise InputError(sentence)
-        _warn_once(sentence)
-    if lone := [name for name, shard in listing.present.items() if not shard.has_index]:
+            raise InputError(message)
+        _warn_once(message)
+
+    if unindexed := [name for name, shard in listing.present.items() if not shard.has_index]:
         _warn_once(
-            f"{listing.folder}: lacks the index of {number(len(lone), 'tar')}, such as {lone[0]}.parquet. Their clips can be "
+            f"{listing.folder}: lacks the index of {number(len(unindexed), 'tar')}, such as {unindexed[0]}.parquet. Their clips can be "
             "read, but without embeddings or later changes to their captions and splits. Copy the missing .parquet files too, "
             "and the files selection.* to keep the splits and the decisions of `curate`."
         )
 
 
 def describe(listing: Listing, selected: Mapping[str, int] | None = None) -> str:
-    """A sentence that counts the absent shards, and their clips as far as they are known; empty if none is absent."""
+    """Returns a message that says how many shards and clips a dataset folder lacks, or "" if no tar is missing.
+
+    The clips of a missing shard are counted from `selected` (shard name -> number of clips), or else from its index.
+    """
     selected = selected or {}
-    names = sorted({*listing.absent, *selected})
-    if not names:
+    missing_names = sorted({*listing.absent, *selected})
+    if not missing_names:
         return ""
+
     indexes = [index for name, index in listing.absent.items() if index and name not in selected]
-    counts = [*selected.values(), *files.for_each(_count_clips, indexes)]
-    at_least = "" if len(counts) == len(names) else "at least "
-    clips = f" with {at_least}{number(sum(counts), 'clip')}" if counts else ""
-    shards = f"{len(names)} of {number(len(names) + len(listing.present), 'shard')}{clips}"
+    clip_counts = [*selected.values(), *files.for_each(_count_clips, indexes)]
+
+    at_least = "" if len(clip_counts) == len(missing_names) else "at least "
+    clips = f" with {at_least}{number(sum(clip_counts), 'clip')}" if clip_counts else ""
+    shards = f"{len(missing_names)} of {number(len(missing_names) + len(listing.present), 'shard')}{clips}"
     effect = "Only the other shards are used" if listing.present else "No clip can be read"
-    return f"{listing.folder}: lacks {shards}, such as {names[0]}.tar. {effect} until you fetch or restore the missing tars."
+    return f"{listing.folder}: lacks {shards}, such as {missing_names[0]}.tar. {effect} until you fetch or restore the missing tars."
 
 
 def is_partial(shards_uri: files.Uri) -> bool:
@@ -61,7 +67,7 @@ def check_whole(listing: Listing) -> None:
 
 
 def _lacking(listing: Listing) -> list[str]:
-    """One absent file of each shard that is not whole."""
+    """Returns the name of one missing file for each incomplete shard."""
     indexes = [f"{name}.parquet" for name, shard in listing.present.items() if not shard.has_index]
     return [*(f"{name}.tar" for name in listing.absent), *indexes]
 
@@ -72,5 +78,5 @@ def _count_clips(index: str) -> int:
 
 @functools.lru_cache(maxsize=16)
 def _warn_once(sentence: str) -> None:
-    """A command lists its shards several times."""
+    """Logs a warning only once, although a command lists its shards several times."""
     log.warning(terminal.plain(sentence))

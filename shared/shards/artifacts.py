@@ -14,7 +14,7 @@ _ROW = "row.json"
 
 
 def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: ColumnValues) -> None:
-    """Writes a finished clip as one file: a tar of `row.json` and the members."""
+    """Saves a labeled clip's encoded files and index row as a small tar, until the clip is packed into a shard."""
     row_json = seal({"clip_id": clip_id, "row": dict(row), "crc32": checksums(members)})
     file = io.BytesIO()
     with open_tar(file) as tar:
@@ -25,23 +25,28 @@ def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: ColumnVa
 
 
 def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], IndexRow]:
-    """Clip id, members and row. Raises InputError if a byte of them has changed."""
+    """Reads the single-clip tar in which a labeled clip waits to be packed into a shard.
+
+    Returns the clip's ID, its encoded files by suffix, and its index row. Raises InputError if a checksum differs.
+    """
     data = files.read_bytes(uri)
     contents = {info.name: data[info.offset_data :][: info.size] for info in iter_tar(os.fspath(uri), io.BytesIO(data))}
     try:
-        facts = unseal(contents.pop(_ROW, b""))
+        metadata = unseal(contents.pop(_ROW, b""))
     except InputError as error:
         raise InputError(f"{os.fspath(uri)}: {error}") from None
-    clip_id = facts["clip_id"]
+
+    clip_id = metadata["clip_id"]
     members = {name.removeprefix(f"{clip_id}."): member for name, member in contents.items()}
-    found = checksums(members)
-    if bad := [suffix for suffix, expected in facts["crc32"].items() if found.get(suffix) != expected]:
-        raise InputError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(bad)} is truncated or corrupt")
-    return clip_id, members, facts["row"]
+    actual = checksums(members)
+    damaged = [suffix for suffix, expected in metadata["crc32"].items() if actual.get(suffix) != expected]
+    if damaged:
+        raise InputError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(damaged)} is truncated or corrupt")
+    return clip_id, members, metadata["row"]
 
 
 def read_artifact_row(uri: str) -> IndexRow:
-    """The row alone, without reading the labels. Raises InputError if it is damaged."""
+    """Reads only the index row of a single-clip tar, without its labels. Raises InputError if the row is damaged."""
     with files.open_input(uri) as file:
         first = next(iter_tar(uri, file), tarfile.TarInfo())
         file.seek(first.offset_data)

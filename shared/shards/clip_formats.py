@@ -35,7 +35,7 @@ class ClipFormats:
             getattr(self, name).update(counts)
 
     def describe(self) -> list[str]:
-        """Returns one line if all clips are alike, and otherwise one line each for the rates, lengths and sizes."""
+        """Summarizes the clips' frame rates, lengths and sizes: in one line if all clips are alike, else in three."""
         if not self.num_clips:
             return []
 

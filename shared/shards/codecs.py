@@ -56,47 +56,52 @@ _DTYPES = {"log": _U2, "linear": _U2, "half": _U2, "bits": np.dtype(np.uint8), "
 
 
 def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> bytes:
-    """Encodes z, which is 0 where not valid and stays exactly 0 there.
+    """Compresses depth maps by quantizing log depth to 16 bits. Invalid pixels are 0, and stay exactly 0.
 
-    The relative error is at most 5.1e-4 (half a log step and f32 rounding), or 1.4e-3 if the farthest depth is more than e^65.5
-    times the nearest. `fine` spreads the codes over the range of the clip: the error is ln(farthest / nearest) / 131,000 and f32
-    rounding, which is 3e-5 from 3 to 150 m. That costs almost nothing for synthetic depth, but doubles the size of estimated depth,
-    whose noise it keeps. Raises InputError if z is negative or not finite.
+    The relative error is at most 5.1e-4 (half a log step and f32 rounding), or 1.4e-3 if the farthest depth is more
+    than e^65.5 times the nearest. Raises InputError if z is negative or not finite.
+
+    `fine` spreads the codes over the depth range of the clip: the error is ln(farthest / nearest) / 131,000 and f32
+    rounding, which is 3e-5 from 3 to 150 m. That costs almost nothing for synthetic depth, but doubles the size of
+    estimated depth, whose noise it keeps.
     """
     if not (np.isfinite(z).all() and z.min(initial=0) >= 0):
         raise InputError(
             f"a depth map holds {z[~np.isfinite(z) | (z < 0)][0]:g}, expected finite values of 0 (not valid) or more"
         )
+
     valid = z > 0
-    nearest = math.log(float(z.min(where=valid, initial=np.inf))) if valid.any() else 0.0
-    farthest = math.log(float(z.max())) if valid.any() else 0.0
-    step = max(_MIN_LOG_STEP if fine else LOG_STEP, (farthest - nearest) / _LAST_CODE)
+    log_nearest = math.log(float(z.min(where=valid, initial=np.inf))) if valid.any() else 0.0
+    log_farthest = math.log(float(z.max())) if valid.any() else 0.0
+    step = max(_MIN_LOG_STEP if fine else LOG_STEP, (log_farthest - log_nearest) / _LAST_CODE)
     dtype = np.float64 if fine else np.float32
 
     def quantize(image: np.ndarray) -> np.ndarray:
         log_z = np.log(np.where(image > 0, image, dtype(1)))
-        steps = np.clip(np.rint((log_z - dtype(nearest)) * dtype(1 / step)), 0, _LAST_CODE)
+        steps = np.clip(np.rint((log_z - dtype(log_nearest)) * dtype(1 / step)), 0, _LAST_CODE)
         return (steps.astype(np.uint16) + 1) * (image > 0)
 
-    return _pack(z, "log", quantize, delta=True, step=step, offset=nearest)
+    return _pack(z, "log", quantize, delta=True, step=step, offset=log_nearest)
 
 
 def decode_depth(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "T H W"]:
+    """Decompresses the depth maps that `encode_depth` wrote. Invalid pixels and frames outside `frames` are 0."""
     planes, header = _unpack(data, "log", ndim=3)
     exponents = header.offset + header.step * np.arange(-1, 65535, dtype=np.float64)
-    table = np.exp(np.minimum(exponents, _MAX_EXPONENT)).astype(np.float32)
-    table[0] = 0
+    depth_of_code = np.exp(np.minimum(exponents, _MAX_EXPONENT)).astype(np.float32)
+    depth_of_code[0] = 0
+
     z = np.zeros(header.shape, np.float32)
     for index, codes in _decode_images(planes, header, frames):
-        table.take(codes, out=z[index], mode="wrap")
+        depth_of_code.take(codes, out=z[index], mode="wrap")
     return z
 
 
 def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coarse: bool = False) -> bytes:
-    """Encodes flow to within 1/128 px if no component exceeds 511.9 px; the error doubles for twice the length, and so on.
+    """Compresses optical flow by quantizing it to 16 bits. Raises InputError if the flow is not finite.
 
-    `fine`: 1/2048 px up to 31.9 px, and so on. `coarse`: 1/32 px, far below the error of an estimate.
-    Raises InputError if flow is not finite.
+    The error is at most 1/128 px for components up to 511.9 px, and doubles each time that this range must double. With
+    `fine`, it is 1/2048 px up to 31.9 px. With `coarse`, it is 1/32 px, far below the error of an estimate.
     """
     largest = _largest_magnitude(flow)
     step = FINE_FLOW_STEP_PX if fine else FLOW_STEP_PX
@@ -113,6 +118,7 @@ def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coa
 
 
 def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 2"]:
+    """Decompresses the optical flow that `encode_flow` wrote. Frame pairs outside `frames` are 0."""
     planes, header = _unpack(data, "linear", ndim=4)
     num_pairs, channels, height, width = header.shape
     flow = np.zeros((num_pairs, height, width, channels), np.float32)
@@ -158,19 +164,22 @@ def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
 
 
 def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape"]:
-    """Decodes scene flow, points or uncertainty."""
+    """Decompresses scene flow, pointmaps or uncertainty from scaled float16. Frames outside `frames` are 0."""
     planes, header = _unpack(data, "half")
     if len(header.shape) not in (3, 4):
         raise InputError(f"the stored float16 array has the shape {header.shape}, expected 3 or 4 dimensions")
+
+    # Build a lookup table for all 65,536 codes.
     halves = np.arange(1 << 16, dtype=np.uint16)
     if header.delta:
         halves = np.where(halves >> 15, halves & 0x7FFF, ~halves)
     with np.errstate(all="ignore"):  # not every code is a number
-        table = halves.view(np.float16).astype(np.float32) * np.float32(header.step)
+        value_of_code = halves.view(np.float16).astype(np.float32) * np.float32(header.step)
+
     count, *channels, height, width = header.shape
     values = np.zeros((count, height, width, *channels), np.float32)
     for index, codes in _decode_images(planes, header, frames):
-        _planar(values)[index] = table.take(codes, mode="wrap")
+        _planar(values)[index] = value_of_code.take(codes, mode="wrap")
     return values
 
 
@@ -207,6 +216,7 @@ def encode_image(rgb: UInt8[np.ndarray, "H W 3"]) -> bytes:
 
 
 def decode_image(data: bytes) -> UInt8[np.ndarray, "H W 3"]:
+    """Decodes a PNG file into an RGB image. Raises InputError for any other data."""
     from PIL import Image
 
     try:
@@ -223,6 +233,7 @@ def encode_cameras(world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Flo
 
 
 def decode_cameras(data: bytes) -> tuple[Float64[np.ndarray, "T 4 4"], Float64[np.ndarray, "T 4"]]:
+    """Reads the camera-to-world poses and the intrinsics from the bytes of an npz file."""
     try:
         arrays = _load_numpy(data)
         return arrays["world_from_cam"], arrays["intrinsics"]
@@ -247,7 +258,7 @@ def decode_plain(data: bytes) -> np.ndarray:
 
 
 def _load_numpy(data: bytes, attempts: int = 10) -> Any:
-    """The array of an npy file, or those of an npz file by name."""
+    """Parses the bytes of an npy file into an array, or those of an npz file into a dictionary of arrays."""
     try:
         loaded = np.load(io.BytesIO(data), allow_pickle=False)
         return loaded if isinstance(loaded, np.ndarray) else dict(loaded)
@@ -258,29 +269,32 @@ def _load_numpy(data: bytes, attempts: int = 10) -> Any:
 
 
 def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> bytes:
-    """H.264 in mp4 with a key frame every 12 frames. The same frames give the same bytes (one thread, no date, no name of a tool).
+    """Encodes frames as an H.264 mp4 file with a key frame every 12 frames. The same frames give the same bytes.
 
-    It is lossy: 4:2:0 color (BT.601, limited range), as players expect, or 4:4:4 if height or width is odd. `crf=0` is exact: it
-    stores RGB (High 4:4:4 Predictive), which ffmpeg decodes but browsers do not.
+    The default is lossy, with 4:2:0 color (BT.601, limited range) as players expect, or 4:4:4 if the height or the
+    width is odd. `crf=0` is lossless: it stores RGB (High 4:4:4 Predictive), which ffmpeg decodes but browsers do not.
     """
     import av.codec.context  # imported late: it takes 0.1 s, which readers of labels do not need
     import av.video.reformatter
 
     height, width = rgb.shape[1:3]
-    even = height % 2 == 0 and width % 2 == 0
+    yuv_format = "yuv420p" if height % 2 == 0 and width % 2 == 0 else "yuv444p"
     file = io.BytesIO()
     with av.open(file, "w", format="mp4", options={"fflags": "+bitexact"}) as container:
         stream: Any = container.add_stream("libx264rgb" if crf == 0 else "libx264", rate=_rate(fps))
         stream.codec_context.width = width
         stream.codec_context.height = height
-        stream.codec_context.pix_fmt = "rgb24" if crf == 0 else "yuv420p" if even else "yuv444p"
+        stream.codec_context.pix_fmt = "rgb24" if crf == 0 else yuv_format
         stream.time_base = stream.codec_context.time_base = 1 / _rate(fps)
+
+        # For reproducible bytes, use one thread and store no date or tool name.
         stream.codec_context.flags |= av.codec.context.Flags.bitexact
         stream.codec_context.thread_count = 1
         stream.codec_context.options = {"crf": str(crf), "preset": "superfast", "g": str(_GOP), "x264-params": X264}
         if crf != 0:
             stream.codec_context.colorspace = av.video.reformatter.Colorspace.SMPTE170M
             stream.codec_context.color_range = av.video.reformatter.ColorRange.MPEG
+
         reformatter: Any = av.video.reformatter.VideoReformatter()  # one for all frames: it is slow to set up
         for number, image in enumerate(rgb):
             frame = av.VideoFrame.from_ndarray(np.ascontiguousarray(image), format="rgb24")
@@ -306,7 +320,10 @@ chroma interpolation every frame gets one or two levels too dark."""
 
 
 def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:
-    """Decodes `count` frames (None: all) from `first` on. Nothing before the last key frame in front of `first` is decoded."""
+    """Decodes `count` frames of an mp4 video, starting at frame `first`. With `count=None`, it decodes to the end.
+
+    It seeks to the preceding key frame. Raises InputError if the video is damaged or too short.
+    """
     import av
     from av.video.reformatter import VideoReformatter
 
@@ -323,25 +340,27 @@ def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) 
                     break
     except (av.FFmpegError, IndexError, OverflowError) as error:
         raise InputError(f"no video ({error})") from None
+
     if not frames or (count is not None and len(frames) < count):
         raise InputError(f"the video ends before frame {first + (count or 1) - 1}")
     return np.stack(frames)
 
 
 def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
-    """Frames with their numbers, from a key frame at or before `first` on."""
+    """Seeks a PyAV container to a key frame at or before frame `first`, and yields (frame number, frame) from there."""
     stream = container.streams.video[0]
     if stream.codec_context is None or not stream.average_rate:
         raise InputError("the stored video has an unknown codec or frame rate")
     stream.codec_context.thread_count = 1
     stream.codec_context.options = {"err_detect": "explode"}
-    tick = 1 / (stream.average_rate * stream.time_base)
+
+    ticks_per_frame = 1 / (stream.average_rate * stream.time_base)
     if first >= _GOP:
-        container.seek(int(first * tick), stream=stream)
+        container.seek(int(first * ticks_per_frame), stream=stream)
     for frame in container.decode(stream):
         if frame.pts is None:
             raise InputError("a frame of the stored video has no timestamp")
-        yield round(frame.pts / tick), frame
+        yield round(frame.pts / ticks_per_frame), frame
 
 
 def _rate(fps: float) -> Fraction:
@@ -349,7 +368,7 @@ def _rate(fps: float) -> Fraction:
 
 
 def _planar(array: np.ndarray) -> np.ndarray:
-    """A view with channels, if there are any, before rows."""
+    """Returns a channels-first view of a 4-D array. An array without channels is returned unchanged."""
     return np.moveaxis(array, -1, 1) if array.ndim == 4 else array
 
 
@@ -363,11 +382,17 @@ def _largest_magnitude(array: Float32[np.ndarray, "*shape"]) -> float:
 
 
 def _half_step(array: Float32[np.ndarray, "*shape"]) -> float:
+    """Returns the power of two by which the array must be divided to fit the range of float16."""
     largest = _largest_magnitude(array)
     return math.ldexp(1.0, max(math.frexp(largest)[1] - _HALF_EXPONENT, _MIN_EXPONENT) if largest else 0)
 
 
 def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = False, drop_bits: int = 0) -> bytes:
+    """Compresses `array / step` as float16, after rounding away the lowest `drop_bits` bits of the mantissa.
+
+    With `delta`, the differences between neighboring pixels are stored, which makes smooth images smaller.
+    """
+
     def quantize(image: np.ndarray) -> np.ndarray:
         half = _as_half(image * np.float32(1 / step)).view(np.uint16)
         if drop_bits:
@@ -387,7 +412,7 @@ def _as_half(image: Float32[np.ndarray, "*shape"]) -> np.ndarray:
 
 @dataclass(frozen=True, kw_only=True)
 class _Header:
-    """The first line of a compact member."""
+    """The JSON line at the start of a compressed array (.wrz file), which gives its shape and quantization."""
 
     kind: str
     shape: tuple[int, ...]
@@ -397,23 +422,28 @@ class _Header:
 
     @classmethod
     def parse(cls, line: bytes, kind: str) -> "_Header":
+        """Parses the JSON header of a compressed array, which must have the encoding `kind`.
+
+        Raises InputError if the header is malformed, has a newer format version, or names another encoding.
+        """
         try:
-            facts = json.loads(line)
-            if (version := facts["wrz"]) > VERSION:
+            fields = json.loads(line)
+            if (version := fields["wrz"]) > VERSION:
                 raise InputError(
                     f"the array is stored in format version {version}, but this worldreel reads up to {VERSION}: update it"
                 )
             header = cls(
-                kind=str(facts["kind"]),
-                shape=tuple(facts["shape"]),
-                delta=bool(facts["delta"]),
-                step=float(facts["step"]),
-                offset=float(facts["offset"]),
+                kind=str(fields["kind"]),
+                shape=tuple(fields["shape"]),
+                delta=bool(fields["delta"]),
+                step=float(fields["step"]),
+                offset=float(fields["offset"]),
             )
         except (KeyError, TypeError, AttributeError, UnicodeDecodeError, json.JSONDecodeError):
             raise InputError(
                 f"the stored data is not a .wrz array (worldreel's compressed format): it begins with {line[:20]!r}"
             ) from None
+
         if header.kind != kind or min(header.shape, default=0) < 0:
             raise InputError(
                 f"the stored array has the encoding {header.kind} and the shape {header.shape}, expected the encoding {kind}"
@@ -431,25 +461,35 @@ def _pack(
     step: float = 1.0,
     offset: float = 0.0,
 ) -> bytes:
-    """Quantizes and compresses an array. `quantize` is applied to one image at a time, which fits into the CPU cache."""
+    """Quantizes an array and serializes it as a .wrz file: a JSON header line, then zstd-compressed byte planes.
+
+    `quantize` turns one image at a time into integer codes, so that the work fits into the CPU cache. With `delta`, the
+    differences between neighboring codes are stored. `shape`, `step` and `offset` only go into the header.
+    """
     shape = array.shape if shape is None else shape
     header = {"wrz": VERSION, "kind": kind, "shape": shape, "delta": delta, "step": step, "offset": offset}
+
     planes = np.empty((_DTYPES[kind].itemsize, *array.shape), np.uint8)
     for index in np.ndindex(array.shape[:-2]):
         codes = quantize(array[index])
         codes = _zigzag(_difference(codes)) if delta else codes
         for byte in range(len(planes)):
             planes[byte][index] = codes >> 8 * byte
+
     body = _zstd().compress(planes, asbytes=True)
     return json.dumps(header, separators=(",", ":")).encode() + b"\n" + body
 
 
 def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.ndarray, "bytes n"], _Header]:
-    """The decompressed byte planes of a member, lowest byte first, and its header."""
+    """Decompresses a stored array (.wrz file), and returns its byte planes, lowest byte first, and its header.
+
+    Raises InputError if the data is damaged, or does not have the encoding `kind` and `ndim` dimensions.
+    """
     line, _, body = data.partition(b"\n")
     header = _Header.parse(line, kind)
     if (ndim is not None and len(header.shape) != ndim) or (header.delta and len(header.shape) < 2):
         raise InputError(f"the stored array has the shape {header.shape}, expected {ndim or 'at least two'} dimensions")
+
     dtype = _DTYPES[kind]
     count = math.prod(header.shape)
     num_bytes = -(-count // 8) if kind == "bits" else count * dtype.itemsize
@@ -469,14 +509,16 @@ def _join_bytes(planes: UInt8[np.ndarray, "bytes n"], dtype: np.dtype) -> np.nda
 def _decode_images(
     planes: UInt8[np.ndarray, "2 n"], header: _Header, frames: slice
 ) -> Iterator[tuple[tuple[int, ...], UInt16[np.ndarray, "H W"]]]:
-    """Each image of 16-bit codes of these frames with its index, without differences. The array is reused.
+    """Rebuilds the 16-bit images of the requested frames from their byte planes, and undoes any delta coding.
 
-    A single image fits the processor's cache; whole clips would pass through memory a dozen times.
+    Yields (index in the array, image), and reuses one buffer for all images. A single image fits the CPU cache, whereas
+    a whole clip would pass through memory a dozen times.
     """
     height, width = header.shape[-2:]
     low, high = planes.reshape(2, *header.shape)
     codes = np.empty((height, width), np.uint16)
     scratch = np.empty((height, width), np.uint16)
+
     for index in product(range(len(low))[frames], *map(range, header.shape[1:-2])):
         codes[...] = high[index]
         scratch[...] = low[index]
@@ -489,18 +531,19 @@ def _decode_images(
 
 
 def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "*batch H W"]:
-    rows = np.empty_like(codes)
-    both = np.empty_like(codes)
-    rows[..., :1] = codes[..., :1]
-    np.subtract(codes[..., 1:], codes[..., :-1], out=rows[..., 1:])
-    both[..., :1, :] = rows[..., :1, :]
-    np.subtract(rows[..., 1:, :], rows[..., :-1, :], out=both[..., 1:, :])
-    return both
+    """Replaces pixels by their differences along x and then y (modulo 2^16), so that smooth images compress well."""
+    along_x = np.empty_like(codes)
+    along_xy = np.empty_like(codes)
+    along_x[..., :1] = codes[..., :1]
+    np.subtract(codes[..., 1:], codes[..., :-1], out=along_x[..., 1:])
+    along_xy[..., :1, :] = along_x[..., :1, :]
+    np.subtract(along_x[..., 1:, :], along_x[..., :-1, :], out=along_xy[..., 1:, :])
+    return along_xy
 
 
 def _undo_difference(differences: UInt16[np.ndarray, "H W"]) -> None:
-    """Undoes `_difference` in place."""
-    # the other rows repeat the one above, as most of scene flow's do
+    """Restores a delta-coded image in place, by cumulative sums along x and y."""
+    # Rows of zeros repeat the row above, so they need no sum. Most rows of scene flow are like that.
     rows = np.flatnonzero(differences.max(axis=1, initial=0))
     sums = np.zeros((len(rows) + 1, differences.shape[1]), np.uint16)
     np.add.accumulate(differences[rows], axis=-1, dtype=np.uint16, out=sums[1:])

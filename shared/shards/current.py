@@ -30,6 +30,8 @@ _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 
 
 class Current(NamedTuple):
+    """Says where the index rows of a shard can be read, and which version of the shard the dataset folder holds."""
+
     index: str
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
     version: str
@@ -40,7 +42,7 @@ class Current(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Listing:
-    """The current shards of a folder of shards, sorted by name."""
+    """The shards that currently belong to a dataset, sorted by name and divided by whether their tar is present."""
 
     folder: str
     present: dict[str, Current]
@@ -49,16 +51,19 @@ class Listing:
     has_record: bool
 
     def is_absent(self, tar: str) -> bool:
-        """Whether a tar of a selection was left out of a copy. Only a record can tell that it was superseded instead."""
+        """Checks whether a tar was left out of a copy. Without a folder record, a superseded tar counts as left out."""
         return _stem(tar) in self.absent if self.has_record else _stem(tar) not in self.present
 
-    def is_unchanged(self, tar: str, judged: str | None) -> bool:
-        """Whether a tar is there in the version that was judged. Without that version, it is enough that it was never corrected."""
+    def is_unchanged(self, tar: str, curated_version: str | None) -> bool:
+        """Checks that a shard is present, and still has the version that `curate` saw.
+
+        If that version is unknown (None), it is enough that the shard's index was never corrected.
+        """
         if (shard := self.present.get(_stem(tar))) is None:
             return False
         if not self.has_record:  # a copy without hidden files; the name of a tar changes with its content
             return True
-        return CORRECTED not in shard.version if judged is None else judged == shard.version
+        return CORRECTED not in shard.version if curated_version is None else curated_version == shard.version
 
 
 def list_current(folder: str) -> dict[str, Current]:
@@ -67,26 +72,30 @@ def list_current(folder: str) -> dict[str, Current]:
 
 
 def list_shards(folder: str) -> Listing:
-    """Lists a folder of shards. Raises InputError while an earlier release rewrites its tars."""
+    """Lists the shards that currently belong to a dataset, and finds out which of their tars and indexes exist.
+
+    Raises InputError while an earlier release of worldreel is rewriting the tars.
+    """
     if files.exists(files.join(folder, EDIT_PLAN)):
         advice = "wait for `worldreel annotate` or `worldreel remove` to end, or repeat it if it was interrupted"
         raise InputError(f"{folder}: its tars are being rewritten; {advice}")
-    root, prefix = locate(folder)
-    listed = files.sizes(folder).keys() - {SELECTION_FILE}  # before the record is read
-    record = output.read(root)
-    versions = _unrecorded(folder, listed) if record is None else _recorded(record, prefix, listed)
-    if any(file not in listed for name in versions for file in files_of(name, "")):
-        listed |= files.sizes(folder).keys()  # a writer may have added them in the meantime
 
-    def find(file: str) -> str:
-        uri = files.join(root, prefix + file)
+    dataset_folder, prefix = locate(folder)
+    file_names = files.sizes(folder).keys() - {SELECTION_FILE}  # before the record is read
+    record = output.read(dataset_folder)
+    versions = _unrecorded(folder, file_names) if record is None else _recorded(record, prefix, file_names)
+    if any(file not in file_names for name in versions for file in files_of(name, "")):
+        file_names |= files.sizes(folder).keys()  # a writer may have added them in the meantime
+
+    def find_uri(file: str) -> str:
+        uri = files.join(dataset_folder, prefix + file)
         committed = uri if record is None else record.uri(prefix + file)
-        return committed if file in listed or committed != uri else ""
+        return committed if file in file_names or committed != uri else ""
 
     present = {}
     absent = {}
     for name in sorted(versions, key=files_of):
-        index, tar = map(find, files_of(name, ""))
+        index, tar = map(find_uri, files_of(name, ""))
         if tar:
             present[name] = Current(index or tar, versions[name], has_index=bool(index))
         else:
@@ -102,13 +111,18 @@ def _unrecorded(folder: str, listed: Collection[str]) -> dict[str, str]:
     return dict.fromkeys([*indexed, *map(_stem, lone)], "")
 
 
-def _recorded(record: FolderRecord, prefix: str, listed: Collection[str]) -> dict[str, str]:
-    """The version of each current shard of a folder with a record."""
-    unknown = (prefix + file for file in listed if file.endswith(".parquet") and record.checksum(prefix + file) is None)
-    versions = {_stem(index): "" for index in unknown if files.exists(record.uri(index))}
-    for result in record.results.values():
-        if result.is_current and (name := name_of(result)):
-            versions[name] = version(result)
+def _recorded(record: FolderRecord, prefix: str, file_names: Collection[str]) -> dict[str, str]:
+    """Maps the name of each current shard to its version, according to the folder's record of committed files.
+
+    A shard that the record does not know, such as one that was copied in, gets an empty version if it has an index.
+    """
+    unknown_indexes = (
+        prefix + file for file in file_names if file.endswith(".parquet") and record.checksum(prefix + file) is None
+    )
+    versions = {_stem(index): "" for index in unknown_indexes if files.exists(record.uri(index))}
+    for entry in record.results.values():
+        if entry.is_current and (name := name_of(entry)):
+            versions[name] = version(entry)
     return versions
 
 
@@ -118,15 +132,19 @@ def folder_of(shards_uri: files.Uri) -> str:
 
 
 def split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
-    """The folder of shards, and the name of the shard if the uri is that of a tar."""
+    """Resolves the path of a dataset folder, a folder of shards or a single tar into (folder of shards, shard name).
+
+    The shard name is None unless the path is that of a tar.
+    """
     uri = os.fspath(shards_uri).rstrip("/")
     uri = files.split(uri)[1] if uri.startswith("file://") else uri
     if uri.endswith(".tar"):
-        folder, _, base = uri.rpartition("/")
-        return folder or ".", base.removesuffix(".tar")
-    inner = files.join(uri, "shards")
-    if files.exists(inner) or output.kind_of(uri) not in (None, kinds.CLIPS):
-        return inner, None
+        folder, _, file_name = uri.rpartition("/")
+        return folder or ".", file_name.removesuffix(".tar")
+
+    subfolder = files.join(uri, "shards")
+    if files.exists(subfolder) or output.kind_of(uri) not in (None, kinds.CLIPS):
+        return subfolder, None
     if not files.exists(uri) and output.kind_of(locate(uri)[0]) is None:
         raise files.NotFound(f"{uri}: no such folder of shards")
     return uri, None
@@ -138,7 +156,7 @@ def uris_of(folder: files.Uri, name: str) -> tuple[str, str]:
 
 
 def locate(folder: str) -> tuple[str, str]:
-    """The output folder that a folder of shards belongs to, and what precedes the names of its files there."""
+    """Returns the dataset folder that holds a folder of shards, and the shards' prefix in it ("shards/" or "")."""
     parent, _, name = files.absolute(folder).rstrip("/").rpartition("/")
     return (parent, "shards/") if name == "shards" and parent.strip("/") else (files.absolute(folder), "")
 
@@ -149,7 +167,7 @@ def files_of(name: str, prefix: str = "shards/") -> list[str]:
 
 
 def result_of(name: str, fingerprint: str, **more: Any) -> RecordEntry:
-    """The result that commits a shard."""
+    """Creates the entry with which a shard is committed to its folder's record."""
     return RecordEntry(fingerprint=fingerprint, files=files_of(name), **more)
 
 
@@ -159,7 +177,7 @@ def name_of(result: RecordEntry) -> str | None:
 
 
 def corrected(result: RecordEntry, changes: Mapping[str, Mapping[str, Any]]) -> RecordEntry:
-    """The result of a shard after these changes of its index (clip ID -> column -> value)."""
+    """Gives a shard a new version if these index changes (clip ID -> column -> value) can affect curation."""
     if all(_NOT_JUDGED.issuperset(columns) for columns in changes.values()):
         return result
     corrections = hashlib.sha256(repr((version(result), changes)).encode()).hexdigest()[:8]

@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 def map_rows(batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[dict[str, Any]], T]) -> list[T]:
-    """Returns `function` of each row, but calls it only once for equal rows.
+    """Applies `function` to each row of an Arrow batch, but calls it only once for rows that are equal.
 
     The function gets those of the `columns` that the batch has. They may hold numbers and plain words, also inside
     lists and structs, but no free text.

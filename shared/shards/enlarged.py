@@ -8,7 +8,7 @@ from ..geometry.resize import Size
 
 @dataclass
 class Enlarged:
-    """Counts clips by their stored size and the size that they are resized to."""
+    """Counts the clips that are upscaled beyond their stored size, so that a warning can say that they get blurred."""
 
     num_clips: int = 0
     by_sizes: Counter[tuple[Size, Size]] = field(default_factory=Counter)
@@ -20,9 +20,14 @@ class Enlarged:
             self.by_sizes[stored, size] += count
 
     def describe(self, option: str, *, is_annotated: bool = True) -> str:
-        """A sentence with the most frequent case; empty if no clip is enlarged. `option` sets the consumer's size."""
+        """Returns a warning that says how many clips are upscaled and how to avoid it, or "" if none is.
+
+        `option` is the name of the option that sets the target size. With `is_annotated`, the warning also suggests
+        annotating the videos again at that size.
+        """
         if not self.by_sizes:
             return ""
+
         ((stored, size), _), *others = self.by_sizes.most_common()
         case = f"{'for example ' if others else ''}from {stored[0]}x{stored[1]} to {size[0]}x{size[1]}"
         advice = f"choose a smaller `{option}`"

@@ -36,18 +36,21 @@ _EVERY_INSTANCE = -1
 
 
 def encode_labels(exclusions: Collection[Exclusion], present: Collection[str], num_frames: int) -> dict[str, Any]:
-    """The columns `OF_LABELS` of a clip that has the labels `present`."""
-    frames = {label: frames_with(exclusions, (label,), num_frames) for label in present}
+    """Builds the columns of selection.parquet that say in which frames each label of a clip is usable.
+
+    `present` names the labels that the clip has, and `exclusions` lists what curation found unreliable.
+    """
+    usable_frames = {label: frames_with(exclusions, (label,), num_frames) for label in present}
     return {
-        "trusted": [label for label in LABELS if frames.get(label) == [(0, num_frames - 1)]],
-        "trusted_frames": {label: frames.get(label) for label in LABELS},
-        "across_frames": frames.get(ACROSS, []),
+        "trusted": [label for label in LABELS if usable_frames.get(label) == [(0, num_frames - 1)]],
+        "trusted_frames": {label: usable_frames.get(label) for label in LABELS},
+        "across_frames": usable_frames.get(ACROSS, []),
     }
 
 
 def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
-    """The columns `OF_REGIONS` of a clip."""
-    instances = sorted(one.region for one in exclusions if isinstance(one.region, int))
+    """Builds the columns of selection.parquet that say which instances and pixels of a clip curation has excluded."""
+    instances = sorted(exclusion.region for exclusion in exclusions if isinstance(exclusion.region, int))
     return {
         "doubted_instances": instances,
         "doubted_depth": UNSURE_DEPTH in exclusions,
@@ -56,15 +59,21 @@ def encode_regions(exclusions: Collection[Exclusion]) -> dict[str, Any]:
 
 
 def decode(row: ClipRow) -> list[Exclusion]:
-    """The exclusions of a row. A label that the clip lacks is excluded in all frames."""
-    usable = {label: (row.get("trusted_frames") or {}).get(label) for label in unusable_labels(row)}
-    if "scene_flow" in usable:
-        usable[ACROSS] = row.get("across_frames") or usable["scene_flow"]
+    """Lists the labels, frame ranges and regions that curation excluded from a clip, given its selection.parquet row.
+
+    A label that the clip lacks is excluded in all frames.
+    """
+    usable_frames = {label: (row.get("trusted_frames") or {}).get(label) for label in unusable_labels(row)}
+    if "scene_flow" in usable_frames:
+        usable_frames[ACROSS] = row.get("across_frames") or usable_frames["scene_flow"]
+
     exclusions = [UNSURE_DEPTH] if row.get("doubted_depth") else []
     if excludes_behind_scene(row):
         exclusions.append(BEHIND_SCENE)
-    for label, ranges in usable.items():
-        excluded = other_frames((Frames(**one) for one in ranges), row["num_frames"]) if ranges else [None]
+
+    # The columns store the usable frames, so take their complement. None stands for all frames.
+    for label, ranges in usable_frames.items():
+        excluded = other_frames((Frames(**bounds) for bounds in ranges), row["num_frames"]) if ranges else [None]
         exclusions += [Exclusion(label, frames) for frames in excluded]
     for instance in row.get("doubted_instances") or ():
         exclusions.append(Exclusion("scene_flow", region="all" if instance == _EVERY_INSTANCE else instance))
@@ -82,11 +91,15 @@ def unusable_labels(row: ColumnValues) -> frozenset[str]:
 
 
 def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str]], Any]) -> np.ndarray:
-    """A function of each row's `unusable_labels`. It is called once for each distinct value, of which there are few."""
+    """Applies `function` to each clip's set of missing or excluded labels, and returns one result for each row.
+
+    The function is called only once for each distinct set, of which there are few.
+    """
     import pyarrow.compute as pc
 
     if "trusted" not in batch.schema.names or not len(batch):
         return np.full(len(batch), function(frozenset()))
+
     joined = pc.binary_join(batch["trusted"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
     distinct = joined.fill_null(",".join(LABELS)).dictionary_encode()
     values = [function(unusable_labels({"trusted": names.split(",")})) for names in distinct.dictionary.to_pylist()]
@@ -102,21 +115,25 @@ def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
 
 
 def fingerprints(batch: pa.RecordBatch) -> pa.Array:
-    """A text for the exclusions of each row. Checkpoints store a hash of these texts, so they must never change."""
+    """Returns one string for each clip that identifies the labels, frames and instances that curation excluded.
+
+    Training checkpoints store a hash of these strings, so their format must never change.
+    """
     import pyarrow.compute as pc
 
     texts = [""] * len(batch)
-    partial = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
-    for number, text in zip(partial, map_rows(batch.take(partial), OF_LABELS.names, _fingerprint_labels)):
-        texts[number] = text
+    rows_not_kept = np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
+    for row, text in zip(rows_not_kept, map_rows(batch.take(rows_not_kept), OF_LABELS.names, _fingerprint_labels)):
+        texts[row] = text
     if "behind_scene" in batch.schema.names:
-        for number in np.flatnonzero(batch["behind_scene"].to_pylist()):
-            texts[number] += "behind_scene"
-    ids = ""
+        for row in np.flatnonzero(batch["behind_scene"].to_pylist()):
+            texts[row] += "behind_scene"
+
+    instance_ids = ""
     if "doubted_instances" in batch.schema.names:
-        ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
-    of_labels = pa.array(texts, pa.string())
-    return pc.binary_join_element_wise(of_labels, ids, "", null_handling="replace")  # pyright: ignore
+        instance_ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
+    label_texts = pa.array(texts, pa.string())
+    return pc.binary_join_element_wise(label_texts, instance_ids, "", null_handling="replace")  # pyright: ignore
 
 
 def _fingerprint_labels(row: ColumnValues) -> str:

@@ -105,7 +105,10 @@ _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 
 
 def without_secrets(table: pa.Table) -> pa.Table:
-    """The table with public addresses, in its reasons too. Earlier releases stored addresses with their signatures."""
+    """Removes credentials and signatures from the source URLs in a table of clips, and from messages that quote them.
+
+    Earlier releases stored URLs together with their signatures.
+    """
     import pyarrow.compute as pc
 
     if "source" not in table.column_names:
@@ -114,10 +117,11 @@ def without_secrets(table: pa.Table) -> pa.Table:
     suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@#]"))  # pyright: ignore
     if all(url_secrets.public(source) == source for source in suspects.unique().to_pylist()):
         return table
+
     for column in {"source", "reason", "unused", "reasons"} & set(table.column_names):
         texts = map(_redact, table[column].to_pylist(), sources.to_pylist())
-        place = table.column_names.index(column)
-        table = table.set_column(place, table.field(place), pa.array(texts, table.field(place).type))
+        position = table.column_names.index(column)
+        table = table.set_column(position, table.field(position), pa.array(texts, table.field(position).type))
     return table
 
 
@@ -128,9 +132,10 @@ def _redact(value: str | list | None, source: str | None) -> str | list | None:
 
 
 def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:
-    """Returns the table if no name or offset leads out of its folder or tar: it may come from an untrusted source.
+    """Validates a table of clips from a possibly untrusted source, and returns it unchanged.
 
-    Raises InputError with the first clip id, shard or part that does.
+    Raises InputError if a clip ID or a shard name leads out of the dataset folder, as `../x` does, or if a byte range
+    lies outside a tar of `tar_bytes` bytes.
     """
     import pyarrow.compute as pc  # not at the top: every command and worker would spend 60 ms on it
 
@@ -141,15 +146,16 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
                 raise InputError(
                     f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, so this table is damaged or forged."
                 )
+
     if "parts" in table.column_names and tar_bytes is not None:
         parts = table["parts"].combine_chunks().flatten()
         offset, size = (parts.field(name).to_numpy(zero_copy_only=False) for name in ("offset", "size"))
-        wrong = (offset < 0) | (size < 0) | (size > tar_bytes) | (offset > tar_bytes - size)
-        if wrong.any():
-            first = wrong.argmax()
-            place = f"{size[first]} bytes at the offset {offset[first]}"
+        is_outside = (offset < 0) | (size < 0) | (size > tar_bytes) | (offset > tar_bytes - size)
+        if is_outside.any():
+            first = is_outside.argmax()
+            byte_range = f"{size[first]} bytes at the offset {offset[first]}"
             raise InputError(
-                f"{uri}: this shard index lists {place}, but its tar has only {tar_bytes} bytes: "
+                f"{uri}: this shard index lists {byte_range}, but its tar has only {tar_bytes} bytes: "
                 "it is damaged or forged."
             )
     return table

@@ -24,10 +24,15 @@ BYTES_KEY = b"worldreel.tar_bytes"
 
 
 def make_table(shard: str, rows: list[ColumnValues]) -> pa.Table:
+    """Builds the Arrow table of a shard's index from one row for each clip, with a float32 column for each score.
+
+    Raises InputError for an unknown column, or a value of the wrong type.
+    """
     names = {name for row in rows for name, value in row.items() if value is not None}
     scores = sorted(name for name in names if name.startswith(SCORE))
     if unknown := names - set(INDEX.names) - set(scores):
         raise InputError(f"{shard}: unknown index columns {', '.join(sorted(unknown))}")
+
     schema = pa.schema([*INDEX, *(pa.field(name, pa.float32()) for name in scores)])
     columns = {}
     for field in schema:
@@ -38,53 +43,63 @@ def make_table(shard: str, rows: list[ColumnValues]) -> pa.Table:
     return with_both_names(pa.table(columns, schema=schema), INDEX)
 
 
-def to_parquet(table: pa.Table, facts: Mapping[bytes, str]) -> bytes:
+def to_parquet(table: pa.Table, metadata: Mapping[bytes, str]) -> bytes:
     from pyarrow import parquet  # imported late: it takes 0.2 s, which encoding does not need
 
     sink = io.BytesIO()
-    table = table.replace_schema_metadata(facts)
+    table = table.replace_schema_metadata(metadata)
     parquet.write_table(table, sink, compression="zstd", write_page_checksum=True)
     return sink.getvalue()
 
 
 def read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
-    file, facts = _open_index(uri)
+    """Reads and validates the Parquet index of a shard, or only the given columns of it.
+
+    Standard columns that an older index lacks are filled with nulls, and secrets are removed from URLs.
+    """
+    file, metadata = _open_index(uri)
     try:
         names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns), "source"])]
         table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
     except (pa.ArrowException, OSError) as error:
         raise _damaged(uri, error) from None
-    there = set(table.column_names)
-    for place, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
-        if name not in there:  # the index is older than this column
-            table = table.add_column(place, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
+
+    stored_columns = set(table.column_names)
+    for position, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
+        if name not in stored_columns:  # the index is older than this column
+            table = table.add_column(position, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
+
     table = without_secrets(with_both_names(table, INDEX))
     if columns is not None:
         table = table.select([name for name in table.column_names if name in columns])
-    return check_paths(table, uri, int(facts[BYTES_KEY]))
+    return check_paths(table, uri, int(metadata[BYTES_KEY]))
 
 
 def read_facts(uri: str) -> dict[bytes, bytes]:
-    """Format of an index, and sha256 and size of its tar."""
+    """Reads the format version of a shard's index, and the sha256 and size of its tar."""
     return _open_index(uri)[1]
 
 
 def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
-    """The index and its facts. Raises InputError for a newer format, and if the file is no index."""
+    """Opens the Parquet index of a shard, and returns the file and its key-value metadata.
+
+    Raises InputError if the file is damaged, is not a shard index, or has a newer format.
+    """
     from pyarrow.parquet import ParquetFile
 
     try:
         file = ParquetFile(pa.BufferReader(files.read_bytes(uri)), page_checksum_verification=True)
     except (pa.ArrowException, OSError) as error:
         raise _damaged(uri, error) from None
-    facts = file.metadata.metadata or {}
-    if not {FORMAT_KEY, SHA256_KEY, BYTES_KEY} <= set(facts):
+
+    metadata = file.metadata.metadata or {}
+    if not {FORMAT_KEY, SHA256_KEY, BYTES_KEY} <= set(metadata):
         raise InputError(f"{uri}: is not the index of a shard. Move other Parquet files out of the folder of shards.")
-    if int(facts[FORMAT_KEY]) > FORMAT:
+    if int(metadata[FORMAT_KEY]) > FORMAT:
         raise InputError(
-            f"{uri}: written in format {int(facts[FORMAT_KEY])}, this worldreel reads up to {FORMAT}: update it"
+            f"{uri}: written in format {int(metadata[FORMAT_KEY])}, this worldreel reads up to {FORMAT}: update it"
         )
-    return file, facts
+    return file, metadata
 
 
 def _damaged(uri: str, error: Exception) -> InputError:

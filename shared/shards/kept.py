@@ -43,14 +43,14 @@ GEOMETRY_IF_POSSIBLE: Needs = (("depth", "flow"), ())
 
 
 def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
-    """The most consecutive kept frames of each clip: all of a kept clip, otherwise its longest frame range of `kept_frames`."""
+    """Returns for each clip the length of the longest run of consecutive frames that passed curation."""
     keep, num_frames = (rows[name].to_numpy(zero_copy_only=False) for name in ("keep", "num_frames"))
     lengths = np.where(keep, num_frames, 0).astype(np.int32)
     if "kept_frames" in rows.schema.names:
-        lists: Any = rows["kept_frames"]
-        lists = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
-        first, last = (lists.flatten().field(end).to_numpy() for end in Frames._fields)
-        np.maximum.at(lengths, lists.value_parent_indices().to_numpy(), last - first + 1)
+        ranges: Any = rows["kept_frames"]
+        ranges = ranges.combine_chunks() if isinstance(ranges, pa.ChunkedArray) else ranges
+        first, last = (ranges.flatten().field(end).to_numpy() for end in Frames._fields)
+        np.maximum.at(lengths, ranges.value_parent_indices().to_numpy(), last - first + 1)
     return lengths
 
 
@@ -69,13 +69,15 @@ def pixel_filter_of(row: ClipRow, pixels: PixelFilter) -> PixelFilter:
 
 
 def usable_ranges(row: SelectionRow, needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
-    """The frame ranges of at least `min_frames` that have the best possible set of `needs`; none if no set is possible.
+    """Returns the frame ranges of a curated clip that have reliable labels and are at least `min_frames` long.
 
-    Without `partial_clips`, they lie within the kept frames.
+    `needs` lists sets of required labels in order of preference, and the first set that gives any range is used.
+    Without `partial_clips`, the ranges must also lie within the frames that passed all checks.
     """
     exclusions = exclusion_columns.decode(row)
     if not partial_clips and not row["keep"]:
         exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_ranges(row), row["num_frames"])]
+
     for labels in needs:
         ranges = frames_with(exclusions, ("video", *labels), row["num_frames"])
         if long_enough := [frame_range for frame_range in ranges if frame_range.length >= min_frames]:
@@ -84,39 +86,48 @@ def usable_ranges(row: SelectionRow, needs: Needs, min_frames: int, *, partial_c
 
 
 def windows(row: SelectionRow, needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:
-    """The windows of this length that begin at a latent frame, are usable, and lack the fewest labels."""
-    found = [
+    """Lists the windows of `frames` consecutive frames that training may sample from a curated clip.
+
+    Windows start at every fourth frame of the ranges in which the labels of `needs` are reliable. Of those, only the
+    windows with the fewest excluded labels are returned.
+    """
+    candidates = [
         Frames(start, start + frames - 1)
         for frame_range in usable_ranges(row, needs, frames, partial_clips=partial_clips)
         for start in range(frame_range.first, frame_range.last - frames + 2, KEY_STRIDE)
     ]
-    num_excluded = [len(exclusions_in(row, window).labels) for window in found]
+
+    num_excluded = [len(exclusions_in(row, window).labels) for window in candidates]
     fewest = min(num_excluded, default=0)
-    return [window for window, count in zip(found, num_excluded) if count == fewest]
+    return [window for window, count in zip(candidates, num_excluded) if count == fewest]
 
 
 def sampling_weights(
     batch: pa.RecordBatch, partial_clips: bool = False, min_frames: int = 1
 ) -> Float32[np.ndarray, " n"]:
-    """How often each row is sampled: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a usable video.
+    """Returns the weight with which each clip of a curated dataset is sampled.
 
-    Without `partial_clips`, a clip that is not kept is sampled only if `min_frames` consecutive frames of it are.
+    A kept clip gets its column `weight`. Any other clip gets its column `partial_weight` if `partial_clips` is set or
+    if `min_frames` consecutive frames of it passed curation, and otherwise 0. A clip whose video is unusable gets 0.
     """
     keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
-    otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
+    partial_weight = (
+        batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
+    )
     if not partial_clips:
-        otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
+        partial_weight = np.where(kept_lengths(batch) >= min_frames, partial_weight, 0.0)
+
     has_video = exclusion_columns.map_unusable_labels(batch, lambda labels: "video" not in labels)
-    return np.where(keep, weight, otherwise).astype(np.float32) * has_video
+    return np.where(keep, weight, partial_weight).astype(np.float32) * has_video
 
 
 def longest_kept_range(row: ClipRow) -> Frames | None:
     """The longest range of kept frames of a clip that is partly usable; None for any other row."""
-    return None if row.get("keep", True) else max(_kept_ranges(row), key=lambda one: one.length, default=None)
+    return None if row.get("keep", True) else max(_kept_ranges(row), key=lambda frames: frames.length, default=None)
 
 
 def _kept_ranges(row: ClipRow) -> list[Frames]:
-    return [Frames(**one) for one in row.get("kept_frames") or ()]
+    return [Frames(**bounds) for bounds in row.get("kept_frames") or ()]
 
 
 def kept_exclusions(row: ClipRow) -> WindowExclusions:
@@ -126,8 +137,7 @@ def kept_exclusions(row: ClipRow) -> WindowExclusions:
 
 
 def instance_parts(excluded: Sequence[int] | bool | None, parts: Collection[str]) -> set[str]:
-    """Returns the members that must be read in addition to `parts`, to remove excluded instances from the scene
-    flow."""
+    """Names the arrays that must be read in addition to `parts`, to remove excluded instances from the scene flow."""
     is_needed = excluded and any(part == "motion" or part.endswith("scene_flow_valid") for part in parts)
     return {"motion.dynamic", "motion.instances"} if is_needed else set()
 
@@ -141,7 +151,7 @@ def occlusion_parts(row: ClipRow, parts: Collection[str]) -> frozenset[str]:
 
 
 def mark_behind_scene(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
-    """Marks the moving pixels behind the static scene as unreliable, if the clip's row excludes them.
+    """Marks moving pixels as unreliable where their depth puts them behind the static scene, if curation asks for it.
 
     Call it before cutting a window from the clip, because the evidence may lie in frames outside the window.
     """
@@ -153,19 +163,24 @@ def mark_behind_scene(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 
 
 def read_kept(root: str, row: ClipRow, parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads a row's longest range of kept frames, as `shards.read_clip` does. Excluded pixels are not valid."""
+    """Reads the longest frame range of a clip that passed curation, with the excluded pixels marked as invalid.
+
+    `parts` names the labels to read, such as `depth` or `flow.forward`. None reads all of them.
+    """
     exclusions = kept_exclusions(row)
-    needed = exclusions.hard_filter.parts | instance_parts(
+    extra_parts = exclusions.hard_filter.parts | instance_parts(
         exclusions.instances or exclusions.of_all_objects, parts or ()
     )
-    needed |= {"cameras"} if longest_kept_range(row) else set()
-    needed |= occlusion_parts(row, parts or ())
-    stored = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
+    extra_parts |= {"cameras"} if longest_kept_range(row) else set()
+    extra_parts |= occlusion_parts(row, parts or ())
+    stored = shards.read_clip(root, row, None if parts is None else {*parts, *extra_parts})
 
     clip = apply_kept(stored, row)
     if parts is None:
         return clip
-    unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
+
+    # Drop the labels that were read only to apply the exclusions.
+    unwanted = {part.partition(".")[0] for part in extra_parts} - {part.partition(".")[0] for part in parts}
     return clip.with_(**dict.fromkeys(unwanted))
 
 
@@ -192,17 +207,20 @@ def _cut_to_kept(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 
 
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
-    """Makes the first camera the world frame, as it is in every stored clip."""
-    if (cameras := clip.cameras) is None:
+    """Transforms a clip's poses, scene flow and tracks so that its first camera is the world frame, as in a shard."""
+    cameras, motion, tracks = clip.cameras, clip.motion, clip.tracks
+    if cameras is None:
         return clip
+
     first_from_world = np.linalg.inv(cameras.world_from_cam[0])
     first_from_world[3] = (0, 0, 0, 1)
     rotation = first_from_world[:3, :3].T.astype(np.float32)
     translation = first_from_world[:3, 3].astype(np.float32)
-    if (motion := clip.motion) is not None:
+
+    if motion is not None:
         key_scene_flow = None if motion.key_scene_flow is None else motion.key_scene_flow @ rotation
         motion = replace(motion, scene_flow=motion.scene_flow @ rotation, key_scene_flow=key_scene_flow)
-    if (tracks := clip.tracks) is not None:
+    if tracks is not None:
         tracks = replace(tracks, p_world=(tracks.p_world @ rotation + translation) * tracks.valid[..., None])
     cameras = replace(cameras, world_from_cam=first_from_world @ cameras.world_from_cam)
     return clip.with_(cameras=cameras, motion=motion, tracks=tracks)

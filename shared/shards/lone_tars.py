@@ -29,7 +29,7 @@ _PUBLISHED = ("dataset", "annotator_licences", "split")
 
 
 def is_shard(tar: str) -> bool:
-    """Whether worldreel wrote this tar. Only its first member is read."""
+    """Checks whether a tar is a shard that worldreel wrote, by reading only its first file."""
     with files.open_input(tar) as file:
         try:
             first = next(iter_tar(tar, file), None)
@@ -56,7 +56,7 @@ def _rebuild_index(tar: str, stamp: str) -> pa.Table:
 
 
 def _read_columns(tar: str, parts: Mapping[str, MemberLocation]) -> dict[str, Any]:
-    """The columns that the members of one clip state."""
+    """Recovers a clip's index columns from its JSON files in a tar. `parts` gives the byte range of each file."""
 
     def read(name: str) -> bytes:
         return files.read_range(tar, parts[name]["offset"], parts[name]["size"])
@@ -71,30 +71,31 @@ def _read_columns(tar: str, parts: Mapping[str, MemberLocation]) -> dict[str, An
     return columns
 
 
-def _columns_of(facts: Mapping[str, Any]) -> dict[str, Any]:
-    slots = facts["slots"]
-    num_frames, height, width, _ = facts["shapes"]["rgb"]
+def _columns_of(metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Converts a clip's JSON metadata into index columns, for a shard that was copied without its Parquet index."""
+    labels = metadata["slots"]
+    num_frames, height, width, _ = metadata["shapes"]["rgb"]
     return {
-        **{name: facts.get(name, "") for name in _STATED},
-        **{name: facts.get(name) for name in PACKED},
-        "split": facts["split"] if "split" in facts else _guess_split(facts["source"]),
+        **{name: metadata.get(name, "") for name in _STATED},
+        **{name: metadata.get(name) for name in PACKED},
+        "split": metadata["split"] if "split" in metadata else _guess_split(metadata["source"]),
         "dataset": "video",
-        "first_frame": facts["frames"][0],
-        "last_frame": facts["frames"][-1],
+        "first_frame": metadata["frames"][0],
+        "last_frame": metadata["frames"][-1],
         "num_frames": num_frames,
         "height": height,
         "width": width,
-        "annotators": {slot: fields["source"] for slot, fields in slots.items()},
+        "annotators": {label: fields["source"] for label, fields in labels.items()},
         "annotator_licences": [UNKNOWN_LICENCE],
-        "degenerate": slots.get("cameras", {}).get("degenerate"),
-        "metric": slots.get("depth", slots.get("cameras", {})).get("metric"),
-        "work_key": "".join(facts["crc32"].values()),
+        "degenerate": labels.get("cameras", {}).get("degenerate"),
+        "metric": labels.get("depth", labels.get("cameras", {})).get("metric"),
+        "work_key": "".join(metadata["crc32"].values()),
         "format": FORMAT,
-        **{SCORE + name: score for name, score in facts["scores"].items()},
+        **{SCORE + name: score for name, score in metadata["scores"].items()},
     }
 
 
 def _guess_split(source: str) -> str | None:
-    """The split that a video's folder, or the one above it, is named like. Earlier tars state neither split nor SOURCE."""
+    """Guesses a video's split from the names of its two nearest folders, because older tars do not store it."""
     folders = source.lower().split("/")[-3:-1]
     return next((SPLIT_FOLDERS[name] for name in reversed(folders) if name in SPLIT_FOLDERS), None)

@@ -85,32 +85,43 @@ _ADDED = {"motion.unknown": "motion.dynamic"}
 def encode(
     clip: AnnotatedClip, store: Store, truth: str = "", *, reuse: Members = MappingProxyType({})
 ) -> dict[str, bytes]:
-    """The clip's members by suffix, in the order of the tar. Raises InputError for values that cannot be encoded.
+    """Encodes a labeled clip as the files of a WebDataset sample, and returns them by suffix in the order of the tar.
 
-    Depth and flow from the source `truth` are ground truth, and are stored with finer steps. Flow that a stage estimated is
-    stored with coarser ones, because it is most of a clip's bytes. The members in `reuse` are taken as they are; see
-    `find_unchanged`.
+    Estimated flow is quantized coarsely, because it takes most of a clip's bytes.
+
+    Args:
+        store: The options that choose the codec and the video quality.
+        truth: The name of the source whose depth and flow are ground truth. They are quantized more finely.
+        reuse: Files that are already encoded, and are taken as they are; see `find_unchanged`.
+
+    Raises:
+        InputError: If a value cannot be encoded.
     """
-    exact = store.codec == "plain"
-    slots = {slot: part for slot in _SLOTS if (part := getattr(clip, slot)) is not None}
-    if store.pointmaps == "dense" and "points" not in slots and "cameras" in slots and "depth" in slots:
-        slots["points"] = _unproject_depth(slots["depth"], slots["cameras"])
-    arrays = {name: array for slot, part in slots.items() for name, array in _arrays(slot, part).items()}
-    members = {"rgb.mp4": reuse.get("rgb.mp4") or codecs.encode_rgb(clip.rgb, clip.fps, 0 if exact else store.rgb_crf)}
+    lossless = store.codec == "plain"
+    labels = {slot: label for slot in _SLOTS if (label := getattr(clip, slot)) is not None}
+    if store.pointmaps == "dense" and "points" not in labels and "cameras" in labels and "depth" in labels:
+        labels["points"] = _unproject_depth(labels["depth"], labels["cameras"])
+    arrays = {name: array for slot, label in labels.items() for name, array in _arrays(slot, label).items()}
+
+    members = {
+        "rgb.mp4": reuse.get("rgb.mp4") or codecs.encode_rgb(clip.rgb, clip.fps, 0 if lossless else store.rgb_crf)
+    }
     if clip.cameras is not None:
         members["cameras.npz"] = codecs.encode_cameras(clip.cameras.world_from_cam, clip.cameras.intrinsics)
     has_estimated_flow = any("flow" in stage.get("labels", ()) for stage in clip.provenance.values())
-    extension = "npy" if exact else "wrz"
+    extension = "npy" if lossless else "wrz"
     for name, array in arrays.items():
-        fine = bool(truth) and slots[name.partition(".")[0]].source == truth
+        fine = bool(truth) and labels[name.partition(".")[0]].source == truth
         suffix = f"{name}.{extension}"
-        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, name, array, exact, fine, has_estimated_flow)
+        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, name, array, lossless, fine, has_estimated_flow)
     if clip.overlay is not None:
         suffix = f"overlay.{extension}"
-        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, "overlay", clip.overlay, exact, False)
+        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, "overlay", clip.overlay, lossless, False)
     if clip.input_image is not None:
         members["input_image.png"] = codecs.encode_image(clip.input_image)
-    facts = {
+
+    # Everything else goes into the JSON file, together with the checksums of the other files.
+    metadata = {
         "format": FORMAT,
         "id": clip.id,
         "source": clip.source,
@@ -120,24 +131,25 @@ def encode(
         "caption_source": clip.caption_source,
         "licence": clip.licence,
         "scores": {name: float(score) for name, score in clip.scores.items()},
-        "slots": {slot: _scalar_fields(slot, part) for slot, part in slots.items()},
+        "slots": {slot: _scalar_fields(slot, label) for slot, label in labels.items()},
         "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
         "crc32": checksums({suffix: data for suffix, data in members.items() if _stem(suffix) not in _ADDED}),
     }
     if added := {suffix: data for suffix, data in members.items() if _stem(suffix) in _ADDED}:
-        facts["crc32_added"] = checksums(added)
+        metadata["crc32_added"] = checksums(added)
     if clip.source_map is not None:
-        facts["source_map"] = clip.source_map.to_json()
+        metadata["source_map"] = clip.source_map.to_json()
     if clip.known_intrinsics is not None:
-        facts["known_intrinsics"] = clip.known_intrinsics.tolist()
+        metadata["known_intrinsics"] = clip.known_intrinsics.tolist()
     if clip.provenance:
-        facts["provenance"] = clip.provenance
-    members["json"] = seal(facts)
+        metadata["provenance"] = clip.provenance
+
+    members["json"] = seal(metadata)
     return {suffix: members[suffix] for suffix in ordered(members)}
 
 
 def find_unchanged(edited: AnnotatedClip, stored: AnnotatedClip, stored_members: Members) -> dict[str, bytes]:
-    """Returns the members of a stored clip whose arrays are the same in an edited copy of the clip.
+    """Returns the encoded files of a stored clip that an edited copy can reuse, because their arrays are equal.
 
     Encoding them again would take time, and the video would lose quality.
     """
@@ -150,54 +162,56 @@ def find_unchanged(edited: AnnotatedClip, stored: AnnotatedClip, stored_members:
 
 
 def verify_members(clip_id: str, members: Members) -> dict[str, Any]:
-    """Compares members with their checksums, and returns the content of `json`. Raises InputError if one is damaged."""
-    facts = _read_facts(clip_id, members)
-    expected = facts["crc32"] | facts.get("crc32_added", {})
+    """Verifies the checksums of a clip's files, and returns its JSON metadata. Raises InputError if one is damaged."""
+    metadata = _read_facts(clip_id, members)
+    expected = metadata["crc32"] | metadata.get("crc32_added", {})
     for suffix, data in members.items():
         if suffix in expected and checksum(data) != expected[suffix]:
             raise InputError(
                 f"clip {clip_id}: {suffix} is corrupt or belongs to another clip, because its checksum differs"
             )
-    return facts
+    return metadata
 
 
 def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = None) -> AnnotatedClip:
-    """The clip with the labels that `members` hold. `json` must be one of them; unknown members are ignored.
+    """Decodes the files of a WebDataset sample (suffix -> bytes) into a labeled clip.
 
-    A slot without any member stays empty. If some arrays of a slot are missing, they are 0 and take no memory, so that
-    `flow.forward` can be read without `flow.backward`; missing frames are black. Raises InputError that names clip and member.
+    The file `json` is required, and unknown files are ignored. A label without any file is None. If only some of its
+    arrays are missing, they are 0 and take no memory, so that `flow.forward` can be read without `flow.backward`.
+    Without the video, the frames are black. Raises InputError with the names of the clip and of the damaged file.
 
     `frames` are the only frames whose labels are needed. The depth, flows and instances of others may then be 0.
     """
-    facts = verify_members(clip_id, members)
+    metadata = verify_members(clip_id, members)
     arrays: dict[str, dict[str, np.ndarray]] = {}
-    expected = facts["crc32"] | facts.get("crc32_added", {})
+    expected = metadata["crc32"] | metadata.get("crc32_added", {})
     for suffix, data in members.items():
         if suffix in expected:
             slot, decoded = _decode_fields(clip_id, suffix, data, frames)
             arrays.setdefault(slot, {}).update(decoded)
+
     try:
-        rgb = arrays.pop("rgb", {}).get("rgb", _zeros(facts["shapes"]["rgb"], np.uint8))
+        rgb = arrays.pop("rgb", {}).get("rgb", _zeros(metadata["shapes"]["rgb"], np.uint8))
         overlay = arrays.pop("overlay", {}).get("overlay")
         input_image = arrays.pop("input_image", {}).get("input_image")
-        slots = {slot: _make_part(slot, given, facts) for slot, given in arrays.items()}
+        labels = {slot: _make_part(slot, label_arrays, metadata) for slot, label_arrays in arrays.items()}
         return AnnotatedClip(
-            id=facts["id"],
+            id=metadata["id"],
             rgb=rgb,
-            fps=facts["fps"],
-            source=url_secrets.public(facts["source"]),  # earlier releases stored its signature
-            frames=np.array(facts["frames"], np.int64),
-            caption=facts["caption"],
-            caption_source=facts.get("caption_source", ""),
-            licence=facts["licence"],
+            fps=metadata["fps"],
+            source=url_secrets.public(metadata["source"]),  # earlier releases stored its signature
+            frames=np.array(metadata["frames"], np.int64),
+            caption=metadata["caption"],
+            caption_source=metadata.get("caption_source", ""),
+            licence=metadata["licence"],
             overlay=overlay,
             input_image=input_image,
-            known_intrinsics=np.array(facts["known_intrinsics"]) if "known_intrinsics" in facts else None,
-            source_map=SourceMap.from_json(facts["source_map"]) if "source_map" in facts else None,
-            scores=facts["scores"],
-            provenance=facts.get("provenance", {}),
-            **slots,
-        ).with_scale_source(_source_of_meters(facts))
+            known_intrinsics=np.array(metadata["known_intrinsics"]) if "known_intrinsics" in metadata else None,
+            source_map=SourceMap.from_json(metadata["source_map"]) if "source_map" in metadata else None,
+            scores=metadata["scores"],
+            provenance=metadata.get("provenance", {}),
+            **labels,
+        ).with_scale_source(_source_of_meters(metadata))
     except KeyError as error:
         raise InputError(
             f"clip {clip_id}: its json lacks the field {error}. The shard is damaged, or was not written by worldreel."
@@ -205,7 +219,10 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
 
 
 def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.ndarray | dict[str, np.ndarray] | None:
-    """Returns the array of one member, or the two arrays of `cameras.npz` by name. Other members, such as `json`, give None."""
+    """Decodes one file of a stored clip into an array, with the codec that its suffix implies.
+
+    `cameras.npz` gives a dictionary of two arrays. Files that hold no array, such as `json`, give None.
+    """
     match suffix.rpartition("."):
         case "rgb", _, "mp4":
             return codecs.decode_rgb(data)
@@ -220,33 +237,36 @@ def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.n
     return None
 
 
-def scale_source_of(facts: Mapping[str, Any]) -> ScaleSource:
+def scale_source_of(metadata: Mapping[str, Any]) -> ScaleSource:
     """Returns the scale source of a clip, given the content of its member `json`."""
-    slots = facts["slots"]
+    slots = metadata["slots"]
     is_metric = slots.get("depth", slots.get("cameras", {})).get("metric")
-    return _source_of_meters(facts) if is_metric else "arbitrary"
+    return _source_of_meters(metadata) if is_metric else "arbitrary"
 
 
-def _source_of_meters(facts: Mapping[str, Any]) -> ScaleSource:
-    annotators = {slot: label["source"] for slot, label in facts["slots"].items()}
-    from_network = facts["slots"].get("depth", {}).get("from_network", False)
-    return source_of_meters(annotators, facts["scores"], from_network=from_network)
+def _source_of_meters(metadata: Mapping[str, Any]) -> ScaleSource:
+    annotators = {slot: label["source"] for slot, label in metadata["slots"].items()}
+    from_network = metadata["slots"].get("depth", {}).get("from_network", False)
+    return source_of_meters(annotators, metadata["scores"], from_network=from_network)
 
 
 def ordered(suffixes: Iterable[str]) -> list[str]:
-    """Members in the order of the tar; unknown ones last, by name."""
+    """Sorts the suffixes of a clip's files into their order in the tar. Unknown suffixes come last, by name."""
     rank = {stem: index for index, stem in enumerate(_ORDER)}
     return sorted(suffixes, key=lambda suffix: (rank.get(_stem(suffix), len(rank)), suffix))
 
 
 def is_part(suffix: str, parts: Collection[str] | None) -> bool:
-    """Whether `parts` names a member: `motion` names all members of that slot, `motion.dynamic` one. True for `json`."""
+    """Checks whether the clip's file with this suffix must be read to get the labels that `parts` names.
+
+    `motion` requests all motion files, `motion.dynamic` a single array, and None everything. `json` is always read.
+    """
     stem = _stem(suffix)
     if parts is None or suffix == "json" or _ADDED.get(stem) in parts:
         return True
     if stem == "depth.z" and "depth.confidence" in parts:  # only the depth tells which pixels are valid
         return True
-    return any(p == suffix or f"{stem}.".startswith(f"{p}.") for p in parts)
+    return any(part == suffix or f"{stem}.".startswith(f"{part}.") for part in parts)
 
 
 def checksum(data: bytes) -> str:
@@ -258,54 +278,58 @@ def checksums(members: Mapping[str, bytes]) -> dict[str, str]:
     return {suffix: checksum(data) for suffix, data in members.items()}
 
 
-def seal(facts: dict[str, Any]) -> bytes:
-    """Serializes facts as JSON with an embedded checksum. The same facts give the same bytes."""
+def seal(metadata: dict[str, Any]) -> bytes:
+    """Serializes metadata as deterministic JSON with an embedded checksum. Raises InputError for NaN or infinity."""
     try:
-        return _canonical(facts | {"seal": checksum(_canonical(facts))}) + b"\n"
+        return _canonical(metadata | {"seal": checksum(_canonical(metadata))}) + b"\n"
     except ValueError:
-        scores = facts.get("scores", facts.get("row", {}))
-        bad = {name: score for name, score in scores.items() if score != score}
-        raise InputError(f"{facts.get('id', facts.get('clip_id'))}: {bad or 'a score'} is not finite") from None
+        scores = metadata.get("scores", metadata.get("row", {}))
+        nan_scores = {name: score for name, score in scores.items() if score != score}
+        raise InputError(
+            f"{metadata.get('id', metadata.get('clip_id'))}: {nan_scores or 'a score'} is not finite"
+        ) from None
 
 
 def unseal(data: bytes) -> dict[str, Any]:
-    """The facts that were given to `seal`. Raises InputError if a byte has changed."""
+    """Parses JSON metadata, and verifies and removes its embedded checksum. Raises InputError if it is damaged."""
     try:
-        facts = json.loads(data)
-        seal = facts.pop("seal")
+        metadata = json.loads(data)
+        stored_checksum = metadata.pop("seal")
     except (ValueError, KeyError, AttributeError, TypeError):
         raise InputError("json is truncated, corrupt or not written by worldreel") from None
-    if checksum(_canonical(facts)) != seal:
+    if checksum(_canonical(metadata)) != stored_checksum:
         raise InputError("json is corrupt: the clip's metadata does not match its checksum")
-    return facts
+    return metadata
 
 
-def restate(data: bytes, **stated: Any) -> bytes:
-    """Returns a clip's `json` member with other or further facts, such as `source`, `caption` or `licence`."""
-    facts = unseal(data)
-    if facts.get("caption_source") and stated.get("caption", facts["caption"]) != facts["caption"]:
-        stated["caption_source"] = ""
-    return seal(facts | stated)
+def restate(data: bytes, **changes: Any) -> bytes:
+    """Returns a clip's JSON file with new values for fields such as `source`, `caption` or `licence`."""
+    metadata = unseal(data)
+    if metadata.get("caption_source") and changes.get("caption", metadata["caption"]) != metadata["caption"]:
+        changes["caption_source"] = ""
+    return seal(metadata | changes)
 
 
-def _canonical(facts: dict[str, Any]) -> bytes:
-    return json.dumps(facts, sort_keys=True, allow_nan=False, separators=(",", ":"), ensure_ascii=False).encode()
+def _canonical(metadata: dict[str, Any]) -> bytes:
+    return json.dumps(metadata, sort_keys=True, allow_nan=False, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
+    """Parses a clip's JSON file. Raises InputError if it is missing, damaged, too new, or belongs to another clip."""
     try:
-        facts = unseal(members["json"])
+        metadata = unseal(members["json"])
     except KeyError:
         raise InputError(f"clip {clip_id}: has no json metadata file in its shard") from None
     except ValueError as error:
         raise InputError(f"clip {clip_id}: {error}") from None
-    if facts.get("format", 0) > FORMAT:
+
+    if metadata.get("format", 0) > FORMAT:
         raise InputError(
-            f"clip {clip_id}: written in format {facts['format']}, this worldreel reads up to {FORMAT}: update it"
+            f"clip {clip_id}: written in format {metadata['format']}, this worldreel reads up to {FORMAT}: update it"
         )
-    if facts.get("id") != clip_id:
-        raise InputError(f"clip {clip_id}: its json metadata belongs to the clip {facts.get('id')}")
-    return facts
+    if metadata.get("id") != clip_id:
+        raise InputError(f"clip {clip_id}: its json metadata belongs to the clip {metadata.get('id')}")
+    return metadata
 
 
 def _stem(suffix: str) -> str:
@@ -314,19 +338,22 @@ def _stem(suffix: str) -> str:
     return "depth.z" if stem == "depth" else stem
 
 
-def _arrays(slot: str, part: Any) -> dict[str, np.ndarray]:
-    """Returns the arrays of a slot that become members, by `slot.field`. Cameras are one member and are encoded separately."""
-    if slot == "cameras":
+def _arrays(label_name: str, label: Any) -> dict[str, np.ndarray]:
+    """Returns the arrays of one label that are stored as files, by names such as `flow.forward`.
+
+    Cameras give no arrays, because they are encoded separately into a single file.
+    """
+    if label_name == "cameras":
         return {}
-    if slot == "depth":  # `valid` is not stored: it is where z is above 0
-        confidence = {} if part.confidence is None else {"depth.confidence": part.confidence}
-        return {"depth": np.where(part.valid, part.z, np.float32(0)), **confidence}
-    names = [f.name for f in fields(part) if isinstance(getattr(part, f.name), np.ndarray)]
-    return {f"{slot}.{name}": getattr(part, name) for name in names}
+    if label_name == "depth":  # `valid` is not stored: it is where z is above 0
+        confidence = {} if label.confidence is None else {"depth.confidence": label.confidence}
+        return {"depth": np.where(label.valid, label.z, np.float32(0)), **confidence}
+    names = [field.name for field in fields(label) if isinstance(getattr(label, field.name), np.ndarray)]
+    return {f"{label_name}.{name}": getattr(label, name) for name in names}
 
 
 def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
-    """Returns the frames and the label arrays of a clip, by the names of their members without the extension."""
+    """Returns the frames and the label arrays of a clip, by their names in a shard, such as `flow.forward`."""
     arrays = {"rgb": clip.rgb}
     if clip.overlay is not None:
         arrays["overlay"] = clip.overlay
@@ -337,12 +364,16 @@ def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
 
 
 def _encode_array(
-    clip_id: str, name: str, array: np.ndarray, exact: bool, fine: bool, coarse_flow: bool = False
+    clip_id: str, name: str, array: np.ndarray, lossless: bool, fine: bool, coarse_flow: bool = False
 ) -> bytes:
+    """Encodes one label array with the codec that belongs to its name, or as an npy file if `lossless` is set.
+
+    `fine` quantizes ground-truth depth and flow more finely. Otherwise, `coarse_flow` quantizes flow more coarsely.
+    """
     stem = _stem(f"{name}.wrz")
     encode, _ = _COMPACT[stem]
     try:
-        if exact:
+        if lossless:
             return codecs.encode_plain(array)
         if coarse_flow and not fine and encode is codecs.encode_flow:
             return codecs.encode_flow(array, coarse=True)
@@ -352,9 +383,12 @@ def _encode_array(
 
 
 def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
-    """The slot, and its arrays by field."""
+    """Decodes one file of a clip, and returns the name of its label and the arrays for that label's fields.
+
+    For example, `flow.forward.wrz` gives `("flow", {"forward": array})`.
+    """
     stem = _stem(suffix)
-    slot, _, field = stem.partition(".")
+    label_name, _, field = stem.partition(".")
     try:
         array = decode_member(suffix, data, frames)
     except ValueError as error:
@@ -363,11 +397,12 @@ def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None)
         raise InputError(
             f"clip {clip_id}: this version of worldreel cannot read the member {suffix}. Update worldreel."
         )
+
     if isinstance(array, dict):
-        return slot, array
+        return label_name, array
     if stem == "depth.z":
-        return slot, {"z": array, "valid": array > 0}
-    return slot, {field or slot: array}
+        return label_name, {"z": array, "valid": array > 0}
+    return label_name, {field or label_name: array}
 
 
 def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
@@ -385,15 +420,20 @@ def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
 
 
-def _make_part(slot: str, arrays: dict[str, np.ndarray], facts: dict[str, Any]) -> Any:
-    """The label of a slot. Required arrays that are not given are 0."""
-    kind = _SLOTS[slot]
-    values = facts["slots"][slot]
-    for field in fields(kind):
+def _make_part(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[str, Any]) -> Any:
+    """Builds a label object, such as `Depth` or `Flow`, from decoded arrays and the clip's JSON metadata.
+
+    Required arrays that were not read are filled with zeros.
+    """
+    label_class = _SLOTS[label_name]
+    values = metadata["slots"][label_name]
+    for field in fields(label_class):
         if field.default is MISSING and field.name not in values and field.name not in arrays:
             dtype = bool if field.name in ("dynamic", "valid", "visible", "scene_flow_valid") else np.float32
-            arrays[field.name] = _zeros(facts["shapes"][f"{slot}.{field.name}"], dtype)
-    return kind(**{name: tuple(value) if isinstance(value, list) else value for name, value in values.items()} | arrays)
+            arrays[field.name] = _zeros(metadata["shapes"][f"{label_name}.{field.name}"], dtype)
+
+    scalars = {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
+    return label_class(**scalars | arrays)
 
 
 def _zeros(shape: list[int], dtype: Any) -> np.ndarray:
@@ -401,6 +441,7 @@ def _zeros(shape: list[int], dtype: Any) -> np.ndarray:
 
 
 def _unproject_depth(depth: Depth, cameras: Cameras) -> Points:
+    """Unprojects depth maps into pointmaps in camera coordinates. Invalid pixels become 0."""
     import torch  # imported late: only this option needs it
 
     from .. import camera

@@ -1,5 +1,4 @@
-"""Remembers in the dataset folder what the search for duplicates had to decode. It is a cache: a lost or damaged file
-only costs time."""
+"""Caches the results of the duplicate search in the dataset folder. A lost or damaged cache file only costs time."""
 
 import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -20,47 +19,59 @@ _ANSWERS_PER_FILE = 1024
 
 
 class Memo:
-    """The answers to one kind of question, by keys that name each of their clips as `ID:…`, with spaces between.
+    """A disk cache for those results of the duplicate search that require decoding videos.
 
-    `name` has a version, which must change whenever the answers would.
+    A key names each clip that its result depends on as `ID:…`, separated by spaces. `name` identifies the computation,
+    and includes a version that must change whenever the results would.
     """
 
-    def __init__(self, out_uri: str, name: str, *, may_write: bool) -> None:
-        self._folder = files.join(out_uri, _FOLDER, name)
+    def __init__(self, dataset_folder: str, name: str, *, may_write: bool) -> None:
+        self._folder = files.join(dataset_folder, _FOLDER, name)
         self._may_write = may_write
 
     def answer(
         self, questions: Mapping[str, int], compute: Callable[[int], Answer | None]
     ) -> Iterator[tuple[int, Answer]]:
-        """Yields each question with its answer. New ones are computed on all cores; those that give None are left out."""
-        unknown = dict(questions)
-        for name in files.sizes(self._folder) if unknown else ():
+        """Yields (argument, result of `compute`) for each entry of `questions`, from the disk cache where possible.
+
+        `questions` maps cache keys to the arguments of `compute`. Missing results are computed on all cores, and are
+        cached if writing is allowed. Results that are None are left out.
+        """
+        if not questions:
+            return
+
+        uncached = dict(questions)
+        for name in files.sizes(self._folder):
             for stored in _read(files.join(self._folder, name)):
-                if stored["key"] in unknown:
-                    yield unknown.pop(stored["key"]), stored
-        keys = iter(unknown)
+                if stored["key"] in uncached:
+                    yield uncached.pop(stored["key"]), stored
+
+        keys = iter(uncached)
         with ThreadPoolExecutor(limits.num_cores()) as threads:
             while batch := list(itertools.islice(keys, _ANSWERS_PER_FILE)):
-                computed = threads.map(compute, [unknown[key] for key in batch])
+                computed = threads.map(compute, [uncached[key] for key in batch])
                 answers = [answer | {"key": key} for key, answer in zip(batch, computed) if answer is not None]
                 if answers and self._may_write:
                     _write(files.join(self._folder, config.digest([answer["key"] for answer in answers])), answers)
-                yield from ((unknown[answer["key"]], answer) for answer in answers)
+                yield from ((uncached[answer["key"]], answer) for answer in answers)
 
 
-def forget(out_uri: str, clip_ids: Collection[str]) -> None:
-    """Deletes all answers about these clips."""
-    root = files.join(out_uri, _FOLDER)
-    gone = set(clip_ids)
-    for kind in files.list_folder(root) if files.is_folder(root) else ():
-        folder = files.join(root, kind.rstrip("/"))
+def forget(dataset_folder: str, clip_ids: Collection[str]) -> None:
+    """Deletes all cached results of the duplicate search that involve any of these clips."""
+    root = files.join(dataset_folder, _FOLDER)
+    if not files.is_folder(root):
+        return
+
+    removed_ids = set(clip_ids)
+    for cache_name in files.list_folder(root):
+        folder = files.join(root, cache_name.rstrip("/"))
         for uri in [files.join(folder, name) for name in files.sizes(folder)]:
             answers = _read(uri)
-            rest = [answer for answer in answers if gone.isdisjoint(_clips_in(answer["key"]))]
-            if not rest:
+            remaining = [answer for answer in answers if removed_ids.isdisjoint(_clips_in(answer["key"]))]
+            if not remaining:
                 files.remove(uri)
-            elif len(rest) < len(answers):
-                _write(uri, rest)
+            elif len(remaining) < len(answers):
+                _write(uri, remaining)
 
 
 def _clips_in(key: str) -> list[str]:
@@ -68,6 +79,7 @@ def _clips_in(key: str) -> list[str]:
 
 
 def _read(uri: str) -> list[Answer]:
+    """Reads the rows of one Parquet cache file. A damaged file counts as empty."""
     from pyarrow import parquet
 
     content = pa.BufferReader(files.read_bytes(uri))

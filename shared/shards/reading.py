@@ -34,13 +34,17 @@ def read_index(shards_uri: files.Uri) -> pa.Table:
 
 
 def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) -> Iterator[pa.Table]:
-    """Yields the index of one shard after the other, so that the whole index need not fit into memory.
+    """Yields the index table of one shard after the other, so that the whole index need not fit into memory.
 
-    `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
+    If some tars are missing, it warns and yields the other shards.
 
-    `shards_uri` is a folder of shards, a dataset folder, or one tar. Of a partial copy it yields the shards whose tars are
-    there, after a warning. Raises InputError if all tars are absent, for a folder that has no shard and that worldreel did not
-    write, and for an index of a newer format.
+    Args:
+        shards_uri: A folder of shards, a dataset folder, or one tar.
+        columns: The only columns to read, which is much faster. Scores that a shard does not have are left out.
+
+    Raises:
+        InputError: If all tars are missing, if the folder has no shard and was not written by worldreel, or if an
+            index has a newer format.
     """
     folder, name = split_uri(shards_uri)
     if name is not None:
@@ -48,11 +52,14 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
         has_index = files.exists(index)
         yield _read_rows(Current(index if has_index else tar, "", has_index), columns)
         return
-    absent.announce(listing := current.list_shards(folder))
+
+    listing = current.list_shards(folder)
+    absent.announce(listing)
     if not listing.present and output.kind_of(current.locate(folder)[0]) is None:
         raise InputError(
             f"{os.fspath(shards_uri)}: holds no clips: run `worldreel annotate` first, or fetch a tar of the dataset"
         )
+
     tables = map_ahead(lambda shard: _read_rows(shard, columns), listing.present.values(), folder)
     for table, shard in zip(tables, listing.present.values()):
         has_version = VERSION in (columns or ())
@@ -76,36 +83,48 @@ def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> I
 
 
 def read_clip(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the annotated folder).
+    """Reads and decodes one clip from its shard.
 
-    `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
-    read; `decode` says what the clip holds in their place. Source, caption, licence and embedding are those of the row, where
-    they may have been added or corrected. Raises InputError that names shard, clip and member.
+    Args:
+        root_uri: The folder of shards for a row of the index, or the dataset folder for a row of the selection.
+        row: The clip's row. Its source, caption, licence and embedding override those in the tar, because they may
+            have been added or corrected later.
+        parts: The labels (`rgb`, `motion`) or single arrays (`flow.forward`) to read, or None for all. `decode` says
+            what the clip holds in place of the others.
+
+    Raises:
+        InputError: If the clip is damaged. The message names the shard, the clip and the file.
     """
-    stated: dict[str, Any] = {name: row.get(name) for name in _STATED if row.get(name) is not None}
+    overrides: dict[str, Any] = {name: row.get(name) for name in _STATED if row.get(name) is not None}
     if embedding := row.get("embedding"):
-        stated["embedding"] = np.array(embedding, np.float32)
+        overrides["embedding"] = np.array(embedding, np.float32)
+
     try:
-        return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**stated)
+        return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**overrides)
     except InputError as error:
         shard = files.join(root_uri, row["shard"])
         raise error if str(error).startswith(shard) else InputError(f"{shard}: {error}") from None
 
 
 def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None = None) -> dict[str, bytes]:
-    """The bytes of the members that `parts` names, and of `json`, by suffix. Neighbors are read at once."""
+    """Reads a clip's files from its tar by byte range, and returns their undecoded bytes by suffix.
+
+    Only the JSON metadata and the labels that `parts` names are read (None: all). In a bucket, files that lie close
+    together are fetched in one request.
+    """
     uri = files.join(root_uri, row["shard"])
     wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
     if not wanted:
         raise InputError(
             f"{uri}: clip {row['clip_id']}: has no frames or labels, because its status is {row.get('status')}"
         )
+
     members: dict[str, bytes] = {}
     for group in _group_neighbors(wanted, REMOTE_GAP_BYTES if files.is_remote(uri) else LOCAL_GAP_BYTES):
-        first = group[0]["offset"]
-        data = files.read_up_to(uri, first, group[-1]["offset"] + group[-1]["size"] - first)
+        group_offset = group[0]["offset"]
+        data = files.read_up_to(uri, group_offset, group[-1]["offset"] + group[-1]["size"] - group_offset)
         for part in group:
-            begin = part["offset"] - first
+            begin = part["offset"] - group_offset
             member = data[begin : begin + part["size"]]  # for a single member this is `data` itself, not a copy
             if len(member) < part["size"]:
                 raise InputError(
@@ -137,7 +156,7 @@ def _hash(uri: str) -> str:
 
 
 def _group_neighbors(parts: list[MemberLocation], gap: int) -> list[list[MemberLocation]]:
-    """Splits sorted parts where more than `gap` bytes lie between two."""
+    """Groups sorted byte ranges that are at most `gap` bytes apart, so that each group can be read in one request."""
     groups: list[list[MemberLocation]] = []
     for part in parts:
         if groups and part["offset"] - (groups[-1][-1]["offset"] + groups[-1][-1]["size"]) <= gap:

@@ -11,13 +11,16 @@ from ..files import url_secrets
 T = TypeVar("T")
 
 
-def removed_uri(out: str) -> str:
-    return files.join(out, "removed.jsonl")
+def removed_uri(dataset_folder: str) -> str:
+    return files.join(dataset_folder, "removed.jsonl")
 
 
-def read(out: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
-    """Returns what `parse` makes of each removal. Raises InputError for a line that it cannot parse."""
-    uri = removed_uri(out)
+def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
+    """Reads removed.jsonl, a dataset's log of deleted videos and clips, and applies `parse` to each entry.
+
+    Raises InputError for a line that cannot be parsed.
+    """
+    uri = removed_uri(dataset_folder)
     lines = files.read_bytes(uri).splitlines() if files.exists(uri) else []
     removals = []
     for number, line in enumerate(lines, 1):
@@ -31,12 +34,12 @@ def read(out: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     return removals
 
 
-def clip_ids(out: str) -> set[str]:
+def clip_ids(dataset_folder: str) -> set[str]:
     """Returns the IDs of all removed clips, including the clips of removed videos."""
-    of_removals = read(out, lambda removal: [removal.get("clip"), *removal.get("clips", ())])
+    of_removals = read(dataset_folder, lambda removal: [removal.get("clip"), *removal.get("clips", ())])
     return {clip_id for ids in of_removals for clip_id in ids if clip_id}
 
 
-def videos(out: str) -> set[str]:
+def videos(dataset_folder: str) -> set[str]:
     """Returns the paths of the videos that were removed, or that a removed clip came from."""
-    return set(read(out, lambda removal: url_secrets.public(removal["video"])))
+    return set(read(dataset_folder, lambda removal: url_secrets.public(removal["video"])))

@@ -12,10 +12,15 @@ from .index import SCORE
 def index_row(
     clip: AnnotatedClip, *, dataset: str = "video", work_key: str = "", annotator_licences: Collection[str] = ()
 ) -> dict[str, Any]:
-    """The index row of an annotated clip, with its scores. `write_shard` adds the shard and the parts."""
+    """Builds a labeled clip's row for the Parquet index of its shard, with its metadata and scores.
+
+    `write_shard` later adds the name of the tar and the byte ranges of the clip's files.
+    """
     num_frames, height, width = clip.shape
-    slots = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
-    filled = {slot: part for slot in slots if (part := getattr(clip, slot)) is not None}
+    label_names = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
+    labels = {label_name: label for label_name in label_names if (label := getattr(clip, label_name)) is not None}
+    scaled_label = clip.depth or clip.cameras
+
     return {
         "clip_id": clip.id,
         "status": "annotated",
@@ -31,10 +36,10 @@ def index_row(
         "caption": clip.caption,
         "caption_source": clip.caption_source,
         "licence": clip.licence,
-        "annotators": {slot: part.source for slot, part in filled.items()},
+        "annotators": {label_name: label.source for label_name, label in labels.items()},
         "annotator_licences": sorted(set(annotator_licences)),
         "degenerate": clip.cameras.degenerate if clip.cameras else None,
-        "metric": part.metric if (part := clip.depth or clip.cameras) else None,
+        "metric": scaled_label.metric if scaled_label else None,
         **motion_columns(clip),
         "embedding": clip.embedding.tolist() if clip.embedding is not None and len(clip.embedding) else None,
         "work_key": work_key,
@@ -43,7 +48,7 @@ def index_row(
 
 
 def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
-    """The columns of the index that describe how the camera and the instances move."""
+    """Computes the index columns that describe how the camera and the dynamic objects of a clip move."""
     has_instances = clip.motion is not None and clip.motion.instances is not None
     instances = dynamic_instances(clip)
     return {

@@ -91,48 +91,54 @@ CURATED = pa.schema([*SELECTION, *WORDS, *USABILITY, ("split_key", pa.uint64()),
 `split_key` lets a video keep its split."""
 
 
-def selection_uri(out: str | Path) -> str:
-    return files.join(str(out), FILE_NAME)
+def selection_uri(dataset_folder: str | Path) -> str:
+    return files.join(str(dataset_folder), FILE_NAME)
 
 
-def write(out: str | Path) -> AbstractContextManager[Output]:
+def write(dataset_folder: str | Path) -> AbstractContextManager[Output]:
     """Locks the selection of a folder, with its options, its reviews and its report."""
-    return output.write(out, kinds.CURATION, working=(FILE_NAME, OPTIONS, "selection.reviews.json"))
+    return output.write(dataset_folder, kinds.CURATION, working=(FILE_NAME, OPTIONS, "selection.reviews.json"))
 
 
-def has_selection(out: str | Path) -> bool:
-    return files.exists(selection_uri(out))
+def has_selection(dataset_folder: str | Path) -> bool:
+    return files.exists(selection_uri(dataset_folder))
 
 
-def is_edited(out: str | Path, *, is_quick: bool = False) -> bool:
-    """Whether another program, such as pandas, pyarrow or DuckDB, has written the selection since `curate` did.
+def is_edited(dataset_folder: str | Path, *, is_quick: bool = False) -> bool:
+    """Checks whether another program, such as pandas or DuckDB, has rewritten selection.parquet since `curate` ran.
 
-    With `is_quick`, the rows of a large selection are not verified.
+    With `is_quick`, the checksum of a large file is not verified.
     """
-    if not files.exists(options := files.join(str(out), OPTIONS)) or not has_selection(out):
+    options_uri = files.join(str(dataset_folder), OPTIONS)
+    if not files.exists(options_uri) or not has_selection(dataset_folder):
         return False
-    with _open(out) as selection:
+    with _open(dataset_folder) as selection:
         footer = selection.metadata
-    keys = footer.metadata or {}
+    metadata = footer.metadata or {}
+
     # Earlier releases left no mark, but all wrote with Arrow and zstd.
     is_zstd = not footer.num_row_groups or footer.row_group(0).column(0).compression == "ZSTD"
-    if not is_zstd or not footer.created_by.startswith("parquet-cpp") or b"pandas" in keys:
+    if not is_zstd or not footer.created_by.startswith("parquet-cpp") or b"pandas" in metadata:
         return True
-    if _WRITER not in keys:
-        is_marked = f"\n{_OPTION_OF_MARKED}:".encode() in files.read_bytes(options)
-        return is_marked or _lacks_pixel_filter(str(out))
-    if keys[_WRITER] != b"worldreel":
+    if _WRITER not in metadata:
+        is_marked = f"\n{_OPTION_OF_MARKED}:".encode() in files.read_bytes(options_uri)
+        return is_marked or _lacks_pixel_filter(str(dataset_folder))
+    if metadata[_WRITER] != b"worldreel":
         return True
-    if _CHECKSUM not in keys:
+
+    # An edit may keep all metadata, so compare the content too.
+    if _CHECKSUM not in metadata:
         return False
-    length, checksum = map(int, keys[_CHECKSUM].split())
-    return not (is_quick and length > MAX_VERIFIED_BYTES) and _checksum(selection_uri(out), length) != checksum
+    length, checksum = map(int, metadata[_CHECKSUM].split())
+    if is_quick and length > MAX_VERIFIED_BYTES:
+        return False
+    return _checksum(selection_uri(dataset_folder), length) != checksum
 
 
-def _lacks_pixel_filter(out: str) -> bool:
+def _lacks_pixel_filter(dataset_folder: str) -> bool:
     """Whether the selection has lost the pixel filter that it was curated with."""
-    options = read_yaml(files.join(out, OPTIONS))
-    return PixelFilter.of(read_schema(out).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
+    options = read_yaml(files.join(dataset_folder, OPTIONS))
+    return PixelFilter.of(read_schema(dataset_folder).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
 
 
 def _checksum(uri: str, length: int) -> int:
@@ -162,45 +168,49 @@ class _ChecksummedFile(io.RawIOBase):
 
 
 @functools.lru_cache(maxsize=16)
-def _warn_of_edit(out: str) -> None:
-    """Warns once, though a command may check its selection several times."""
-    is_lost = _lacks_pixel_filter(out)
+def _warn_of_edit(dataset_folder: str) -> None:
+    """Warns that another program has edited selection.parquet. The cache makes it warn only once for each dataset."""
+    is_lost = _lacks_pixel_filter(dataset_folder)
     message = (
-        f"{selection_uri(out)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}. "
+        f"{selection_uri(dataset_folder)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}. "
         "Setting `keep` to false drops a clip only if its `partial_weight` is 0 too. To make your edit permanent, save the "
-        f"table under another name and run `{terminal.command('worldreel', 'curate', out, '--set', 'keep_list=FILE')}`."
+        f"table under another name and run `{terminal.command('worldreel', 'curate', dataset_folder, '--set', 'keep_list=FILE')}`."
     )
     log.warning(terminal.plain(message))
 
 
-def check_current(out: str | Path) -> frozenset[str]:
-    """Raises InputError if the selection has judged labels that the folder no longer has. Clips that were added do not count.
+def check_current(dataset_folder: str | Path) -> frozenset[str]:
+    """Raises InputError if a dataset's shards have changed since `curate` wrote selection.parquet.
 
-    Every consumer of a selection calls it first, or `is_current` if it can do without one. It warns of what a partial copy lacks,
-    and returns the values of the column `shard` whose tars are absent; see `in_shards`.
+    Clips that were added later do not count. If the dataset is a partial copy, it warns and returns the paths of the
+    missing tars, as they appear in the column `shard`.
+
+    Every reader of the selection calls this first, or `is_current` if it can do without a selection.
     """
-    read_schema(str(out))
-    if is_edited(out, is_quick=True):
-        _warn_of_edit(str(out))
-    listing = current.list_shards(current.folder_of(out))
-    stale = []
-    missing = Counter[str]()
-    for rows in iter_row_groups(str(out), ["clip_id", "work_key", "shard", VERSION]):
+    read_schema(str(dataset_folder))
+    if is_edited(dataset_folder, is_quick=True):
+        _warn_of_edit(str(dataset_folder))
+
+    listing = current.list_shards(current.folder_of(dataset_folder))
+    stale_counts = []
+    missing_counts = Counter[str]()
+    for rows in iter_row_groups(str(dataset_folder), ["clip_id", "work_key", "shard", VERSION]):
         for row in _count_by_shard(rows):
             if posixpath.dirname(row["shard"]) not in ("shards", ""):  # a whole URI
                 continue
             if listing.is_absent(row["shard"]):
-                missing[row["shard"]] += row["clip_id_count"]
+                missing_counts[row["shard"]] += row["clip_id_count"]
             elif not listing.is_unchanged(row["shard"], row.get(VERSION)):
-                stale.append(row["clip_id_count"])
-    if stale:
-        clips = "1 clip" if sum(stale) == 1 else f"{sum(stale):,} clips"
+                stale_counts.append(row["clip_id_count"])
+
+    if stale_counts:
+        clips = "1 clip" if sum(stale_counts) == 1 else f"{sum(stale_counts):,} clips"
         raise InputError(
-            f"{selection_uri(out)}: is out of date, because the shards of {clips} have changed since they were curated; "
-            f"run `{terminal.command('worldreel', 'curate', str(out))}`"
+            f"{selection_uri(dataset_folder)}: is out of date, because the shards of {clips} have changed since they were curated; "
+            f"run `{terminal.command('worldreel', 'curate', str(dataset_folder))}`"
         )
-    absent.announce(listing, {PurePosixPath(tar).stem: count for tar, count in missing.items()})
-    return frozenset(missing)
+    absent.announce(listing, {PurePosixPath(tar).stem: count for tar, count in missing_counts.items()})
+    return frozenset(missing_counts)
 
 
 def in_shards(rows: pa.RecordBatch | pa.Table, shards: Collection[str]) -> Bool[np.ndarray, " N"]:
@@ -209,12 +219,15 @@ def in_shards(rows: pa.RecordBatch | pa.Table, shards: Collection[str]) -> Bool[
     return np.array([name in shards for name in names], bool)[of_row]
 
 
-def is_current(out: str | Path, *, warn: bool = True) -> bool:
-    """Whether the folder has a selection that is up to date. With `warn`, it warns about an outdated one."""
-    if not has_selection(out):
+def is_current(dataset_folder: str | Path, *, warn: bool = True) -> bool:
+    """Checks that a dataset was curated, and that the curated shards have not changed since.
+
+    `warn` logs if they have.
+    """
+    if not has_selection(dataset_folder):
         return False
     try:
-        check_current(out)
+        check_current(dataset_folder)
     except InputError as error:
         if warn:
             log.warning(terminal.plain(str(error)))
@@ -229,82 +242,92 @@ def _count_by_shard(rows: pa.RecordBatch) -> list[dict[str, Any]]:
     return labeled.group_by(keys, use_threads=False).aggregate([("clip_id", "count")]).to_pylist()
 
 
-def stored_schema(found: pa.Schema, uri: str) -> pa.Schema:
-    """The columns of `CURATED` that a file with the schema `found` has. Raises InputError if the file is no selection."""
-    if missing := set(SELECTION.names) - set(found.names):
+def stored_schema(file_schema: pa.Schema, uri: str) -> pa.Schema:
+    """Returns the columns of `CURATED` that a file has. Raises InputError if the file is not a selection."""
+    if missing := set(SELECTION.names) - set(file_schema.names):
         raise InputError(f"{uri}: no column {', '.join(sorted(missing))}, expected a selection written by curate")
-    return pa.schema([field for field in CURATED if field.name in found.names])
+    return pa.schema([field for field in CURATED if field.name in file_schema.names])
 
 
 @contextmanager
-def _open(out: str | Path) -> Iterator["ParquetFile"]:
+def _open(dataset_folder: str | Path) -> Iterator["ParquetFile"]:
+    """Opens a dataset's selection.parquet for reading. Raises InputError if the file is damaged."""
     from pyarrow import parquet
 
-    with files.open_input(selection_uri(out)) as file:
+    with files.open_input(selection_uri(dataset_folder)) as file:
         try:
             selection = parquet.ParquetFile(file)
         except pa.ArrowInvalid as error:
             raise InputError(
-                f"{selection_uri(out)}: is damaged ({error}). Restore it, or delete it and run `worldreel curate` again."
+                f"{selection_uri(dataset_folder)}: is damaged ({error}). Restore it, or delete it and run `worldreel curate` again."
             ) from None
         yield selection
 
 
-def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Table | None:
+def read_selection(dataset_folder: str | Path, columns: list[str] | None = None) -> pa.Table | None:
     """Reads these columns of the selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
-    if not has_selection(out):
+    if not has_selection(dataset_folder):
         return None
-    with _open(out) as selection:
+    with _open(dataset_folder) as selection:
         return without_secrets(selection.read(columns or SELECTION.names))
 
 
-def read_split_keys(out: str) -> pa.Table:
+def read_split_keys(dataset_folder: str) -> pa.Table:
     """The ID, the stored source, the split and, if the selection has it, the `split_key` of each clip; no rows without one."""
-    if not has_selection(out):
+    if not has_selection(dataset_folder):
         return SELECTION.empty_table()
-    with _open(out) as selection:
+    with _open(dataset_folder) as selection:
         return selection.read(["clip_id", "source", "split", "split_key"])
 
 
-def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[SelectionRow]]:
+def iter_selection(dataset_folder: str, columns: Sequence[str]) -> Iterator[list[SelectionRow]]:
     """Yields the rows of the selection, 1000 at a time, with those of these columns that it has."""
-    with _open(out) as selection:
+    with _open(dataset_folder) as selection:
         for batch in selection.iter_batches(1000, columns=columns):
             yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
 
 
 def iter_row_groups(
-    out: str, columns: Sequence[str] | None = None, groups: Iterable[int] | None = None
+    dataset_folder: str, columns: Sequence[str] | None = None, groups: Iterable[int] | None = None
 ) -> Iterator[pa.RecordBatch]:
-    """Yields these row groups of the selection, with those of these columns that it has. None stands for all."""
-    with _open(out) as selection:
+    """Yields the row groups of a dataset's selection.parquet one at a time.
+
+    `groups` and `columns` limit what is read (None: all). Columns that the file lacks are ignored.
+    """
+    with _open(dataset_folder) as selection:
         for group in range(selection.num_row_groups) if groups is None else groups:
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
             table = selection.read_row_group(group, columns, use_threads=False)
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
 
 
-def read_schema(out: str) -> pa.Schema:
+def read_schema(dataset_folder: str) -> pa.Schema:
     """Reads the schema of the selection, whose metadata holds the pixel filter. Raises InputError if there is none."""
-    if not has_selection(out):
-        raise InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
-    with _open(out) as selection:
+    if not has_selection(dataset_folder):
+        raise InputError(
+            f"{dataset_folder}: has no selection, run `{terminal.command('worldreel', 'curate', dataset_folder)}` first"
+        )
+    with _open(dataset_folder) as selection:
         return selection.schema_arrow
 
 
-def find_selected(out: str, clip_id: str) -> SelectionRow | None:
-    """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
+def find_selected(dataset_folder: str, clip_id: str) -> SelectionRow | None:
+    """Looks up the curation result of one clip in selection.parquet. Returns None if the clip was not curated."""
+    if not has_selection(dataset_folder):
+        return None
+
     columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames"]
     columns += ["object_motion", *USABILITY.names]
-    for group, ids in enumerate(iter_row_groups(out, ["clip_id"]) if has_selection(out) else ()):
-        if (row := ids["clip_id"].index(clip_id).as_py()) >= 0:
-            (rows,) = iter_row_groups(out, columns, [group])
+    for group, ids in enumerate(iter_row_groups(dataset_folder, ["clip_id"])):
+        row = ids["clip_id"].index(clip_id).as_py()
+        if row >= 0:
+            (rows,) = iter_row_groups(dataset_folder, columns, [group])
             return rows.slice(row, 1).to_pylist()[0]
     return None
 
 
 def write_selection(
-    out: str | Path,
+    dataset_folder: str | Path,
     tables: Iterable[pa.Table],
     schema: pa.Schema = SELECTION,
     *,
@@ -312,7 +335,11 @@ def write_selection(
     compression: Literal["zstd", "snappy"] = "zstd",
     as_edited: bool = False,
 ) -> None:
-    """Writes the columns of `schema` of all tables as the selection, whole or not at all. One table at a time is in memory."""
+    """Writes curation results atomically to a dataset's selection.parquet, with one table in memory at a time.
+
+    Only the columns of `schema` are written. The footer gets a mark and a checksum, which reveal later edits by other
+    programs. `as_edited` leaves both out, so that an edited file still counts as edited after it is rewritten.
+    """
     from pyarrow import parquet
 
     def write(file: BinaryIO) -> None:
@@ -325,19 +352,18 @@ def write_selection(
             if not as_edited:
                 writer.add_key_value_metadata({_WRITER: b"worldreel", _CHECKSUM: f"{sink.length} {sink.checksum}"})
 
-    files.write_whole(selection_uri(out), write)
+    files.write_whole(selection_uri(dataset_folder), write)
 
 
-def drop_clips(out: str, clip_ids: Collection[str]) -> None:
-    """Removes these clips from the selection, if the folder has one, and from the cache of the search for
-    duplicates.
+def drop_clips(dataset_folder: str, clip_ids: Collection[str]) -> None:
+    """Deletes clips from a dataset's selection.parquet, if it has one, and from the cache of the duplicate search.
 
-    Their duplicates get a reason that keeps them dropped. If a removed clip is itself a duplicate, its original
-    stays and is reported.
+    Duplicates of a deleted clip get a reason that keeps them dropped. If a deleted clip is itself a duplicate, its
+    original stays, and a warning says so.
     """
     import pyarrow.compute as pc
 
-    memo.forget(out, clip_ids)
+    memo.forget(dataset_folder, clip_ids)
     is_dropped = pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
     new_reasons = {DUPLICATE_OF + clip_id: DUPLICATE_OF_REMOVED + clip_id for clip_id in clip_ids}
     originals = set[str]()
@@ -348,32 +374,33 @@ def drop_clips(out: str, clip_ids: Collection[str]) -> None:
                 reason.removeprefix(DUPLICATE_OF) for reason in reasons or () if reason.startswith(DUPLICATE_OF)
             )
         table = table.filter(~is_dropped)
-        renewed = [[new_reasons.get(one, one) for one in reasons or ()] for reasons in table["reasons"].to_pylist()]
+        updated = [[new_reasons.get(text, text) for text in reasons or ()] for reasons in table["reasons"].to_pylist()]
         field = table.field("reasons")
-        return table.set_column(table.column_names.index("reasons"), field, pa.array(renewed, field.type))
+        return table.set_column(table.column_names.index("reasons"), field, pa.array(updated, field.type))
 
-    _rewrite(out, drop)
-    if staying := sorted(originals.difference(clip_ids)):
-        found = f"the removed footage is also in {terminal.number(len(staying), 'clip')} of other videos"
+    _rewrite(dataset_folder, drop)
+    if remaining := sorted(originals.difference(clip_ids)):
+        problem = f"the removed footage is also in {terminal.number(len(remaining), 'clip')} of other videos"
         log.warning(
             terminal.plain(
-                f"{out}: {found}, such as {staying[0]}. To delete the footage completely, remove those clips too."
+                f"{dataset_folder}: {problem}, such as {remaining[0]}. To delete the footage completely, remove those clips too."
             )
         )
 
 
-def follow_clips(out: str) -> None:
-    """Gives the selection the names and offsets of the tars that were written again without some other clips."""
-    listing = current.list_shards(folder := files.join(out, "shards"))
-    now = listing.present
-    by_stem = {name.partition(".")[0]: name for name in now}
+def follow_clips(dataset_folder: str) -> None:
+    """Updates the tar names and byte ranges in selection.parquet, after shards were rewritten to remove clips."""
+    folder = files.join(dataset_folder, "shards")
+    listing = current.list_shards(folder)
+    present = listing.present
+    by_stem = {name.partition(".")[0]: name for name in present}
 
     @functools.lru_cache(maxsize=64)  # the rows of a shard follow each other
     def read_parts(name: str) -> dict[str, Any]:
         (index,) = shards.iter_index(files.join(folder, f"{name}.tar"), ("clip_id", "parts"))
         return dict(zip(index["clip_id"].to_pylist(), index["parts"].to_pylist()))
 
-    def follow(row: dict[str, Any]) -> dict[str, Any]:
+    def relocate(row: dict[str, Any]) -> dict[str, Any]:
         name = by_stem.get(row["shard"].removeprefix("shards/").partition(".")[0], "")
         if row["shard"] == f"shards/{name}.tar" or not listing.is_unchanged(f"{name}.tar", row.get(VERSION)):
             return row
@@ -381,16 +408,18 @@ def follow_clips(out: str) -> None:
         return row if parts is None else row | {"shard": f"shards/{name}.tar", "parts": parts}
 
     def update(table: pa.Table) -> pa.Table:
-        is_same = all(
-            tar.removeprefix("shards/").removesuffix(".tar") in now for tar in table["shard"].unique().to_pylist()
+        all_tars_exist = all(
+            tar.removeprefix("shards/").removesuffix(".tar") in present for tar in table["shard"].unique().to_pylist()
         )
-        return table if is_same else pa.Table.from_pylist(list(map(follow, table.to_pylist())), table.schema)
+        return table if all_tars_exist else pa.Table.from_pylist(list(map(relocate, table.to_pylist())), table.schema)
 
-    _rewrite(out, update)
+    _rewrite(dataset_folder, update)
 
 
-def _rewrite(out: str, change: Callable[[pa.Table], pa.Table]) -> None:
+def _rewrite(dataset_folder: str, change: Callable[[pa.Table], pa.Table]) -> None:
     """Changes each row group of the selection, and keeps its columns and metadata."""
-    if has_selection(out):
-        tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(out))
-        write_selection(out, filter(len, tables), read_schema(out), as_edited=is_edited(out))
+    if has_selection(dataset_folder):
+        tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(dataset_folder))
+        write_selection(
+            dataset_folder, filter(len, tables), read_schema(dataset_folder), as_edited=is_edited(dataset_folder)
+        )

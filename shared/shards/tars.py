@@ -24,8 +24,10 @@ def add_member(tar: tarfile.TarFile, name: str, data: bytes) -> int:
 
 
 def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
-    """Every regular file of a tar. Raises InputError where tarfile ends silently: at a damaged header and at a
-    truncated last member."""
+    """Yields the header of every regular file in a tar, and raises InputError if the tar is damaged.
+
+    `tarfile` alone would end silently at a damaged header or a truncated last file.
+    """
     length = file.seek(0, os.SEEK_END)
     file.seek(0)
     try:
@@ -37,6 +39,8 @@ def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
                     )
                 if info.isfile():
                     yield info
+
+            # Only zeros may follow the last file.
             file.seek(tar.offset)
             if any(file.read(tarfile.BLOCKSIZE)):
                 raise InputError(f"{uri}: corrupt: no tar header at byte {tar.offset}")
@@ -45,9 +49,10 @@ def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
 
 
 def index_plain_tar(tar_uri: files.Uri) -> list[dict[str, Any]]:
-    """Index rows of any WebDataset tar, from its headers: with id, status, shard and parts only.
+    """Builds minimal index rows for any WebDataset tar, by reading only its headers.
 
-    Raises InputError if it is no tar, or truncated.
+    Each row has a sample's ID, its status, the tar's name and the byte ranges of its files. Raises InputError if the
+    file is not a tar, or is truncated.
     """
     uri = os.fspath(tar_uri)
     rows: list[dict[str, Any]] = []

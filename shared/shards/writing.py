@@ -29,32 +29,38 @@ def write_shard(
     *,
     names: Mapping[str, str] = MappingProxyType({}),
 ) -> None:
-    """Writes `name`.tar, then `name`.parquet, which commits it.
+    """Writes clips into the WebDataset shard `name`.tar, and then its index `name`.parquet, which commits it.
 
-    Items are (clip id, members, index row); a clip that was screened out or failed has no members. `names` gives members another
-    suffix in the tar, but not in the index. Raises InputError for a repeated clip and for an unknown column.
+    Args:
+        items: The ID, the encoded files and the index row of each clip. A skipped or failed clip has no files.
+        names: Replacements for file suffixes, which apply in the tar but not in the index.
+
+    Raises:
+        InputError: If a clip is repeated, or a row has an unknown column.
     """
     tar_uri, index_uri = uris_of(folder, name)
     files.remove(index_uri)  # otherwise the old index would commit the new tar
     rows: list[ColumnValues] = []
-    facts: dict[bytes, str] = {}
+    metadata: dict[bytes, str] = {}
 
-    def fill(file: BinaryIO) -> None:
+    def write_tar(file: BinaryIO) -> None:
         hashing = _HashingFile(file)
         with open_tar(hashing) as tar:
             rows.extend(_add_clips(tar, name, items, names))
-        facts.update({FORMAT_KEY: str(FORMAT), SHA256_KEY: hashing.digest.hexdigest(), BYTES_KEY: str(hashing.tell())})
+        metadata.update(
+            {FORMAT_KEY: str(FORMAT), SHA256_KEY: hashing.digest.hexdigest(), BYTES_KEY: str(hashing.tell())}
+        )
 
-    files.write_whole(tar_uri, fill)
-    files.write_whole(index_uri, to_parquet(make_table(name, rows), facts))
+    files.write_whole(tar_uri, write_tar)
+    files.write_whole(index_uri, to_parquet(make_table(name, rows), metadata))
 
 
 def add_shard(
     target: Output, name: str, items: Iterable[tuple[str, Members, ColumnValues]], fingerprint: str
 ) -> RecordEntry:
-    """Writes a shard into an output folder, and returns the result that commits it.
+    """Writes a shard into a dataset folder, and returns the entry that the caller passes to `target.commit`.
 
-    A current tar is never rewritten, so the name must change with the content: put the start of the fingerprint into it.
+    A committed tar is never rewritten, so `name` must change with the content: include the start of `fingerprint`.
     """
     target.reserve(current.files_of(name))
     write_shard(target.uri("shards"), name, items)
@@ -62,52 +68,66 @@ def add_shard(
 
 
 def amend(uri: files.Uri) -> AbstractContextManager[Output]:
-    """Opens a folder of clips for `update_index`. Raises InputError if it holds something else, or not all its shards."""
-    root = current.locate(folder := folder_of(uri))[0]
-    output.check(root, kinds.CURATION)
-    absent.check_whole(listing := current.list_shards(folder))
+    """Opens a dataset folder for editing the Parquet indexes of its shards.
+
+    Raises InputError if the folder is not a dataset, or lacks some of its shards.
+    """
+    folder = folder_of(uri)
+    dataset_folder = current.locate(folder)[0]
+    output.check(dataset_folder, kinds.CURATION)
+
+    listing = current.list_shards(folder)
+    absent.check_whole(listing)
     if not listing.present:
-        raise InputError(f"{root}: has no shards, expected a folder with clips")
-    return output.write(root, output.kind_of(root) or kinds.CLIPS)
+        raise InputError(f"{dataset_folder}: has no shards, expected a folder with clips")
+    return output.write(dataset_folder, output.kind_of(dataset_folder) or kinds.CLIPS)
 
 
 def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
-    """Commits new values in the index of a shard; see `edit_index`. The tar is not changed."""
+    """Atomically changes values in a shard's Parquet index (clip ID -> column -> value), and leaves its tar alone."""
     folder = folder_of(target.folder)
     key = f"shards/{name.partition('.')[0]}"
     names = current.files_of(name, current.locate(folder)[1])
+
+    # The folder's record may list the shard under another key, or not at all.
     if target.results.get(key, RecordEntry()).files != names:
         key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
         target.commit({key: target.results.get(key, RecordEntry(files=names))})
+
     target.commit({key: current.corrected(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)})
 
 
 def edit_index(
     folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]], dropped: Collection[str] = ()
 ) -> bytes:
-    """The index of a shard without the rows `dropped`, and with other values (clip ID -> column -> value) or further scores.
+    """Returns the bytes of an edited copy of a shard's Parquet index, without writing it.
 
-    A `caption` without a `caption_source` is the user's: it wins over that of a model, unless it is empty.
+    `changes` sets values or adds scores (clip ID -> column -> value), and the clips in `dropped` are removed. A
+    `caption` without a `caption_source` is the user's: it replaces a model's caption unless it is empty.
     """
     index_uri = uris_of(folder, name)[1]
     table = read_table(index_uri)
-    facts = read_facts(index_uri)
+    metadata = read_facts(index_uri)
     table = table.filter(pa.array([clip_id not in dropped for clip_id in table["clip_id"].to_pylist()], pa.bool_()))
+
     ids = table["clip_id"].to_pylist()
-    by_model = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
-    changes = {clip: _over_model_caption(new) if clip in by_model else new for clip, new in changes.items()}
-    for column in sorted({column for of_clip in changes.values() for column in of_clip}):
-        before = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
-        values = [changes.get(clip_id, {}).get(column, old) for clip_id, old in zip(ids, before)]
+    auto_captioned = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
+    changes = {clip: _over_model_caption(new) if clip in auto_captioned else new for clip, new in changes.items()}
+
+    for column in sorted({column for clip_changes in changes.values() for column in clip_changes}):
+        old_values = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
+        values = [changes.get(clip_id, {}).get(column, old) for clip_id, old in zip(ids, old_values)]
         table = table.drop_columns([column]) if column in table.column_names else table
-        kind = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
-        table = table.append_column(column, pa.array(values, kind))
+        column_type = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
+        table = table.append_column(column, pa.array(values, column_type))
+
     table = with_both_names(table, INDEX)
     table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
-    return to_parquet(table, {key: facts[key].decode() for key in (FORMAT_KEY, SHA256_KEY, BYTES_KEY)})
+    return to_parquet(table, {key: metadata[key].decode() for key in (FORMAT_KEY, SHA256_KEY, BYTES_KEY)})
 
 
 def _over_model_caption(changes: ColumnValues) -> ColumnValues:
+    """Adjusts the changes to a clip that a model has captioned, so that only a non-empty caption replaces its own."""
     if changes.get("caption"):
         return {"caption_source": "", **changes}
     return {column: value for column, value in changes.items() if column != "caption"}
@@ -133,7 +153,7 @@ class _HashingFile:
 def _add_clips(
     tar: tarfile.TarFile, shard: str, items: Iterable[tuple[str, Members, ColumnValues]], names: Mapping[str, str]
 ) -> Iterator[ColumnValues]:
-    """Adds the items to the tar and yields their complete rows."""
+    """Writes each clip's files into the tar, and yields its index row with the shard name and byte ranges added."""
     clip_ids: set[str] = set()
     for clip_id, members, row in items:
         if clip_id in clip_ids or "." in clip_id:
@@ -141,6 +161,7 @@ def _add_clips(
                 f"{shard}: clip id {clip_id!r} appears twice or contains a dot. IDs must be unique, and have no dots."
             )
         clip_ids.add(clip_id)
+
         parts = []
         for suffix in ordered(members):
             offset = add_member(tar, f"{clip_id}.{names.get(suffix, suffix)}", members[suffix])
