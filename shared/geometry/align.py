@@ -38,11 +38,14 @@ def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) 
     spread = float((g - g.median()).abs().mean()) / max(float((d - d.median()).abs().mean()), 1e-300)
     if float(d.max() - d.min()) <= 1e-12 * float(d.abs().max()):
         return 1.0, float((g - d).median())
+
+    # Widen the interval until it contains the minimum.
     low, high = -spread, spread
     while _subgradient(d, g, low) > 0:
         low *= 2
     while _subgradient(d, g, high) < 0:
         high *= 2
+
     while high - low > 1e-9 * max(abs(low), abs(high), 1e-3 * spread):
         middle = (low + high) / 2
         gradient = _subgradient(d, g, middle)
@@ -66,7 +69,7 @@ def least_squares_scale(points: Float[Tensor, "N 3"], reference: Float[Tensor, "
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Similarity:
-    """target = scale · rotation · source + translation."""
+    """A 3-D similarity transform, Sim(3): target = scale · rotation · source + translation."""
 
     scale: float
     rotation: Float64[Tensor, "3 3"]
@@ -84,9 +87,9 @@ class Similarity:
 
 
 def sim3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Similarity:
-    """The similarity that minimizes Σ |s R x + t - y|² (Umeyama 1991, equations 40-42).
+    """Fits the similarity transform that maps `source` to `target` points by least squares (Umeyama 1991, eq. 40-42).
 
-    If all points lie on a line, many rotations are equally good, and one of them is returned. If no point moves, s is 0.
+    If all points lie on a line, one of the many equally good rotations is returned. If they coincide, the scale is 0.
     """
     rotation, trace = _best_rotation(source, target)
     spread = float((source - source.mean(0)).square().sum() / len(source))
@@ -103,7 +106,10 @@ def se3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Simil
 def _best_rotation(
     source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]
 ) -> tuple[Float64[Tensor, "3 3"], float]:
-    """The best rotation, never a reflection; and Umeyama's trace(D S), from which the scale follows."""
+    """Finds the rotation, never a reflection, that best aligns the centered `source` points with `target`.
+
+    It also returns the sum of the signed singular values (Umeyama's trace(D S)), from which the scale follows.
+    """
     _check_not_empty(source)
     covariance = (target - target.mean(0)).T @ (source - source.mean(0)) / len(source)
     u, singular, vt = torch.linalg.svd(covariance)

@@ -24,17 +24,19 @@ _DELTA = 1e-6
 
 
 def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
-    """The coordinates at which the lens shows the points (..., 2) that a pinhole shows at `xy`."""
+    """Applies lens distortion to normalized pinhole coordinates of the shape (..., 2), in NumPy or torch."""
     library: Any = np if isinstance(xy, np.ndarray) else importlib.import_module("torch")  # shards are read without it
     padded = [*coefficients, *[0.0] * (len(COEFFICIENTS[model]) - len(coefficients))]
     x, y = xy[..., 0], xy[..., 1]
     r2 = x * x + y * y
+
     if model == "fisheye":
         k1, k2, k3, k4 = padded
         radius = (r2 + 1e-18) ** 0.5
         angle = library.arctan(radius)
         a2 = angle * angle
         return xy * (angle * (1 + a2 * (k1 + a2 * (k2 + a2 * (k3 + a2 * k4)))) / radius)[..., None]
+
     if model == "nerfstudio":  # nerfstudio's k4 continues the polynomial, where OpenCV's divides
         k1, k2, k3, k4, p1, p2 = padded
         radial = 1 + r2 * (k1 + r2 * (k2 + r2 * (k3 + r2 * k4)))
@@ -49,18 +51,26 @@ def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
 def undistort(
     xy: Float64[np.ndarray, "*batch 2"], model: Model, coefficients: Sequence[float]
 ) -> Float64[np.ndarray, "*batch 2"]:
-    """The inverse of `distort`, by Newton's method. NaN where no point in front of the camera is shown."""
-    found = xy.copy()
+    """Removes lens distortion from normalized image coordinates, by Newton's method.
+
+    The result is NaN where no point in front of the camera maps to `xy`.
+    """
+    guess = xy.copy()
     with np.errstate(all="ignore"):
         for _ in range(_NEWTON_STEPS):
-            at = distort(found, model, coefficients)
-            by_x, by_y = ((distort(found + step, model, coefficients) - at) / _DELTA for step in np.eye(2) * _DELTA)
-            error = xy - at
+            distorted = distort(guess, model, coefficients)
+            by_x, by_y = (
+                (distort(guess + step, model, coefficients) - distorted) / _DELTA for step in np.eye(2) * _DELTA
+            )
+            error = xy - distorted
             step = np.stack((_cross(error, by_y), _cross(by_x, error)), -1)
-            found = found + step / _cross(by_x, by_y)[..., None]
-        is_found = np.abs(distort(found, model, coefficients) - xy).max(-1, keepdims=True) < _DELTA
-        is_found &= (found * xy).sum(-1, keepdims=True) >= 0  # a polynomial also has solutions on the opposite side
-    return np.where(is_found, found, np.nan)
+            guess = guess + step / _cross(by_x, by_y)[..., None]
+
+        has_converged = np.abs(distort(guess, model, coefficients) - xy).max(-1, keepdims=True) < _DELTA
+        has_converged &= (guess * xy).sum(
+            -1, keepdims=True
+        ) >= 0  # a polynomial also has solutions on the opposite side
+    return np.where(has_converged, guess, np.nan)
 
 
 def _cross(a: np.ndarray, b: np.ndarray) -> Any:

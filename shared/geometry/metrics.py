@@ -25,7 +25,10 @@ def psnr(predicted: UInt8[Tensor, "T H W 3"], ground_truth: UInt8[Tensor, "T H W
 
 
 def depth(predicted: Float[Tensor, " N"], ground_truth: Float[Tensor, " N"]) -> dict[str, float]:
-    """AbsRel, SqRel, RMSE, log-RMSE (of at least 1e-5) and δ < 1.25, 1.25², 1.25³ over the given (valid) pixels."""
+    """Computes the standard depth metrics of valid pixels: AbsRel, SqRel, RMSE, log-RMSE and δ < 1.25, 1.25², 1.25³.
+
+    For log-RMSE, the prediction is clamped to at least 1e-5.
+    """
     predicted = predicted.double()
     ground_truth = ground_truth.double()
     error = predicted - ground_truth
@@ -49,19 +52,22 @@ def scaled_depth(predicted: Float[Tensor, " N"], ground_truth: Float[Tensor, " N
 def cameras(
     predicted: Float64[Tensor, "T 4 4"], ground_truth: Float64[Tensor, "T 4 4"], *, scene_depth: float
 ) -> dict[str, float]:
-    """ATE and relative pose errors over one frame, of world_from_cam, after aligning the centers.
+    """Computes the absolute trajectory error (ATE) and frame-to-frame relative pose errors of camera-to-world poses.
 
-    With estimate P, reference Q and E_i = (Q_i⁻¹ Q_{i+1})⁻¹ (P_i⁻¹ P_{i+1}): ATE = RMS |p_i - q_i|, `rpe_translation` and
-    `rpe_rotation_deg` the RMS over i of E's translation and angle. P is moved by a Sim(3), or, where the reference's path is
-    below `MAX_STILL_PATH` median depths, by an SE(3): then `near_still` is 1 and percentages of the path are left out.
+    The prediction is first aligned by a Sim(3). If the true path is at most `MAX_STILL_PATH` times `scene_depth` long,
+    an SE(3) is used instead, `near_still` is 1, and `ate_percent` is left out.
+
+    With the estimate P and the reference Q, `rpe_translation` and `rpe_rotation_deg` are the RMS translation and angle
+    of (Q_i⁻¹ Q_{i+1})⁻¹ (P_i⁻¹ P_{i+1}).
     """
     centers = ground_truth[:, :3, 3]
     path = path_length(ground_truth)
     still = path <= MAX_STILL_PATH * scene_depth  # `<=`, so that a path of 0 is still even without depth
     fit = align.se3 if still else align.sim3
-    moved = fit(predicted[:, :3, 3], centers).poses(predicted)
-    ate = _rms((moved[:, :3, 3] - centers).norm(dim=-1))
-    residual = torch.linalg.inv(_steps(ground_truth)) @ _steps(moved)
+    aligned = fit(predicted[:, :3, 3], centers).poses(predicted)
+
+    ate = _rms((aligned[:, :3, 3] - centers).norm(dim=-1))
+    residual = torch.linalg.inv(_steps(ground_truth)) @ _steps(aligned)
     errors = {
         "ate": ate,
         "rpe_translation": _rms(residual[:, :3, 3].norm(dim=-1)),
@@ -74,16 +80,19 @@ def cameras(
 
 
 def trajectory(predicted: Float64[Tensor, "T 4 4"], ground_truth: Float64[Tensor, "T 4 4"]) -> dict[str, float]:
-    """The errors of a whole trajectory of world_from_cam, absolute and relative to the true motion.
+    """Measures the position error and the rotation drift of camera-to-world poses against the ground truth.
 
-    `ate_cm` is the ATE after a Sim(3), if the ground truth is in meters. `ate_of_spread` divides it by the RMS distance of the true
-    centers from their mean, so a camera that stands still has 1. `drift_deg` is the largest error of a rotation relative to the
-    first frame, and `drift_of_rotation` divides it by `largest_rotation_deg`, the largest true one.
+    `ate_cm` is the ATE after Sim(3) alignment, if the ground truth is in meters. `ate_of_spread` divides the ATE by the
+    RMS distance of the true centers from their mean, so predicting a static camera gives 1.
+
+    `drift_deg` is the largest error of a rotation relative to the first frame. `drift_of_rotation` divides it by the
+    largest true rotation, `largest_rotation_deg`.
     """
     centers = predicted[:, :3, 3]
     true_centers = ground_truth[:, :3, 3]
     ate = _rms((align.sim3(centers, true_centers).points(centers) - true_centers).norm(dim=-1))
     spread = _rms((true_centers - true_centers.mean(0)).norm(dim=-1))
+
     rotations, true_rotations = (poses[0, :3, :3].T @ poses[:, :3, :3] for poses in (predicted, ground_truth))
     drift = float(angle_deg(rotations.mT @ true_rotations).max())
     largest = float(angle_deg(true_rotations).max())
@@ -103,10 +112,11 @@ def pairwise_auc(
     *,
     fold: bool = False,
 ) -> float:
-    """Area under the fraction of camera pairs whose rotation and translation direction are both within τ = 1..`limit_deg` degrees.
+    """Computes the AUC of relative pose accuracy over all camera pairs, for thresholds of 1 to `limit_deg` degrees.
 
-    Directions are those of second_from_first, as in VGGT. `fold`: opposite directions count as equal, also as in VGGT; a mirrored
-    path then scores as well as the true one.
+    A pair is accurate if both its rotation and its translation direction (of second_from_first, as in VGGT) are within
+    the threshold. With `fold`, opposite directions count as equal, also as in VGGT, so a mirrored path scores as well
+    as the true one.
     """
     first, second = torch.triu_indices(len(ground_truth), len(ground_truth), offset=1)
     estimated, true = (torch.linalg.inv(poses[second]) @ poses[first] for poses in (predicted, ground_truth))
@@ -131,7 +141,7 @@ def angle_deg(rotation: Float64[Tensor, "*batch 3 3"]) -> Float64[Tensor, "*batc
 
 
 def flow(predicted: Float[Tensor, "N 2"], ground_truth: Float[Tensor, "N 2"]) -> dict[str, float]:
-    """EPE, the fraction of errors above 1 px (`px1`), KITTI's Fl (> 3 px and > 5 %), and Spring's WAUC in percent."""
+    """Computes optical flow metrics: EPE, the share of errors above 1 px, KITTI's Fl, and Spring's WAUC in percent."""
     error = (predicted - ground_truth).norm(dim=-1).double()
     length = ground_truth.norm(dim=-1).double()
     steps = torch.arange(1, 101, dtype=torch.float64)
@@ -148,7 +158,7 @@ def flow(predicted: Float[Tensor, "N 2"], ground_truth: Float[Tensor, "N 2"]) ->
 
 @dataclass(frozen=True)
 class SceneFlowError:
-    """Sums over points, so that those of several windows can be added."""
+    """Accumulates the end-point error of scene flow. It holds sums over points, so that results can be added."""
 
     error: float = 0.0
     length: float = 0.0
@@ -173,17 +183,20 @@ def scene_flow_error(
     predicted: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"],
     ground_truth: Float[Tensor, "N 3"] | Float[np.ndarray, "N 3"],
 ) -> SceneFlowError:
-    """The end-point error of scene flow. Choose the points by the ground truth: a prediction must not choose where it is scored."""
+    """Sums the end-point error of predicted scene flow, and the length of the true scene flow, over the points.
+
+    Select the points by the ground truth, so that a prediction cannot choose where it is scored.
+    """
     true = torch.as_tensor(ground_truth).double()
     error = (torch.as_tensor(predicted).double() - true).norm(dim=-1)
     return SceneFlowError(float(error.sum()), float(true.norm(dim=-1).sum()), len(true))
 
 
 def scene_flow(predicted: Float[Tensor, "N 3"], ground_truth: Float[Tensor, "N 3"]) -> dict[str, float]:
-    """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at 0.03, 0.05, 0.1, 0.3 m.
+    """Computes the standard scene flow metrics: EPE3D, strict and relaxed accuracy, outliers and APD.
 
-    `of_length` is EPE3D as a fraction of the mean length. Pass dynamic points only: static ones have no relative error, and would
-    dominate the mean.
+    Lengths are in meters. `of_length` is EPE3D as a fraction of the mean true length. Pass dynamic points only, because
+    static ones have no relative error and would dominate the mean.
     """
     error = (predicted - ground_truth).norm(dim=-1).double()
     length = ground_truth.norm(dim=-1).double()
@@ -200,15 +213,15 @@ def scene_flow(predicted: Float[Tensor, "N 3"], ground_truth: Float[Tensor, "N 3
 
 
 def mask(predicted: Bool[Tensor, "*any"], ground_truth: Bool[Tensor, "*any"]) -> dict[str, float]:
-    """IoU, precision and recall of a mask; all 1 if both masks are empty."""
-    both = int((predicted & ground_truth).sum())
-    either = int((predicted | ground_truth).sum())
+    """Computes the IoU, precision and recall of a predicted mask. All are 1 if both masks are empty."""
+    intersection = int((predicted & ground_truth).sum())
+    union = int((predicted | ground_truth).sum())
     num_predicted = int(predicted.sum())
     num_true = int(ground_truth.sum())
     return {
-        "iou": both / either if either else 1.0,
-        "precision": both / num_predicted if num_predicted else float(not num_true),
-        "recall": both / num_true if num_true else 1.0,
+        "iou": intersection / union if union else 1.0,
+        "precision": intersection / num_predicted if num_predicted else float(not num_true),
+        "recall": intersection / num_true if num_true else 1.0,
     }
 
 
@@ -225,7 +238,7 @@ def prefixed(prefix: str, values: Mapping[str, float]) -> dict[str, float]:
 def average(
     clips: Sequence[Mapping[str, float]], weigh: Callable[[Mapping[str, float], str], float] = lambda clip, name: 1.0
 ) -> dict[str, float]:
-    """The mean of every metric over the clips that have it. `weigh` gives the weight of a clip for a metric."""
+    """Averages each metric over the clips that have it. `weigh(clip, name)` gives a clip's weight for a metric."""
     means = {}
     for name in dict.fromkeys(name for clip in clips for name in clip):
         values, weights = zip(*((clip[name], weigh(clip, name)) for clip in clips if name in clip))

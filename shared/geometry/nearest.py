@@ -21,8 +21,9 @@ def box_of(mask: Mask, margin_px: int = 0) -> tuple[slice, slice]:
 
 
 def nearest(known: Mask, wanted: Mask, within_px: float = np.inf) -> tuple[Indices, Indices]:
-    """Returns the wanted pixels that are within `within_px` of a known pixel, and the nearest known pixel of each.
+    """Finds the nearest pixel of the mask `known` for each pixel of the mask `wanted`, for example to fill holes.
 
+    Returns the (rows, columns) of the wanted pixels that have a match within `within_px`, and those of their matches.
     Without a limit, a known pixel in or near the bounding box of the wanted ones is preferred to any other.
     """
     box = box_of(wanted, MARGIN_PX if np.isinf(within_px) else int(within_px))

@@ -27,11 +27,12 @@ def rotation(quaternion_wxyz: Float64[np.ndarray, "*batch 4"]) -> Float64[np.nda
 def pose(
     rotation: Float64[np.ndarray, "*batch 3 3"], translation: Float64[np.ndarray, "*batch 3"]
 ) -> Float64[np.ndarray, "*batch 4 4"]:
-    out = np.zeros((*rotation.shape[:-2], 4, 4))
-    out[..., :3, :3] = rotation
-    out[..., :3, 3] = translation
-    out[..., 3, 3] = 1
-    return out
+    """Assembles 4x4 rigid transforms from rotation matrices and translations."""
+    matrices = np.zeros((*rotation.shape[:-2], 4, 4))
+    matrices[..., :3, :3] = rotation
+    matrices[..., :3, 3] = translation
+    matrices[..., 3, 3] = 1
+    return matrices
 
 
 def from_quaternions(
@@ -57,10 +58,10 @@ def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[n
 
 
 def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
-    """Returns the poses, which may lack their last row, with exactly orthogonal rotations.
+    """Validates 3x4 or 4x4 poses from the file `uri`, and returns them as 4x4 with exactly orthogonal rotations.
 
-    Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not (0,
-    0, 0, 1).
+    Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not
+    (0, 0, 0, 1).
     """
     poses = np.asarray(poses, np.float64)
     if not np.isfinite(poses).all():
@@ -73,6 +74,7 @@ def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
         )
     if np.abs(poses[..., 3:, :] - (0, 0, 0, 1)).max(initial=0) > 1e-6:
         raise InputError(f"{uri}: the last row of a pose is not (0, 0, 0, 1)")
+
     u, _, vt = np.linalg.svd(rotations)
     return pose(u @ vt, poses[..., :3, 3])
 
@@ -93,11 +95,13 @@ def transform(
 def interpolate(
     known: Real[np.ndarray, " N"], world_from_cam: Float64[np.ndarray, "N 4 4"], wanted: Real[np.ndarray, " T"]
 ) -> Float64[np.ndarray, "T 4 4"]:
-    """Interpolates poses between the nearest known frames: positions linearly, rotations by slerp."""
+    """Interpolates poses from the times `known` to the times `wanted`: positions linearly, and rotations by slerp."""
     from scipy.spatial.transform import Rotation, Slerp
 
-    out = np.repeat(world_from_cam[:1], len(wanted), axis=0)
+    interpolated = np.repeat(world_from_cam[:1], len(wanted), axis=0)
     if len(known) > 1:
-        out[:, :3, :3] = Slerp(known, Rotation.from_matrix(world_from_cam[:, :3, :3]))(wanted).as_matrix()
-        out[:, :3, 3] = np.stack([np.interp(wanted, known, axis) for axis in world_from_cam[:, :3, 3].T], axis=1)
-    return out
+        interpolated[:, :3, :3] = Slerp(known, Rotation.from_matrix(world_from_cam[:, :3, :3]))(wanted).as_matrix()
+        interpolated[:, :3, 3] = np.stack(
+            [np.interp(wanted, known, axis) for axis in world_from_cam[:, :3, 3].T], axis=1
+        )
+    return interpolated

@@ -24,22 +24,24 @@ def sample(
     border: Literal["edge", "zero"] = "edge",
     mode: Literal["bilinear", "bicubic", "nearest"] = "bilinear",
 ) -> Float[Tensor, "*points C"]:
-    """Values of the images at pixel positions: one set of positions, of any shape, for each image of the batch.
+    """Samples a batch of channels-last images at pixel positions, with one set of positions of any shape per image.
 
-    Beyond the outermost pixel centers the image continues with its `edge`, or fades to `zero` within one pixel.
+    Beyond the outermost pixel centers, the image continues with its `edge`, or fades to `zero` within one pixel.
     """
     batch = image.shape[:-3]
     height, width, channels = image.shape[-3:]
     if uv.shape[: len(batch)] != batch:
         raise ValueError(f"positions are {tuple(uv.shape)}, expected one set for each of the {tuple(batch)} images")
-    points = math.prod(uv.shape[len(batch) : -1])  # not -1, which fails for an empty batch
-    grid = uv.to(image.dtype).reshape(batch.numel(), 1, points, 2)
+
+    num_points = math.prod(uv.shape[len(batch) : -1])  # not -1, which fails for an empty batch
+    grid = uv.to(image.dtype).reshape(batch.numel(), 1, num_points, 2)
     # a copy from the CPU would wait for the GPU
     size = torch.stack((grid.new_full((), width), grid.new_full((), height)))
     grid = 2 * grid / size - 1
-    flat = image.reshape(batch.numel(), height, width, channels).permute(0, 3, 1, 2)
+
+    channels_first = image.reshape(batch.numel(), height, width, channels).permute(0, 3, 1, 2)
     padding = "border" if border == "edge" else "zeros"
-    values = F.grid_sample(flat, grid, mode=mode, padding_mode=padding, align_corners=False)
+    values = F.grid_sample(channels_first, grid, mode=mode, padding_mode=padding, align_corners=False)
     return values[:, :, 0].transpose(1, 2).reshape(*uv.shape[:-1], channels)
 
 
@@ -67,10 +69,12 @@ def cycle_ok(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2
 def cycle(
     forward: Float[Tensor, "P *points 2"], backward: Float[Tensor, "P H W 2"], uv: Float[Tensor, "*points 2"]
 ) -> tuple[Float[Tensor, " P *points"], Bool[Tensor, " P *points"]]:
-    """(`cycle_error`, agreement) of forward flow that is given at the pixel positions `uv`.
+    """Runs the forward-backward consistency check on forward flow that is given at the pixel positions `uv`.
 
-    Flow agrees if |F + B|² < 0.01 (|F|² + |B|²) + 0.5, with B sampled at the end of F, inside the image. This is the test of
-    Sundaram, Brox and Keutzer (2010): 0.5 px² allows for interpolation, the other term for errors that grow with the flow.
+    Returns the error in pixels (inf where the flow leaves the image), and a mask of the consistent flow.
+
+    Flow is consistent if |F + B|² < 0.01 (|F|² + |B|²) + 0.5, with B sampled at the end of F (Sundaram, Brox and
+    Keutzer 2010). The constant allows for interpolation, and the other term for errors that grow with the flow.
     """
     ends = uv + forward
     back = sample(backward, ends)

@@ -96,7 +96,10 @@ class LabelFile:
         return 0.0, 0.0, float(width), float(height)
 
     def poses_at(self, positions: Positions) -> Float64[np.ndarray, "T 4 4"]:
-        """Returns the camera-to-world matrices at these positions, and interpolates those that lie between two poses."""
+        """Returns the camera-to-world matrices at these pose indices.
+
+        A fractional index, such as 2.5, is interpolated.
+        """
         positions = self._check_positions(positions)
         before = np.floor(positions).astype(np.int64)
         world_from_cam = self.world_from_cam[before]
@@ -109,7 +112,10 @@ class LabelFile:
         return world_from_cam
 
     def intrinsics_at(self, positions: Positions, video_size: Size) -> Float64[np.ndarray, "T 4"] | None:
-        """Returns fx, fy, cx, cy at these positions in pixels of the video, or None if the file has no intrinsics."""
+        """Interpolates fx, fy, cx, cy at these pose indices, in pixels of the video.
+
+        Returns None without intrinsics.
+        """
         if self.intrinsics is None:
             return None
         positions = self._check_positions(positions)
@@ -135,6 +141,7 @@ class LabelFile:
         return np.stack([fitted_maps[index] for index in order])
 
     def _check_positions(self, positions: Positions) -> Float64[np.ndarray, " T"]:
+        """Returns pose indices as a float array. Raises InputError if one lies beyond the file's last pose."""
         positions = np.asarray(positions, np.float64)
         if positions.max() > len(self.numbers) - 1:
             raise InputError(

@@ -13,7 +13,7 @@ SKY = "sky"
 
 
 class FrameMaps(ABC):
-    """One 2-D map for each labeled frame: either depth in float32, where 0 is unknown, or instance IDs in int32."""
+    """Reads the depth maps (float32, 0 if unknown) or the instance masks (int32) of a label file, frame by frame."""
 
     numbers: Int64[np.ndarray, " N"]
     """The numbers of the frames that have a map."""

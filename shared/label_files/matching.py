@@ -20,7 +20,7 @@ _ADVICE = (
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class FrameMatch:
-    """The frames of a video that a label file covers."""
+    """Maps the frames of a video to the poses in a label file that another tool wrote for it."""
 
     frames: Int64[np.ndarray, " M"]
     """The numbers of the frames that clips may use, in ascending order."""
@@ -71,7 +71,11 @@ def match_frames(
 def _place_poses(
     labels: LabelFile, video_seconds: np.ndarray, start: int | None, step: int | None
 ) -> tuple[np.ndarray, list[str]]:
-    """Returns the time in the video of each pose, and notes for the user. Poses after the video's end may be left out."""
+    """Finds the time in the video of each imported pose, and returns these times with notes for the user.
+
+    It uses `start` and `step` if the user gave them, or else the poses' frame numbers if they fit the video's length,
+    or else their timestamps. Poses after the video's end may be left out.
+    """
     if start is not None or step is not None:
         return _place_as_given(labels, video_seconds, start or 0, step)
 
@@ -100,7 +104,10 @@ def _place_poses(
 def _place_as_given(
     labels: LabelFile, video_seconds: np.ndarray, start: int, step: int | None
 ) -> tuple[np.ndarray, list[str]]:
-    """Does the work of `_place_poses` if the user gave `poses_start` or `poses_step`."""
+    """Finds the time in the video of each imported pose, given the first pose's frame and the frames between poses.
+
+    Without `step`, the file's timestamps set the spacing if it has any. Returns the times, and notes for the user.
+    """
     num_frames = len(video_seconds)
     if not 0 <= start < num_frames:
         raise InputError(f"{labels.uri}: `poses_start` is {start}, but the video has the frames 0 to {num_frames - 1}")

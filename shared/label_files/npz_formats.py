@@ -27,7 +27,7 @@ _SKY_ID = _MAX_INSTANCE_ID + 2
 
 
 class _DepthArray(FrameMaps):
-    """An array with one depth map for each pose. Values outside of `known_range` mean that the depth is unknown."""
+    """Reads depth maps frame by frame from an array in an npz file. Values outside `known_range` become 0 (unknown)."""
 
     def __init__(
         self, arrays: NpzFile, name: str, count: int, known_range: tuple[float, float] = (0.0, np.inf)
@@ -49,7 +49,7 @@ class _DepthArray(FrameMaps):
 
 
 class _ExportedMasks(FrameMaps):
-    """The instances, motion masks and sky of an export, merged into one map of IDs."""
+    """Reads the instance, motion and sky masks of an exported npz file, and merges them into one ID map per frame."""
 
     def __init__(self, arrays: NpzFile, count: int) -> None:
         self._uri = arrays.uri
@@ -140,7 +140,10 @@ def read_export_cameras(arrays: NpzFile) -> tuple[Float64[np.ndarray, "N 4 4"], 
 def _read_cameras(
     arrays: NpzFile, poses_name: str, intrinsics_name: str
 ) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:
-    """Reads rigid poses, and fx, fy, cx, cy for each. The file may hold camera matrices, and one camera for all poses."""
+    """Reads and validates the poses and intrinsics in an npz file, and returns 4x4 poses and rows of fx, fy, cx, cy.
+
+    The file may store the intrinsics as 3x3 matrices, and may have a single set of them for all poses.
+    """
     matrices = arrays.read(poses_name)
     if matrices.shape[1:] not in ((4, 4), (3, 4)) or not matrices.size:
         raise InputError(
@@ -175,7 +178,7 @@ def _to_label_file(
     intrinsics: np.ndarray,
     depth: FrameMaps | None,
 ) -> LabelFile:
-    """Combines the parts that all three formats have. The intrinsics may be in pixels, or fractions of the image."""
+    """Builds a `LabelFile` from an npz file's cameras and depth, and normalizes intrinsics that are given in pixels."""
     size = depth.size if depth else _read_frame_size(arrays)
     if (intrinsics[:, 2:] <= 1).all():
         image_geometry.check_plausible(arrays.uri, intrinsics)

@@ -56,7 +56,7 @@ def text_format(text: str) -> LabelFormat | None:
 
 
 def is_realestate10k_text(text: str) -> bool:
-    """Recognizes a RealEstate10K file. If no line is sound, the address of a video above the numbers reveals it."""
+    """Checks whether a text is a RealEstate10K pose file. A damaged one is recognized by a video URL above numbers."""
     if label_format := text_format(text):
         return label_format == "realestate10k"
     title, *lines = text.strip().splitlines() or [""]
@@ -131,6 +131,7 @@ def parse_tum(rows: Float64[np.ndarray, "N 8"]) -> tuple[Float64[np.ndarray, " N
 
 
 def _check_quaternions(uri: str, quaternions: Float64[np.ndarray, "N 4"]) -> None:
+    """Raises InputError if a quaternion of a TUM trajectory is far from unit length, as with swapped columns."""
     lengths = np.linalg.norm(quaternions, axis=1)
     worst = np.abs(lengths - 1).argmax()
     if abs(lengths[worst] - 1) > _MAX_QUATERNION_ERROR:

@@ -67,7 +67,10 @@ class VipeFiles:
 
 
 def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
-    """Reads a pose file with the other files of its video. Outside of a folder named `pose`, it gives only its poses."""
+    """Opens ViPE's output for one video: its poses, and the intrinsics, depth and masks in the neighboring folders.
+
+    If the pose file is not in a folder named `pose`, only its poses are returned.
+    """
     uri = pose_arrays.uri
     numbers, world_from_cam = read_poses(pose_arrays)
     labels = LabelFile(uri=uri, format="vipe", world_from_cam=poses.checked(uri, world_from_cam), numbers=numbers)
@@ -148,7 +151,10 @@ def read_phrases(paths: VipeFiles) -> dict[int, str]:
 
 
 def _read_by_frame(arrays: NpzFile, entry_shape: tuple[int, ...], expected: str) -> tuple[np.ndarray, np.ndarray]:
-    """Reads the frame numbers in `inds` and their entries in `data`, sorted by frame. `expected` describes one entry."""
+    """Reads one of ViPE's npz files, and returns its frame numbers and its poses or intrinsics, sorted by frame.
+
+    Each entry must have the shape `entry_shape`, which `expected` describes for the error message.
+    """
     numbers = arrays.read("inds")
     entries = arrays.read("data")
     if numbers.ndim != 1 or entries.shape != (numbers.size, *entry_shape) or not entries.size:

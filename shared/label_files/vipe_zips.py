@@ -71,7 +71,7 @@ class _ImageZip(FrameMaps):
 
 
 class DepthZip(_ImageZip):
-    """The depth maps of one video. An occasional unreadable map is reported and counts as unknown, unless `is_strict`."""
+    """Reads ViPE's zip of EXR depth maps. Unless `is_strict` is set, a few unreadable maps count as unknown depth."""
 
     _SUFFIX = "exr"
 
@@ -80,6 +80,10 @@ class DepthZip(_ImageZip):
         self._is_strict = is_strict
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        """Yields the depth maps of these frames, with zeros for an unreadable one.
+
+        Raises InputError if too many are.
+        """
         max_unreadable = 0 if self._is_strict else max(1, _MAX_UNREADABLE_SHARE * len(numbers))
         unreadable_names = []
         for name, data in self._read_encoded(numbers):
@@ -113,11 +117,12 @@ class DepthZip(_ImageZip):
 
 
 class MaskZip(_ImageZip):
-    """The instance masks of one video."""
+    """Reads the instance masks of one video from ViPE's zip of PNG images."""
 
     _SUFFIX = "png"
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        """Yields the instance ID maps of these frames. Raises InputError if an image is not a grayscale PNG."""
         import cv2
 
         for name, data in self._read_encoded(numbers):

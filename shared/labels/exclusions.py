@@ -24,7 +24,7 @@ LOW_CONFIDENCE = 0.25
 
 
 class Frames(NamedTuple):
-    """A range of a clip's frames, with both ends."""
+    """A range of frame indices that includes both its first and its last frame."""
 
     first: int
     last: int
@@ -35,7 +35,7 @@ class Frames(NamedTuple):
 
 
 class Exclusion(NamedTuple):
-    """A part of a label that must not be learned from."""
+    """Marks one label of a clip, such as depth, as too unreliable for training in a frame range and image region."""
 
     label: str
     frames: Frames | None = None
@@ -54,11 +54,14 @@ BEHIND_SCENE = Exclusion("depth", region="behind_scene")
 
 def with_dependents(label: str) -> tuple[str, ...]:
     """The label, and all labels that are excluded with it."""
-    return (label, *dict.fromkeys(each for dependent in DEPENDENTS[label] for each in with_dependents(dependent)))
+    return (label, *dict.fromkeys(name for dependent in DEPENDENTS[label] for name in with_dependents(dependent)))
 
 
 def other_frames(ranges: Iterable[Frames | None], num_frames: int) -> list[Frames]:
-    """The frames of a clip that are in none of these frame ranges. None stands for all frames."""
+    """Returns the complement of these frame ranges in a clip of `num_frames` frames.
+
+    A range of None covers the clip.
+    """
     gaps = []
     start = 0
     for first, last in sorted(frame_range or (0, num_frames) for frame_range in ranges):
@@ -68,5 +71,8 @@ def other_frames(ranges: Iterable[Frames | None], num_frames: int) -> list[Frame
 
 
 def frames_with(exclusions: Iterable[Exclusion], labels: tuple[str, ...], num_frames: int) -> list[Frames]:
-    """The frames in which none of these labels is excluded at all pixels."""
-    return other_frames((one.frames for one in exclusions if one.label in labels and one.region == "all"), num_frames)
+    """Returns the frame ranges in which all these labels are usable. Exclusions of single regions do not count."""
+    excluded_ranges = (
+        exclusion.frames for exclusion in exclusions if exclusion.label in labels and exclusion.region == "all"
+    )
+    return other_frames(excluded_ranges, num_frames)

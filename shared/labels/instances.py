@@ -23,7 +23,10 @@ MIN_POINTS = 10
 
 @dataclass(frozen=True, kw_only=True)
 class Instance:
-    """The summary of one dynamic instance. Lengths are in the unit of the clip's cameras, and None where it has no depth."""
+    """Summarizes one moving object of a clip: when it is visible, how large it is, and how it moves in 3-D.
+
+    Lengths are in the unit of the clip's cameras, and are None if the object has no depth.
+    """
 
     id: int
     """The instance's value in `motion.instances`."""
@@ -52,8 +55,8 @@ class Instance:
 
 def dynamic_instances(clip: AnnotatedClip) -> list[Instance]:
     """Returns every instance that moves at some time, the largest first."""
-    found = [_describe(clip, instance_id, areas) for instance_id, areas in dynamic_areas(clip).items()]
-    return sorted(found, key=lambda instance: -instance.share)
+    instances = [_describe(clip, instance_id, areas) for instance_id, areas in dynamic_areas(clip).items()]
+    return sorted(instances, key=lambda instance: -instance.share)
 
 
 def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
@@ -61,6 +64,7 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
     motion = clip.motion
     if motion is None or motion.instances is None:
         return {}
+
     count = int(motion.instances.max(initial=0)) + 1
     areas = np.stack([np.bincount(frame.ravel(), minlength=count) for frame in motion.instances])
     moves = np.zeros(count, bool)
@@ -71,98 +75,119 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
 
 
 def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
-    """Instance ID -> the number of pixels with scene flow, and three sums over them: the motion in depth that would keep the
-    instance's size, the length of the scene flow, and the depth. ID 0 has the dynamic pixels outside all instances."""
+    """Measures how much the scene flow makes each moving object grow or shrink, which reveals wrong motion in depth.
+
+    Returns an array for each instance ID, where ID 0 has the dynamic pixels outside all instances. The array holds the
+    number of pixels with scene flow, and three sums over those pixels: the motion in depth that would keep the object's
+    size, the length of the scene flow, and the depth.
+    """
     sums = {}
-    for t, instance_id, count, chosen, step in _sample_steps(clip):
+    for t, instance_id, count, pixels, scene_flow in _sample_steps(clip):
         assert clip.depth is not None
-        start = _unproject(clip, t, chosen)
-        a, b = _neighbors(chosen, clip.shape[2])
-        before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + step))
-        z = np.median(clip.depth.z[t].ravel()[chosen])
-        length = np.linalg.norm(step, axis=1).mean()
-        of_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
-        sums[instance_id] = sums.get(instance_id, 0) + count * of_pixel
+        start = _unproject(clip, t, pixels)
+        a, b = _neighbors(pixels, clip.shape[2])
+        before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + scene_flow))
+
+        z = np.median(clip.depth.z[t].ravel()[pixels])
+        length = np.linalg.norm(scene_flow, axis=1).mean()
+        per_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
+        sums[instance_id] = sums.get(instance_id, 0) + count * per_pixel
     return sums
 
 
 def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.ndarray, " 3"]]:
-    """Instance ID -> the number of pixels with scene flow, and two sums over them: the scene flow's deviation, parallel to the
-    image, from the instance's mean over `span` frames, and its length."""
+    """Measures how much each moving object's scene flow jitters around its mean over `span` frames.
+
+    Returns an array for each instance ID. It holds the number of pixels with scene flow, and two sums over those
+    pixels: the deviation from the mean parallel to the image plane, and the length of the scene flow.
+    """
     spans = defaultdict(list)
     sums = {}
-    for t, instance_id, count, _, step in _sample_steps(clip):
-        spans[instance_id, t // span].append((t, count, step))
+    for t, instance_id, count, _, scene_flow in _sample_steps(clip):
+        spans[instance_id, t // span].append((t, count, scene_flow))
+
     for (instance_id, _), frames in spans.items():
         assert clip.cameras is not None
-        mean = np.mean([step.mean(0) for *_, step in frames], 0)
-        for t, count, step in frames:
-            across = (step - mean) @ clip.cameras.world_from_cam[t, :3, :2]
-            of_pixel = np.array((1, *(np.linalg.norm(one, axis=1).mean() for one in (across, step))))
-            sums[instance_id] = sums.get(instance_id, 0) + count * of_pixel
+        mean = np.mean([scene_flow.mean(0) for *_, scene_flow in frames], 0)
+        for t, count, scene_flow in frames:
+            deviation = (scene_flow - mean) @ clip.cameras.world_from_cam[t, :3, :2]
+            per_pixel = np.array((1, *(np.linalg.norm(vectors, axis=1).mean() for vectors in (deviation, scene_flow))))
+            sums[instance_id] = sums.get(instance_id, 0) + count * per_pixel
     return sums
 
 
 def _sample_steps(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
-    """For each frame and instance with scene flow: the frame, the ID, its number of such pixels, some of them, and their steps."""
+    """Samples the valid scene flow of each moving object in each frame.
+
+    Yields (frame, instance ID, number of valid pixels, flat indices of the sampled pixels, their scene flow).
+    """
     motion = clip.motion
     depth = clip.depth
     if motion is None or depth is None or clip.cameras is None:
         return
+
     for t, scene_flow in enumerate(motion.scene_flow):
         pixels = np.flatnonzero(motion.dynamic[t] & motion.scene_flow_valid[t] & depth.valid[t])
         ids = np.zeros_like(pixels) if motion.instances is None else motion.instances[t].ravel()[pixels]
         for instance_id in np.unique(ids).tolist():
-            if len(own := pixels[ids == instance_id]) >= MIN_POINTS:
-                chosen = own[np.linspace(0, len(own) - 1, min(NUM_PAIRED, len(own))).astype(int)]
-                yield t, instance_id, len(own), chosen, scene_flow.reshape(-1, 3)[chosen]
+            object_pixels = pixels[ids == instance_id]
+            if len(object_pixels) >= MIN_POINTS:
+                sampled = object_pixels[
+                    np.linspace(0, len(object_pixels) - 1, min(NUM_PAIRED, len(object_pixels))).astype(int)
+                ]
+                yield t, instance_id, len(object_pixels), sampled, scene_flow.reshape(-1, 3)[sampled]
 
 
 def _neighbors(pixels: Int64[np.ndarray, " N"], width: int) -> Int64[np.ndarray, "2 M"]:
-    """The indices of the nearest third of all pairs of pixels. Most of these pairs are on one rigid part of a jointed body."""
+    """Returns the indices of the closest third of all pixel pairs, which mostly lie on one rigid part of a body."""
     pairs = np.array(np.triu_indices(len(pixels), 1))
     apart_px = np.hypot(*(axis[pairs[0]] - axis[pairs[1]] for axis in np.divmod(pixels, width)))
     return pairs[:, apart_px.argsort(kind="stable")[: len(apart_px) // 3]]
 
 
 def _describe(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " T"]) -> Instance:
+    """Measures one moving object's box, size, 3-D path and rigidity. `areas` is its pixel count in each frame."""
     assert clip.motion is not None
     assert clip.motion.instances is not None
     _, height, width = clip.shape
-    visible = np.flatnonzero(areas)
-    largest = int(areas.argmax())
-    rows, columns = np.nonzero(clip.motion.instances[largest] == instance_id)
+    visible_frames = np.flatnonzero(areas)
+    largest_frame = int(areas.argmax())
+    rows, columns = np.nonzero(clip.motion.instances[largest_frame] == instance_id)
     box = (columns.min() / width, rows.min() / height, (columns.max() + 1) / width, (rows.max() + 1) / height)
+
     centers = {}
     distances = []
     angles = []
     residuals = 0.0
     squared_steps = 0.0
     size = None
-    for t in visible:
+    for t in visible_frames:
         pixels = _sample_pixels(clip.motion.instances[t] == instance_id)
-        p_world, known = _points(clip, int(t), pixels)
-        if known.sum() < MIN_POINTS:
+        p_world, is_valid = _points(clip, int(t), pixels)
+        if is_valid.sum() < MIN_POINTS:
             continue
-        centers[int(t)] = np.median(p_world[known], axis=0)
-        if t == largest:
-            low, high = np.percentile(p_world[known], (5, 95), axis=0)
+        centers[int(t)] = np.median(p_world[is_valid], axis=0)
+        if t == largest_frame:
+            low, high = np.percentile(p_world[is_valid], (5, 95), axis=0)
             size = float(np.linalg.norm(high - low))
+
+        # Fit one rigid motion to the object's scene flow. The last frame has none.
         if t >= len(clip.motion.scene_flow):
             continue
-        known &= clip.motion.scene_flow_valid[t].ravel()[pixels]
-        if known.sum() < MIN_POINTS:
+        is_valid &= clip.motion.scene_flow_valid[t].ravel()[pixels]
+        if is_valid.sum() < MIN_POINTS:
             continue
-        step = clip.motion.scene_flow[t].reshape(-1, 3)[pixels[known]].astype(np.float64)
-        distance, angle, residual = _fit_rigid_motion(p_world[known], step)
+        step = clip.motion.scene_flow[t].reshape(-1, 3)[pixels[is_valid]].astype(np.float64)
+        distance, angle, residual = _fit_rigid_motion(p_world[is_valid], step)
         distances.append(distance)
         angles.append(angle)
         residuals += residual
         squared_steps += float(np.square(step).sum() / len(step))
+
     return Instance(
         id=instance_id,
-        first=int(visible[0]),
-        last=int(visible[-1]),
+        first=int(visible_frames[0]),
+        last=int(visible_frames[-1]),
         share=float(areas.max() / (height * width)),
         box=tuple(map(float, box)),
         size=size,
@@ -174,14 +199,14 @@ def _describe(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " 
 
 
 def _sample_pixels(mask: Bool[np.ndarray, "H W"]) -> Int64[np.ndarray, " N"]:
-    found = np.flatnonzero(mask)
-    return found[:: max(1, len(found) // NUM_SAMPLES)]
+    pixels = np.flatnonzero(mask)
+    return pixels[:: max(1, len(pixels) // NUM_SAMPLES)]
 
 
 def _points(
     clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]
 ) -> tuple[Float64[np.ndarray, "N 3"], Bool[np.ndarray, " N"]]:
-    """World-frame points of some pixels, and which of them are known."""
+    """Returns the world coordinates of some pixels (flat indices) of frame `t`, and a mask of the valid ones."""
     if clip.cameras is None or (clip.points is None and clip.depth is None):
         return np.zeros((len(pixels), 3)), np.zeros(len(pixels), bool)
     if clip.points is None:
@@ -193,7 +218,7 @@ def _points(
 
 
 def _unproject(clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]) -> Float64[np.ndarray, "N 3"]:
-    """World-frame points of some pixels, by the clip's depth and cameras."""
+    """Unprojects some pixels (flat indices) of frame `t` into world coordinates, with the clip's depth and cameras."""
     assert clip.cameras is not None
     assert clip.depth is not None
     z = clip.depth.z[t].ravel()[pixels].astype(np.float64)
@@ -205,7 +230,10 @@ def _unproject(clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]) -> 
 
 
 def _fit_rigid_motion(p: Float64[np.ndarray, "N 3"], step: Float64[np.ndarray, "N 3"]) -> tuple[float, float, float]:
-    """Returns the distance that the centroid moves, the angle of rotation, and the mean squared residual (Kabsch 1976)."""
+    """Fits a rigid motion to the points `p` and their displacements `step` (Kabsch 1976).
+
+    Returns the distance that the centroid moves, the rotation angle in radians, and the mean squared residual.
+    """
     start, end = p - p.mean(0), p + step
     end -= end.mean(0)
     u, _, vt = np.linalg.svd(start.T @ end)

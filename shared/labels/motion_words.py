@@ -52,9 +52,13 @@ Trajectory = Float64[np.ndarray, "T 7"]
 
 
 def camera_motion(clip: AnnotatedClip) -> list[str] | None:
-    """The words of a clip; see `camera_words`. None without cameras or depth."""
+    """Describes a clip's camera motion in words, such as `["pan_left", "slow", "steady"]`.
+
+    Translation is measured against the median depth of the static scene. Returns None without cameras or depth.
+    """
     if clip.cameras is None or clip.depth is None:
         return None
+
     sample = np.s_[::KEY_STRIDE, ::4, ::4]
     z = clip.depth.z[sample]
     valid = clip.depth.valid[sample]
@@ -62,34 +66,47 @@ def camera_motion(clip: AnnotatedClip) -> list[str] | None:
         valid = static
     if valid.any():
         return camera_words(clip.cameras, float(np.median(z[valid])), clip.fps)
+
+    # Without valid depth, only a camera that stays in place can be described.
     translates = np.ptp(clip.cameras.world_from_cam[:, :3, 3], axis=0).any()
     return None if translates else camera_words(clip.cameras, 1.0, clip.fps)
 
 
 def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
-    """The motions, largest first, and `slow`, `moderate` or `fast`; or else `static`. Then `steady` or `shaky`.
+    """Describes a camera trajectory in words, such as `["dolly_in", "pan_left", "slow", "steady"]`.
 
-    `depth` is the median depth of the scene, in the unit of the cameras.
+    The list has the motions, largest first, and the speed, or else `static`. It ends with `steady` or `shaky`. `depth`
+    is the median depth of the scene, in the unit of the cameras.
     """
     trajectory = _trajectory(cameras, depth)
     smooth = _smooth(trajectory, fps)
     shake = np.sqrt(np.square(trajectory - smooth).sum(1).mean())
     steadiness = "shaky" if shake > SHAKY_ABOVE else "steady"
-    if not (motions := _motions(smooth)):
+
+    motions = _motions(smooth)
+    if not motions:
         return ["static", steadiness]
     speed = np.linalg.norm(np.diff(smooth, axis=0), axis=1).mean() * fps
-    return [*motions, "slow" if speed < SLOW_BELOW else "fast" if speed > FAST_ABOVE else "moderate", steadiness]
+    if speed < SLOW_BELOW:
+        return [*motions, "slow", steadiness]
+    return [*motions, "fast" if speed > FAST_ABOVE else "moderate", steadiness]
 
 
 def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
-    """Sums the camera's motion along `AXES`. Each step is in its own camera's axes, so a drive through a curve stays a dolly."""
+    """Accumulates the camera's translation (in units of `depth`), rotation and log zoom into 7 values for each frame.
+
+    Each step is measured in its own camera's axes, so that a drive through a curve still counts as forward motion.
+    """
     rotations = cameras.world_from_cam[:, :3, :3]
     centers = cameras.world_from_cam[:, :3, 3]
     translation = np.einsum("tji,tj->ti", rotations[:-1], np.diff(centers, axis=0)) / depth
+
+    # Convert the relative rotations to axis-angle vectors.
     between = rotations[:-1].transpose(0, 2, 1) @ rotations[1:]
     skew = (between - between.transpose(0, 2, 1))[:, (2, 0, 1), (1, 2, 0)] / 2
     angle = np.arctan2(np.linalg.norm(skew, axis=1), (np.trace(between, axis1=1, axis2=2) - 1) / 2)
     rotation = skew / np.sinc(angle / np.pi).clip(min=1e-6)[:, None]
+
     zoom = np.diff(np.log(cameras.intrinsics[:, :1]), axis=0)
     return np.vstack((np.zeros(len(AXES)), np.hstack((translation, rotation, zoom)).cumsum(0)))
 
@@ -105,14 +122,20 @@ def _smooth(trajectory: Trajectory, fps: float) -> Trajectory:
 
 
 def _motions(trajectory: Trajectory) -> list[str]:
+    """Names the significant motions in a camera trajectory, such as `pan_left` or `dolly_in`, the largest first."""
     net = trajectory[-1] - trajectory[0]
+
+    # A camera that moves far enough back and forth gets the words for both directions.
     forward = (trajectory - np.minimum.accumulate(trajectory)).max(0)
     backward = (np.maximum.accumulate(trajectory) - trajectory).max(0)
     reverses = np.minimum(forward, backward) >= MIN_REVERSAL
     amounts = np.where(reverses, (backward, forward), (-net, net))
+
     is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
     named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])
     words = [AXES[axis][side] for side, axis in named]
+
+    # An orbit is a sideways move with a pan in the opposite direction.
     truck = net[_TRUCK]
     pan = net[_PAN]
     is_orbit = abs(pan) >= MIN_ORBIT and ORBIT_RADII[0] <= -truck / pan <= ORBIT_RADII[1]
@@ -131,14 +154,19 @@ def object_motion(clip: AnnotatedClip, instances: Sequence[Instance]) -> Iterato
 
 
 def _direction(instance: Instance, cameras: Cameras) -> str:
-    """The instance's direction in the world, in the camera's axes: a runner whom the camera follows still goes `left`."""
+    """Names the main direction in which an object moves, such as `left`, `away` or `in_place`, or "" if it is unknown.
+
+    It is the motion in the world, expressed in the camera's axes: a runner whom the camera follows still goes `left`.
+    """
     keys = [key for key, position in enumerate(instance.path) if position is not None]
     if len(keys) < 2:
         return ""
+
     positions = np.array([instance.path[key] for key in keys])
     poses = cameras.world_from_cam[::KEY_STRIDE][keys]
     displacement = np.einsum("tji,tj->i", poses[:-1, :3, :3], np.diff(positions, axis=0)) * (1, 1, DEPTH_WEIGHT)
     distance = np.median(np.linalg.norm(positions - poses[:, :3, 3], axis=1))
+
     axis = int(np.abs(displacement).argmax())
     if abs(displacement[axis]) < MIN_DISPLACEMENT * distance:
         return "in_place"

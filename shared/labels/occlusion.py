@@ -46,7 +46,11 @@ class Contradictions(NamedTuple):
 
 
 def find_contradictions(clip: AnnotatedClip) -> Contradictions:
-    """Finds the moving pixels behind the static scene. A clip without depth, cameras or motion masks has none."""
+    """Finds the pixels of moving objects whose depth is impossible, because it lies behind the background they cover.
+
+    The depth of the background comes from other frames. A clip without depth, cameras or motion masks has no such
+    pixels.
+    """
     mask = np.zeros(clip.shape, bool)
     worst_shares = np.full(len(mask), np.nan, np.float32)
     if clip.depth is None or clip.cameras is None or clip.motion is None or not clip.motion.dynamic.any():
@@ -81,7 +85,7 @@ def find_contradictions(clip: AnnotatedClip) -> Contradictions:
 
 
 def exclude_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
-    """Gives the pixels behind the static scene a depth confidence of 0, and marks their scene flow as not valid."""
+    """Sets depth confidence to 0 and invalidates scene flow where a moving object lies behind the static background."""
     mask = find_contradictions(clip).mask
     depth = clip.depth
     motion = clip.motion
@@ -93,7 +97,7 @@ def exclude_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
 
 
 def remove_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
-    """Deletes the depth of the pixels behind the static scene, and marks their scene flow as not valid."""
+    """Deletes depth and invalidates scene flow where a moving object's depth puts it behind the static background."""
     if clip.depth is None or clip.motion is None:
         return clip
 
@@ -114,7 +118,10 @@ def _exclude_scene_flow(motion: Motion, mask: Bool[np.ndarray, "T H W"]) -> Moti
 
 
 def _find_affected_steps(mask: Bool[np.ndarray, "T H W"], motion: Motion, stride: int) -> Bool[np.ndarray, "P H W"]:
-    """Marks the scene flow that starts in `mask`, and that of the instances that mostly lie in it `stride` frames later."""
+    """Marks the scene flow over `stride` frames that starts or ends at the unreliable depth in `mask`.
+
+    An object's scene flow counts as ending there if most of the object lies in `mask` in the later frame.
+    """
     affected = mask[:-stride:stride].copy()
     for step, end in enumerate(range(stride, len(mask), stride)):
         start = end - stride
@@ -211,7 +218,10 @@ class _StaticScene:
         return camera.transform(self._world_from_cam[frame], p_cam)
 
     def _remove_resting_objects(self, frame: int) -> None:
-        """Removes the points that lie on a surface which moves in this frame, and has no instance ID to tell it by."""
+        """Removes background points that lie on an object which moves in this frame, but was at rest in theirs.
+
+        Objects with an instance ID were left out already, so this handles only moving pixels without one.
+        """
         is_unnamed = self._motion.dynamic[frame] & (_instance_ids(self._motion, frame) == 0)
         if not is_unnamed.any():
             return
@@ -225,6 +235,7 @@ class _StaticScene:
         return sorted(self._sources, key=lambda source: abs(source - frame))[:MAX_SOURCE_FRAMES]
 
     def _project(self, points: Points, frame: int, region: Mask) -> _Hits:
+        """Projects world points into a frame, and returns those that land inside the mask `region`."""
         # Unlike `camera.transform`, this makes each coordinate contiguous, with which NumPy is several times faster.
         cam_from_world = self._cam_from_world[frame]
         p_cam = (cam_from_world[:3, :3] @ points.T + cam_from_world[:3, 3:]).T

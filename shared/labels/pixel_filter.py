@@ -51,7 +51,7 @@ class PixelFilter(Config):
 
     @property
     def parts(self) -> frozenset[str]:
-        """Members of a clip that the filter needs."""
+        """The names of the label arrays that must be read from a shard to apply the enabled filters."""
         flow = {"flow.forward", "motion"}
         needed = {
             "edge_px": {"depth.z"},
@@ -79,7 +79,7 @@ def apply(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
 
 
 def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], reach: int) -> Bool[np.ndarray, "H W"]:
-    """True within `reach` pixels of a depth step."""
+    """Marks the pixels that lie within `reach` pixels of a depth discontinuity."""
     import cv2
 
     neighbors = np.ones((3, 3), np.uint8)
@@ -90,15 +90,17 @@ def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], rea
 
 
 def reliable_depth(clip: AnnotatedClip, options: PixelFilter) -> Bool[np.ndarray, "T H W"]:
-    """True where the clip's depth is valid and passes the filter."""
+    """Marks the pixels whose depth is valid and passes the enabled filters on confidence, edges and reprojection."""
     assert clip.depth is not None
     valid = clip.depth.valid.copy()
     if clip.depth.confidence is not None:
         valid &= clip.depth.confidence >= options.min_confidence
+
     if options.edge_px is not None:
         reach = max(1, round(options.edge_px / _reference_scale(clip.shape)))
         for frame, z, was_valid in zip(valid, clip.depth.z, clip.depth.valid):
             frame &= ~near_step(z, was_valid, reach)
+
     if options.residual_px is not None and clip.cameras is not None and clip.flow is not None:
         unexplained = _rigid_flow_errors(clip, clip.depth, clip.cameras, clip.flow) > options.residual_px
         if clip.motion is not None:
@@ -117,7 +119,10 @@ def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
 
 
 def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow: Flow) -> Float32[np.ndarray, "P H W"]:
-    """|F - F_rigid| between neighboring frames; 0 where depth is not valid or the point is behind the next camera."""
+    """Returns the distance between the optical flow and the flow that depth and camera motion predict, for each pixel.
+
+    It is in pixels at an image size of 720, and is 0 where depth is invalid or the point is behind the next camera.
+    """
     import torch  # imported late: recipes need these options, but not torch
 
     from .. import camera
@@ -125,6 +130,7 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
     poses = torch.tensor(cameras.world_from_cam)
     intrinsics = torch.tensor(cameras.intrinsics)
     errors = np.zeros(flow.forward.shape[:-1], np.float32)
+
     for t in range(len(errors)):  # one pair at a time: a whole clip in double precision takes gigabytes
         this = slice(t, t + 1)
         after = slice(t + 1, t + 2)
@@ -138,6 +144,7 @@ def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow
 
 
 def _filter_motion(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    """Returns the clip with its scene flow marked as invalid where the optical flow is inconsistent or uncertain."""
     if clip.motion is None:
         return clip
     valid = with_reliable_flow(clip.motion.scene_flow_valid, clip.flow, options)
@@ -150,7 +157,7 @@ def _filter_motion(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
 def with_reliable_flow(
     valid: Bool[np.ndarray, "P H W"], flow: Flow | None, options: PixelFilter
 ) -> Bool[np.ndarray, "P H W"]:
-    """`valid` without the pixels whose flow is inconsistent or uncertain."""
+    """Removes from the mask `valid` the pixels whose flow has too large a forward-backward error or uncertainty."""
     if flow is None:
         return valid
     if options.cycle_px is not None:

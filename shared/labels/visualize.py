@@ -9,16 +9,19 @@ UNKNOWN = np.array((38, 38, 42), np.uint8)
 
 
 def depth(z: Float32[np.ndarray, "T H W"], valid: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """Inverse depth from near (red) to far (blue), one range for the clip; gray where not valid."""
-    known = valid & (z > 0)
-    inverse = np.where(known, 1 / np.where(known, z, 1), 0)
-    low, high = np.percentile(inverse[known], (2, 98)) if known.any() else (0.0, 1.0)
+    """Colors inverse depth from red (near) to blue (far), with one range for the clip. Invalid pixels are gray."""
+    has_depth = valid & (z > 0)
+    inverse = np.where(has_depth, 1 / np.where(has_depth, z, 1), 0)
+    low, high = np.percentile(inverse[has_depth], (2, 98)) if has_depth.any() else (0.0, 1.0)
     shade = np.clip((inverse - low) / max(high - low, 1e-12), 0, 1)
-    return np.where(known[..., None], _turbo(shade), UNKNOWN)
+    return np.where(has_depth[..., None], _turbo(shade), UNKNOWN)
 
 
 def flow(pixels: Float32[np.ndarray, "P H W 2"], largest: float | None = None) -> UInt8[np.ndarray, "P H W 3"]:
-    """Direction as hue, length as saturation up to `largest` pixels (None: the clip's 99th percentile)."""
+    """Renders optical flow as color images, with its direction as hue and its length as saturation.
+
+    The saturation is full at `largest` pixels, by default the clip's 99th percentile.
+    """
     length = np.linalg.norm(pixels, axis=-1)
     largest = largest or max(float(np.percentile(length, 99)) if length.size else 1.0, 1.0)
     hue = (np.degrees(np.arctan2(pixels[..., 1], pixels[..., 0])) % 360) / 2
@@ -46,7 +49,7 @@ def marked(rgb: UInt8[np.ndarray, "T H W 3"], where: Bool[np.ndarray, "T H W"]) 
 def instances(
     rgb: UInt8[np.ndarray, "T H W 3"], ids: Int32[np.ndarray, "T H W"], dynamic: Bool[np.ndarray, "T H W"]
 ) -> UInt8[np.ndarray, "T H W 3"]:
-    """Like `marked`, with a color for each instance."""
+    """Renders the frames in gray, and tints each moving object with the color of its instance ID."""
     gray = marked(rgb, np.zeros_like(dynamic))
     colors = np.stack([(255, 40, 180), *(instance_color(number) for number in range(1, int(ids.max(initial=0)) + 1))])
     gray[dynamic] = 0.45 * gray[dynamic] + 0.55 * colors[ids[dynamic]]

@@ -34,7 +34,7 @@ Weight = Float32[np.ndarray, "N H W"]
 
 @dataclass(frozen=True, kw_only=True)
 class WindowExclusions:
-    """The exclusions that touch a window of a clip, and the pixel filter."""
+    """The labels, objects and pixels that must not be supervised in a frame range, as curation has decided."""
 
     labels: frozenset[str] = frozenset()
     """The labels that are excluded. `scene_flow` without `ACROSS` excludes only the motion along the viewing ray."""
@@ -46,9 +46,10 @@ class WindowExclusions:
 
     @classmethod
     def of(cls, exclusions: Collection[Exclusion], pixels: PixelFilter) -> "WindowExclusions":
+        """Sorts curation's exclusions into whole labels, single instances and low-confidence depth."""
         return cls(
-            labels=frozenset(one.label for one in exclusions if one.region == "all"),
-            instances=tuple(one.region for one in exclusions if isinstance(one.region, int)),
+            labels=frozenset(exclusion.label for exclusion in exclusions if exclusion.region == "all"),
+            instances=tuple(exclusion.region for exclusion in exclusions if isinstance(exclusion.region, int)),
             unsure_depth=UNSURE_DEPTH in exclusions,
             pixels=pixels,
         )
@@ -74,8 +75,9 @@ NO_EXCLUSIONS = WindowExclusions()
 
 
 def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> AnnotatedClip:
-    """The clip for a consumer that takes no weights: excluded and filtered pixels are marked as not valid."""
-    if (motion := clip.motion) is not None and (exclusions.of_all_objects or exclusions.instances):
+    """Marks the pixels that curation excluded or filtered as invalid, for readers that use masks instead of weights."""
+    motion = clip.motion
+    if motion is not None and (exclusions.of_all_objects or exclusions.instances):
         usable = ~exclusions.excluded_motion(motion, slice(None))
         key_valid = motion.key_scene_flow_valid
         key_valid = None if key_valid is None else key_valid & usable[::KEY_STRIDE][:-1]
@@ -100,7 +102,7 @@ class CameraWeights(NamedTuple):
 
 
 class LabelWeights:
-    """The weights of a clip's targets, at the clip's size. A label that was not read has the weight 0.
+    """Computes the per-pixel loss weights of a clip's labels. A label that was not read has the weight 0.
 
     A method's `stride` is 1 for all frames, or `KEY_STRIDE` for the latent frames.
     """
@@ -162,7 +164,7 @@ class LabelWeights:
         return (self.is_dynamic[::stride] | self.is_static[::stride]).astype(np.float32)
 
     def flow(self) -> Weight:
-        """The weight of forward flow. It does not depend on the flow's values, so they need not be read."""
+        """Returns the per-pixel loss weight of forward optical flow. The flow itself need not have been read."""
         if "flow" in self._exclusions.labels:
             return self._nowhere[:-1].astype(np.float32)
         weight = self.video()[:-1]
@@ -171,7 +173,10 @@ class LabelWeights:
         return weight
 
     def key_flow(self) -> Weight:
-        """The weight of the flow between latent frames. A loss on it must know whether a pixel is static or dynamic."""
+        """Returns the per-pixel loss weight of the optical flow between latent frames (every fourth frame).
+
+        It is 1 where the flow passes the forward-backward check, and the pixel is known to be static or dynamic.
+        """
         flow = self.clip.key_flow
         if flow is None:
             return self._nowhere[::KEY_STRIDE][:-1].astype(np.float32)
@@ -189,16 +194,22 @@ class LabelWeights:
         return np.minimum(self.depth() + self.is_sky, np.concatenate((flow, flow[-1:])))
 
     def scene_flow(self, stride: int = 1) -> SceneFlowWeights:
-        """The weights of scene flow over `stride` frames. Static pixels are zero in any unit, so they need only the mask."""
+        """Returns the per-pixel loss weights of scene flow over `stride` frames, across and along the viewing ray.
+
+        Static pixels need only the motion mask, because their scene flow is zero in any unit. Moving pixels lose weight
+        with an uncertain focal length, and along the ray also with uncertain depth.
+        """
         starts = slice(0, -stride, stride)
         motion = self.clip.motion
         valid = motion and (motion.scene_flow_valid if stride == 1 else motion.key_scene_flow_valid)
         if motion is None or valid is None:
-            none = self._nowhere[starts].astype(np.float32)
-            return SceneFlowWeights(across=none, along=none)
+            zeros = self._nowhere[starts].astype(np.float32)
+            return SceneFlowWeights(across=zeros, along=zeros)
+
         static = (self.is_static[starts] & (valid | self.is_sky[starts])).astype(np.float32)
         if not self.has_object_motion:
             return SceneFlowWeights(across=static, along=static)
+
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
         moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._exclusions.pixels)
         across = static + moving * np.float32(self._focal)
@@ -213,7 +224,11 @@ class LabelWeights:
         )
 
     def cameras(self) -> CameraWeights:
-        """An uncertain focal length costs the field of view most. A camera at rest has the same pose for any focal length."""
+        """Returns the loss weights of the cameras' translation, rotation and field of view.
+
+        An uncertain focal length lowers all three, and the field of view most. A camera at rest keeps the weight of its
+        pose, which is the same for any focal length.
+        """
         if self.clip.cameras is None:
             return CameraWeights(translation=0.0, rotation=0.0, field_of_view=0.0)
         pose = 1.0 if "static_camera" in self.clip.cameras.flags else self._focal
@@ -222,7 +237,10 @@ class LabelWeights:
 
     @property
     def _focal(self) -> float:
-        """The weight of what is computed with the focal length."""
+        """The loss weight of targets that depend on the focal length.
+
+        It falls as the focal length gets less certain.
+        """
         cameras = self.clip.cameras
         if cameras is None:
             return 0.0
@@ -245,18 +263,19 @@ class LabelWeights:
             return self.has_own_depth
         return self.has_own_depth & pixel_filter.reliable_depth(self.clip, pixels)
 
-    def _by_confidence(self, counts: Mask, frames: slice) -> Weight:
-        """The weight that the confidence of depth gives to the pixels that count, in these frames."""
+    def _by_confidence(self, mask: Mask, frames: slice) -> Weight:
+        """Weights the pixels of `mask` by their depth confidence in these frames."""
         if self._confidence is None:
-            return counts.astype(np.float32)
-        return np.minimum(self._confidence[frames] / np.float32(FULL_CONFIDENCE), counts)
+            return mask.astype(np.float32)
+        return np.minimum(self._confidence[frames] / np.float32(FULL_CONFIDENCE), mask)
 
 
 def _without_excluded(clip: AnnotatedClip, excluded: frozenset[str]) -> AnnotatedClip:
-    slots = {
+    """Returns the clip without the labels that curation excluded. For example, `depth` removes depth and pointmaps."""
+    fields_by_label = {
         "flow": ("flow", "key_flow"),
         "cameras": ("cameras",),
         "depth": ("depth", "points"),
         "dynamic": ("motion",),
     }
-    return clip.with_(**{slot: None for label in excluded for slot in slots.get(label, ())})
+    return clip.with_(**{name: None for label in excluded for name in fields_by_label.get(label, ())})

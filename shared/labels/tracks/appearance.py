@@ -1,4 +1,4 @@
-"""Compares a point's surroundings with those in its query frame. That takes back the drift which chained flow collects."""
+"""Compares the patch around a tracked point with its patch in the query frame, to undo the drift of chained flow."""
 
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
@@ -29,7 +29,10 @@ _MAX_ROWS = 30_000
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Comparison:
-    """The patches of some points in one frame, beside those in their query frames."""
+    """Compares the color patches of tracked points in one frame (`found`) with those in their query frames (`wanted`).
+
+    It tells whether a point still looks the same, and by how much its track has drifted.
+    """
 
     wanted: Patches
     found: Patches
@@ -48,14 +51,16 @@ class Comparison:
         return np.vecdot(self.weights, np.abs(self._errors)) < _MAX_DIFFERENCE
 
     def align(self, variance: Values) -> tuple[Pixels, Values]:
-        """One Kalman update of the points' pixel coordinates: their shift, and their new variance.
+        """Corrects the drift of tracked points with one Kalman update that aligns their patches with the query frame's.
 
-        A patch that has changed counts for little, and a point without variance stays where it is.
+        Returns each point's shift in pixels, and the new variance of its position. A patch whose look has changed
+        counts for little, and a point with a variance of 0 stays where it is.
         """
         gradients = ((self.wanted + self.found) @ _GRADIENTS).reshape(len(variance), 2, -1)
         gradients -= gradients @ self.weights[..., None]
         scale = 1 / (2 * self.zoom[:, None, None])
         weighted = gradients * self.weights[:, None]
+
         noise = np.vecdot(self.weights, self._errors**2) + _NOISE**2
         gain = (_INDEPENDENT_SAMPLES * variance / noise)[:, None, None]
         remaining = np.linalg.inv(gain * scale**2 * (weighted @ gradients.mT) + np.eye(2, dtype=np.float32))
@@ -64,7 +69,10 @@ class Comparison:
 
 
 class Appearance:
-    """The patches of points in their query frames, which count only where they show the point's owner."""
+    """Stores the color patch around each tracked point in its query frame, as a template to match in other frames.
+
+    Only the pixels of a patch that show the same object as the point get a weight.
+    """
 
     def __init__(self, surfaces: Surfaces, num_points: int) -> None:
         self._surfaces = surfaces
@@ -74,18 +82,18 @@ class Appearance:
         self._pixel_sizes = np.ones(num_points, np.float32)
 
     def remember(self, t: int, points: Int[np.ndarray, " N"], p_world: Points, owners: Owners) -> None:
-        """Takes the patches of these points from their query frame."""
+        """Stores the color patches around these points in their query frame `t`, masked to each point's object."""
         uv, z = self._surfaces.project(t, p_world)
         pixels = self._surfaces.pixel_index((uv[:, None] + _OFFSETS).reshape(-1, 2)).reshape(len(uv), -1)
-        is_own = (self._surfaces.owners[t].take(pixels) == owners[:, None]).repeat(3, axis=1)
+        is_same_object = (self._surfaces.owners[t].take(pixels) == owners[:, None]).repeat(3, axis=1)
         self._patches[points] = self._sample(t, uv, np.ones_like(z))
-        self._weights[points] = is_own / is_own.sum(1, keepdims=True).clip(min=1)
+        self._weights[points] = is_same_object / is_same_object.sum(1, keepdims=True).clip(min=1)
         self._pixel_sizes[points] = z / self._surfaces.intrinsics[t, 0]
 
     def compare(self, t: int, points: Int[np.ndarray, " N"], uv: Pixels, z: Values) -> Comparison:
         zoom = self._pixel_sizes[points] * self._surfaces.intrinsics[t, 0] / z
-        found = self._sample(t, uv, zoom)
-        return Comparison(wanted=self._patches[points], found=found, weights=self._weights[points], zoom=zoom)
+        patches = self._sample(t, uv, zoom)
+        return Comparison(wanted=self._patches[points], found=patches, weights=self._weights[points], zoom=zoom)
 
     def _sample(self, t: int, uv: Pixels, zoom: Values) -> Patches:
         x, y = (uv[:, axis, None] - camera.CENTER + zoom[:, None] * _OFFSETS[:, axis] for axis in (0, 1))

@@ -21,7 +21,10 @@ _REAPPEARS = 0.02
 
 
 class Follower:
-    """Extends tracks in place. At the start, each is valid only in its `first` frame, or in none."""
+    """Tracks points on objects from frame to frame by optical flow, and by their neighbors where the flow fails.
+
+    It extends `tracks` in place. At the start, each track is valid only in its query frame `first`, or in none.
+    """
 
     def __init__(self, surfaces: Surfaces, tracks: Tracks, first: Indices, owners: Owners) -> None:
         self._surfaces = surfaces
@@ -38,27 +41,39 @@ class Follower:
             self._appearance.remember(t, points, tracks.p_world[t, points], owners[points])
 
     def follow(self, direction: int) -> None:
-        """Follows the points on objects to the last frame if `direction` is 1, and to the first if it is -1."""
+        """Extends the tracks of points on objects forward (`direction` 1) or backward (-1) through the clip.
+
+        A point follows the optical flow. If it is occluded or its flow fails, it moves with its neighbors for up to
+        `MAX_CARRIED` frames, after which it is lost.
+        """
         valid = self._tracks.valid
         num_carried = np.zeros(len(self._first), int)
         self._variance[:] = 0
         for t, later in pairwise(range(len(valid))[::direction]):
             is_alive = self._is_wanted & valid[t] & (direction * (t - self._first) >= 0)
-            if (is_seen := is_alive & self._tracks.visible[t]).any():
+            is_seen = is_alive & self._tracks.visible[t]
+            if is_seen.any():
                 self._follow_flow(t, later, np.flatnonzero(is_seen))
-            is_left = is_alive & ~valid[later]
-            num_carried = (num_carried + 1) * is_left
-            if (is_carried := is_left & (num_carried <= MAX_CARRIED)).any():
+
+            has_no_flow = is_alive & ~valid[later]
+            num_carried = (num_carried + 1) * has_no_flow
+            is_carried = has_no_flow & (num_carried <= MAX_CARRIED)
+            if is_carried.any():
                 self._carry(t, later, np.flatnonzero(is_carried))
 
     def _follow_flow(self, t: int, later: int, points: Indices) -> None:
-        """Extends the tracks whose flow holds and ends on what they look like."""
+        """Extends tracks from frame `t` to the adjacent frame `later` by optical flow, and corrects their drift.
+
+        A track is extended only if its flow is consistent, and its patch still looks as it did in the query frame.
+        """
         step = self._surfaces.follow_flow(t, later, self._tracks.p_world[t, points], self._owners[points])
         if not step.is_followed.any():
             return
+
         points = points[step.is_followed]
         uv = step.uv[step.is_followed]
         z = step.z[step.is_followed]
+
         variance = self._variance[points] + (_DRIFT * step.error_px[step.is_followed]) ** 2
         comparison = self._appearance.compare(later, points, uv, z)
         shift, self._variance[points] = comparison.align(variance)
@@ -66,11 +81,16 @@ class Follower:
         self._extend(later, points[comparison.is_alike], p_world[comparison.is_alike], True)
 
     def _carry(self, t: int, later: int, points: Indices) -> None:
-        """Extends tracks with their neighbors. A point is visible if it lands on its object, and that looks like it."""
+        """Extends tracks that have no usable flow to the frame `later`, by the motion of nearby points of their object.
+
+        A point becomes visible again if it lands on its object at the right depth, and looks as in its query frame.
+        """
         surfaces = self._surfaces
         owners = self._owners[points]
         before = self._find_positions(2 * t - later, points)
         p_world = self._neighbors.carry(t, later, self._tracks.p_world[t, points], before, owners)
+
+        # Snap the points that reappear to the visible surface.
         uv, z = surfaces.project(later, p_world)
         corners = surfaces.corners_at_depth(later, uv, z, owners)
         shown_z = corners.mean(surfaces.depth(later, corners.index))

@@ -24,7 +24,7 @@ _APART = 1e9
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Sample:
-    """Some points of the objects in a frame."""
+    """Random surface points of the objects in one frame, with their object IDs and their motion to adjacent frames."""
 
     p_world: Points
     owners: Owners
@@ -33,16 +33,20 @@ class _Sample:
 
 
 class Neighbors:
-    """The neighbors are pixels, not other tracks, so that no track depends on which others were asked for."""
+    """Predicts the motion of a tracked point that is occluded, or whose flow fails, from nearby points of its object.
+
+    The neighbors are pixels, not other tracks, so that no track depends on which others were asked for.
+    """
 
     def __init__(self, surfaces: Surfaces) -> None:
         self._surfaces = surfaces
         self._sample = functools.cache(functools.partial(_take_sample, surfaces))
 
     def carry(self, t: int, later: int, p_world: Points, before: Points, owners: Owners) -> Points:
-        """The positions of points of frame `t` in an adjacent frame. A point without neighbors keeps its velocity.
+        """Moves points from frame `t` to the adjacent frame `later`, by a rigid motion fitted to their neighbors.
 
-        `before` are their positions in the other adjacent frame, or NaN.
+        `before` has their positions in the other adjacent frame, or NaN, and `owners` has their object IDs. Neighbors
+        come from the same object. A point without any keeps its velocity.
         """
         carried = p_world + np.nan_to_num(p_world - before)
         sample = self._sample(t)
@@ -50,15 +54,20 @@ class Neighbors:
         has_neighbors = np.isin(owners, sample.owners[usable])
         if not has_neighbors.any():
             return carried
+
         p_world = p_world[has_neighbors]
         tree = KDTree(_set_apart(sample.p_world[usable], sample.owners[usable]), balanced_tree=False)
         ranks: Any = range(1, min(_NEIGHBORS, len(usable)) + 1)
         distances, nearest = tree.query(_set_apart(p_world, owners[has_neighbors]), ranks)
         nearest = usable[nearest]
+
+        # Prefer neighbors that are close, and that kept their distance in the previous step.
         pixel_size = np.abs(self._surfaces.project(t, p_world)[1][:, None]) / self._surfaces.intrinsics[t, 0] + 1e-12
         distances_before = _lengths(sample.in_frame[2 * t - later][nearest] - before[has_neighbors, None])
         strain_px = np.nan_to_num((distances_before - distances) / pixel_size, nan=1.0)
         weights = _cauchy(strain_px / _STRAIN_PX) / (1 + distances / pixel_size) * (distances < _APART / 2)
+
+        # Fit twice, the second time with less weight on outliers.
         start = sample.p_world[nearest]
         end = sample.in_frame[later][nearest]
         noise = _NOISE_PX * pixel_size
@@ -71,13 +80,16 @@ class Neighbors:
 
 
 def _take_sample(surfaces: Surfaces, t: int) -> _Sample:
+    """Samples random 3-D points on each object of frame `t`, and follows their flow into both adjacent frames."""
     owners = surfaces.owners[t]
     index = np.flatnonzero((owners != STATIC) & (owners != OVERLAY) & surfaces.has_depth[t])
     numbers = owners.take(index) - OVERLAY
     index = index[np.random.default_rng(t).random(len(index), np.float32) * np.bincount(numbers)[numbers] < _SAMPLES]
+
     rows, columns = np.divmod(index, surfaces.size[1])
     uv = np.stack((columns, rows), -1, dtype=np.float32, casting="unsafe") + camera.CENTER
     p_world = surfaces.unproject(t, uv, surfaces.depth(t, index))
+
     in_frame = {}
     for other in (t - 1, t + 1):
         in_frame[other] = np.full_like(p_world, np.nan)
@@ -88,6 +100,7 @@ def _take_sample(surfaces: Surfaces, t: int) -> _Sample:
 
 
 def _set_apart(p_world: Points, owners: Owners) -> np.ndarray:
+    """Appends a fourth coordinate that puts different objects far apart for the nearest-neighbor search."""
     return np.column_stack((p_world, _APART * owners))
 
 

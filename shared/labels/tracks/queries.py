@@ -19,9 +19,10 @@ _PIXELS_PER_QUERY = 16
 
 
 def choose_queries(clip: AnnotatedClip, scene: int = SCENE_QUERIES, moving: int = MOVING_QUERIES) -> Queries:
-    """Up to this many random pixel centers of the latent frames; the same at every call.
+    """Picks reproducible random start points for tracks in every fourth frame, as rows of (frame, x, y).
 
-    They lie where scene flow is valid, so none is on an overlay, or on an object whose motion `curate` has excluded.
+    Up to `scene` points lie anywhere, and up to `moving` more lie on dynamic objects. All have valid scene flow, so
+    none is on an overlay, or on an object whose motion `curate` has excluded.
     """
     assert clip.motion is not None
     usable = clip.motion.scene_flow_valid[::KEY_STRIDE]
@@ -30,10 +31,12 @@ def choose_queries(clip: AnnotatedClip, scene: int = SCENE_QUERIES, moving: int 
         usable = usable & clip.depth.valid[starts]
     if clip.overlay is not None:
         usable = usable & ~clip.overlay[starts]
-    inner = np.zeros_like(usable)
-    for dynamic, into in zip(clip.motion.dynamic[starts], inner):
-        into[:] = cv2.erode(dynamic.astype(np.uint8), np.ones((3, 3), np.uint8))
-    index = np.union1d(_sample(usable, scene), _sample(usable & inner, moving))
+
+    object_interior = np.zeros_like(usable)
+    for dynamic, interior in zip(clip.motion.dynamic[starts], object_interior):
+        interior[:] = cv2.erode(dynamic.astype(np.uint8), np.ones((3, 3), np.uint8))
+
+    index = np.union1d(_sample(usable, scene), _sample(usable & object_interior, moving))
     keys, rows, columns = np.unravel_index(index, usable.shape)
     return np.stack((keys * KEY_STRIDE, columns + camera.CENTER, rows + camera.CENTER), axis=-1)
 
@@ -43,23 +46,28 @@ def _sample(mask: Bool[np.ndarray, "K H W"], count: int) -> np.ndarray:
     return np.random.default_rng(0).choice(index, min(count, len(index) // _PIXELS_PER_QUERY), replace=False)
 
 
-def check_queries(clip: AnnotatedClip, given: ArrayLike) -> Queries:
-    """The user's queries as an array. Raises InputError if they have another shape, or if one is outside the clip."""
+def check_queries(clip: AnnotatedClip, user_queries: ArrayLike) -> Queries:
+    """Validates the user's start points for tracks, and returns them as an array with rows of (frame, x, y).
+
+    Raises InputError if they have another shape, or if one lies outside the clip.
+    """
     expected = "expected N rows of frame, x and y"
     try:
-        queries = np.asarray(given, np.float64)
+        queries = np.asarray(user_queries, np.float64)
     except (TypeError, ValueError):
         raise InputError(f"clip {clip.id}: the queries are not an array of numbers, {expected}") from None
     if queries.shape == (0,):
         return queries.reshape(0, 3)
     if queries.ndim != 2 or queries.shape[1] != 3:
         raise InputError(f"clip {clip.id}: the queries have the shape {queries.shape}, {expected}")
+
     frames, height, width = clip.shape
     is_inside = ((queries >= 0) & (queries < (frames, width, height))).all(1)
-    if len(wrong := np.flatnonzero(~is_inside | (queries[:, 0] != queries[:, 0].round()))):
-        frame, x, y = queries[wrong[0]]
+    invalid = np.flatnonzero(~is_inside | (queries[:, 0] != queries[:, 0].round()))
+    if len(invalid):
+        frame, x, y = queries[invalid[0]]
         raise InputError(
-            f"clip {clip.id}: query {wrong[0]} has frame {frame:g}, x {x:g} and y {y:g}, "
+            f"clip {clip.id}: query {invalid[0]} has frame {frame:g}, x {x:g} and y {y:g}, "
             f"expected a whole frame from 0 to {frames - 1}, 0 <= x < {width} and 0 <= y < {height}"
         )
     return queries

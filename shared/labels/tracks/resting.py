@@ -19,7 +19,7 @@ _NEIGHBORS_PX = np.array([(0, 0), (-1, -1), (-1, 1), (1, -1), (1, 1)], np.float3
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sightings:
-    """What each frame shows at the positions of some resting points."""
+    """Per-frame evidence on whether 3-D points that are assumed to be static are visible, occluded or gone."""
 
     is_unobstructed: PerFrame
     """The position is inside the frame, and behind no dynamic object, overlay or nearer surface."""
@@ -55,7 +55,10 @@ def read_colors(rgb: UInt8[np.ndarray, "T H W 3"], queries: Queries) -> Colors:
 
 
 def observe(surfaces: Surfaces, p_world: Points, colors: Colors) -> Sightings:
-    """Looks for resting points of these colors in every frame. The points may come from another clip of the same shot."""
+    """Projects static 3-D points into every frame, and compares them with the depth, color and motion mask there.
+
+    The result tells in which frames each point is visible. The points may come from another clip of the same shot.
+    """
     motion = surfaces.motion
     is_unobstructed, is_dynamic, is_farther, is_recolored = np.zeros((4, len(surfaces.rgb), len(p_world)), bool)
     for t in range(len(surfaces.rgb)):
@@ -64,6 +67,7 @@ def observe(surfaces: Surfaces, p_world: Points, colors: Colors) -> Sightings:
         shown_z = surfaces.depth(t, pixels)
         if motion.sky is not None:
             shown_z[motion.sky[t].take(pixels)] = np.inf
+
         is_in_view = surfaces.is_inside(uv) & (z > 0) & (surfaces.owners[t].take(pixels[0]) != OVERLAY)
         is_behind = (shown_z[0] > 0) & (shown_z[0] < (1 - SAME_SURFACE) * z)
         is_dynamic[t] = is_in_view & motion.dynamic[t].take(pixels[0])

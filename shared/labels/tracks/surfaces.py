@@ -31,13 +31,17 @@ _NEAR = 1e-6
 
 @dataclass(frozen=True)
 class Corners:
-    """The four pixels around each of some pixel coordinates, by their flat indices, with bilinear weights."""
+    """Interpolates maps bilinearly at N positions, and can ignore some of the four pixels around each position."""
 
     index: Int[np.ndarray, "4 N"]
     weights: Float32[np.ndarray, "4 N"]
 
     @classmethod
     def around(cls, uv: Pixels, height: int, width: int) -> "Corners":
+        """Finds the four pixels around each position, and their bilinear weights.
+
+        Positions are clamped to the image.
+        """
         u = (uv[:, 0] - camera.CENTER).clip(0, width - 1)
         v = (uv[:, 1] - camera.CENTER).clip(0, height - 1)
         left = np.floor(u).clip(max=width - 2)
@@ -66,18 +70,18 @@ class Corners:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Step:
-    """Where flow ends."""
+    """The pixel positions and depths to which optical flow takes some points in an adjacent frame."""
 
     uv: Pixels
     z: Values
     error_px: Values
     """The forward-backward error."""
     is_followed: Mask
-    """True where flow ends on the point's owner, and leads back."""
+    """True where the flow ends on the point's own object, and passes the forward-backward check."""
 
 
 class Surfaces:
-    """The labels of a clip that tracks follow from. Raises InputError if one is missing."""
+    """Looks up a clip's depth, object IDs and flow for point tracking. Raises InputError if a label is missing."""
 
     def __init__(self, clip: AnnotatedClip) -> None:
         if missing := find_missing(clip):
@@ -135,19 +139,22 @@ class Surfaces:
         return corners.only(np.abs(self.depth(t, corners.index) - z) < SAME_SURFACE * z)
 
     def follow_flow(self, t: int, later: int, p_world: Points, owners: Owners) -> Step:
-        """Where the flow of visible points leads in an adjacent frame.
+        """Follows the optical flow of visible points from frame `t` to the adjacent frame `later`.
 
-        Only the corners on a point's own surface are interpolated, so that it is not dragged across a boundary.
+        `owners` has each point's object ID. Only pixels of the point's own surface are interpolated, so that it is not
+        dragged across a boundary. The result also says which points pass the forward-backward check.
         """
         assert self._flow is not None
-        there, back = self._flow.forward[min(t, later)], self._flow.backward[min(t, later)]
+        flow, reverse_flow = self._flow.forward[min(t, later)], self._flow.backward[min(t, later)]
         if later < t:
-            there, back = back, there
+            flow, reverse_flow = reverse_flow, flow
+
         uv, z = self.project(t, p_world)
         start = self.corners_at_depth(t, uv, z, owners)
-        step = start.mean(start.read(there))
+        step = start.mean(start.read(flow))
+
         end = self.corners_on(later, uv + step, owners)
-        errors = end.read(back) + step
+        errors = end.read(reverse_flow) + step
         end = end.only(errors[..., 0] ** 2 + errors[..., 1] ** 2 < CYCLE_PX**2)
         return Step(
             uv=uv + step,
@@ -158,7 +165,7 @@ class Surfaces:
 
 
 def find_missing(clip: AnnotatedClip) -> str:
-    """The name of a label that tracks need and the clip lacks; empty if it has all."""
+    """Returns the name of a label that point tracking needs and the clip lacks, or "" if nothing is missing."""
     geometry = clip.depth or clip.points
     if geometry is None or not geometry.valid.any():
         return "depth"
@@ -170,6 +177,7 @@ def find_missing(clip: AnnotatedClip) -> str:
 
 
 def _find_owners(clip: AnnotatedClip) -> Int32[np.ndarray, "T H W"]:
+    """Labels each pixel with what it shows: an instance ID, static background, an overlay, or other possible motion."""
     motion = clip.motion
     assert motion is not None
     owners = np.zeros(clip.shape, np.int32) if motion.instances is None else motion.instances.astype(np.int32)

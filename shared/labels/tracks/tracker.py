@@ -36,19 +36,23 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
         valid=np.zeros(shape, bool),
         source=SOURCE,
     )
-    first = queries[:, 0].astype(np.intp)
+
+    query_frames = queries[:, 0].astype(np.intp)
     p_world, owners, is_known = _locate(surfaces, queries)
-    at_query = first[is_known], np.flatnonzero(is_known)
+    at_query = query_frames[is_known], np.flatnonzero(is_known)
     tracks.p_world[at_query] = p_world[is_known]
     tracks.valid[at_query] = tracks.visible[at_query] = True
+
     colors = resting.read_colors(clip.rgb, queries)
     at_rest = resting.observe(surfaces, p_world, colors)
     # Without an instance mask, an object that rests in the query frame is labeled like the background.
     is_suspect = (owners == STATIC) & at_rest.may_have_moved
     if clip.flow is not None:
-        follower = Follower(surfaces, tracks, first, np.where(is_suspect, UNNAMED, owners))
+        follower = Follower(surfaces, tracks, query_frames, np.where(is_suspect, UNNAMED, owners))
         follower.follow(1)
         follower.follow(-1)
+
+    # Static points keep their position, so that they collect no drift from the flow.
     static = np.flatnonzero(is_known & _is_static(surfaces, tracks, p_world, owners, colors))
     tracks.valid[:, static] = at_rest.valid[:, static]
     tracks.visible[:, static] = at_rest.visible[:, static]
@@ -63,28 +67,31 @@ def find_trails(clip: AnnotatedClip) -> Tracks | None:
 
 
 def _locate(surfaces: Surfaces, queries: Queries) -> tuple[Points, Owners, Mask]:
-    """The world position and the owner of each query, and whether it shows the scene at a known depth."""
+    """Unprojects the start points of tracks, given as rows of (frame, x, y).
+
+    Returns their world positions, their object IDs, and a mask of those that have depth and are not on an overlay.
+    """
     p_world = np.zeros((len(queries), 3), np.float32)
     owners = np.zeros(len(queries), np.int32)
     is_known = np.zeros(len(queries), bool)
     for t in np.unique(queries[:, 0]).astype(int).tolist():
-        here = queries[:, 0] == t
-        uv = queries[here, 1:].astype(np.float32)
+        in_frame = queries[:, 0] == t
+        uv = queries[in_frame, 1:].astype(np.float32)
         pixel = surfaces.pixel_index(uv)
-        owners[here] = surfaces.owners[t].take(pixel)
-        corners = surfaces.corners_at_depth(t, uv, surfaces.depth(t, pixel), owners[here])
+        owners[in_frame] = surfaces.owners[t].take(pixel)
+        corners = surfaces.corners_at_depth(t, uv, surfaces.depth(t, pixel), owners[in_frame])
         z = corners.mean(surfaces.depth(t, corners.index))
-        p_world[here] = surfaces.unproject(t, uv, z)
-        is_known[here] = (z > 0) & (owners[here] != OVERLAY)
+        p_world[in_frame] = surfaces.unproject(t, uv, z)
+        is_known[in_frame] = (z > 0) & (owners[in_frame] != OVERLAY)
     return p_world, owners, is_known
 
 
 def _is_static(surfaces: Surfaces, followed: Tracks, p_world: Points, owners: Owners, colors: resting.Colors) -> Mask:
-    """Decides which points stay where they were queried, given where flow has led them.
+    """Decides which tracked points are static, by comparing their flow-based tracks with their start positions.
 
-    A point of an instance moves if a frame calls it dynamic, or if flow has led it away, because a small or far object that
-    moves is often labeled as static. A point of the background needs both, and must keep its color, because the flow of a
-    passing object can drag it along.
+    A point of an instance moves if a motion mask covers it, or if the flow has led it away, because a small or far
+    object that moves is often labeled as static. A background point needs both, and must keep its color, because the
+    flow of a passing object can drag it along.
     """
     is_static = owners >= STATIC
     for t, visible in enumerate(followed.visible):
