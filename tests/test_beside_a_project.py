@@ -63,7 +63,7 @@ pytestmark = pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="bu
 
 @pytest.fixture(scope="module", params=["standard", "editable", pytest.param("git", marks=pytest.mark.slow)])
 def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The Python of a new environment with this kind of installation. It borrows our dependencies, but no `.pth` file."""
+    """Installs worldreel in a new virtual environment that borrows our dependencies, and returns its interpreter."""
     folder = tmp_path_factory.mktemp(request.param)
     venv.create(folder, symlinks=True)
     (site,) = folder.glob("lib/*/site-packages")
@@ -106,13 +106,13 @@ def project(tmp_path: Path) -> Path:
 
 def run(folder: Path, *command: object) -> subprocess.CompletedProcess[str]:
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "PYTHONSAFEPATH")}
-    done = subprocess.run(list(map(str, command)), cwd=folder, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    return done
+    process = subprocess.run(list(map(str, command)), cwd=folder, env=environment, capture_output=True, text=True)
+    assert process.returncode == 0, process.stderr
+    return process
 
 
 @pytest.mark.parametrize("code", [THEIRS + OURS, OURS + THEIRS], ids=["theirs first", "ours first"])
-def test_a_project_keeps_its_modules(python: Path, project: Path, code: str) -> None:
+def test_worldreel_does_not_shadow_a_users_modules_of_the_same_name(python: Path, project: Path, code: str) -> None:
     run(project, python, "-c", code)
 
 
@@ -134,7 +134,7 @@ def test_a_users_package_wins_from_the_end_of_the_path(python: Path, project: Pa
     run(python.parent, python, "-c", f"import sys; sys.path.append({str(project)!r}){THEIRS}")
 
 
-def test_a_users_module_runs_from_the_end_of_the_path(python: Path, project: Path) -> None:
+def test_python_m_train_runs_the_users_module_even_if_it_is_last_on_sys_path(python: Path, project: Path) -> None:
     (project / "train.py").write_text("import sys; print(__name__, *sys.argv[1:])")
     (site,) = python.parents[1].glob("lib/*/site-packages")
     (site / "zoo.pth").write_text(str(project))
@@ -164,17 +164,19 @@ def test_the_old_module_of_the_command_line_runs(python: Path, tmp_path: Path) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("python", ["editable"], indirect=True)
-def test_an_editor_knows_the_types_of_all_modules(python: Path, project: Path) -> None:
+def test_pyright_resolves_worldreel_types_in_an_editable_install(python: Path, project: Path) -> None:
     (project / "main.py").write_text(TYPED)
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", python, "main.py"]
-    done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True)
-    (found,) = json.loads(done.stdout)["generalDiagnostics"]
-    assert '"float" is not assignable to declared type "str"' in found["message"]
+
+    process = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True)
+
+    (diagnostic,) = json.loads(process.stdout)["generalDiagnostics"]
+    assert '"float" is not assignable to declared type "str"' in diagnostic["message"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("python", ["standard", "editable"], indirect=True)
-def test_a_project_uses_the_whole_api(python: Path, project: Path, trained: Path) -> None:
+def test_python_api_works_in_a_project_with_clashing_module_names(python: Path, project: Path, trained: Path) -> None:
     (project / "main.py").write_text(THEIRS + OURS + WHOLE_API + THEIRS)
     run(project, python, "main.py", trained / "data", trained / "run")

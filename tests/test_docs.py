@@ -24,8 +24,8 @@ RECIPES = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe,
 def commands(page: Path) -> list[str]:
     """Every `worldreel …` of a page's shell blocks, without comments."""
     lines = (line for example in manual.find_examples(page) for line in re.split(r"&&| \| ", example.command))
-    found = (re.search(r"(?:^|\(which )worldreel\)?\s([^>]*)", line.strip()) for line in lines)
-    return [match[1] for match in found if match]
+    matches = (re.search(r"(?:^|\(which )worldreel\)?\s([^>]*)", line.strip()) for line in lines)
+    return [match[1] for match in matches if match]
 
 
 def python_blocks(name: str) -> list[str]:
@@ -33,7 +33,7 @@ def python_blocks(name: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", [p for p in PAGES if p.name != "extend.md"], ids=lambda page: page.name)
-def test_commands_and_options_exist(page: Path) -> None:
+def test_documented_commands_use_only_existing_subcommands_and_options(page: Path) -> None:
     group = typer.main.get_command(cli.app)
     for line in commands(page):
         arguments = shlex.split(line, comments=True)
@@ -41,18 +41,19 @@ def test_commands_and_options_exist(page: Path) -> None:
         while hasattr(command, "commands"):
             assert arguments[0] in command.commands, line
             command = command.commands[arguments.pop(0)]
-        given = command.make_context("worldreel", arguments).params  # raises for an option that there is not
-        if make := RECIPES.get(command.name):
-            recipe = given["recipe"] or "default"
+
+        params = command.make_context("worldreel", arguments).params  # raises for an option that there is not
+        if load_recipe := RECIPES.get(command.name):
+            recipe = params["recipe"] or "default"
             recipe = "embedded" if recipe == "auto" else recipe
             recipe = "tiny" if recipe == "finetune" else recipe  # it has the same options, and needs no trained model
-            source = [given["source"]] if command.name == "annotate" else []
+            source = [params["source"]] if command.name == "annotate" else []
             if not recipe.endswith(".yaml"):
-                make(recipe, given["set_"], *source)
+                load_recipe(recipe, params["set_"], *source)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_in_the_docs_point_to_existing_files(page: Path) -> None:
     for target in re.findall(r"\]\((?!https?:)([^)#]+)", page.read_text()):
         assert (page.parent / target).exists(), f"{page.name} links to {target}"
 
@@ -77,7 +78,7 @@ def test_everything_in_the_reference_has_a_description(name: str) -> None:
     assert [row[1] for row in rows if not row[2 if name == "checks" else -2].strip()] == []
 
 
-def test_pages_that_the_source_cites_exist() -> None:
+def test_doc_pages_mentioned_in_the_source_code_exist() -> None:
     sources = (
         path
         for name in PACKAGES
@@ -100,7 +101,9 @@ def test_pages_that_the_source_cites_exist() -> None:
         ("...\nReport: ...\nKept ...", False),
     ],
 )
-def test_shown_output_may_differ_only_in_numbers_and_paths(shown: str, is_match: bool) -> None:
+def test_documented_output_matches_real_output_apart_from_numbers_paths_and_ellipses(
+    shown: str, is_match: bool
+) -> None:
     assert manual.matches(shown, "Kept 20 of 1,000 clips in 3.5 s.\nReport: /data/a/index.html\n") == is_match
 
 
@@ -112,6 +115,7 @@ def test_help_shows_switches_without_a_value() -> None:
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns a folder with the dataset `out`, which holds one synthetic clip."""
     folder = tmp_path_factory.mktemp("docs")
     clip = scene.tiny("orbit")
     shards.write_shard(
@@ -120,7 +124,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_the_notebook_runs(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_example_notebook_runs_without_errors(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(run)
     mpl.use("Agg")
     names: dict[str, object] = {}
@@ -138,13 +142,13 @@ def test_the_quickstart_reads_depth(
     assert "100% of the pixels have depth; scale: measured" in capsys.readouterr().out
 
 
-def test_the_data_format_lists_every_member() -> None:
-    found = shards.encode(scene.tiny("orbit"), shards.Store())
+def test_data_format_reference_lists_the_files_of_a_stored_clip() -> None:
+    members = shards.encode(scene.tiny("orbit"), shards.Store())
     documented = (ROOT / "docs" / "reference" / "data-format.md").read_text()
-    assert {m for m in found if f"`{m}`" not in documented and not m.startswith(("key_flow", "motion.key"))} == set()
+    assert {m for m in members if f"`{m}`" not in documented and not m.startswith(("key_flow", "motion.key"))} == set()
 
 
-def test_the_map_of_the_code_names_every_folder_and_only_what_exists() -> None:
+def test_architecture_page_names_every_folder_and_only_existing_paths() -> None:
     named = set(re.findall(rf"`((?:{'|'.join(PACKAGES)})/[\w/.]*)`", (ROOT / "ARCHITECTURE.md").read_text()))
     folders = {f"{name}/{path.parent.name}/" for name in PACKAGES for path in (ROOT / name).glob("*/__init__.py")}
     assert folders - named == set()

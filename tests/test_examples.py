@@ -31,9 +31,10 @@ def commands(name: str, *arguments: object) -> list[list[str]]:
     return [shlex.split(line) for line in done.stdout.splitlines()]
 
 
-def test_own_videos_are_mixed_with_rooms_and_read_in_batches(
+def test_example_scripts_train_on_mixed_datasets_and_load_batches(
     annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Runs mix_and_train.sh on a video and synthetic rooms, and then dataloader.py on the dataset that it wrote."""
     monkeypatch.chdir(tmp_path)
     quicker = {
         "annotate": ["--inline", "--set=cut.max_clips_per_shot=1", *SMALL, KNOWN_FOCAL],
@@ -50,7 +51,9 @@ def test_own_videos_are_mixed_with_rooms_and_read_in_batches(
     assert names["has_depth"].float().mean() > 0.5
 
 
-def test_each_prompt_gets_a_clip_and_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_generation_example_writes_a_clip_and_an_html_page_for_each_prompt(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     prompts = ["a red ball rolls to the left", "the camera pans right"]
     run("generate_and_view.py", monkeypatch, ROOT / "train/weights/rooms/room.png", tmp_path, *prompts)
     assert sorted(clip.caption for clip in read_clips(tmp_path, ["cameras"])) == prompts

@@ -19,7 +19,7 @@ def test_packages_resolve_to_this_checkout(name):
     assert Path(importlib.import_module(name).__file__).resolve().parent == (ROOT / name).resolve()
 
 
-def test_the_lowest_versions_are_those_that_are_promised():
+def test_lowest_constraints_match_the_minimum_versions_in_pyproject():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     promised = project["dependencies"] + project["optional-dependencies"]["tensorboard"]
     lowest = {re.sub(">=", "==", name.partition(";")[0]) for name in promised}

@@ -19,17 +19,20 @@ ROOT = Path(__file__).resolve().parents[1]
 
 @pytest.fixture
 def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """The script on Linux without a GPU, in an empty environment whose pip knows only the index `own/cpu`."""
+    """Loads the install script as if on Linux without a GPU, in an empty environment with only a local pip index."""
     spec = importlib.util.spec_from_file_location("install", ROOT / "constraints/install.py")
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
+
     venv.create(tmp_path / "venv", symlinks=True)
     (packages,) = tmp_path.glob("venv/lib/*/site-packages")
     (packages / "pip").symlink_to(Path(pip.__file__).parent)
+
     module.sys = SimpleNamespace(**vars(sys))
     module.sys.platform = "linux"
     module.sys.executable = str(tmp_path / "venv/bin/python")
     module.PCI_DEVICES = tmp_path / "pci"
+
     for name in list(os.environ):
         if name.startswith("PIP_"):
             monkeypatch.delenv(name)
@@ -55,7 +58,7 @@ def offer_torch(index: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("offering", "taken"), [(["own", "pytorch"], ["own"]), (["pytorch"], ["pytorch"]), ([], [])])
-def test_the_cpu_build_comes_from_the_first_source_that_has_it(script, tmp_path, offering, taken):
+def test_installer_takes_cpu_torch_from_the_first_package_index_that_has_it(script, tmp_path, offering, taken):
     for name in offering:
         offer_torch(tmp_path / name)
     script.install_torch((tmp_path / "pytorch").as_uri())
@@ -73,7 +76,7 @@ def test_the_cpu_build_comes_from_the_first_source_that_has_it(script, tmp_path,
         ("has failed", "cpu"),
     ],
 )
-def test_a_card_gets_a_build_that_can_use_it(script, tmp_path, report, build):
+def test_installer_picks_the_torch_build_for_the_gpu_driver_and_compute_capability(script, tmp_path, report, build):
     program = tmp_path / "nvidia-smi"
     program.write_text(f"#!/bin/sh\necho '{report}'\n")
     program.chmod(0o755)
@@ -81,13 +84,13 @@ def test_a_card_gets_a_build_that_can_use_it(script, tmp_path, report, build):
 
 
 @pytest.mark.parametrize("minor", [10, 15])
-def test_an_unsupported_python_gets_one_sentence(script, tmp_path, minor):
+def test_installer_rejects_an_unsupported_python_version(script, tmp_path, minor):
     script.sys.version_info = (3, minor, 0)
     with pytest.raises(SystemExit, match=f"is Python 3.{minor}, expected 3.11 to 3.14"):
         script.create_venv(str(tmp_path / "new"))
 
 
-def test_a_python_without_venv_gets_one_sentence(script, tmp_path, monkeypatch):
+def test_installer_says_how_to_install_a_missing_venv_module(script, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "ensurepip", None)
     with pytest.raises(SystemExit, match=r"apt install python3\.\d+-venv"):
         script.create_venv(str(tmp_path / "new"))

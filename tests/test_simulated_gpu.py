@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[1]
 @pytest.mark.skipif(torch.version.cuda is not None, reason="the simulated GPU needs a CPU build of torch")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("marks", ["not release", pytest.param("release", marks=pytest.mark.release)])
-def test_the_gpu_branches_pass_on_the_simulated_gpu(marks, tmp_path):
+def test_all_gpu_marked_tests_pass_on_a_simulated_gpu(marks, tmp_path):
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     environment |= {"PYTHONPATH": f"{ROOT}/tests/support/gpu:{ROOT}", "CUDA_VISIBLE_DEVICES": "0"}
     files = [
@@ -24,6 +24,8 @@ def test_the_gpu_branches_pass_on_the_simulated_gpu(marks, tmp_path):
     ]
     options = ["-m", f"gpu and {marks}", "-rfEs", f"--basetemp={tmp_path}/tests", "-p", "no:cacheprovider"]
     command = [sys.executable, "-m", "pytest", *sorted(files), *options]
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "needs a GPU" not in done.stdout
+
+    process = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
+
+    assert process.returncode == 0, process.stdout + process.stderr
+    assert "needs a GPU" not in process.stdout

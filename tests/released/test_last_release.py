@@ -105,13 +105,13 @@ def observe(script: str, role: str, code: Path, work: Path) -> None:
     settings = {"PYTHONPATH": path, "PYTHONSAFEPATH": "1", "OMP_NUM_THREADS": "1"}
     result = work / f"{script}-{role}.json"
     command = [sys.executable, HERE / f"{script}.py", role, result]
-    done = subprocess.run(command, cwd=work, env=os.environ | settings, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr[-4000:]
+    process = subprocess.run(command, cwd=work, env=os.environ | settings, capture_output=True, text=True, check=False)
+    assert process.returncode == 0, process.stderr[-4000:]
     assert Path(json.loads(result.read_text())["code"]) == code
 
 
 def observe_both(script: str, folder: Path) -> tuple[dict[str, Any], dict[str, Any]]:
-    """What a script sees with the release, and what it sees with the present code afterwards."""
+    """Runs a script with the last release and then with the current code, and returns both results."""
     work = folder / "work"
     observe(script, "begin", folder / "old", work)
     observe(script, "continue", folder / "new" if NEW else Path(worldreel.__file__).parent, work)
@@ -121,6 +121,7 @@ def observe_both(script: str, folder: Path) -> tuple[dict[str, Any], dict[str, A
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory) -> Path:
+    """Extracts the last release from git into a temporary folder, and writes the test's videos and recipes there."""
     if not has_commit(OLD):
         stop = pytest.fail if os.environ.get("CI") else pytest.skip
         stop(f"needs git and the commit {OLD}; in a shallow clone, run `git fetch --unshallow`")
@@ -145,7 +146,7 @@ def commands(folder, seen) -> list[dict[str, Any]]:
 
 
 def compare(then: Any, now: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """The path of each value that differs, with both values."""
+    """Yields (dotted path, old value, new value) for each difference between two nested structures."""
     if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
         then = dict(enumerate(then))
         now = dict(enumerate(now))
@@ -161,39 +162,45 @@ def describe(path: str, then: Any, now: Any) -> str:
     return re.sub(r"\b(?<!\d\.)([0-9a-f]{8})+\b", "HASH", f"{path} was {json.dumps(then)}, is {json.dumps(now)}")
 
 
-def assert_only_intended(part: str, found: dict[str, str]) -> None:
-    """`found` gives a case for each difference. An intended difference that does not occur is an error too."""
+def assert_only_intended(part: str, differences: dict[str, str]) -> None:
+    """Asserts that the differences from the release are exactly those that intended.yaml lists under `part`.
+
+    `differences` maps the description of each difference to a case that shows it.
+    """
     reasons = yaml.safe_load((HERE / "intended.yaml").read_text()) if OLD == LAST_RELEASE else None
     intended = {line for parts in (reasons or {}).values() for line in parts.get(part, ())}
-    problems = [f"{line}  # {case}" for line, case in found.items() if line not in intended]
-    problems += [f"listed as intended, but not found: {line}" for line in intended - found.keys()]
+    problems = [f"{line}  # {case}" for line, case in differences.items() if line not in intended]
+    problems += [f"listed as intended, but not found: {line}" for line in intended - differences.keys()]
     assert not problems, "\n".join(problems[:200])
 
 
-def test_an_existing_folder_continues_with_its_options(seen) -> None:
+def test_folders_of_the_last_release_resume_with_unchanged_options(seen) -> None:
     """A new option counts as a difference, because its value decides whether the folder behaves as before."""
     then, now = (side["folders"] for side in seen)
-    assert [one["status"] for one in then.values()] == [0, 0, 143, 143, 143, 143]
+    assert [result["status"] for result in then.values()] == [0, 0, 143, 143, 143, 143]
     (added,) = now["curate"]["verdicts"].keys() - then["curate"]["verdicts"].keys()
-    assert_only_intended("folders", {describe(*one): "" for one in compare(then, now) if added not in one[0]})
+    assert_only_intended("folders", {describe(*change): "" for change in compare(then, now) if added not in change[0]})
 
 
 @pytest.mark.parametrize("part", ["curate", "verdicts", "train"])
-def test_each_option_keeps_its_meaning(seen, part: str) -> None:
+def test_each_option_has_the_same_effect_as_in_the_last_release(seen, part: str) -> None:
     then, now = (side[part] for side in seen)
     accepted = [case for case in then if isinstance(then[case], dict)]  # the others hold the release's error message
     assert len(accepted) > 0.7 * len(then) > 20
-    assert_only_intended(part, {describe(*one): case for case in accepted for one in compare(then[case], now[case])})
+    assert_only_intended(
+        part, {describe(*change): case for case in accepted for change in compare(then[case], now[case])}
+    )
 
 
-def test_commands_and_plugins_give_the_results_of_the_release(commands) -> None:
+def test_commands_and_plugins_give_the_same_results_as_in_the_last_release(commands) -> None:
     then, now = commands
-    assert {case: one["status"] for case, one in now.items() if one.get("status")} == {}
+    assert {case: result["status"] for case, result in now.items() if result.get("status")} == {}
     assert len(now["cuts"]["hard_cut"]) == 2
+
     accepted = [case for case in then if not then[case].get("status")]
     assert len(accepted) > 0.8 * len(then)
-    found = {describe(*one): case for case in accepted for one in compare(then[case], now[case], case)}
-    assert_only_intended("commands", found)
+    differences = {describe(*change): case for case in accepted for change in compare(then[case], now[case], case)}
+    assert_only_intended("commands", differences)
 
 
 def test_a_stage_whose_labels_change_has_a_new_version(seen) -> None:

@@ -36,7 +36,7 @@ def find(command, words: str):
 
 
 @pytest.mark.parametrize(("group", "old"), [(group, old) for group, names in GROUPS.items() for old in names])
-def test_a_released_spelling_is_the_same_command_and_hidden(root, group: str, old: str):
+def test_old_command_names_are_hidden_aliases_of_the_grouped_commands(root, group: str, old: str):
     released = find(root, old)
     grouped = find(root, f"{group} {old}")
     assert (released.help, [option.opts for option in released.params]) == (
@@ -47,12 +47,12 @@ def test_a_released_spelling_is_the_same_command_and_hidden(root, group: str, ol
     assert not find(root, f"{group} {old.split()[0]}").hidden
 
 
-def test_a_released_spelling_runs():
+def test_old_command_names_still_run():
     assert worldreel("datasets", "sintel") == worldreel("tools", "datasets", "sintel") != ""
     assert "OUT is empty" in refusal("score", "")
 
 
-def test_the_help_shows_the_three_commands_first_and_alone():
+def test_help_lists_annotate_curate_and_train_in_its_first_panel():
     panels = re.sub(r"\x1b\[[\d;]*m", "", worldreel("--help")).split("╭")[2:]  # after the usage and the options
     names = [re.findall(r"^│ (\w\S*)", panel, re.MULTILINE) for panel in panels]
     assert names[0] == ["annotate", "curate", "train"]

@@ -145,7 +145,7 @@ PATHS = """
 @pytest.mark.parametrize(
     "line", sorted({line.strip() for text in DOCUMENTED.values() for line in text.splitlines()[1:-1]})
 )
-def test_a_documented_name_gives_the_same_object_as_the_new_one(line: str):
+def test_documented_imports_give_the_same_objects_with_and_without_the_worldreel_prefix(line: str):
     module, names = line.split(": ")
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
@@ -168,7 +168,7 @@ def test_a_documented_file_stays_where_it_was(path: str):
     assert (Path(__file__).parents[2] / path).is_file()
 
 
-def test_an_old_name_is_the_new_one_and_says_so():
+def test_renamed_classes_import_under_their_old_names_with_a_deprecation_warning():
     with pytest.warns(DeprecationWarning, match=r"shared\.knobs\.Knobs is now worldreel\.shared\.config\.Config"):
         from shared.knobs import Knobs  # pyright: ignore[reportMissingImports]
     with pytest.warns(DeprecationWarning, match=r"curate\.select\.Checks is now worldreel\.curate\.checks\.Checks"):
@@ -176,7 +176,7 @@ def test_an_old_name_is_the_new_one_and_says_so():
     assert (Knobs, old_checks) == (Config, Checks)
 
 
-def test_a_name_that_never_was_is_refused_as_ever():
+def test_unknown_names_still_raise_import_errors():
     with pytest.raises(ImportError, match="cannot import name 'Nonsense'"):
         from curate.select import Nonsense  # noqa: F401  # pyright: ignore[reportAttributeAccessIssue]
     with pytest.raises(ModuleNotFoundError):

@@ -57,18 +57,23 @@ def verdicts(folder: Path, recipe: Any) -> dict[str, tuple[float, bool]]:
         ("checks.held_out.depth_held_out={fail_above: 0.2}", "old", (1, True)),
     ],
 )
-def test_a_threshold_means_what_it_says(option: str, clip: str, verdict: tuple, tmp_path: Path) -> None:
+def test_threshold_options_of_earlier_releases_still_drop_or_down_weight_clips(
+    option: str, clip: str, verdict: tuple, tmp_path: Path
+) -> None:
+    """Each case gives a curation option, a clip, and its expected (sampling weight, whether scene flow is usable)."""
     assert verdicts(tmp_path, recipes.curate_recipe("default", [option]))[clip] == verdict
 
 
 @pytest.mark.parametrize(
     ("release", "weights"), [("30c196c", (0, 0, 1, 1, 0, 0.5, 0)), ("0aa322a", (0.5, 0, 1, 1, 1, 1, 0))]
 )
-def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_path: Path) -> None:
+def test_curation_config_saved_by_an_earlier_release_gives_the_same_clip_weights(
+    release: str, weights: tuple, tmp_path: Path
+) -> None:
     recipe = curate_recipe(stored_recipe(release))
     assert curate_recipe(recipe) == recipe
-    found = verdicts(tmp_path, recipe)
-    assert found == {name: (weight, name in ("mild", "steady", "guess")) for name, weight in zip(CLIPS, weights)}
+    actual = verdicts(tmp_path, recipe)
+    assert actual == {name: (weight, name in ("mild", "steady", "guess")) for name, weight in zip(CLIPS, weights)}
 
 
 @pytest.mark.parametrize(
@@ -81,23 +86,26 @@ def test_a_stored_recipe_gives_its_verdicts(release: str, weights: tuple, tmp_pa
     ],
     ids=["default", "option", "former option", "stored recipe"],
 )
-def test_weak_agreement_costs_geometry_only_by_a_released_threshold(
+def test_weak_depth_agreement_excludes_depth_and_cameras_only_under_stricter_thresholds(
     options: list[str] | None, trusted: set[str], tmp_path: Path
 ) -> None:
+    """By default, only the clip with negative agreement loses them. An option or an old saved config is stricter."""
     recipe = curate_recipe(stored_recipe("0aa322a")) if options is None else recipes.curate_recipe("default", options)
     annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
     agreements = {"reversed": -0.6, "weak": 0.32, "fair": 0.45, "good": 0.9}
     clips = [row(name, annotators=annotators, score_network_agreement=value) for name, value in agreements.items()]
+
     select.curate(write(tmp_path, clips), recipe)
+
     rows = parquet.read_table(tmp_path / "selection.parquet").to_pylist()
     assert {row["clip_id"] for row in rows if "cameras" in row["trusted"]} == trusted
     assert {row["clip_id"] for row in rows if "depth" in row["trusted"]} == trusted
 
 
 def test_curate_says_how_old_clips_get_newer_scores(tmp_path: Path) -> None:
-    out = write(tmp_path, [row("old", **CLIPS["old"]), row("new", score_depth_error=9.0, **CLIPS["old"])])
-    said = "1 clip that an earlier release labeled. Add the missing scores with `worldreel tools score OUT`"
-    assert said in "\n".join(printed(select.curate(out, curate_recipe({}))))
+    dataset_folder = write(tmp_path, [row("old", **CLIPS["old"]), row("new", score_depth_error=9.0, **CLIPS["old"])])
+    advice = "1 clip that an earlier release labeled. Add the missing scores with `worldreel tools score OUT`"
+    assert advice in "\n".join(printed(select.curate(dataset_folder, curate_recipe({}))))
 
 
 def test_curate_counts_the_clips_that_were_never_checked_for_transitions(tmp_path: Path) -> None:
@@ -105,7 +113,8 @@ def test_curate_counts_the_clips_that_were_never_checked_for_transitions(tmp_pat
     assert select.curate(write(tmp_path, rows), curate_recipe({})).outdated == 1
 
 
-def test_a_selection_of_30c196c_keeps_its_frame_ranges_and_its_hash() -> None:
+def test_curation_row_of_an_earlier_release_gives_the_same_excluded_frames_and_fingerprint() -> None:
+    """The row has the columns of release 30c196c, and its scene flow is usable only in frames 0 to 8."""
     selected = {
         "keep": False,
         "num_frames": 17,
@@ -113,14 +122,16 @@ def test_a_selection_of_30c196c_keeps_its_frame_ranges_and_its_hash() -> None:
         "trusted_frames": {"scene_flow": [{"first": 0, "last": 8}]},
         "doubted_instances": [1, 2],
     }
+
     assert kept.exclusions_in(selected, Frames(0, 8)).labels == set()
     assert kept.exclusions_in(selected, Frames(4, 12)).labels == {"scene_flow", ACROSS}
+
     (text,) = exclusion_columns.fingerprints(pa.RecordBatch.from_pylist([selected])).to_pylist()
     assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"
 
 
-def test_a_selection_keeps_its_thresholds_until_the_defaults_are_asked_for(tmp_path: Path) -> None:
-    """One clip lies just beyond each threshold that the release stored, so any default that leaks in changes a verdict."""
+def test_curating_again_keeps_the_saved_thresholds_unless_the_defaults_are_requested(tmp_path: Path) -> None:
+    """One clip lies just beyond each saved threshold, so any new default that leaks in changes a result."""
     stored = deepcopy(stored_recipe("27e8fa2"))
     stored["checks"]["image"]["upscale"]["flag_above"] = 1.5
     clips = []
@@ -133,13 +144,14 @@ def test_a_selection_keeps_its_thresholds_until_the_defaults_are_asked_for(tmp_p
                     value = threshold + (0.0001 if side == "above" else -0.0001)
                     clips.append(row(f"{score}-{name}", **{f"score_{score}": value}))
                     expected[f"{score}-{name}"] = rf"{check}: {score} is \S+, {side} {threshold:g}"
-    out = write(tmp_path, clips)
-    select.curate(out, curate_recipe({}))
+
+    dataset_folder = write(tmp_path, clips)
+    select.curate(dataset_folder, curate_recipe({}))
     (tmp_path / "selection.yaml").write_text(yaml.safe_dump(stored))
 
     def curate(recipe: str | None, *options: str) -> dict[str, dict[str, Any]]:
-        select.curate(out, decisions.resolve(out, recipe, options, None).recipe)
-        return selected(out)
+        select.curate(dataset_folder, decisions.resolve(dataset_folder, recipe, options, None).recipe)
+        return selected(dataset_folder)
 
     for options in ([], ["min_frames=5"], []):
         for clip_id, clip in curate(None, *options).items():
@@ -148,4 +160,5 @@ def test_a_selection_keeps_its_thresholds_until_the_defaults_are_asked_for(tmp_p
         saved = yaml.safe_load((tmp_path / "selection.yaml").read_text())["checks"]
         for check, scores in stored["checks"].items():
             assert {score: saved[check][score] for score in scores} == scores
+
     assert curate("default")["upscale-flag_above"]["weight"] == 1

@@ -22,7 +22,7 @@ NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} 
 
 @pytest.fixture(scope="module", params=[*NEWEST, *(pytest.param(name, marks=pytest.mark.slow) for name in OLDER)])
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What the release stored, as if it had been stored here."""
+    """Unpacks the files that an earlier release wrote, and points their video paths to the new location."""
     folder = tmp_path_factory.mktemp("released")
     with tarfile.open(HERE / f"{request.param}.tar.xz") as tar:
         tar.extractall(folder, filter="data")
@@ -33,7 +33,7 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     return folder
 
 
-def test_every_option_is_accepted(release: Path) -> None:
+def test_options_of_earlier_releases_load_from_files_and_as_overrides(release: Path) -> None:
     for command, stored in yaml.safe_load((release / "recipes.yaml").read_text()).items():
         for name, recipe in stored.items():
             saved = release / f"{command}-{name}.yaml"
@@ -52,27 +52,34 @@ def _options(recipe: Any, path: str = "") -> list[tuple[str, Any]]:
     return [option for name in names for option in _options(recipe[name], f"{path}.{name}".lstrip("."))]
 
 
-def test_a_run_resumes(release: Path, tmp_path: Path) -> None:
-    out = shutil.copytree(release / "out", tmp_path / "out")
-    assert "1 labeled" in worldreel("status", out)
-    assert "Labeled 1 clip" in worldreel("annotate", release / "videos", out)  # nothing is left to do
-    assert "complete" in worldreel("status", out)
-    (clip,) = shards.read_clips(str(out / "shards"))
-    assert clip.id in worldreel("clips", out)
-    worldreel("curate", out, "--recipe", out / "selection.yaml")
-    worldreel("look", out, "--to", tmp_path / "look")
-    worldreel("publish", out, tmp_path / "published")
+def test_dataset_of_an_earlier_release_can_be_resumed_curated_and_published(release: Path, tmp_path: Path) -> None:
+    dataset_folder = shutil.copytree(release / "out", tmp_path / "out")
+    assert "1 labeled" in worldreel("status", dataset_folder)
+    assert "Labeled 1 clip" in worldreel("annotate", release / "videos", dataset_folder)  # nothing is left to do
+    assert "complete" in worldreel("status", dataset_folder)
+    (clip,) = shards.read_clips(str(dataset_folder / "shards"))
+    assert clip.id in worldreel("clips", dataset_folder)
+
+    worldreel("curate", dataset_folder, "--recipe", dataset_folder / "selection.yaml")
+    worldreel("look", dataset_folder, "--to", tmp_path / "look")
+    worldreel("publish", dataset_folder, tmp_path / "published")
     assert [clip.id for clip in shards.read_clips(str(tmp_path / "published"))] == [clip.id]
 
-    shutil.rmtree(out / "shards")  # as if it had been stopped early
-    assert "Labeled 1 clip" in worldreel("annotate", release / "videos", out, "--inline")
+    shutil.rmtree(dataset_folder / "shards")  # as if it had been stopped early
+    assert "Labeled 1 clip" in worldreel("annotate", release / "videos", dataset_folder, "--inline")
 
 
-def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path) -> None:
-    run = release / "run"
-    made = tmp_path / "made"
-    worldreel("generate", run, made, "--image", release / "first.png", "--prompt", "a room", "--steps", 2)
-    (now,), (then,) = (shards.read_clips(str(folder / "shards")) for folder in (made, release / "generated"))
+def test_model_of_an_earlier_release_still_generates_the_same_depth_and_cameras(release: Path, tmp_path: Path) -> None:
+    run_folder = release / "run"
+    generated_folder = tmp_path / "made"
+
+    worldreel(
+        "generate", run_folder, generated_folder, "--image", release / "first.png", "--prompt", "a room", "--steps", 2
+    )
+
+    (now,), (then,) = (
+        shards.read_clips(str(folder / "shards")) for folder in (generated_folder, release / "generated")
+    )
     assert now.depth is not None
     assert then.depth is not None
     np.testing.assert_allclose(now.depth.z[::4], then.depth.z[::4], rtol=2e-3)  # the frames of the decoder
@@ -81,25 +88,31 @@ def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path)
 
 
 @pytest.mark.usefixtures("without_plots")
-def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
-    run = shutil.copytree(release / "run", tmp_path / "run")
-    recipe = run / "recipe.yaml"
-    assert "finished" in worldreel("train", release / "out", run, "--recipe", recipe)
-    worldreel("publish", run, tmp_path / "published")
+def test_training_run_of_an_earlier_release_can_be_published_and_continued(release: Path, tmp_path: Path) -> None:
+    run_folder = shutil.copytree(release / "run", tmp_path / "run")
+    recipe = run_folder / "recipe.yaml"
+    assert "finished" in worldreel("train", release / "out", run_folder, "--recipe", recipe)
+    worldreel("publish", run_folder, tmp_path / "published")
     assert (tmp_path / "published" / "model_index.json").exists()
-    said = worldreel("train", release / "out", run, "--recipe", recipe, "--set", "phases.0.steps=3")
-    assert "Trained 3 steps" in said
-    steps = [yaml.safe_load(line)["step"] for line in (run / "metrics.jsonl").read_text().splitlines()]
+
+    output = worldreel("train", release / "out", run_folder, "--recipe", recipe, "--set", "phases.0.steps=3")
+    assert "Trained 3 steps" in output
+    steps = [yaml.safe_load(line)["step"] for line in (run_folder / "metrics.jsonl").read_text().splitlines()]
     assert steps[-1] == 3
+
     has_other_targets = release.name in OLDER[: OLDER.index("0aa322a")]
-    assert (run / "events.jsonl").read_text().count("resumes with corrected targets") == has_other_targets
+    assert (run_folder / "events.jsonl").read_text().count("resumes with corrected targets") == has_other_targets
 
 
-def test_a_video_is_known_by_its_clips_and_can_be_removed(release: Path, tmp_path: Path) -> None:
-    out = shutil.copytree(release / "out", tmp_path / "out")
+def test_renamed_video_is_recognized_and_can_be_removed_in_a_dataset_of_an_earlier_release(
+    release: Path, tmp_path: Path
+) -> None:
+    dataset_folder = shutil.copytree(release / "out", tmp_path / "out")
     (video,) = (release / "videos").iterdir()
     renamed = shutil.copy(video, tmp_path / "renamed.mp4")
-    assert "Labeled 1 clip" in worldreel("annotate", renamed, out)
-    assert [clip.source for clip in shards.read_clips(out)] == [str(renamed)]
-    assert "1 video and 1 clip removed" in worldreel("remove", out, renamed)
-    assert not list(shards.read_clips(out))
+
+    assert "Labeled 1 clip" in worldreel("annotate", renamed, dataset_folder)
+    assert [clip.source for clip in shards.read_clips(dataset_folder)] == [str(renamed)]
+
+    assert "1 video and 1 clip removed" in worldreel("remove", dataset_folder, renamed)
+    assert not list(shards.read_clips(dataset_folder))

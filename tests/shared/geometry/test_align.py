@@ -12,6 +12,7 @@ from worldreel.shared.geometry import align
 
 
 def lists(n: int, seed: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
+    """Returns depths, and references that lie near the line 2 d + 5 apart from 20 % of outliers."""
     rng = np.random.default_rng(seed)
     d = rng.uniform(1, 9, n)
     g = 2.0 * d + 5 + rng.laplace(0, 0.3, n)
@@ -19,7 +20,7 @@ def lists(n: int, seed: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
     return torch.from_numpy(d), torch.from_numpy(g)
 
 
-def test_median_scale_by_hand() -> None:
+def test_median_scale_is_the_median_ratio() -> None:
     d = torch.tensor([1.0, 2.0, 4.0])
     g = torch.tensor([3.0, 5.0, 100.0])
     assert align.median_scale(d, g) == 3.0
@@ -33,7 +34,8 @@ def test_lad_scale_is_the_best_of_all_ratios(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("seed", "n"), [(0, 25), (1, 26), (2, 31), (3, 40)])
-def test_lad_scale_shift_is_the_best_line_through_two_points(seed: int, n: int) -> None:
+def test_l1_scale_and_shift_fit_is_as_good_as_brute_force(seed: int, n: int) -> None:
+    """An optimal least-absolute-deviation line passes through two of the points, so trying all pairs finds it."""
     d, g = lists(n, seed)
 
     def cost(s: float, t: float) -> float:
@@ -62,7 +64,7 @@ def test_least_squares_scale_solves_the_normal_equation() -> None:
 
 
 def horn(source: np.ndarray, target: np.ndarray) -> np.ndarray:
-    """The best rotation by Horn's quaternion eigenproblem: another road to Umeyama's optimum."""
+    """Finds the best rotation by Horn's quaternion method, as an independent check of Umeyama's."""
     s = (source - source.mean(0)).T @ (target - target.mean(0))
     n = np.empty((4, 4))
     n[0, 0] = np.trace(s)
@@ -73,12 +75,14 @@ def horn(source: np.ndarray, target: np.ndarray) -> np.ndarray:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_sim3_and_se3_equal_horn(seed: int) -> None:
+def test_sim3_and_se3_alignment_match_horns_quaternion_method(seed: int) -> None:
     rng = np.random.default_rng(seed)
     x = rng.standard_normal((20, 3))
     rotation = Rotation.random(rng=rng).as_matrix()
     y = 2.5 * x @ rotation.T + (1, 2, 3) + 0.3 * rng.standard_normal((20, 3))
+
     fit = align.sim3(torch.from_numpy(x), torch.from_numpy(y))
+
     rotation = horn(x, y)
     centered_x = x - x.mean(0)
     centered_y = y - y.mean(0)
@@ -95,19 +99,21 @@ def test_sim3_never_mirrors() -> None:
     assert float(torch.linalg.det(fit.rotation)) == pytest.approx(1)
 
 
-def test_a_similarity_moves_poses_as_it_moves_points() -> None:
+def test_similarity_transforms_poses_and_points_consistently() -> None:
     rotation = torch.from_numpy(Rotation.from_rotvec((0.1, 0.7, -0.3)).as_matrix())
     fit = align.Similarity(scale=2.0, rotation=rotation, translation=torch.tensor([1.0, 0.0, 4.0], dtype=torch.float64))
     pose = torch.eye(4, dtype=torch.float64)
     pose[:3, :3] = torch.from_numpy(Rotation.from_rotvec((0.3, 0.2, 0.1)).as_matrix())
     pose[:3, 3] = torch.tensor([3.0, 1.0, 2.0])
     p_cam = torch.tensor([[0.5, -1.0, 2.0]], dtype=torch.float64)
+
     by_points = fit.points(p_cam @ pose[:3, :3].T + pose[:3, 3])
     moved = fit.poses(pose[None])[0]
+
     assert torch.allclose(2 * p_cam @ moved[:3, :3].T + moved[:3, 3], by_points)
 
 
-def test_nothing_to_align_is_refused() -> None:
+def test_alignment_rejects_empty_input() -> None:
     for solve in (align.median_scale, align.lad_scale, align.lad_scale_shift):
         with pytest.raises(InputError, match="no value is valid in both"):
             solve(torch.zeros(0), torch.zeros(0))

@@ -7,15 +7,17 @@ from worldreel.shared.geometry.nearest import nearest
 
 
 @pytest.mark.parametrize("within_px", [3.5, np.inf])
-def test_it_agrees_with_a_search_of_all_pixels(within_px: float) -> None:
+def test_nearest_pixel_search_matches_brute_force(within_px: float) -> None:
     known = np.random.default_rng(0).random((70, 90)) < 0.02
     wanted = np.zeros((70, 90), bool)
     wanted[30:45, 60:] = True
-    found, source = nearest(known, wanted, within_px)
-    least = np.linalg.norm(np.argwhere(wanted)[:, None] - np.argwhere(known), axis=-1).min(1)
-    assert np.array_equal(np.transpose(found), np.argwhere(wanted)[least < within_px])
+
+    matched, source = nearest(known, wanted, within_px)
+
+    distances = np.linalg.norm(np.argwhere(wanted)[:, None] - np.argwhere(known), axis=-1).min(1)
+    assert np.array_equal(np.transpose(matched), np.argwhere(wanted)[distances < within_px])
     assert known[source].all()
-    np.testing.assert_allclose(np.hypot(*np.subtract(found, source)), least[least < within_px], rtol=0.05)
+    np.testing.assert_allclose(np.hypot(*np.subtract(matched, source)), distances[distances < within_px], rtol=0.05)
 
 
 def test_a_far_pixel_is_found_unless_the_distance_is_limited() -> None:

@@ -15,15 +15,17 @@ from worldreel.shared.source_map import SourceMap
         ((64, 48), (96, 128), (171, 128), (37, 0)),
     ],
 )
-def test_labels_are_cropped_where_frames_are_cut(source, size, resized, corner):
+def test_labels_and_intrinsics_get_the_same_resize_and_crop_as_video_frames(source, size, resized, corner):
     resize = Resize.covering(source, size)
     assert (resize.resized, resize.corner) == (resized, corner)
+
     mapping = SourceMap.centered(source, size)
     intrinsics = (500.0, 510.0, 30.0, 20.0)
     np.testing.assert_allclose(resize.intrinsics(np.array(intrinsics)), mapping.clip_intrinsics(intrinsics, size))
+
     centers = np.stack(np.meshgrid(np.arange(source[1]), np.arange(source[0])), -1) + 0.5
-    wanted = mapping.to_source(np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5, size)
-    assert np.abs(resize.nearest(centers) - wanted).max() <= 0.5 + 1e-9
+    expected = mapping.to_source(np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5, size)
+    assert np.abs(resize.nearest(centers) - expected).max() <= 0.5 + 1e-9
 
 
 @pytest.mark.parametrize(("exact_ties", "column"), [(True, 7), (False, 6)])

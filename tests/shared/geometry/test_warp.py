@@ -16,23 +16,25 @@ def test_pixel_centers_are_sampled_exactly() -> None:
     assert torch.allclose(warp.sample(image, uv), image, atol=1e-12)
 
 
-def test_between_centers_lies_the_weighted_mean() -> None:
+def test_sampling_interpolates_bilinearly_between_pixel_centers() -> None:
     image = torch.tensor([[[1.0], [3.0]], [[5.0], [11.0]]])  # H W C: one image, no batch
     uv = torch.tensor([[1.0, 1.0], [0.75, 0.5], [0.5, 1.25]])
     assert warp.sample(image, uv)[:, 0].tolist() == pytest.approx([5.0, 1.5, 4.0])
 
 
 @pytest.mark.parametrize("points", [(11,), (3, 4), (2, 2, 2)])
-def test_any_shape_of_positions_equals_scipy(points: tuple[int, ...]) -> None:
+def test_bilinear_sampling_matches_scipy_for_any_shape_of_positions(points: tuple[int, ...]) -> None:
     rng = np.random.default_rng(0)
     image = rng.random((2, 6, 8, 2))
     uv = rng.uniform(0.5, 5.5, (2, *points, 2))
-    found = warp.sample(torch.from_numpy(image), torch.from_numpy(uv)).numpy()
+
+    sampled = warp.sample(torch.from_numpy(image), torch.from_numpy(uv)).numpy()
+
     for b in range(2):
         for c in range(2):
             at = np.stack((uv[b, ..., 1] - 0.5, uv[b, ..., 0] - 0.5))
             expected = map_coordinates(image[b, ..., c], at, order=1)
-            assert np.allclose(found[b, ..., c], expected, atol=1e-12)
+            assert np.allclose(sampled[b, ..., c], expected, atol=1e-12)
 
 
 def test_border_is_the_edge_or_zero() -> None:
@@ -58,17 +60,19 @@ def test_in_bounds_counts_the_whole_image() -> None:
     assert warp.in_bounds(uv, 3, 4).tolist() == [True, True, False, False, False]
 
 
-def test_cycle_error_by_hand() -> None:
+def test_forward_backward_error_is_the_flow_mismatch_and_infinite_outside_the_image() -> None:
     forward = torch.zeros(1, 4, 6, 2)
     backward = torch.zeros(1, 4, 6, 2)
     forward[..., 0] = 2.0
     backward[..., 0] = -1.5
+
     error = warp.cycle_error(forward, backward)
+
     assert torch.allclose(error[:, :, :4], torch.tensor(0.5))
     assert torch.isinf(error[:, :, 4:]).all()  # 4.5 + 2 is beyond the image's right edge at 6
 
 
-def test_cycle_ok_at_its_threshold() -> None:
+def test_forward_backward_check_passes_just_below_its_threshold_and_fails_above() -> None:
     """F = (10, 0), B = (-10 + e, 0): the threshold is e² = 0.01 (100 + (10 - e)²) + 0.5, e = 1.48."""
     forward = torch.zeros(1, 3, 30, 2)
     backward = torch.zeros(1, 3, 30, 2)
@@ -78,7 +82,7 @@ def test_cycle_ok_at_its_threshold() -> None:
         assert warp.cycle_ok(forward, backward)[:, :, :19].unique().tolist() == [kept]
 
 
-def test_true_flow_passes_where_seen_and_fails_where_hidden() -> None:
+def test_forward_backward_check_passes_visible_pixels_and_fails_occluded_ones() -> None:
     size = {"frames": 3, "height": 96, "width": 128, "focal": 120.0}
     clip = scene.clip("many_moving", **size)
     seen = scene.visible("many_moving", **size)

@@ -34,6 +34,7 @@ TEXT_FORMATS = ["realestate10k", "tum"]
 
 
 def write(label_format: str, folder: Path, poses=POSES, depth=DEPTH) -> Path:
+    """Writes the test's cameras, and depth where the format has it, and returns the path of the pose file."""
     match label_format:
         case "vipe":
             phrases = {3: "sky", 7: "Red car"}
@@ -97,7 +98,7 @@ def test_depth_can_be_left_out(tmp_path, label_format):
 @pytest.mark.parametrize(
     ("label_format", "expected"), [("vipe", [100, 0]), ("megasam", [0, 0]), ("depth_anything_3", [100, 1000])]
 )
-def test_clamped_and_invalid_depth_is_unknown(tmp_path, label_format, expected):
+def test_imported_depth_is_zero_where_it_is_invalid_or_at_the_tools_clamp_limit(tmp_path, label_format, expected):
     depth = DEPTH.copy()
     depth[0, 0, :6] = 100, 1000, 0, -1, np.nan, np.inf
 
@@ -106,7 +107,7 @@ def test_clamped_and_invalid_depth_is_unknown(tmp_path, label_format, expected):
     assert labels.read_depth([0])[0, 0, :6].tolist() == [*expected, 0, 0, 0, 0]
 
 
-def test_megasam_leaves_a_strip_at_the_right_and_the_bottom_of_the_video(tmp_path):
+def test_megasam_import_accounts_for_its_crop_at_the_right_and_bottom(tmp_path):
     # MegaSaM resizes 1920 x 1080 to 591 x 332, and crops that to 584 x 328.
     intrinsics = np.array([1500, 1500, 960, 540]) * np.tile((591 / 1920, 332 / 1080), 2)
     depth = np.ones((1, 328, 584))
@@ -172,7 +173,7 @@ def test_vipe_panoramas_are_refused(tmp_path, has_model_file):
         open_labels(path)
 
 
-def test_one_unreadable_depth_map_is_reported_and_unknown(tmp_path):
+def test_one_unreadable_vipe_depth_map_warns_and_reads_as_zeros(tmp_path):
     path = write("vipe", tmp_path)
     replace_members(tmp_path / "depth/a.zip", {"00000.exr": b""})
 
@@ -192,7 +193,7 @@ def test_many_unreadable_depth_maps_are_refused(tmp_path):
         open_labels(path).read_depth(ALL)
 
 
-def test_a_broken_link_is_not_taken_for_absent_depth(tmp_path):
+def test_a_broken_symlink_to_vipe_depth_is_an_error(tmp_path):
     path = write("vipe", tmp_path)
     (tmp_path / "depth/a.zip").unlink()
     (tmp_path / "depth/a.zip").symlink_to(tmp_path / "unmounted.zip")
@@ -215,7 +216,7 @@ def test_an_export_with_only_zeros_has_no_depth(tmp_path):
     assert not open_labels(write_export(tmp_path, depth=0 * DEPTH)).has_depth
 
 
-def test_exported_dynamic_pixels_without_an_instance_become_one(tmp_path):
+def test_npz_import_groups_dynamic_pixels_without_an_id_into_one_instance(tmp_path):
     path = write_export(tmp_path, instances=MASKS * (MASKS == 7), masks=MASKS != 3, sky=MASKS == 3)
 
     instances = open_labels(path).read_instances(ALL)
@@ -257,7 +258,7 @@ def test_a_bad_tum_pose_is_refused_instead_of_skipped(tmp_path, first_line, caus
         open_labels(tmp_path / "a.txt")
 
 
-def test_an_absurd_array_header_is_refused(tmp_path):
+def test_npz_array_whose_header_claims_a_huge_shape_is_rejected(tmp_path):
     header = io.BytesIO()
     shape = (COUNT, 900_000, 900_000)
     np.lib.format.write_array_header_1_0(header, {"descr": "<f4", "fortran_order": False, "shape": shape})
@@ -269,7 +270,7 @@ def test_an_absurd_array_header_is_refused(tmp_path):
 
 
 @pytest.mark.parametrize("frame", [0, 4])
-def test_an_absurd_exr_header_is_refused(tmp_path, frame):
+def test_exr_depth_map_whose_header_claims_a_huge_size_is_rejected(tmp_path, frame):
     path = write("vipe", tmp_path)
     window = struct.pack("<4i", 0, 0, WIDTH - 1, HEIGHT - 1)
     image = writers.encode_exr(DEPTH[0]).replace(window, struct.pack("<4i", 0, 0, 89_999, 89_999))
@@ -280,7 +281,7 @@ def test_an_absurd_exr_header_is_refused(tmp_path, frame):
 
 
 @pytest.mark.parametrize("frame", [0, 4])
-def test_an_absurd_png_header_is_refused(tmp_path, frame):
+def test_png_mask_whose_header_claims_a_huge_size_is_rejected(tmp_path, frame):
     path = write("vipe", tmp_path)
     image = writers.encode_png(MASKS[0]).replace(struct.pack(">2I", WIDTH, HEIGHT), struct.pack(">2I", 30_000, 30_000))
     replace_members(tmp_path / "mask/a.zip", {f"{frame:05d}.png": image})
@@ -295,7 +296,7 @@ def test_pickled_arrays_are_refused(tmp_path):
 
 
 @pytest.mark.parametrize("label_format", DENSE_FORMATS)
-def test_a_damaged_file_is_refused_or_gives_the_original_labels(tmp_path, label_format):
+def test_label_file_with_a_flipped_bit_is_rejected_or_reads_correctly(tmp_path, label_format):
     path = write(label_format, tmp_path)
     damaged_path = tmp_path / "depth/a.zip" if label_format == "vipe" else path
     original = damaged_path.read_bytes()
@@ -336,7 +337,7 @@ TEXT_VARIANTS = {
 
 @pytest.mark.parametrize("label_format", TEXT_FORMATS)
 @pytest.mark.parametrize("variant", TEXT_VARIANTS)
-def test_text_gives_the_same_poses_however_it_was_saved(tmp_path, label_format, variant):
+def test_pose_text_parser_accepts_other_delimiters_line_endings_and_headers(tmp_path, label_format, variant):
     path = write(label_format, tmp_path)
     text = TEXT_VARIANTS[variant](path.read_text())
     path.write_bytes(text.encode())
@@ -346,7 +347,7 @@ def test_text_gives_the_same_poses_however_it_was_saved(tmp_path, label_format, 
 
 
 @pytest.mark.parametrize("text", ["1 0 0 0 0 1 0 0 0 0 1 0\n", "1 0 0 0\n0 1 0 0\n0 0 1 0\n0 0 0 1\n"])
-def test_poses_in_other_formats_are_no_captions(text):
+def test_poses_in_unsupported_text_formats_are_still_recognized_as_poses(text):
     assert label_files.is_pose_text(text)
     assert label_files.text_format(text) is None
 
@@ -355,7 +356,7 @@ def test_poses_in_other_formats_are_no_captions(text):
     "text",
     ["", "1984", "3, 2, 1, 0", "A child counts 1 2 3 4 5 6 7 8", "A dancer counts:\n1 2 3 4 5 6 7 8\nShe turns."],
 )
-def test_captions_with_numbers_are_no_poses(text):
+def test_captions_with_numbers_are_not_mistaken_for_poses(text):
     assert not label_files.is_pose_text(text)
 
 

@@ -50,7 +50,7 @@ def test_a_difference_of_one_frame_is_noted(tmp_path, count):
 
 
 @pytest.mark.parametrize("count", [1, 38, 42])
-def test_other_counts_are_refused_with_both_numbers_and_the_columns(tmp_path, count):
+def test_mismatch_of_pose_and_frame_counts_is_rejected_with_advice(tmp_path, count):
     for labels in (file_with_depth(tmp_path, range(count)), tum_file(tmp_path, range(count), UNIX_TIME)):
         with pytest.raises(InputError, match=f"{count} poses.*40 frames.*poses_start.*poses_step"):
             match_frames(labels, VIDEO_SECONDS)
@@ -69,7 +69,7 @@ def test_times_within_the_video_are_matched(tmp_path):
     assert_covers(tum_file(tmp_path, np.arange(4.5, 30.5, 0.3)), range(5, 31))
 
 
-def test_a_start_alone_shifts_the_times(tmp_path):
+def test_start_frame_without_a_step_shifts_the_pose_timestamps(tmp_path):
     assert_covers(tum_file(tmp_path, range(7, 60, 2), UNIX_TIME), range(7, 40), start=7)
 
 
@@ -88,6 +88,6 @@ def test_unsorted_times_are_refused(tmp_path):
 
 
 @pytest.mark.parametrize("columns", [{"start": -1}, {"start": 39}, {"start": 40}, {"step": 0}, {"step": 10**30}])
-def test_columns_that_leave_no_clip_are_refused(tmp_path, columns):
+def test_start_or_step_outside_the_video_is_rejected(tmp_path, columns):
     with pytest.raises(InputError, match=r"poses_start|poses_step"):
         match_frames(file_with_depth(tmp_path, range(10)), VIDEO_SECONDS, **columns)

@@ -10,21 +10,23 @@ from worldreel.shared import shards
 from worldreel.shared.labels import instances
 
 
-def test_position_trajectory_and_size_are_the_worlds() -> None:
-    """Boxes with edges of a meter sway, and rotate by 1.2 and 0.5 degrees a frame about two axes."""
+def test_object_summaries_match_the_true_size_path_and_rotation() -> None:
+    """The scene has four swaying boxes with edges of 1 m, which rotate by 1.2° and 0.5° per frame about two axes."""
     clip = scene.clip("many_moving", frames=9, height=96, width=128, focal=120.0)
     assert clip.motion is not None
     assert clip.motion.instances is not None
-    found = instances.dynamic_instances(clip)
-    assert sorted(instance.id for instance in found) == [1, 2, 3, 4]
-    assert found[0].share == max(instance.share for instance in found)
-    for instance in found:
-        own = clip.motion.instances == instance.id
-        assert instance.share == pytest.approx(own.mean((1, 2)).max())
+
+    summaries = instances.dynamic_instances(clip)
+
+    assert sorted(instance.id for instance in summaries) == [1, 2, 3, 4]
+    assert summaries[0].share == max(instance.share for instance in summaries)
+    for instance in summaries:
+        mask = clip.motion.instances == instance.id
+        assert instance.share == pytest.approx(mask.mean((1, 2)).max())
         assert (instance.first, instance.last) == (0, 8)
         assert instance.rigid == pytest.approx(1, abs=1e-3)
         assert instance.rotation_deg == pytest.approx(8 * np.hypot(1.2, 0.5), rel=0.15)
-        steps = [np.linalg.norm(clip.motion.scene_flow[t][own[t]].mean(0)) for t in range(8)]
+        steps = [np.linalg.norm(clip.motion.scene_flow[t][mask[t]].mean(0)) for t in range(8)]
         assert instance.path_length == pytest.approx(sum(steps), rel=0.15)
         assert instance.size is not None
         assert 0.8 < instance.size < 1.8
@@ -34,28 +36,40 @@ def test_position_trajectory_and_size_are_the_worlds() -> None:
         assert 0 <= top < bottom <= 1
 
 
-def test_the_index_and_curate_know_them(tmp_path) -> None:
+def test_curation_scores_report_the_number_and_size_of_moving_objects() -> None:
     clip = scene.tiny("lateral")
     scores = measure.scores(clip)
     assert scores["num_dynamic_instances"] == scores["num_movers"] == 1
     assert scores["largest_dynamic_share"] == pytest.approx(instances.dynamic_instances(clip)[0].share)
+
+
+def test_shard_index_lists_moving_objects_under_current_and_legacy_column_names(tmp_path) -> None:
+    clip = scene.tiny("lateral")
+
     shards.write_shard(str(tmp_path), "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
+
     (row,) = next(iter(shards.iter_index(str(tmp_path)))).to_pylist()
-    (found,) = row["instances"]
-    (former,) = row["things"]
-    assert (found["id"], len(found["path"])) == (1, 3)
-    assert (former["number"], former["way"], former["turn_deg"]) == (1, found["path_length"], found["rotation_deg"])
+    (instance,) = row["instances"]
+    (legacy,) = row["things"]
+    assert (instance["id"], len(instance["path"])) == (1, 3)
+    assert (legacy["number"], legacy["way"], legacy["turn_deg"]) == (
+        1,
+        instance["path_length"],
+        instance["rotation_deg"],
+    )
 
 
-def test_an_index_with_the_former_names_is_read_under_the_present_ones(tmp_path) -> None:
+def test_shard_index_with_legacy_column_names_is_read_under_the_current_names(tmp_path) -> None:
     clip = scene.tiny("lateral").with_(scores={"num_movers": 1.0})
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)), ("x", {}, {"status": "failed"})]
     shards.write_shard(str(tmp_path), "a", items)
     names = ["instances", "score.num_dynamic_instances"]
     written = parquet.read_table(tmp_path / "a.parquet")
     assert written["instances"][0][0]["id"].as_py() == written[names[1]][0].as_py() == 1
+
     parquet.write_table(written.drop_columns(names), tmp_path / "a.parquet")
     (table,) = shards.iter_index(str(tmp_path), names)
+
     assert table.to_pylist() == written.select(names).to_pylist()
 
 
@@ -64,4 +78,4 @@ def test_a_shard_may_hold_clips_that_an_earlier_release_annotated(tmp_path) -> N
     earlier = {name: value for name, value in row.items() if name != "instances"} | {"things": [{"number": 7}]}
     shards.write_shard(str(tmp_path), "a", [("old", {}, earlier | {"clip_id": "old"}), (row["clip_id"], {}, row)])
     rows = parquet.read_table(tmp_path / "a.parquet").to_pylist()
-    assert [(one["instances"][0]["id"], one["things"][0]["number"]) for one in rows] == [(7, 7), (1, 1)]
+    assert [(stored["instances"][0]["id"], stored["things"][0]["number"]) for stored in rows] == [(7, 7), (1, 1)]

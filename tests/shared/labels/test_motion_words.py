@@ -18,7 +18,7 @@ RAMP = np.linspace(0, 1, FRAMES)
 
 
 def cameras(x=0.0, y=0.0, z=0.0, rx=0.0, ry=0.0, rz=0.0, focal=300.0) -> Cameras:
-    """Position in meters and rotation in degrees, in OpenCV's axes, seen from a world frame that is tilted against them."""
+    """Builds cameras from positions in meters and rotations in degrees (OpenCV axes), in a tilted world frame."""
     columns = np.stack(np.broadcast_arrays(x, y, z, rx, ry, rz, focal, RAMP), 1)
     poses = np.tile(np.eye(4), (FRAMES, 1, 1))
     world = Rotation.from_rotvec([0.4, -1.0, 2.0])
@@ -43,7 +43,9 @@ def words(depth: float = DEPTH, **motion) -> list[str]:
         ("rz", 10, "roll_cw", "roll_ccw"),
     ],
 )
-def test_each_axis_has_two_words(axis: str, amount: int, positive: str, negative: str) -> None:
+def test_camera_motion_is_named_correctly_in_both_directions_of_each_axis(
+    axis: str, amount: int, positive: str, negative: str
+) -> None:
     assert words(**{axis: amount * RAMP}) == [positive, "slow", "steady"]
     assert words(**{axis: -amount * RAMP}) == [negative, "slow", "steady"]
 
@@ -54,8 +56,8 @@ def test_zoom_is_not_dolly() -> None:
 
 
 def test_translation_counts_relative_to_depth() -> None:
-    found = [words(depth, x=RAMP)[:2] for depth in (100.0, 5.0, 1.0, 0.5)]
-    assert found == [["static", "steady"], *(["truck_right", speed] for speed in ("slow", "moderate", "fast"))]
+    description = [words(depth, x=RAMP)[:2] for depth in (100.0, 5.0, 1.0, 0.5)]
+    assert description == [["static", "steady"], *(["truck_right", speed] for speed in ("slow", "moderate", "fast"))]
 
 
 def test_an_orbit_keeps_looking_at_one_point() -> None:
@@ -65,13 +67,13 @@ def test_an_orbit_keeps_looking_at_one_point() -> None:
     assert not any("orbit" in word for word in words(**arc, ry=-np.degrees(angle)))
 
 
-def test_a_drive_through_a_curve_is_no_truck() -> None:
+def test_driving_through_a_curve_is_described_as_dolly_and_pan() -> None:
     angle = np.pi / 2 * RAMP
-    found = words(x=10 - 10 * np.cos(angle), z=10 * np.sin(angle), ry=np.degrees(angle))
-    assert found == ["dolly_in", "pan_right", "fast", "steady"]
+    description = words(x=10 - 10 * np.cos(angle), z=10 * np.sin(angle), ry=np.degrees(angle))
+    assert description == ["dolly_in", "pan_right", "fast", "steady"]
 
 
-def test_there_and_back_is_not_static_but_shake_is() -> None:
+def test_panning_back_and_forth_counts_as_motion_but_shake_does_not() -> None:
     assert set(words(ry=30 * np.sin(np.pi * RAMP))[:2]) == {"pan_left", "pan_right"}
     assert words(ry=np.random.default_rng(0).normal(0, 0.6, FRAMES)) == ["static", "shaky"]
 
@@ -80,7 +82,7 @@ def test_there_and_back_is_not_static_but_shake_is() -> None:
     ("kind", "word"),
     [("lateral", "truck_right"), ("dolly", "dolly_in"), ("orbit", "orbit_left"), ("static", "static")],
 )
-def test_the_index_has_the_words_of_synthetic_scenes(kind: str, word: str) -> None:
+def test_index_row_names_the_camera_motion_of_synthetic_scenes(kind: str, word: str) -> None:
     assert shards.index_row(scene.tiny(kind, frames=25))["camera_motion"][0] == word
 
 

@@ -24,23 +24,28 @@ class Followed:
 
 
 def follow(rendered: jointed.Scene, queries: np.ndarray, clip: AnnotatedClip | None = None) -> Followed:
-    """`queries` are pixel centers. `clip` may have other labels than the exact ones."""
-    found = worldreel.track(clip or rendered.clip, queries)
+    """Tracks the queries, which are pixel centers, and compares the tracks with the renderer's ground truth.
+
+    `clip` replaces the rendered clip, for example by one with damaged labels.
+    """
+    tracks = worldreel.track(clip or rendered.clip, queries)
+
     starts = [(rendered.hits[t], y, x) for t, x, y in queries.astype(int)]
     body = np.array([hits.body[y, x] for hits, y, x in starts])
     points = replace(rendered.hits[0], body=body, local=np.array([hits.local[:, y, x] for hits, y, x in starts]).T)
     fx, fy, cx, cy = rendered.world.intrinsics
+
     off_px = []
     is_visible = []
     for t, pose in enumerate(rendered.clip.cameras.world_from_cam):
         uv, z = raycast.project(rendered.world, points, t)
-        x, y, found_z = ((found.p_world[t] - pose[:3, 3]) @ pose[:3, :3]).T
+        x, y, found_z = ((tracks.p_world[t] - pose[:3, 3]) @ pose[:3, :3]).T
         with np.errstate(all="ignore"):
             off = np.hypot(fx * x / found_z + cx - uv[0], fy * y / found_z + cy - uv[1])
-        off_px.append(np.where(found.valid[t], off, np.inf))
+        off_px.append(np.where(tracks.valid[t], off, np.inf))
         is_inside = (z > 0) & (uv > 0).all(0) & (uv[0] < 2 * cx) & (uv[1] < 2 * cy)
         is_visible.append(is_inside & (raycast.cast(rendered.world, t, uv).z > z - 1e-3))
-    return Followed(found, np.array(off_px), np.array(is_visible))
+    return Followed(tracks, np.array(off_px), np.array(is_visible))
 
 
 def queries_on(mask: np.ndarray, t: int) -> np.ndarray:
@@ -59,7 +64,7 @@ def bowing() -> jointed.Scene:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_exact_labels_give_exact_tracks(seed: int) -> None:
+def test_point_tracks_from_ground_truth_labels_are_accurate_to_a_pixel(seed: int) -> None:
     rendered = jointed.scene(seed)
     followed = follow(rendered, choose_queries(rendered.clip))
     assert (followed.off_px[followed.is_visible] < 1).mean() > 0.95
@@ -72,34 +77,40 @@ def test_exact_labels_give_exact_tracks(seed: int) -> None:
 def test_a_static_point_does_not_drift_and_returns_after_an_occlusion() -> None:
     rendered = jointed.scene(0, action="enters_and_leaves", camera="fixed")
     behind_the_person = rendered.clip.motion.dynamic[8] & ~rendered.clip.motion.dynamic[[0, -1]].any(0)
-    found = worldreel.track(rendered.clip, queries_on(behind_the_person, 0))
-    assert found.valid.all()
-    assert not np.ptp(found.p_world, axis=0).any()
-    assert [found.visible[t].mean() for t in (0, 8, -1)] == [1, 0, 1]
+    tracks = worldreel.track(rendered.clip, queries_on(behind_the_person, 0))
+    assert tracks.valid.all()
+    assert not np.ptp(tracks.p_world, axis=0).any()
+    assert [tracks.visible[t].mean() for t in (0, 8, -1)] == [1, 0, 1]
 
 
 @pytest.mark.slow
-def test_neighbors_carry_a_point_over_frames_with_wrong_flow(bowing: jointed.Scene) -> None:
+def test_point_tracks_survive_frames_with_partly_corrupted_flow(bowing: jointed.Scene) -> None:
     queries = trunk(bowing, 8)
     forward, backward = bowing.clip.flow.forward.copy(), bowing.clip.flow.backward.copy()
     stripes = np.arange(forward.shape[1]) % 8 < 3
     forward[[4, 5, 10, 11], :] += 6 * stripes[:, None, None]
     backward[[4, 5, 10, 11], :] += 6 * stripes[:, None, None]
+
     followed = follow(bowing, queries, bowing.clip.with_(flow=Flow(forward=forward, backward=backward, source="bad")))
+
     for t in (0, -1):
         assert (followed.off_px[t][followed.is_visible[t]] < 1).mean() > 0.8
         assert followed.found.visible[t][followed.is_visible[t]].mean() > 0.8
 
 
 @pytest.mark.slow
-def test_a_point_whose_object_has_gone_is_lost_and_never_lands_on_the_background(bowing: jointed.Scene) -> None:
+def test_point_track_ends_when_its_object_disappears_instead_of_jumping_to_the_background(
+    bowing: jointed.Scene,
+) -> None:
     motion = bowing.clip.motion
     is_there = (np.arange(17) < 4)[:, None, None]
     gone = replace(motion, dynamic=motion.dynamic & is_there, instances=motion.instances * is_there)
-    found = worldreel.track(bowing.clip.with_(motion=gone), trunk(bowing, 0))
-    assert found.visible[3].mean() > 0.5
-    assert not found.visible[4:].any()
-    assert not found.valid[-1].any()
+
+    tracks = worldreel.track(bowing.clip.with_(motion=gone), trunk(bowing, 0))
+
+    assert tracks.visible[3].mean() > 0.5
+    assert not tracks.visible[4:].any()
+    assert not tracks.valid[-1].any()
 
 
 @pytest.mark.slow
@@ -115,20 +126,26 @@ def test_default_queries_cover_the_scene_and_moving_objects_more_densely() -> No
     t, x, y = choose_queries(clip).astype(int).T
     assert clip.motion.dynamic[t, y, x].mean() > 1.3 * clip.motion.dynamic.mean()
     assert np.histogram2d(x, y, 4, ((0, 64), (0, 48)))[0].all()
-    doubted = replace(clip.motion, scene_flow_valid=~clip.motion.dynamic[:-1])
-    t, x, y = choose_queries(clip.with_(motion=doubted)).astype(int).T
+
+
+def test_default_track_queries_avoid_pixels_with_invalid_scene_flow() -> None:
+    clip = scene.tiny("lateral")
+    motion = replace(clip.motion, scene_flow_valid=~clip.motion.dynamic[:-1])
+    t, x, y = choose_queries(clip.with_(motion=motion)).astype(int).T
     assert not clip.motion.dynamic[t, y, x].any()
 
 
-def test_a_stored_clip_is_tracked_and_a_query_without_depth_is_not_valid() -> None:
+def test_tracking_a_decoded_clip_gives_valid_tracks_only_for_queries_with_depth() -> None:
     clip = scene.tiny("lateral")
     valid = clip.depth.valid.copy()
     valid[:, :4] = False
     clip = clip.with_(depth=replace(clip.depth, z=clip.depth.z * valid, valid=valid))
     stored = shards.decode(clip.id, shards.encode(clip, shards.Store()))
-    found = worldreel.track(stored, [(2, 5.5, 1.5), (2, 5.5, 8.5)])
-    assert not found.valid[:, 0].any()
-    np.testing.assert_allclose(found.p_world[2, 1], clip.pointmap()[2, 8, 5], rtol=0.01)
+
+    tracks = worldreel.track(stored, [(2, 5.5, 1.5), (2, 5.5, 8.5)])
+
+    assert not tracks.valid[:, 0].any()
+    np.testing.assert_allclose(tracks.p_world[2, 1], clip.pointmap()[2, 8, 5], rtol=0.01)
     assert worldreel.track(stored, []).p_world.shape == (9, 0, 3)
 
 
@@ -144,12 +161,12 @@ def test_a_stored_clip_is_tracked_and_a_query_without_depth_is_not_valid() -> No
         ("all", "not an array of numbers"),
     ],
 )
-def test_a_wrong_query_is_named(queries: object, message: str) -> None:
+def test_tracking_rejects_malformed_or_out_of_range_queries(queries: object, message: str) -> None:
     with pytest.raises(InputError, match=message):
         worldreel.track(scene.tiny("lateral"), queries)
 
 
 @pytest.mark.parametrize("label", ["depth", "cameras", "motion", "flow"])
-def test_a_missing_label_is_named(label: str) -> None:
+def test_tracking_reports_which_required_label_is_missing(label: str) -> None:
     with pytest.raises(InputError, match=f"has no [a-z ]*{label}"):
         worldreel.track(scene.tiny("lateral").with_(**{label: None}))

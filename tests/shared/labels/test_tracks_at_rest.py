@@ -14,14 +14,19 @@ STARTS_LATE = np.array([0, 0, 0, 0, 4, 8, 12, 16, 20])
 
 
 def board_clip(moved_px: np.ndarray, camera_px: int = 0) -> AnnotatedClip:
-    """The board is 2 units away and the wall 4. In each frame, the camera's motion shifts the wall right by `camera_px`."""
+    """Builds a clip of a board at depth 2 that moves by `moved_px` in front of a wall at depth 4.
+
+    The camera's motion shifts the wall to the right by `camera_px` in each frame.
+    """
     frames = np.arange(SHAPE[0])
     left = 8 + moved_px + 2 * camera_px * frames
     columns = np.arange(SHAPE[2]) - left[:, None, None]
     board = np.broadcast_to((columns >= 0) & (columns < 12), SHAPE)
+
     forward, backward = np.zeros((2, SHAPE[0] - 1, *SHAPE[1:], 2), np.float32)
     forward[..., 0] = np.where(board[:-1], np.diff(left)[:, None, None], camera_px)
     backward[..., 0] = -np.where(board[1:], np.diff(left)[:, None, None], camera_px)
+
     poses = np.tile(np.eye(4), (SHAPE[0], 1, 1))
     poses[:, 0, 3] = -4 * camera_px * frames / FOCAL
     intrinsics = np.tile([FOCAL, FOCAL, 32, 16], (SHAPE[0], 1))
@@ -41,22 +46,22 @@ def board_clip(moved_px: np.ndarray, camera_px: int = 0) -> AnnotatedClip:
 
 
 @pytest.mark.parametrize(("moved_px", "frame"), [(STARTS_LATE, 0), (STARTS_LATE[::-1], 8)])
-def test_a_point_follows_an_object_that_rests_in_the_query_frame(moved_px: np.ndarray, frame: int) -> None:
-    found = worldreel.track(board_clip(moved_px), [(frame, 14.5, 16.5), (frame, 24.5, 16.5)])
-    assert found.valid.all()
-    assert found.visible[:, 0].all()
-    assert found.p_world[:, 0, 0] == pytest.approx((14.5 - 32 + moved_px) * 2 / FOCAL, abs=0.01)
-    assert not np.ptp(found.p_world[:, 1], axis=0).any(), "the wall stays behind"
-    assert found.visible[:, 1].tolist() == ((moved_px < 5) | (moved_px > 16)).tolist()
+def test_point_track_follows_an_object_that_is_at_rest_in_the_query_frame(moved_px: np.ndarray, frame: int) -> None:
+    tracks = worldreel.track(board_clip(moved_px), [(frame, 14.5, 16.5), (frame, 24.5, 16.5)])
+    assert tracks.valid.all()
+    assert tracks.visible[:, 0].all()
+    assert tracks.p_world[:, 0, 0] == pytest.approx((14.5 - 32 + moved_px) * 2 / FOCAL, abs=0.01)
+    assert not np.ptp(tracks.p_world[:, 1], axis=0).any(), "the wall stays behind"
+    assert tracks.visible[:, 1].tolist() == ((moved_px < 5) | (moved_px > 16)).tolist()
 
 
-def test_a_point_that_would_hang_in_the_air_is_lost() -> None:
+def test_static_point_track_ends_when_its_surface_moves_away() -> None:
     clip = board_clip(STARTS_LATE)
     unmasked = clip.with_(flow=None, motion=Motion.of_masks(np.zeros(SHAPE, bool), "blind"))
-    found = worldreel.track(unmasked, [(0, 14.5, 16.5)])
-    assert found.valid[:4].all()
-    assert not found.valid[6:].any()
-    assert not found.visible[6:].any()
+    tracks = worldreel.track(unmasked, [(0, 14.5, 16.5)])
+    assert tracks.valid[:4].all()
+    assert not tracks.valid[6:].any()
+    assert not tracks.visible[6:].any()
 
 
 def test_flickering_depth_loses_no_static_point() -> None:
@@ -66,6 +71,6 @@ def test_flickering_depth_loses_no_static_point() -> None:
 
 
 def test_a_static_surface_hides_what_is_behind_it() -> None:
-    found = worldreel.track(board_clip(0 * STARTS_LATE, camera_px=2), [(0, 22.5, 16.5)])
-    assert found.valid.all()
-    assert found.visible[:, 0].tolist() == [True, True, *[False] * 6, True]
+    tracks = worldreel.track(board_clip(0 * STARTS_LATE, camera_px=2), [(0, 22.5, 16.5)])
+    assert tracks.valid.all()
+    assert tracks.visible[:, 0].tolist() == [True, True, *[False] * 6, True]

@@ -10,7 +10,7 @@ from tests.support.training import unreliable
 from worldreel.shared.labels.weights import ACROSS, LabelWeights, WindowExclusions
 
 
-def test_exact_labels_have_the_weight_one():
+def test_ground_truth_labels_get_a_loss_weight_of_one():
     clip = scene.tiny("many_moving")
     weights = LabelWeights(clip)
     for weight in (
@@ -35,28 +35,30 @@ def test_confidence_lowers_the_weight_of_depth(confidence, expected):
 @pytest.mark.parametrize(
     ("unusable_labels", "across"), [({"scene_flow"}, 1), ({"scene_flow", ACROSS}, 0), ({"depth"}, 0)]
 )
-def test_a_verdict_on_scene_flow_leaves_the_static_zeros(unusable_labels, across):
+def test_static_pixels_keep_their_scene_flow_weight_when_scene_flow_or_depth_is_excluded(unusable_labels, across):
     clip = scene.tiny("many_moving")
     weights = LabelWeights(clip, WindowExclusions(labels=frozenset(unusable_labels))).scene_flow()
+
     dynamic = clip.motion.dynamic[:-1]
     valid = clip.motion.scene_flow_valid
     assert np.array_equal(weights.along, valid & ~dynamic)
     assert np.array_equal(weights.across, valid * np.where(dynamic, across, 1))
 
 
-def test_an_excluded_instance_loses_only_its_motion_along_the_ray():
+def test_excluded_object_loses_its_scene_flow_weight_only_along_the_viewing_ray():
     clip = scene.tiny("many_moving")
     weights = LabelWeights(clip, WindowExclusions(instances=(1,))).scene_flow()
-    is_doubted = (clip.motion.dynamic & (clip.motion.instances == 1))[:-1]
-    assert is_doubted.any()
+    is_excluded = (clip.motion.dynamic & (clip.motion.instances == 1))[:-1]
+    assert is_excluded.any()
     assert np.array_equal(weights.across, clip.motion.scene_flow_valid)
-    assert np.array_equal(weights.along, clip.motion.scene_flow_valid & ~is_doubted)
+    assert np.array_equal(weights.along, clip.motion.scene_flow_valid & ~is_excluded)
 
 
 @pytest.mark.parametrize(("flags", "pose"), [(None, 0.5), ("static_camera", 1)])
-def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
+def test_guessed_focal_length_lowers_only_the_loss_weights_that_depend_on_it(flags, pose):
     clip = scene.tiny("many_moving")
     weights = LabelWeights(clip.with_(cameras=replace(clip.cameras, focal_source="prior", degenerate=flags)))
+
     assert weights.cameras() == pytest.approx((pose, pose, 0.25))
     assert (weights.points() == 0.5).all()
     assert (weights.geometry() == 1).all()
@@ -65,5 +67,5 @@ def test_a_guessed_focal_length_costs_only_what_depends_on_it(flags, pose):
 
 
 def test_the_sky_is_supervised_to_stand_still():
-    made = unreliable.make()
-    assert (LabelWeights(made.clip).scene_flow().along[made.sky[:-1]] == 1).all()
+    example = unreliable.make()
+    assert (LabelWeights(example.clip).scene_flow().along[example.sky[:-1]] == 1).all()

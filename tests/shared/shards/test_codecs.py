@@ -35,27 +35,32 @@ def depths(shape: tuple[int, int, int]) -> dict[str, np.ndarray]:
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_depth_keeps_its_relative_error_and_what_is_invalid(shape: tuple[int, int, int]) -> None:
+def test_depth_codec_bounds_the_relative_error_and_preserves_invalid_pixels(shape: tuple[int, int, int]) -> None:
     for name, z in depths(shape).items():
         z = z.astype(np.float32)
-        found = codecs.decode_depth(codecs.encode_depth(z))
-        assert ((found > 0) == (z > 0)).all(), name
-        assert np.isfinite(found).all(), name
-        error = np.abs(found.astype(float) - z) / np.where(z > 0, z, 1)
+        decoded = codecs.decode_depth(codecs.encode_depth(z))
+        assert ((decoded > 0) == (z > 0)).all(), name
+        assert np.isfinite(decoded).all(), name
+        error = np.abs(decoded.astype(float) - z) / np.where(z > 0, z, 1)
         assert error.max(initial=0) <= 5.1e-4, name
 
 
-def test_true_depth_is_as_fine_as_its_range_allows() -> None:
-    """A tenth of a millimeter at 6 m in a room; a sky that is not valid and a mountain do not spoil it."""
+def test_fine_depth_quantization_is_more_precise_for_a_narrower_depth_range() -> None:
+    """The error bounds are in millimeters at a depth of 6 m. Invalid pixels do not widen the range."""
     for nearest, farthest, error_mm in ((2.0, 8.0, 0.1), (1.0, 200.0, 0.25), (1e-3, 1e8, 1.2), (6.0, 6.0, 1e-3)):
         z = np.exp(RANDOM.uniform(np.log(nearest), np.log(farthest), (3, 17, 23))).astype(np.float32)
         z[0, 0, :4] = nearest, farthest, 0, 6
+
         data = codecs.encode_depth(z, fine=True)
-        found = codecs.decode_depth(data)
-        assert ((found > 0) == (z > 0)).all()
-        error = np.abs(found.astype(float) - z) / np.where(z > 0, z, 1)
+        decoded = codecs.decode_depth(data)
+
+        assert ((decoded > 0) == (z > 0)).all()
+        error = np.abs(decoded.astype(float) - z) / np.where(z > 0, z, 1)
         assert 6000 * error.max() < error_mm, (nearest, farthest)
         assert json.loads(data.partition(b"\n")[0])["wrz"] == 1, "what older versions read"
+
+
+def test_fine_and_default_depth_quantization_agree_on_extreme_values() -> None:
     for name, z in depths((3, 17, 23)).items():
         coarse, fine = (
             codecs.decode_depth(codecs.encode_depth(z.astype(np.float32), fine=fine)) for fine in (False, True)
@@ -65,43 +70,45 @@ def test_true_depth_is_as_fine_as_its_range_allows() -> None:
 
 
 @pytest.mark.parametrize("bad", [-1.0, np.nan, np.inf])
-def test_depth_refuses_what_is_no_depth(bad: float) -> None:
+def test_depth_codec_rejects_negative_and_non_finite_values(bad: float) -> None:
     z = np.ones((1, 2, 2), np.float32)
     z[0, 1, 1] = bad
     with pytest.raises(InputError, match="expected finite values of 0"):
         codecs.encode_depth(z)
 
 
-def test_no_range_of_depth_is_too_wide() -> None:
+def test_depth_codec_handles_the_whole_float32_range() -> None:
     z = np.array([[[0, 1e-37, 1, 3e38]]], np.float32)
     np.testing.assert_allclose(codecs.decode_depth(codecs.encode_depth(z)), z, rtol=1.5e-3)
 
 
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize(("reach", "error"), [(0.01, 1 / 128), (511.9, 1 / 128), (512.5, 1 / 64), (4000.0, 1 / 16)])
-def test_flow_keeps_its_error_in_pixels(shape: tuple[int, int, int], reach: float, error: float) -> None:
+def test_flow_codec_round_trip_stays_within_its_error_bound(
+    shape: tuple[int, int, int], reach: float, error: float
+) -> None:
     flow = RANDOM.uniform(-reach, reach, (*shape, 2)).astype(np.float32)
     flow[:1, :1, :1, 0] = -reach
-    found = codecs.decode_flow(codecs.encode_flow(flow))
-    assert found.shape == flow.shape
-    assert np.abs(found - flow).max(initial=0) <= error
+    decoded = codecs.decode_flow(codecs.encode_flow(flow))
+    assert decoded.shape == flow.shape
+    assert np.abs(decoded - flow).max(initial=0) <= error
 
 
 @pytest.mark.parametrize(("reach", "error"), [(31.9, 1 / 2048), (63.0, 1 / 1024), (500.0, 1 / 128), (1023.0, 1 / 64)])
-def test_true_flow_is_as_fine_as_its_length_allows(reach: float, error: float) -> None:
+def test_fine_flow_quantization_is_more_precise_for_shorter_flow(reach: float, error: float) -> None:
     flow = RANDOM.uniform(-reach, reach, (2, 9, 8, 2)).astype(np.float32)
     flow[0, 0, 0, 0] = -reach
-    found = codecs.decode_flow(codecs.encode_flow(flow, fine=True))
-    assert np.abs(found - flow).max() <= error + 2**-23 * reach
+    decoded = codecs.decode_flow(codecs.encode_flow(flow, fine=True))
+    assert np.abs(decoded - flow).max() <= error + 2**-23 * reach
 
 
-def test_flow_keeps_zeros_and_multiples_of_its_step() -> None:
+def test_flow_codec_is_lossless_for_multiples_of_its_step() -> None:
     flow = (RANDOM.integers(-2000, 2000, (4, 6, 8, 2)) / 64).astype(np.float32)
     assert (codecs.decode_flow(codecs.encode_flow(flow)) == flow).all()
 
 
 @pytest.mark.parametrize("bad", [np.inf, np.nan])
-def test_flow_refuses_what_is_no_number(bad: float) -> None:
+def test_flow_codec_rejects_non_finite_values(bad: float) -> None:
     flow = np.zeros((1, 2, 2, 2), np.float32)
     flow[0, 0, 0, 1] = bad
     with pytest.raises(InputError, match="not finite"):
@@ -114,42 +121,47 @@ def half_error(array: np.ndarray, relative: float) -> np.ndarray:
 
 @pytest.mark.parametrize("scale", [1e-34, 1e-6, 1.0, 1e36])
 @pytest.mark.parametrize("shape", SHAPES)
-def test_scene_flow_and_points_keep_their_error_at_any_scale(shape: tuple[int, int, int], scale: float) -> None:
+def test_scene_flow_and_pointmap_codecs_keep_float16_precision_at_any_scale(
+    shape: tuple[int, int, int], scale: float
+) -> None:
     array = (scale * RANDOM.standard_normal((*shape, 3)) * np.exp(RANDOM.uniform(-20, 2, (*shape, 3)))).astype(
         np.float32
     )
     array[RANDOM.random(array.shape) < 0.5] = 0
+
     for encode, decode in (
         (codecs.encode_scene_flow, codecs.decode_half),
         (codecs.encode_points, codecs.decode_half),
     ):
-        found = decode(encode(array))
-        assert found.shape == array.shape
-        assert (found[array == 0] == 0).all()
-        assert (np.abs(found.astype(float) - array) <= half_error(array, 2.0**-11)).all()
+        decoded = decode(encode(array))
+        assert decoded.shape == array.shape
+        assert (decoded[array == 0] == 0).all()
+        assert (np.abs(decoded.astype(float) - array) <= half_error(array, 2.0**-11)).all()
 
 
 @pytest.mark.parametrize("bad", [np.nan, -np.inf, 3e38])
-def test_scene_flow_refuses_what_is_no_displacement(bad: float) -> None:
+def test_scene_flow_codec_rejects_non_finite_and_huge_values(bad: float) -> None:
     array = np.zeros((1, 2, 2, 3), np.float32)
     array[0, 1, 1, 2] = bad
     with pytest.raises(InputError, match=r"1 values are not finite|reaches 3e\+38, expected less than 1\.7e38"):
         codecs.encode_scene_flow(array)
 
 
-def test_a_static_world_costs_next_to_nothing() -> None:
+def test_zero_scene_flow_compresses_to_less_than_a_kilobyte() -> None:
     assert len(codecs.encode_scene_flow(np.zeros((48, 120, 160, 3), np.float32))) < 1000
 
 
 @pytest.mark.parametrize("scale", [1e-34, 1.0, 1e36])
 @pytest.mark.parametrize("shape", [(5, 40), (1, 1), (7, 0), (0, 3)])
-def test_tracks_keep_their_error_and_what_is_not_valid(shape: tuple[int, int], scale: float) -> None:
+def test_track_codec_bounds_the_error_and_preserves_zeros(shape: tuple[int, int], scale: float) -> None:
     p_world = (scale * np.cumsum(RANDOM.standard_normal((*shape, 3)), axis=0)).astype(np.float32)
     p_world[RANDOM.random(shape) < 0.3] = 0
-    found = codecs.decode_tracks(codecs.encode_tracks(p_world))
-    assert (found.dtype, found.shape) == (p_world.dtype, p_world.shape)
-    assert ((found == 0) | (p_world != 0)).all()
-    error = np.abs(found.astype(float) - p_world).max(initial=0)
+
+    decoded = codecs.decode_tracks(codecs.encode_tracks(p_world))
+
+    assert (decoded.dtype, decoded.shape) == (p_world.dtype, p_world.shape)
+    assert ((decoded == 0) | (p_world != 0)).all()
+    error = np.abs(decoded.astype(float) - p_world).max(initial=0)
     assert error <= 2.0**-22 * np.abs(p_world).max(initial=0)
 
 
@@ -161,7 +173,7 @@ def test_tracks_refuse_invalid_positions(bad: float) -> None:
         codecs.encode_tracks(p_world)
 
 
-def test_tracks_that_stand_still_cost_their_first_frame() -> None:
+def test_static_tracks_compress_to_the_size_of_one_frame() -> None:
     still = np.tile(RANDOM.standard_normal((1, 4096, 3)).astype(np.float32), (49, 1, 1))
     assert len(codecs.encode_tracks(still)) < 3.2 * len(still[0].ravel())
 
@@ -170,32 +182,35 @@ def test_tracks_that_stand_still_cost_their_first_frame() -> None:
 def test_uncertainty_keeps_its_relative_error_and_sign(shape: tuple[int, int, int]) -> None:
     array = (RANDOM.standard_normal(shape) * 100).astype(np.float32)
     array.reshape(-1)[:1] = 65504  # rounding up must not leave f16
-    found = codecs.decode_half(codecs.encode_uncertainty(array))
-    assert (np.abs(found - array) <= half_error(array, 5e-3)).all()
+    decoded = codecs.decode_half(codecs.encode_uncertainty(array))
+    assert (np.abs(decoded - array) <= half_error(array, 5e-3)).all()
 
 
 @pytest.mark.parametrize("shape", [*SHAPES, (3, 5, 7)])
 @pytest.mark.parametrize("share", [0.0, 0.5, 1.0])
-def test_masks_and_instances_are_exact(shape: tuple[int, int, int], share: float) -> None:
+def test_mask_and_instance_codecs_are_lossless(shape: tuple[int, int, int], share: float) -> None:
     true = RANDOM.random(shape) < share
     assert (codecs.decode_mask(codecs.encode_mask(true)) == true).all()
     instances = np.where(true, RANDOM.integers(-(2**31), 2**31 - 1, shape), 0).astype(np.int32)
     assert (codecs.decode_instances(codecs.encode_instances(instances)) == instances).all()
 
 
-def test_cameras_and_plain_arrays_are_exact() -> None:
+def test_camera_codec_is_lossless() -> None:
     world_from_cam = RANDOM.standard_normal((5, 4, 4))
     intrinsics = RANDOM.standard_normal((5, 4))
-    found = codecs.decode_cameras(codecs.encode_cameras(world_from_cam, intrinsics))
-    assert (found[0] == world_from_cam).all()
-    assert (found[1] == intrinsics).all()
+    decoded = codecs.decode_cameras(codecs.encode_cameras(world_from_cam, intrinsics))
+    assert (decoded[0] == world_from_cam).all()
+    assert (decoded[1] == intrinsics).all()
+
+
+def test_plain_codec_is_lossless_and_readable_with_numpy() -> None:
     array = RANDOM.standard_normal((3, 4, 5, 2)).astype(np.float32)
     data = codecs.encode_plain(array)
     assert (codecs.decode_plain(data) == array).all()
     assert (np.load(io.BytesIO(data)) == array).all()  # with numpy alone
 
 
-def test_nothing_is_unpickled() -> None:
+def test_array_and_camera_decoders_reject_pickled_objects() -> None:
     file = io.BytesIO()
     np.save(file, np.array([{"a": 1}], object), allow_pickle=True)
     with pytest.raises(InputError, match="not a valid npy array"):
@@ -206,7 +221,7 @@ def test_nothing_is_unpickled() -> None:
         codecs.decode_cameras(file.getvalue())
 
 
-def test_a_compact_member_says_what_it_is() -> None:
+def test_compressed_flow_starts_with_a_json_header_of_its_shape_and_quantization() -> None:
     header = json.loads(codecs.encode_flow(np.zeros((2, 3, 4, 2), np.float32)).partition(b"\n")[0])
     assert header == {
         "wrz": 1,
@@ -218,9 +233,9 @@ def test_a_compact_member_says_what_it_is() -> None:
     }
 
 
-def test_bytes_that_are_no_member_are_refused_in_a_sentence() -> None:
+def test_depth_decoder_rejects_truncated_or_foreign_data_with_a_clear_message() -> None:
     data = codecs.encode_depth(np.ones((2, 5, 6), np.float32))
-    for bad, why in (
+    for damaged, message in (
         (data[: len(data) // 2], "truncated|begins with"),
         (data[:-3], "truncated"),
         (b"", "not a .wrz array"),
@@ -230,12 +245,12 @@ def test_bytes_that_are_no_member_are_refused_in_a_sentence() -> None:
         (data.replace(b"[2,5,6]", b"[2,5,-6]"), "shape"),
         (codecs.encode_mask(np.ones((2, 5, 6), bool)), "encoding bits .*expected the encoding log"),
     ):
-        with pytest.raises(InputError, match=why):
-            codecs.decode_depth(bad)
+        with pytest.raises(InputError, match=message):
+            codecs.decode_depth(damaged)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_flipped_bytes_never_do_worse_than_a_value_error(seed: int) -> None:
+def test_decoders_raise_only_value_errors_on_flipped_bits(seed: int) -> None:
     random = np.random.default_rng(seed)
     members = [
         (codecs.encode_depth(np.ones((2, 9, 8), np.float32)), codecs.decode_depth),
@@ -244,12 +259,13 @@ def test_flipped_bytes_never_do_worse_than_a_value_error(seed: int) -> None:
         (codecs.encode_cameras(np.zeros((2, 4, 4)), np.zeros((2, 4))), codecs.decode_cameras),
         (codecs.encode_rgb(random.integers(0, 255, (4, 16, 16, 3), np.uint8), 8.0), codecs.decode_rgb),
     ]
+
     for data, decode in members:
-        torn = bytearray(data)
-        for place in random.integers(0, len(torn), 5):
-            torn[place] ^= 1 << int(random.integers(0, 8))
+        damaged = bytearray(data)
+        for offset in random.integers(0, len(damaged), 5):
+            damaged[offset] ^= 1 << int(random.integers(0, 8))
         with contextlib.suppress(ValueError):
-            decode(bytes(torn))
+            decode(bytes(damaged))
 
 
 def textured(frames: int, height: int, width: int) -> np.ndarray:
@@ -259,31 +275,31 @@ def textured(frames: int, height: int, width: int) -> np.ndarray:
     return np.stack([gray + 20 * np.sin(y / 30), gray, gray - 20 * np.cos(x / 40)], axis=-1).astype(np.uint8)
 
 
-def psnr(found: np.ndarray, rgb: np.ndarray) -> float:
-    return float(10 * np.log10(255**2 / max(np.mean((found.astype(float) - rgb) ** 2), 1e-9)))
+def psnr(decoded: np.ndarray, rgb: np.ndarray) -> float:
+    return float(10 * np.log10(255**2 / max(np.mean((decoded.astype(float) - rgb) ** 2), 1e-9)))
 
 
 @pytest.mark.parametrize("size", [(32, 48), (31, 47)])
-def test_flat_grays_keep_their_level(size: tuple[int, int]) -> None:
+def test_video_codec_preserves_uniform_gray_levels(size: tuple[int, int]) -> None:
     grays = np.array([0, 1, 16, 64, 100, 127, 128, 200, 254, 255], np.uint8)
     rgb = np.broadcast_to(grays[:, None, None, None], (len(grays), *size, 3))
-    found = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
-    assert np.abs(found.astype(int) - rgb).max() <= 1  # limited range has 220 levels
-    assert (found[[0, 6, 9]] == rgb[[0, 6, 9]]).all()
+    decoded = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
+    assert np.abs(decoded.astype(int) - rgb).max() <= 1  # limited range has 220 levels
+    assert (decoded[[0, 6, 9]] == rgb[[0, 6, 9]]).all()
 
 
 @pytest.mark.parametrize("size", [(96, 128), (95, 127), (96, 127), (2, 2), (1, 1), (17, 3)])
 @pytest.mark.parametrize("frames", [1, 2, 25])
-def test_frames_come_back_all_of_them_and_close(size: tuple[int, int], frames: int) -> None:
+def test_video_codec_round_trip_has_high_psnr_and_is_lossless_at_crf_0(size: tuple[int, int], frames: int) -> None:
     rgb = textured(frames, *size)
-    found = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
-    assert found.shape == rgb.shape
-    assert psnr(found, rgb) > 38
+    decoded = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
+    assert decoded.shape == rgb.shape
+    assert psnr(decoded, rgb) > 38
     assert (codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0, crf=0)) == rgb).all()
 
 
 @pytest.mark.parametrize("fps", [8.0, 24000 / 1001, 29.97, 12.5, 1.0, 60.0])
-def test_a_video_is_tagged_as_players_expect(fps: float) -> None:
+def test_encoded_video_has_the_expected_frame_rate_pixel_format_and_key_frames(fps: float) -> None:
     with av.open(io.BytesIO(codecs.encode_rgb(textured(26, 32, 48), fps))) as container:
         stream = container.streams.video[0]
         assert float(stream.average_rate or 0) == pytest.approx(fps, abs=1e-3)
@@ -296,21 +312,24 @@ def test_a_video_is_tagged_as_players_expect(fps: float) -> None:
 
 
 @pytest.mark.parametrize(("size", "crf"), [((96, 128), 14), ((95, 127), 14), ((96, 128), 0)])
-def test_another_decoder_sees_the_same_frames(size: tuple[int, int], crf: int, tmp_path: Path) -> None:
+def test_opencv_decodes_the_encoded_video_to_nearly_the_same_frames(
+    size: tuple[int, int], crf: int, tmp_path: Path
+) -> None:
     rgb = textured(30, *size)
     mp4 = codecs.encode_rgb(rgb, 8.0, crf)
     (tmp_path / "x.mp4").write_bytes(mp4)
+
     capture = cv2.VideoCapture(str(tmp_path / "x.mp4"))
     frames = [frame[..., ::-1] for ok, frame in iter(capture.read, (False, None)) if ok]
     capture.release()
+
     assert len(frames) == 30
-    assert (
-        np.abs(np.stack(frames).astype(int) - codecs.decode_rgb(mp4)).mean() < 2
-    )  # OpenCV's own conversion is a little dark
+    # OpenCV's own color conversion is a little dark.
+    assert np.abs(np.stack(frames).astype(int) - codecs.decode_rgb(mp4)).mean() < 2
 
 
 @pytest.mark.parametrize("fps", [8.0, 29.97])
-def test_a_window_equals_its_part_of_the_whole(fps: float) -> None:
+def test_decoding_a_frame_range_equals_slicing_the_fully_decoded_video(fps: float) -> None:
     mp4 = codecs.encode_rgb(RANDOM.integers(0, 255, (40, 32, 32, 3), np.uint8), fps)
     whole = codecs.decode_rgb(mp4)
     for first, count in ((0, 5), (11, 3), (12, 1), (25, 15), (39, 1)):
@@ -321,7 +340,7 @@ def test_a_window_equals_its_part_of_the_whole(fps: float) -> None:
 
 
 @pytest.mark.slow
-def test_the_same_frames_make_the_same_bytes_in_every_process() -> None:
+def test_encoding_is_byte_identical_across_processes() -> None:
     code = (
         "import sys, hashlib, numpy as np; from worldreel.shared.shards import codecs;"
         "rgb = np.random.default_rng(5).integers(0, 255, (14, 48, 64, 3), np.uint8);"
@@ -334,7 +353,7 @@ def test_the_same_frames_make_the_same_bytes_in_every_process() -> None:
     assert len(runs) == 1
 
 
-def test_a_clash_of_threads_in_the_parser_is_no_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_camera_decoder_retries_after_a_system_error_in_numpys_header_parser(monkeypatch: pytest.MonkeyPatch) -> None:
     """Python 3.11 raises this error if two threads read the headers of arrays at once."""
     parse = ast.literal_eval
     clashes = [SystemError("AST constructor recursion depth mismatch")] * 2

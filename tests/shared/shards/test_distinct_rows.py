@@ -9,7 +9,7 @@ from worldreel.shared.shards.distinct_rows import map_rows
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_each_row_gets_its_own_result_and_equal_rows_share_one_call(seed):
+def test_map_rows_returns_a_result_per_row_but_calls_the_function_once_per_distinct_row(seed):
     rng = random.Random(seed)
     lists = None, [], [1], [1, 2], [12], [None]
     structs = None, *({"a": a, "b": b} for a in lists for b in lists)
