@@ -19,7 +19,7 @@ def median_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> 
 
 
 def lad_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> float:
-    """The s that minimizes Σ |s·depth - reference|: the median of reference / depth, weighted by depth (depth > 0)."""
+    """Finds the s that minimizes Σ |s·depth - reference| for depth > 0, as the depth-weighted median of the ratios."""
     _check_not_empty(depth)
     ratio, order = (reference / depth).double().sort()
     weight = depth.double()[order].cumsum(0)
@@ -55,14 +55,14 @@ def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) 
 
 
 def _subgradient(d: Tensor, g: Tensor, s: float) -> float:
-    """A subgradient in s of Σ |g - s d - t| at the best t, which is the residual of one of the points."""
+    """Computes a subgradient in s of Σ |g - s d - t| at the best t, which is the median residual."""
     residual = g - s * d
     t, index = residual.median(0)
     return float(((d[index] - d) * (residual - t).sign()).sum())
 
 
 def least_squares_scale(points: Float[Tensor, "N 3"], reference: Float[Tensor, "N 3"]) -> float:
-    """The s that minimizes Σ |s·point - reference|²."""
+    """Finds the scale s that minimizes Σ |s·point - reference|²."""
     _check_not_empty(points)
     return float((points * reference).sum() / points.square().sum())
 
@@ -98,7 +98,7 @@ def sim3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Simi
 
 
 def se3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Similarity:
-    """The rigid motion that minimizes Σ |R x + t - y|²."""
+    """Fits the rigid motion that maps `source` to `target` points by least squares."""
     rotation, _ = _best_rotation(source, target)
     return Similarity(scale=1.0, rotation=rotation, translation=target.mean(0) - rotation @ source.mean(0))
 

@@ -45,7 +45,7 @@ def depth(predicted: Float[Tensor, " N"], ground_truth: Float[Tensor, " N"]) -> 
 
 
 def scaled_depth(predicted: Float[Tensor, " N"], ground_truth: Float[Tensor, " N"]) -> dict[str, float]:
-    """The errors of `depth` after the prediction is aligned by its median scale."""
+    """Computes the standard depth metrics after aligning the prediction by its median scale."""
     return depth(align.median_scale(predicted, ground_truth) * predicted, ground_truth)
 
 
@@ -128,12 +128,12 @@ def pairwise_auc(
 
 
 def path_length(world_from_cam: Float64[Tensor, "T 4 4"]) -> float:
-    """Σ |c_{t+1} - c_t| of the camera centers."""
+    """Sums the distances between consecutive camera centers."""
     return float(world_from_cam[:, :3, 3].diff(dim=0).norm(dim=-1).sum())
 
 
 def angle_deg(rotation: Float64[Tensor, "*batch 3 3"]) -> Float64[Tensor, "*batch"]:
-    """The angle of a rotation, exact near 0 and 180 degrees (arctangent of sine and cosine)."""
+    """Returns the angles of rotation matrices in degrees. The arctangent keeps them accurate near 0 and 180."""
     skew = rotation - rotation.transpose(-1, -2)
     sine = torch.stack((skew[..., 2, 1], skew[..., 0, 2], skew[..., 1, 0]), -1).norm(dim=-1) / 2
     cosine = (rotation.diagonal(dim1=-2, dim2=-1).sum(-1) - 1) / 2
@@ -226,7 +226,7 @@ def mask(predicted: Bool[Tensor, "*any"], ground_truth: Bool[Tensor, "*any"]) ->
 
 
 def points(predicted: Float[Tensor, "N 3"], ground_truth: Float[Tensor, "N 3"]) -> dict[str, float]:
-    """GeometryCrafter's relative point error, the mean of |p - g| / max(|g|, 0.01), and the fraction of points below 0.25."""
+    """Computes GeometryCrafter's mean relative point error, and the share of points whose error is below 0.25."""
     relative = (predicted - ground_truth).norm(dim=-1).double() / ground_truth.norm(dim=-1).double().clamp(min=0.01)
     return {"rel": _mean(relative), "delta": _fraction(relative < 0.25)}
 
@@ -247,7 +247,7 @@ def average(
 
 
 def _steps(world_from_cam: Float64[Tensor, "T 4 4"]) -> Float64[Tensor, "P 4 4"]:
-    """The pose of each camera in the frame of the one before it."""
+    """Expresses the pose of each camera relative to the previous one."""
     return torch.linalg.inv(world_from_cam[:-1]) @ world_from_cam[1:]
 
 

@@ -12,7 +12,7 @@ MARGIN_PX = 16
 
 
 def box_of(mask: Mask, margin_px: int = 0) -> tuple[slice, slice]:
-    """The rows and columns of the bounding box with a margin. They may end beyond the image."""
+    """Returns the row and column slices of a mask's bounding box plus a margin. They may end beyond the image."""
     left, top, width, height = cv2.boundingRect(mask.view(np.uint8))
     rows, columns = (
         slice(max(at - margin_px, 0), at + side + margin_px) for at, side in ((top, height), (left, width))

@@ -80,7 +80,7 @@ def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
 
 
 def unproject(z: Float32[np.ndarray, "H W"], intrinsics: Float64[np.ndarray, " 4"]) -> Float64[np.ndarray, "H W 3"]:
-    """Camera-frame points of all pixels."""
+    """Unprojects a depth map into points in camera coordinates."""
     fx, fy, cx, cy = intrinsics
     u, v = np.meshgrid(np.arange(z.shape[1]) + 0.5, np.arange(z.shape[0]) + 0.5)
     return np.stack(((u - cx) / fx, (v - cy) / fy, np.ones(z.shape)), axis=-1) * z[..., None]

@@ -16,7 +16,7 @@ _SAME_SURFACE = 0.03
 
 
 def covering_size(source: tuple[int, int | float], size: Size) -> Size:
-    """The smallest size in whole pixels that has the shape of `source` and covers `size`."""
+    """Returns the smallest size in whole pixels that has the aspect ratio of `source` and covers `size`."""
     scale = max(size[0] / source[0], size[1] / source[1])
     return max(round(source[0] * scale), size[0]), max(round(source[1] * scale), size[1])
 
@@ -34,7 +34,7 @@ class Resize:
 
     @classmethod
     def covering(cls, source: Size, size: Size, *, exact_ties: bool = True) -> "Resize":
-        """The resize that fills `size` without stretching."""
+        """Creates the resize and center crop that fill `size` without stretching."""
         return cls(source, covering_size(source, size), size, exact_ties)
 
     @property
@@ -54,7 +54,7 @@ class Resize:
         return slice(top, top + self.size[0]), slice(left, left + self.size[1])
 
     def source_coordinates(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
-        """The u of each column's center and the v of each row's center, in the source frame."""
+        """Returns where the centers of the output's columns (u) and rows (v) lie in the source frame."""
         v, u = (first + np.arange(count) + 0.5 for first, count in zip(self.corner, self.size))
         if self.exact_ties:
             return u * self.source[1] / self.resized[1], v * self.source[0] / self.resized[0]

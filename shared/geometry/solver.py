@@ -9,12 +9,12 @@ Array = TypeVar("Array", np.ndarray, Tensor)
 
 
 def cauchy_weight(squared: Array, scale: Array | float) -> Array:
-    """The weight of a squared residual under the cost ln(1 + r²/scale²): 1 for a perfect fit, 1/2 at `scale`."""
+    """Weights a squared residual under the cost ln(1 + r²/scale²): 1 for a perfect fit, and 1/2 at `scale`."""
     return 1 / (1 + squared / scale**2)
 
 
 def weighted_median(values: np.ndarray, weights: np.ndarray) -> float:
-    """The weighted median of the values; 0 if all weights are 0."""
+    """Computes the weighted median, or returns 0 if all weights are 0."""
     order = np.argsort(values, axis=None)
     total = np.cumsum(weights.ravel()[order], dtype=np.float64)
     return float(values.ravel()[order[np.searchsorted(total, total[-1] / 2)]]) if total[-1] > 0 else 0.0

@@ -46,13 +46,13 @@ def sample(
 
 
 def in_bounds(uv: Float[Tensor, "*points 2"], height: int, width: int) -> Bool[Tensor, "*points"]:
-    """True inside the image: 0 <= u <= width and 0 <= v <= height. False for NaN."""
+    """Marks the positions inside the image, including its border. NaN counts as outside."""
     u, v = uv.unbind(-1)
     return (u >= 0) & (u <= width) & (v >= 0) & (v <= height)
 
 
 def targets(flow: Float[Tensor, "P H W 2"]) -> Float[Tensor, "P H W 2"]:
-    """Where each pixel's flow ends, as a pixel position in the other frame."""
+    """Returns the position in the other frame at which each pixel's flow ends."""
     return camera.pixel_centers(flow.shape[1], flow.shape[2], like=flow) + flow
 
 
@@ -62,7 +62,7 @@ def cycle_error(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H 
 
 
 def cycle_ok(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2"]) -> Bool[Tensor, "P H W"]:
-    """True where forward and backward flow agree; see `cycle`."""
+    """Marks the pixels whose flow passes the forward-backward consistency check of `cycle`."""
     return cycle(forward, backward, camera.pixel_centers(*forward.shape[1:3], like=forward))[1]
 
 
@@ -83,6 +83,6 @@ def cycle(
 
 
 def _squared(vectors: Float[Tensor, "*points 2"]) -> Float[Tensor, "*points"]:
-    """The squared lengths of 2-D vectors. A sum over a dimension of two would take several times as long."""
+    """Computes the squared lengths of 2-D vectors, several times faster than a sum over the last dimension."""
     u, v = vectors.unbind(-1)
     return u * u + v * v

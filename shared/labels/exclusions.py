@@ -53,7 +53,7 @@ BEHIND_SCENE = Exclusion("depth", region="behind_scene")
 
 
 def with_dependents(label: str) -> tuple[str, ...]:
-    """The label, and all labels that are excluded with it."""
+    """Returns a label together with all labels that are computed from it, and so are excluded with it."""
     return (label, *dict.fromkeys(name for dependent in DEPENDENTS[label] for name in with_dependents(dependent)))
 
 

@@ -145,7 +145,7 @@ def _motions(trajectory: Trajectory) -> list[str]:
 
 
 def object_motion(clip: AnnotatedClip, instances: Sequence[Instance]) -> Iterator[dict[str, Any]]:
-    """ID, class and direction of each dynamic instance; class and direction are empty if they are not known."""
+    """Yields the ID, class and direction of each moving object. An unknown class or direction is empty."""
     classes = clip.motion.classes if clip.motion else ()
     for instance in instances:
         name = classes[instance.id - 1] if instance.id <= len(classes) else ""

@@ -63,18 +63,18 @@ class PixelFilter(Config):
         return frozenset(part for option, parts in needed.items() if getattr(self, option) for part in parts)
 
     def metadata(self) -> dict[bytes, bytes]:
-        """These options as metadata for the schema of a selection; empty if no option is set."""
+        """Serializes the options as Parquet metadata for selection.parquet. The default options give no metadata."""
         return {METADATA: json.dumps(self.model_dump()).encode()} if self != PixelFilter() else {}
 
     @classmethod
     def of(cls, metadata: Mapping[bytes, bytes] | None) -> "PixelFilter":
-        """The options in the metadata of a selection."""
+        """Restores the filter from the Parquet metadata of selection.parquet."""
         options = (metadata or {}).get(METADATA)
         return cls() if options is None else cls.model_validate_json(options)
 
 
 def apply(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
-    """The clip with the filtered pixels marked as not valid. An option does nothing if the clip lacks its labels."""
+    """Marks the depth and scene flow that fail a filter as invalid. A filter is skipped if its labels are missing."""
     return _filter_motion(_filter_depth(clip, options), options) if options.parts else clip
 
 
@@ -173,5 +173,5 @@ def with_reliable_flow(
 
 
 def _reference_scale(shape: tuple[int, ...]) -> float:
-    """The factor from pixels of the labels to pixels at `REFERENCE_SIDE_PX`."""
+    """Returns the factor that converts pixels of the labels to pixels at `REFERENCE_SIDE_PX`."""
     return REFERENCE_SIDE_PX / max(shape[1:])

@@ -31,7 +31,7 @@ def flow(pixels: Float32[np.ndarray, "P H W 2"], largest: float | None = None) -
 
 
 def points(p_world: Float32[np.ndarray, "T H W 3"], valid: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """x, y and z as red, green and blue, each from its 2nd to its 98th percentile over the clip. Static points keep their color."""
+    """Colors world x, y and z as red, green and blue, each from its 2nd to its 98th percentile over the clip."""
     if not valid.any():
         return np.broadcast_to(UNKNOWN, p_world.shape).copy()
     low, high = np.percentile(p_world[valid], (2, 98), axis=0)
@@ -40,7 +40,7 @@ def points(p_world: Float32[np.ndarray, "T H W 3"], valid: Bool[np.ndarray, "T H
 
 
 def marked(rgb: UInt8[np.ndarray, "T H W 3"], where: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """The frames in gray, with magenta pixels where `where` is True."""
+    """Renders the frames in gray, and tints the pixels of the mask `where` magenta."""
     gray = (rgb.sum(axis=-1, keepdims=True, dtype=np.uint16) // 3).astype(np.uint8).repeat(3, axis=-1)
     gray[where] = 0.45 * gray[where] + 0.55 * np.array((255, 40, 180))
     return gray

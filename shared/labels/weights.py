@@ -66,7 +66,7 @@ class WindowExclusions:
         return "scene_flow" in self.labels and "dynamic" not in self.labels
 
     def excluded_motion(self, motion: Motion, frames: slice) -> Mask:
-        """True at the pixels of these frames whose motion along the viewing ray is excluded."""
+        """Marks the pixels of these frames whose motion along the viewing ray is excluded."""
         ids = 0 if motion.instances is None or not self.instances else motion.instances[frames]
         return motion.dynamic[frames] & (self.of_all_objects or np.isin(ids, self.instances))
 
@@ -151,16 +151,16 @@ class LabelWeights:
         return self._by_confidence(self._has_reliable_depth[::stride], slice(None, None, stride))
 
     def points(self, stride: int = 1) -> Weight:
-        """The weight of the pointmap, which needs depth, poses and the focal length."""
+        """Returns the loss weight of the pointmap, which needs depth, poses and the focal length."""
         weight = self.depth(stride) * np.float32(self._focal)
         return weight if self.clip.points is None else weight * self.clip.points.valid[::stride]
 
     def sky(self, stride: int = 1) -> Weight:
-        """The weight of the sky mask. A pixel without depth may be sky that nothing has marked."""
+        """Returns the loss weight of the sky mask. Other pixels without depth get 0, as they may be unmarked sky."""
         return (self.is_sky[::stride] | self.has_depth[::stride]).astype(np.float32)
 
     def dynamic(self, stride: int = 1) -> Weight:
-        """The weight of the motion mask."""
+        """Returns the loss weight of the motion mask, which is 1 where a pixel is known to be static or dynamic."""
         return (self.is_dynamic[::stride] | self.is_static[::stride]).astype(np.float32)
 
     def flow(self) -> Weight:
@@ -189,7 +189,7 @@ class LabelWeights:
         return self.dynamic(KEY_STRIDE)[:-1] * is_consistent
 
     def geometry(self) -> Weight:
-        """The weight of the video of depth and flow. The last frame repeats the flow of the one before."""
+        """Returns the loss weight of the joint depth and flow video, whose last frame repeats the previous flow."""
         flow = self.flow()
         return np.minimum(self.depth() + self.is_sky, np.concatenate((flow, flow[-1:])))
 

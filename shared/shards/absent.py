@@ -53,12 +53,12 @@ def describe(listing: Listing, selected: Mapping[str, int] | None = None) -> str
 
 
 def is_partial(shards_uri: files.Uri) -> bool:
-    """Whether the folder may be a part of a larger one. A clip that it lacks then need not have been removed."""
+    """Checks whether a dataset lacks tars or indexes, in which case a missing clip need not have been removed."""
     return bool(_lacking(list_shards(folder_of(shards_uri))))
 
 
 def check_whole(listing: Listing) -> None:
-    """For commands that change shards: raises InputError if a tar or an index is absent."""
+    """Raises InputError if a dataset lacks a tar or an index. Commands that change shards need all of them."""
     if lacking := _lacking(listing):
         raise InputError(
             f"{listing.folder}: lacks files of {number(len(lacking), 'shard')}, such as {lacking[0]}, and this command "

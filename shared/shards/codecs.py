@@ -553,7 +553,7 @@ def _undo_difference(differences: UInt16[np.ndarray, "H W"]) -> None:
 
 
 def _zigzag(codes: UInt16[np.ndarray, "*shape"]) -> UInt16[np.ndarray, "*shape"]:
-    """0, -1, 1, -2, ... become 0, 1, 2, 3, ...: small differences of either sign have a zero high byte."""
+    """Maps 0, -1, 1, -2, ... to 0, 1, 2, 3, ..., so that small differences of either sign have a zero high byte."""
     return (codes << np.uint16(1)) ^ (codes.view(np.int16) >> 15).view(np.uint16)
 
 

@@ -67,7 +67,7 @@ class Listing:
 
 
 def list_current(folder: str) -> dict[str, Current]:
-    """The current shards that are present in a folder of shards, sorted by name."""
+    """Lists the shards that belong to a dataset and whose tars are present, sorted by name."""
     return list_shards(folder).present
 
 
@@ -104,7 +104,7 @@ def list_shards(folder: str) -> Listing:
 
 
 def _unrecorded(folder: str, listed: Collection[str]) -> dict[str, str]:
-    """The shards of a folder without a record, each with an empty version."""
+    """Finds the shards of a folder that has no record of committed files, and gives each an empty version."""
     indexed = {_stem(file) for file in listed if file.endswith(".parquet")}
     tars = [files.join(folder, file) for file in listed if file.endswith(".tar") and _stem(file) not in indexed]
     lone = compress(tars, files.for_each(lone_tars.is_shard, tars))
@@ -127,7 +127,7 @@ def _recorded(record: FolderRecord, prefix: str, file_names: Collection[str]) ->
 
 
 def folder_of(shards_uri: files.Uri) -> str:
-    """The folder of shards, given that folder itself, a dataset folder, or one tar. `read_clip` needs it for index rows."""
+    """Returns the folder that holds the tars, given that folder itself, a dataset folder, or one tar."""
     return split_uri(shards_uri)[0]
 
 
@@ -151,7 +151,7 @@ def split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
 
 
 def uris_of(folder: files.Uri, name: str) -> tuple[str, str]:
-    """The tar and the index of a shard."""
+    """Returns the URIs of a shard's tar and of its index."""
     return files.join(folder, f"{name}.tar"), files.join(folder, f"{name}.parquet")
 
 
@@ -162,7 +162,7 @@ def locate(folder: str) -> tuple[str, str]:
 
 
 def files_of(name: str, prefix: str = "shards/") -> list[str]:
-    """The index and the tar of a shard, as a record names them."""
+    """Returns the paths of a shard's index and tar, relative to the dataset folder."""
     return [f"{prefix}{name}.parquet", f"{prefix}{name}.tar"]
 
 
@@ -172,7 +172,7 @@ def result_of(name: str, fingerprint: str, **more: Any) -> RecordEntry:
 
 
 def name_of(result: RecordEntry) -> str | None:
-    """The name of the shard among the files of a result, if there is one."""
+    """Returns the name of the shard that an entry of the folder's record commits, or None if it has no tar."""
     return next((_stem(name) for name in result.files if name.endswith(".tar")), None)
 
 

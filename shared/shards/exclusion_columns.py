@@ -86,7 +86,7 @@ def excludes_behind_scene(row: ClipRow) -> bool:
 
 
 def unusable_labels(row: ColumnValues) -> frozenset[str]:
-    """Those of `LABELS` that a clip lacks, or that are excluded in some frame."""
+    """Returns the labels that a clip lacks, or that curation has excluded in at least one frame."""
     return frozenset() if row.get("trusted") is None else frozenset(LABELS).difference(row["trusted"])
 
 
@@ -107,7 +107,7 @@ def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str
 
 
 def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
-    """The columns that carry a row's excluded regions into its index row. Exports store a hash of them."""
+    """Picks the columns of excluded regions to copy into a clip's index row. Exports store a hash of them."""
     columns = {name: row.get(name) for name in OF_REGIONS.names}
     if all_instances:
         columns["doubted_instances"] = [_EVERY_INSTANCE]

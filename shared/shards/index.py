@@ -162,7 +162,7 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
 
 
 def distinct_texts(texts: pa.ChunkedArray | pa.Array) -> tuple[list[str], Int32[np.ndarray, " N"]]:
-    """The distinct texts, and the index of every row's text among them. Null counts as the empty text."""
+    """Returns the distinct strings of a column, and each row's index into them. Null counts as the empty string."""
     joined = texts.combine_chunks() if isinstance(texts, pa.ChunkedArray) else texts
     encoded = joined.fill_null("").dictionary_encode()
     return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()

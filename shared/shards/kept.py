@@ -122,7 +122,7 @@ def sampling_weights(
 
 
 def longest_kept_range(row: ClipRow) -> Frames | None:
-    """The longest range of kept frames of a clip that is partly usable; None for any other row."""
+    """Returns the longest usable frame range of a partly usable clip, or None for any other clip."""
     return None if row.get("keep", True) else max(_kept_ranges(row), key=lambda frames: frames.length, default=None)
 
 

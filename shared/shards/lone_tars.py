@@ -42,7 +42,7 @@ def is_shard(tar: str) -> bool:
 
 
 def rebuild_index(tar: str) -> pa.Table:
-    """The index rows of the clips in a tar. Raises InputError if it is truncated, or not written by worldreel."""
+    """Rebuilds a shard's index from its tar. Raises InputError if the tar is truncated, or not written by worldreel."""
     return _rebuild_index(tar, stamps.read(tar))
 
 

@@ -270,7 +270,7 @@ def is_part(suffix: str, parts: Collection[str] | None) -> bool:
 
 
 def checksum(data: bytes) -> str:
-    """CRC-32, eight hex digits."""
+    """Computes the CRC-32 of the data as eight hex digits."""
     return f"{zlib.crc32(data):08x}"
 
 
@@ -333,7 +333,7 @@ def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
 
 
 def _stem(suffix: str) -> str:
-    """`slot.field` of a member, without the kind of file: `depth.z` for `depth.wrz`."""
+    """Converts a file suffix to the name of its array, such as `depth.wrz` to `depth.z`."""
     stem = suffix.rpartition(".")[0] or suffix
     return "depth.z" if stem == "depth" else stem
 

@@ -28,7 +28,7 @@ _STATED = ("source", "caption", "caption_source", "licence")
 
 
 def read_index(shards_uri: files.Uri) -> pa.Table:
-    """The rows of all shards, sorted by the names of the shards. Scores that a shard does not have are null."""
+    """Reads the indexes of all shards into one table, sorted by shard name. Scores that a shard lacks are null."""
     tables = list(iter_index(shards_uri))
     return pa.concat_tables(tables, promote_options="default") if tables else INDEX.empty_table()
 
@@ -142,7 +142,7 @@ def verify(folder: files.Uri, name: str) -> None:
 
 
 def tar_sha256(folder: files.Uri, name: str) -> str:
-    """The hash that a shard's index states of its tar. Without an index, the tar is read."""
+    """Returns the sha256 of a shard's tar from its index, or hashes the tar if the index is missing."""
     tar_uri, index_uri = uris_of(folder, name)
     try:
         return read_facts(index_uri)[SHA256_KEY].decode()

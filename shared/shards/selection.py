@@ -136,13 +136,13 @@ def is_edited(dataset_folder: str | Path, *, is_quick: bool = False) -> bool:
 
 
 def _lacks_pixel_filter(dataset_folder: str) -> bool:
-    """Whether the selection has lost the pixel filter that it was curated with."""
+    """Checks whether selection.parquet has lost the pixel filter that the dataset was curated with."""
     options = read_yaml(files.join(dataset_folder, OPTIONS))
     return PixelFilter.of(read_schema(dataset_folder).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
 
 
 def _checksum(uri: str, length: int) -> int:
-    """The CRC-32 of the first bytes of a file."""
+    """Computes the CRC-32 of the first `length` bytes of a file."""
     checksum = 0
     with files.open_input(uri) as file:
         while block := file.read(min(length - file.tell(), 1 << 20)):
@@ -214,7 +214,7 @@ def check_current(dataset_folder: str | Path) -> frozenset[str]:
 
 
 def in_shards(rows: pa.RecordBatch | pa.Table, shards: Collection[str]) -> Bool[np.ndarray, " N"]:
-    """True for the rows whose column `shard` has one of these values."""
+    """Marks the rows whose clips are stored in one of these tars."""
     names, of_row = distinct_texts(rows["shard"])
     return np.array([name in shards for name in names], bool)[of_row]
 
@@ -236,7 +236,7 @@ def is_current(dataset_folder: str | Path, *, warn: bool = True) -> bool:
 
 
 def _count_by_shard(rows: pa.RecordBatch) -> list[dict[str, Any]]:
-    """The number of clips with labels in each version of a shard."""
+    """Counts the labeled clips for each shard and shard version."""
     labeled = pa.Table.from_batches([rows.filter(rows["work_key"].is_valid())])
     keys = [name for name in ("shard", VERSION) if name in rows.schema.names]
     return labeled.group_by(keys, use_threads=False).aggregate([("clip_id", "count")]).to_pylist()
@@ -273,7 +273,7 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
 
 
 def read_split_keys(dataset_folder: str) -> pa.Table:
-    """The ID, the stored source, the split and, if the selection has it, the `split_key` of each clip; no rows without one."""
+    """Reads each curated clip's ID, source, split and, if stored, `split_key`. An uncurated dataset gives no rows."""
     if not has_selection(dataset_folder):
         return SELECTION.empty_table()
     with _open(dataset_folder) as selection:

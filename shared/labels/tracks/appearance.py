@@ -105,7 +105,7 @@ class Appearance:
 
 
 def _gradient_matrix() -> Float32[np.ndarray, "V D"]:
-    """The matrix that takes the values of a patch to their derivatives by u and by v."""
+    """Builds the matrix that maps a flattened patch to its image gradients along u and v."""
     units = np.eye(_SIDE * _SIDE * 3, dtype=np.float32).reshape(-1, _SIDE, _SIDE, 3)
     return np.stack(np.gradient(units, _SPACING_PX, axis=(2, 1)), 1).reshape(len(units), -1)
 

@@ -101,7 +101,7 @@ class Follower:
         self._extend(later, points, p_world, is_seen)
 
     def _find_positions(self, t: int, points: Indices) -> Points:
-        """The positions of some points in a frame; NaN where they are not known."""
+        """Returns the world positions of these tracks in frame `t`, with NaN where they are unknown."""
         if not 0 <= t < len(self._tracks.valid):
             return np.full((len(points), 3), np.nan, np.float32)
         return np.where(self._tracks.valid[t, points, None], self._tracks.p_world[t, points], np.float32(np.nan))

@@ -80,5 +80,5 @@ def observe(surfaces: Surfaces, p_world: Points, colors: Colors) -> Sightings:
 
 
 def has_color(surfaces: Surfaces, t: int, pixels: np.ndarray, colors: Colors) -> Bool[np.ndarray, "... N"]:
-    """Whether the pixels with these flat indices look like points of these colors."""
+    """Checks whether the pixels (flat indices) of frame `t` have roughly these colors."""
     return np.abs(surfaces.rgb[t].reshape(-1, 3)[pixels].astype(np.int16) - colors).max(-1) <= _MAX_COLOR_CHANGE

@@ -52,7 +52,7 @@ class Corners:
         return cls(index, np.stack(((1 - u) * (1 - v), u * (1 - v), (1 - u) * v, u * v)))
 
     def read(self, image: np.ndarray) -> np.ndarray:
-        """The values of a map at the corners, with the shape (4, N, ...)."""
+        """Reads a map at the four pixels around each position, into an array of the shape (4, N, ...)."""
         return image.reshape(-1, *image.shape[2:]).take(self.index, axis=0)
 
     def only(self, wanted: Bool[np.ndarray, "4 N"]) -> "Corners":
@@ -105,7 +105,7 @@ class Surfaces:
             self.has_depth = clip.points.valid & (self._z > 0)
 
     def project(self, t: int, p_world: Points) -> tuple[Pixels, Values]:
-        """The pixel coordinates and depths of points in a frame."""
+        """Projects world points into frame `t`, and returns their pixel coordinates and depths."""
         p_cam = camera.transform(self._cam_from_world[t], p_world)
         return camera.project(p_cam, self.intrinsics[t], near=_NEAR), p_cam[:, 2]
 
@@ -117,16 +117,16 @@ class Surfaces:
         return (u >= 0) & (u < self.size[1]) & (v >= 0) & (v < self.size[0])
 
     def pixel_index(self, uv: Pixels) -> Int[np.ndarray, " N"]:
-        """The flat index of the nearest pixel."""
+        """Returns the flat index of the pixel nearest to each position."""
         height, width = self.size
         return uv[:, 1].clip(0, height - 1).astype(np.intp) * width + uv[:, 0].clip(0, width - 1).astype(np.intp)
 
     def depth(self, t: int, index: np.ndarray) -> np.ndarray:
-        """The depth at flat indices; 0 where there is none."""
+        """Looks up the depth of frame `t` at flat pixel indices. Invalid depth is 0."""
         return self._z[t].take(index) * self.has_depth[t].take(index)
 
     def corners_on(self, t: int, uv: Pixels, owners: Owners) -> Corners:
-        """The corners around each pixel coordinate that show its owner and have depth."""
+        """Finds the pixels around each position that show the point's own object and have depth."""
         corners = Corners.around(uv, *self.size)
         shown = corners.read(self.owners[t])
         # Without an instance, the mask of an object comes and goes.
@@ -134,7 +134,7 @@ class Surfaces:
         return corners.only(is_own & corners.read(self.has_depth[t]) & self.is_inside(uv))
 
     def corners_at_depth(self, t: int, uv: Pixels, z: Values, owners: Owners) -> Corners:
-        """Those of `corners_on` that have about this depth."""
+        """Finds the pixels around each position that show the point's own object at about the depth `z`."""
         corners = self.corners_on(t, uv, owners)
         return corners.only(np.abs(self.depth(t, corners.index) - z) < SAME_SURFACE * z)
 

@@ -62,7 +62,7 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
 
 
 def find_trails(clip: AnnotatedClip) -> Tracks | None:
-    """The tracks of a few points on dynamic objects; None if the clip lacks a label for them."""
+    """Tracks a few points on dynamic objects for a viewer. Returns None if the clip lacks a required label."""
     return None if find_missing(clip) else track(clip, choose_queries(clip, scene=0, moving=TRAILS))
 
 
