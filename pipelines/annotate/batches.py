@@ -19,7 +19,10 @@ log = logging.getLogger(__name__)
 
 
 class OpenBatches:
-    """A dataset's uncommitted batches: those of its manifest, then new ones with the source's other videos."""
+    """Finds the batches of videos that `annotate` has not finished, and passes them to the scheduler.
+
+    The batches that the dataset's manifest already lists come first. New videos of the source form further batches.
+    """
 
     def __init__(
         self, stored: DatasetContents, listing: sources.Listing, changed: Changes, *, size: int, limit: int | None
@@ -38,11 +41,15 @@ class OpenBatches:
         self._manifest.report(self.progress)
 
     def is_open(self, name: str) -> bool:
-        """True if the batch of this name belongs to this run and is not committed."""
+        """Returns whether this batch belongs to the current recipe and is not finished."""
         return name.startswith(self.run.name) and not self.stored.is_finished(name)
 
     def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[VideoBatch]:
-        """Yields each batch with the videos to label. It runs beside the scheduler, and sets only the totals."""
+        """Yields each unfinished batch with the videos that still need labeling.
+
+        It runs in a background thread of the scheduler, so it sets only the totals of `progress`. `retry_storage`
+        repeats a function while storage is unavailable.
+        """
         for batch in self._manifest.batches(retry_storage):
             self._manifest.report(self.progress)
             entries = tuple(self._changed.replacing.get(entry.key, entry) for entry in batch.entries)
@@ -53,7 +60,10 @@ class OpenBatches:
         self._manifest.report(self.progress)
 
     def _list_videos(self) -> Iterator[Entry]:
-        """The videos of the source. The source may be gone if all that was found in it is committed."""
+        """Lists the videos of the source.
+
+        A missing source is only a warning if all its videos were processed earlier.
+        """
         try:
             return self._changed.without_left_out(iter(self.listing))
         except files.NotFound:
@@ -66,7 +76,7 @@ class OpenBatches:
             return iter(())
 
     def _without_finished_videos(self, batch: VideoBatch) -> VideoBatch:
-        """A reopened batch with only the videos that have rows to replace, and the rows of the others."""
+        """Removes the videos that need no relabeling from a batch, and keeps their index rows in `finished_rows`."""
         to_label = []
         finished_rows = []
         for entry in batch.entries:

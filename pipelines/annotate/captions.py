@@ -54,6 +54,8 @@ class Options(Config):
 
 @dataclass
 class Counts:
+    """Counts the clips that got a caption or an embedding, that already had one, or that failed."""
+
     added: int = 0
     skipped: int = 0
     """The number of clips that already had the label."""
@@ -61,7 +63,7 @@ class Counts:
 
 
 def add(
-    out: str,
+    dataset_folder: str,
     label: Label,
     overrides: Sequence[str] = (),
     *,
@@ -69,20 +71,22 @@ def add(
     inline: bool = False,
     redo: bool = False,
 ) -> None:
-    """Gives every annotated clip the label, and prints the counts. `redo` also replaces captions that a model wrote.
+    """Adds a caption or an embedding to every labeled clip of a dataset that lacks one, and prints the counts.
 
-    Raises InputError if the model cannot be loaded, and at the end if it failed on some clips.
+    `redo` also replaces captions that a model wrote. Raises InputError if the model cannot be loaded, and at the end if
+    it failed on some clips.
     """
-    curate = messages.command("curate", out)
-    out = files.absolute(out)
-    if not any("annotated" in table["status"].to_pylist() for table in shards.iter_index(out, ["status"])):
-        raise InputError(f"{out}: holds no annotated clip; run `worldreel annotate` first")
+    curate_command = messages.command("curate", dataset_folder)
+    dataset_folder = files.absolute(dataset_folder)
+    if not any("annotated" in table["status"].to_pylist() for table in shards.iter_index(dataset_folder, ["status"])):
+        raise InputError(f"{dataset_folder}: holds no annotated clip; run `worldreel annotate` first")
+
     counts = Counts()
-    with shards.amend(out) as target:
-        pool, options = _start(out, label, overrides, address=address, inline=inline)
+    with shards.amend(dataset_folder) as target:
+        pool, options = _start(dataset_folder, label, overrides, address=address, inline=inline)
         with closing(pool):
-            tasks = _tasks(out, label, options.fleet, counts, redo=redo)
-            with closing(_Indexes(out, target, options, label)) as indexes, messages.ProgressBar() as bar:
+            tasks = _tasks(dataset_folder, label, options.fleet, counts, redo=redo)
+            with closing(_Indexes(dataset_folder, target, options, label)) as indexes, messages.ProgressBar() as bar:
                 for task, outcome in map_tasks(pool, tasks):
                     if isinstance(outcome, Done):
                         counts.added += 1
@@ -92,62 +96,73 @@ def add(
                         counts.failures[outcome.message] += 1
                         if counts.failures.total() <= SHOWN_FAILURES:
                             messages.warning(f"Clip {task.key} got no {label}: {outcome.message}")
-    others = f"{counts.failures.total()} failed, {number(counts.skipped, 'clip')} already had one"
-    messages.result(f"Added {number(counts.added, label)} ({others}).")
+
+    other_counts = f"{counts.failures.total()} failed, {number(counts.skipped, 'clip')} already had one"
+    messages.result(f"Added {number(counts.added, label)} ({other_counts}).")
     if counts.added:
-        messages.next_step(f"{curate} to update the selection of clips with the new {label}s")
+        messages.next_step(f"{curate_command} to update the selection of clips with the new {label}s")
     if counts.failures:
         ((reason, _),) = counts.failures.most_common(1)
         failed = number(counts.failures.total(), "clip")
-        raise InputError(f"{out}: {failed} got no {label} ({reason}); repeat the command to try again")
+        raise InputError(f"{dataset_folder}: {failed} got no {label} ({reason}); repeat the command to try again")
 
 
-def report_missing(out: str, plan: Plan) -> None:
-    """Prints on how many clips the plan's models for captions and embeddings failed during `annotate`."""
-    provided = {label for stage in plan.stages for label in stage.provides}
-    for label, name in COMMANDS.items():
-        if label in provided and (missing := sum(1 for _ in _tasks(out, label, Fleet(), Counts(), redo=False))):
+def report_missing(dataset_folder: str, plan: Plan) -> None:
+    """Warns about clips that got no caption or embedding during `annotate`, although the recipe has such a model."""
+    provided_labels = {label for stage in plan.stages for label in stage.provides}
+    for label, command_name in COMMANDS.items():
+        if label not in provided_labels:
+            continue
+        num_missing = sum(1 for _ in _tasks(dataset_folder, label, Fleet(), Counts(), redo=False))
+        if num_missing:
             messages.warning(
-                f"{number(missing, 'clip')} got no {label}, because the model failed.",
-                f"Run {messages.command('tools', name, out)} to try again and see the error.",
+                f"{number(num_missing, 'clip')} got no {label}, because the model failed.",
+                f"Run {messages.command('tools', command_name, dataset_folder)} to try again and see the error.",
             )
 
 
-def model_of_run(out: str, label: Label) -> Describer | None:
-    """The model that made the captions or embeddings of the dataset folder, as far as it was recorded."""
-    for uri in (files.join(out, "recipe.yaml"), files.join(out, _EMBEDDING_FILE)):
-        saved = config.read_yaml(uri) if files.exists(uri) else {}
-        if label in saved and isinstance(
-            model := getattr(config.load(Options, {label: saved[label]}), label), Describer
-        ):
+def model_of_run(dataset_folder: str, label: Label) -> Describer | None:
+    """Reads the options of the model that made a dataset's captions or embeddings. Returns None if none is saved."""
+    for uri in (files.join(dataset_folder, "recipe.yaml"), files.join(dataset_folder, _EMBEDDING_FILE)):
+        saved_options = config.read_yaml(uri) if files.exists(uri) else {}
+        if label not in saved_options:
+            continue
+        model = getattr(config.load(Options, {label: saved_options[label]}), label)
+        if isinstance(model, Describer):
             return model
     return None
 
 
 def _start(
-    out: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
+    dataset_folder: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
 ) -> tuple[WorkerPool, Options]:
-    """The worker pool and the options: the dataset's model or else the default, on GPUs if there are any, with the overrides."""
+    """Chooses the captioning or embedding model, and returns a pool of workers for it and the final options.
+
+    The model is the one that the dataset already uses, or else the default, which runs on GPUs if there are any. The
+    user's `overrides` are applied to it.
+    """
     from ..engine.ray_pool import RayPool
 
     cluster = RayPool(address) if address is not None and not inline else None
     machines = cluster.machines() if cluster else [this_machine(with_gpus=True)]
     gpus = float(any(machine.get("GPU") for machine in machines))
-    recorded = model_of_run(out, label)
-    default = TransformersCaptioner(gpus=gpus) if label == "caption" else Embedding(gpus=gpus)
-    base = recorded.changed(gpus=recorded.gpus * gpus) if recorded else default
-    options = config.load(Options, Options.model_validate({label: base}), overrides)
+
+    saved_model = model_of_run(dataset_folder, label)
+    default_model = TransformersCaptioner(gpus=gpus) if label == "caption" else Embedding(gpus=gpus)
+    base_model = saved_model.changed(gpus=saved_model.gpus * gpus) if saved_model else default_model
+    options = config.load(Options, Options.model_validate({label: base_model}), overrides)
     model = getattr(options, label)
     if not isinstance(model, Describer):
         raise InputError(f"{label}.kind is {model.kind}, expected a model; add `--set {label}.kind=transformers`")
-    if label == "embedding" and recorded and model.model_name() != recorded.model_name():
+    if label == "embedding" and saved_model and model.model_name() != saved_model.model_name():
         raise InputError(
-            f"{out}: has embeddings of {recorded.model_name()}, which cannot be mixed with those of another model. "
+            f"{dataset_folder}: has embeddings of {saved_model.model_name()}, which cannot be mixed with those of another model. "
             "To replace them all, run `worldreel annotate` with `--redo` and the new embedding options."
         )
+
     if cluster is None and model.is_shareable and (model.gpus or not gpus):  # not for a server, or an idle GPU
         device.announce(is_large=True)
-    worker = _worker(options, label, shards.folder_of(out))
+    worker = _worker(options, label, shards.folder_of(dataset_folder))
     if inline:
         return InlinePool(worker), options
     workers = fit_describers(worker, model, machines, grows=cluster is not None)
@@ -158,7 +173,7 @@ def _start(
 
 
 def _worker(options: Options, label: Label, folder: str) -> Worker:
-    """A worker that loads its own model."""
+    """Returns the specification of a worker process that loads its own copy of the captioning or embedding model."""
     model: Describer = getattr(options, label)
     return Worker(
         factory=f"{__name__}:ClipDescriber",
@@ -173,21 +188,27 @@ def _worker(options: Options, label: Label, folder: str) -> Worker:
 
 
 def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *, grows: bool) -> list[Worker]:
-    """As many workers as fit and help. They share the model as those of `annotate` do: by default if it is on a GPU."""
+    """Chooses how many captioning or embedding workers the machines run, and returns their specifications.
+
+    As in `annotate`, several workers by default share one loaded model if it is on a GPU. `grows` says that the cluster
+    may add machines later.
+    """
     fleet = worker.limits
     if model.is_shareable and (model.gpus if fleet.share_networks is None else fleet.share_networks):
         networks = replace(worker, factory=f"{__name__}:load_network")
         worker = replace(worker, networks=networks, gpus=0.0, memory_bytes=_PROCESS_BYTES)
         if not (fleet.workers or fleet.workers_per_gpu):
             fleet = fleet.changed(workers_per_gpu=_WORKERS_PER_MODEL)
+
+    # Unlike `annotate`, these commands need no extra workers that cut videos or pack shards.
     no_assistant = replace(worker, kinds=frozenset())
-    fitted = fit_workers(worker, no_assistant, fleet, machines, grows=grows)
-    return [replace(one, at_first=None) for one in fitted if one.kinds]
+    fitted_workers = fit_workers(worker, no_assistant, fleet, machines, grows=grows)
+    return [replace(fitted_worker, at_first=None) for fitted_worker in fitted_workers if fitted_worker.kinds]
 
 
-def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
-    """A task for each annotated clip that needs the label. The others are counted."""
-    for table in shards.iter_index(out, ["clip_id", "status", "shard", "parts", "caption_source", label]):
+def _tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
+    """Yields a task for each labeled clip that needs a caption or an embedding, and counts the others as skipped."""
+    for table in shards.iter_index(dataset_folder, ["clip_id", "status", "shard", "parts", "caption_source", label]):
         has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
         for row, has_it in zip(table.drop_columns([label]).to_pylist(), has_label):
             if row["status"] != "annotated":
@@ -200,10 +221,10 @@ def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) 
 
 
 class _Indexes:
-    """Buffers new values, and writes them to the indexes periodically and when it is closed."""
+    """Buffers new captions or embeddings, and writes them to the shards' indexes periodically and when it is closed."""
 
-    def __init__(self, out: str, target: Output, options: Options, label: Label) -> None:
-        self._out = out
+    def __init__(self, dataset_folder: str, target: Output, options: Options, label: Label) -> None:
+        self._out = dataset_folder
         self._target = target
         self._label = label
         self._model = getattr(options, label)
@@ -216,9 +237,11 @@ class _Indexes:
             self.close()
 
     def close(self) -> None:
+        """Writes all buffered values to the shards' indexes, and saves the embedding model's options if they are new."""
         if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:
             recorded = {"embedding": self._model.model_dump(mode="json")}
             self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
+
         folder = shards.folder_of(self._out)
         while self._unsaved:
             shard, changes = self._unsaved.popitem()
@@ -235,7 +258,10 @@ class _Indexes:
 
 
 def load_network(*, options: dict[str, Any], label: Label, folder: str) -> sharing.Host:
-    """The network process: it runs the model for the workers of its group, whose arguments it is given."""
+    """Loads the captioning or embedding model in a process that serves it to several workers.
+
+    It gets the same arguments as those workers, so `folder` is unused.
+    """
     host = sharing.Host()
     with sharing.loading_through(host):
         getattr(Options.model_validate(options), label).load_model()
@@ -243,7 +269,7 @@ def load_network(*, options: dict[str, Any], label: Label, folder: str) -> shari
 
 
 class ClipDescriber:
-    """The worker. It is called with the index row of a clip, and returns the new values of that row."""
+    """Captions or embeds clips in a worker process. Given a clip's index row, it returns the row's new values."""
 
     def __init__(self, *, options: dict[str, Any], label: Label, folder: str) -> None:
         self._model: Describer = getattr(Options.model_validate(options), label)

@@ -21,34 +21,53 @@ _MIN_SHM_GIB = 1.0
 
 
 def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None, out: str | None) -> None:
-    """Prints the problems of each machine, and raises InputError if there are any. `name` is the recipe's name."""
-    mark = None
+    """Checks that every machine of a Ray cluster can run a labeling recipe, and prints the problems of each.
+
+    Args:
+        name: The name of the recipe, for messages.
+        source: The videos that every machine must see, if that should be checked.
+        out: The dataset folder to which every machine must be able to write, if that should be checked.
+
+    Raises:
+        InputError: If a machine has a problem, or if none can label clips.
+    """
+    # A machine that sees this new file shares the dataset folder with this one.
+    marker_file = None
     if out is not None:
         out = files.absolute(out)
-        mark = files.join(out, f"worldreel-cluster-check-{os.getpid()}")
-        files.write_whole(mark, b"")
+        marker_file = files.join(out, f"worldreel-cluster-check-{os.getpid()}")
+        files.write_whole(marker_file, b"")
     try:
-        found = machines.ask(
-            address, find_problems, name, recipe.model_dump(mode="json"), _versions(), source, out, mark
+        answers = machines.ask(
+            address, find_problems, name, recipe.model_dump(mode="json"), _versions(), source, out, marker_file
         )
     finally:
-        if mark is not None:
-            files.remove(mark)
-    report(found, needs_gpus=any(stage.gpus for stage in recipe.plan.stages))
+        if marker_file is not None:
+            files.remove(marker_file)
+
+    report(answers, needs_gpus=any(stage.gpus for stage in recipe.plan.stages))
     if unchecked := [option for option, uri in (("--source", source), ("--out", out)) if uri is None]:
         messages.note(f"To also check that every machine can access your data, add {' and '.join(unchecked)}.")
 
 
-def report(found: dict[str, machines.Answer], *, needs_gpus: bool) -> None:
-    """Prints the machines' answers. Raises InputError if one has a problem, or if none can label clips."""
-    labeling = {name for name, answer in found.items() if answer.cpus and (answer.gpus or not needs_gpus)}
+def report(answers: dict[str, machines.Answer], *, needs_gpus: bool) -> None:
+    """Prints whether each machine of a cluster is ready.
+
+    Raises InputError if one is not, or if none can label clips.
+    """
+    labeling_machines = {name for name, answer in answers.items() if answer.cpus and (answer.gpus or not needs_gpus)}
     device_kind = "GPU" if needs_gpus else "CPU"
-    for name, answer in found.items():
-        verdict = "ready" if name in labeling else f"no problem found, but it has no {device_kind} for labeling"
+    for name, answer in answers.items():
+        verdict = (
+            "ready" if name in labeling_machines else f"no problem found, but it has no {device_kind} for labeling"
+        )
         messages.result(f"{name}: {'not ready' if answer.lines else verdict}", *(f"  {line}" for line in answer.lines))
-    if bad := sum(bool(answer.lines) for answer in found.values()):
-        raise InputError(f"{bad} of {len(found)} machines are not ready; fix the problems above, then check again")
-    if not labeling:
+
+    if num_unready := sum(bool(answer.lines) for answer in answers.values()):
+        raise InputError(
+            f"{num_unready} of {len(answers)} machines are not ready; fix the problems above, then check again"
+        )
+    if not labeling_machines:
         raise InputError(
             f"no worker was checked, because the cluster has no machine with a {device_kind} now. "
             "If it scales automatically, run `worldreel annotate` with --address and --limit to start one, then check again."
@@ -65,7 +84,11 @@ def find_problems(
     out: str | None,
     mark: str | None,
 ) -> list[str]:
-    """The problems of this machine. If it offers Ray no CPUs, it only hosts the scheduler and needs no weights."""
+    """Checks this machine's packages, weights, data access, GPUs and system limits, and lists what is wrong.
+
+    A machine that offers Ray no CPUs only hosts the scheduler, and needs no weights. `versions` has the package
+    versions of the machine that runs the command, and `mark` is a file which that machine wrote to the folder `out`.
+    """
     ray_pool.forget_missing_folders()
     problems = []
     for package, version in _versions().items():
@@ -74,6 +97,7 @@ def find_problems(
                 f"{package} is {version or 'missing'} here, but {versions[package]} "
                 "on the machine that runs this command; install that version"
             )
+
     checks = [ray_pool.check_code, preflight.check_codecs]
     if cpus:
         config = AnnotateRecipe.model_validate(recipe)
@@ -82,19 +106,22 @@ def find_problems(
         checks.append(lambda: _check_source(source))
     if out is not None and mark is not None:
         checks.append(lambda: _check_out(out, mark))
-    for check_ in checks:
+    for run_check in checks:
         try:
-            check_()
+            run_check()
         except (InputError, files.StorageError) as error:
             problems.append(str(error))
+
     if gpus and device.default().type != "cuda":
         problems.append(device.why_unusable() or f"Ray counts {gpus:g} GPUs, but this machine has none")
     open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    shm = _shm_gib()
+    shm_gib = _shm_gib()
     if open_files < _MIN_OPEN_FILES:
         problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
-    if shm < _MIN_SHM_GIB:
-        problems.append(f"/dev/shm has {shm:.2f} GiB, too little for training; start the container with --shm-size=16g")
+    if shm_gib < _MIN_SHM_GIB:
+        problems.append(
+            f"/dev/shm has {shm_gib:.2f} GiB, too little for training; start the container with --shm-size=16g"
+        )
     return problems
 
 
@@ -114,8 +141,8 @@ def _check_out(out: str, mark: str) -> None:
 
 
 def _versions() -> dict[str, str]:
-    """The versions of this machine's packages; "" for one that is missing."""
-    return {name: next((one.version for one in distributions(name=name)), "") for name in _PACKAGES}
+    """Returns the installed version of each package on which labels depend, or "" if it is missing."""
+    return {name: next((package.version for package in distributions(name=name)), "") for name in _PACKAGES}
 
 
 def _shm_gib() -> float:

@@ -20,23 +20,26 @@ def show(
     address: str | None,
     video_folder: str | None = None,
 ) -> None:
-    """Prints the plan at once, and then the forecast, which takes some seconds. The plan needs no readable source."""
+    """Prints the output of `annotate --dry-run`: the labeling stages, and a forecast of time, disk and downloads.
+
+    The stages are printed at once, even if the source is unreadable. The forecast takes some seconds.
+    """
     source = sources.canonical(source)
     recipe = recipes.for_source(recipe, source)
-    given = given_labels.predict(source, recipes.for_out(recipe, files.absolute(out)), video_folder)
-    skipped_stages = recipe.plan.replaced_by(given)
+    source_labels = given_labels.predict(source, recipes.for_out(recipe, files.absolute(out)), video_folder)
+    skipped_stages = recipe.plan.replaced_by(source_labels)
     plan = recipe.plan.without(skipped_stages)
     messages.result(*_list_stages(plan))
     if skipped_stages:
         messages.result(f"Skipped, unless a video lacks these labels: {', '.join(skipped_stages)}.")
     messages.result("")
 
-    missing = [network for stage in plan.stages for network in _missing(stage)]
-    rows = [("Downloads", f"{_size(missing)}, once on each machine" if missing else "none")]
-    if parts := gpu_memory.needed(recipe, skipped_stages):
-        rows.append(("GPU memory", f"at least {size(sum(parts.values()))}"))
+    missing_networks = [network for stage in plan.stages for network in _missing(stage)]
+    rows = [("Downloads", f"{_size(missing_networks)}, once on each machine" if missing_networks else "none")]
+    if gpu_bytes := gpu_memory.needed(recipe, skipped_stages):
+        rows.append(("GPU memory", f"at least {size(sum(gpu_bytes.values()))}"))
         if messages.is_verbose():
-            rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in parts.items()]
+            rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in gpu_bytes.items()]
     with messages.warnings_last():
         try:
             estimates, basis = forecast.estimate(
@@ -52,12 +55,12 @@ def show(
 
 
 def _list_stages(plan: Plan) -> list[str]:
-    """A table with a line for each stage, in the order in which they run."""
+    """Formats a table of the labeling stages in their order, with the labels, device and downloads of each."""
     rows = [("stage", "kind", "provides", "device", "downloads")]
     for stage in plan.stages:
-        offered = [f"[{label}]" for label in plan.outputs(stage) if label not in stage.provides]
+        optional_labels = [f"[{label}]" for label in plan.outputs(stage) if label not in stage.provides]
         device = "GPU" if stage.gpus else "CPU"
-        rows.append((stage.name, stage.kind, ", ".join([*stage.provides, *offered]), device, _downloads(stage)))
+        rows.append((stage.name, stage.kind, ", ".join([*stage.provides, *optional_labels]), device, _downloads(stage)))
     lines = [line.lstrip() for line in messages.table(rows)]
     if any("[" in row[2] for row in rows):
         lines.append("A label in brackets is optional: it is used if that stage's model returns it.")
@@ -65,7 +68,7 @@ def _list_stages(plan: Plan) -> list[str]:
 
 
 def _downloads(stage: Stage) -> str:
-    """What a stage downloads, in words. Up to two networks are named; more are only counted."""
+    """Describes which networks a stage must download. Up to two are named; more are only counted."""
     missing = _missing(stage)
     if not missing:
         return "already downloaded" if stage.networks else "none"

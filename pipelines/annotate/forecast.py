@@ -39,7 +39,7 @@ _ADVICE = "For a better forecast, label a few videos with `--limit 20`, then rep
 
 @dataclass(frozen=True, kw_only=True)
 class _Cost:
-    """What one clip costs on average."""
+    """The average time and disk space that labeling one clip takes."""
 
     seconds: float
     network_seconds: float = 0.0
@@ -53,40 +53,50 @@ class _Cost:
 
 def estimate(
     source: str,
-    out: str,
+    dataset_folder: str,
     recipe: AnnotateRecipe,
     *,
     limit: int | None,
     address: str | None,
     video_folder: str | None = None,
 ) -> tuple[list[tuple[str, str]], list[str]]:
-    """Returns the forecast for the whole source as rows of a table, and sentences that explain how it was made.
+    """Estimates how many clips a source of videos gives, and the time and disk space that labeling them takes.
 
-    Raises InputError if the source has no videos.
+    Returns the estimates as rows of a table, and sentences that explain how they were made. Raises InputError if the
+    source has no usable videos.
     """
-    recipe = for_out(recipe, out)
+    recipe = for_out(recipe, dataset_folder)
     import_labels = recipe.cut.import_labels is not False
     entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
     num_videos, sample = _count_and_sample(itertools.islice(entries, limit))
-    progress = _progress_of_recipe(out, recipe)
+
+    # Measurements from earlier work on this dataset are preferred to a trial.
+    progress = _progress_of_recipe(dataset_folder, recipe)
     if progress.complete and progress.timed_clips:
         num_clips = num_videos * progress.annotated / progress.videos
-        cost = _cost_in_run(progress, out)
-        basis = f"The {number(progress.videos, 'video')} in {out} gave {number(progress.annotated, 'clip')}."
+        cost = _cost_in_run(progress, dataset_folder)
+        basis = f"The {number(progress.videos, 'video')} in {dataset_folder} gave {number(progress.annotated, 'clip')}."
     else:
         lengths = {entry.key: _clip_lengths(entry, recipe) for entry in sample}
-        frames = [length for found in lengths.values() for length in found]
-        usable = [entry for entry in sample if lengths[entry.key]]
-        if not usable:
+        frames = [length for clip_lengths in lengths.values() for length in clip_lengths]
+        usable_videos = [entry for entry in sample if lengths[entry.key]]
+        if not usable_videos:
             raise InputError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
         num_clips = num_videos * len(frames) / len(sample)
-        cost = _cost_in_run(progress, out) if progress.timed_clips else _cost_of_trial(usable, recipe, fmean(frames))
+        cost = (
+            _cost_in_run(progress, dataset_folder)
+            if progress.timed_clips
+            else _cost_of_trial(usable_videos, recipe, fmean(frames))
+        )
         basis = (
             f"The number of clips is estimated from the length of {number(len(sample), 'video')}, ignoring scene cuts."
         )
+
+    # Either the workers or the networks that they share are the bottleneck.
     workers, groups = _count_workers(recipe, address)
     worker_seconds = num_clips * cost.seconds / min(workers, max(num_clips, 1))
     seconds = max(worker_seconds, num_clips * cost.network_seconds / groups)
+
     time = f"about {messages.duration(seconds)} with {number(workers, 'worker')}"
     rows = [
         ("Clips", f"about {num_clips:,.0f} from {number(num_videos, 'video')}"),
@@ -97,7 +107,10 @@ def estimate(
 
 
 def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
-    """The number of distinct entries, and those with the smallest hashes: a uniform sample that is the same every time."""
+    """Counts the distinct videos in one pass, and returns that count and a uniform sample of the videos.
+
+    The sample consists of the videos with the smallest hashes, so it is the same every time.
+    """
     hashes = array.array("Q")
 
     def hash_of(entry: Entry) -> int:
@@ -108,16 +121,16 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
     return len(np.unique(hashes)), list(sample.values())
 
 
-def _progress_of_recipe(out: str, recipe: AnnotateRecipe) -> Progress:
-    """The progress of the dataset folder if it has this recipe, and otherwise an empty one."""
-    if [redo.conflicts(run.recipe, recipe) for run in manifest.runs(out).values()] == [{}]:
+def _progress_of_recipe(dataset_folder: str, recipe: AnnotateRecipe) -> Progress:
+    """Reads the dataset's progress if it was labeled with this recipe. Otherwise, returns an empty progress."""
+    if [redo.conflicts(run.recipe, recipe) for run in manifest.runs(dataset_folder).values()] == [{}]:
         with contextlib.suppress(ValueError):
-            return Progress.read(out)
+            return Progress.read(dataset_folder)
     return Progress()
 
 
 def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
-    """The number of frames of each clip of an entry, if a video is one shot. An unreadable entry has no clips."""
+    """Predicts the number of frames of each clip of a video, ignoring scene cuts. An unreadable video has no clips."""
     cut = recipe.cut
     try:
         if isinstance(recipe.source, Dataset):
@@ -126,39 +139,45 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
             return [
                 len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason
             ]
+
         probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe))
-        used = video_options.frames_between(probed, *entry.time_range(probed))
+        used_frames = video_options.frames_between(probed, *entry.time_range(probed))
         seconds = probed.seconds
         if entry.label_file:
             labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))
             match = label_files.match_frames(labels, seconds, start=entry.poses_start, step=entry.poses_step)
-            seconds = seconds[np.intersect1d(match.frames, used)]
-            used = range(len(seconds))
+            seconds = seconds[np.intersect1d(match.frames, used_frames)]
+            used_frames = range(len(seconds))
     except ValueError:
         return []
-    if not used:
+
+    if not used_frames:
         return []
-    return [len(frames) for frames in sampling.windows(seconds, used.start, used.stop, cut).frames]
+    return [len(frames) for frames in sampling.windows(seconds, used_frames.start, used_frames.stop, cut).frames]
 
 
-def _cost_in_run(progress: Progress, out: str) -> _Cost:
+def _cost_in_run(progress: Progress, dataset_folder: str) -> _Cost:
     return _Cost(
         seconds=sum(progress.stage_seconds.values()) / progress.timed_clips,
         network_seconds=sum(progress.network_seconds.values()) / progress.timed_clips,
         num_bytes=progress.timed_bytes / progress.timed_clips,
-        basis=f"Time and disk space are scaled from the {number(progress.timed_clips, 'clip')} in {out}.",
+        basis=f"Time and disk space are scaled from the {number(progress.timed_clips, 'clip')} in {dataset_folder}.",
     )
 
 
 def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _Cost:
-    """The cost of one clip, scaled to the mean length. A dry run loads no published network and calls no server, so a recipe
-    that has any is timed with the methods of `embedded` in their place."""
+    """Labels one trial clip to measure time and disk space, and scales both to a clip of `mean_frames` frames.
+
+    A dry run loads no published network and calls no server, so a recipe that has any is timed with the methods of the
+    recipe `embedded` instead.
+    """
     embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
     is_complete = _methods(recipe) == _methods(embedded)
     cut = recipe.cut
-    affordable = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
-    trial = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, affordable)))
-    worker = TaskRunner(**pools.worker(trial, annotates=True).arguments)
+    max_frames = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
+    trial_recipe = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, max_frames)))
+
+    worker = TaskRunner(**pools.worker(trial_recipe, annotates=True).arguments)
     for entry in entries:
         with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
             frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
@@ -174,7 +193,10 @@ def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
 
 
 def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[int, float, int]:
-    """The frames, seconds and bytes of an entry's first clip. Raises InputError if it has none."""
+    """Labels the first usable clip of a video, and returns its frame count, its labeling time and its size in bytes.
+
+    Raises InputError if the first seconds of the video give no usable clip.
+    """
     uri = files.join(folder, "clips.json")
     end = min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
     arguments = CutArguments(entry=asdict(replace(entry, end=end)), to=uri)
@@ -182,6 +204,7 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
         raise InputError(f"{entry.uri}: the clips at the start of this video are all unsuitable for labeling")
+
     arguments = AnnotateArguments(
         entry=asdict(entry), cut_uri=clip.uri, number=clip.number, to=files.join(folder, "clip")
     )

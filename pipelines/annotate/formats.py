@@ -36,6 +36,7 @@ class FormatReport:
             self._note_other_sizes(self.cut)
 
     def _note_other_rates(self, cut: Cut) -> None:
+        """Tells the user how many clips have a higher or lower frame rate than requested, and how to prevent that."""
         num_faster = 0
         num_slower = 0
         for rate, count in self.formats.rates.items():
@@ -67,6 +68,7 @@ class FormatReport:
             )
 
     def _note_other_sizes(self, cut: Cut) -> None:
+        """Tells the user how many clips have another resolution than requested, and how to prevent that."""
         requested_size = f"{cut.height}x{cut.width}"
         num_others = self.formats.num_clips - self.formats.sizes[requested_size]
         if num_others:

@@ -9,37 +9,52 @@ from ..recipes import AnnotateRecipe
 
 
 def needed(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> dict[str, int]:
-    """The bytes of GPU memory that a recipe needs, by purpose, as far as they are known."""
-    parts: dict[str, int] = {}
+    """Estimates the least GPU memory that a labeling recipe needs, in bytes by purpose.
+
+    It counts the weights of all networks of known size, and the working memory of the most demanding stage.
+    """
+    bytes_by_purpose: dict[str, int] = {}
     for stage in recipe.plan.without(skipped_stages).stages:
         sizes = [network.num_bytes for network in stage.networks if stage.gpus]
         if stage.name == "caption":
             sizes = [size // 2 for size in sizes]  # the known captioners are published in float32, and run in bfloat16
         if any(sizes):
             one_at_a_time = getattr(getattr(recipe, stage.name, None), "low_memory", False)
-            parts[f"the weights of {stage.name}"] = max(sizes) if one_at_a_time else sum(sizes)
-    work, key = _largest_work(recipe, skipped_stages)
-    return parts | ({f"the work of {key}": work} if work else {})
+            bytes_by_purpose[f"the weights of {stage.name}"] = max(sizes) if one_at_a_time else sum(sizes)
+
+    working_bytes, stage_name = _largest_work(recipe, skipped_stages)
+    return bytes_by_purpose | ({f"the work of {stage_name}": working_bytes} if working_bytes else {})
 
 
 def check(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> None:
     """Raises InputError if the recipe cannot fit into this process's GPU, even with the smallest batches."""
     import torch
 
-    if not (parts := needed(recipe, skipped_stages)) or (gpu := device.default()).type != "cuda":
+    bytes_by_purpose = needed(recipe, skipped_stages)
+    if not bytes_by_purpose:
         return
-    if sum(parts.values()) > (total := torch.cuda.get_device_properties(gpu).total_memory):
-        terms = ", ".join(f"{num_bytes / 2**30:.1f} GiB for {name}" for name, num_bytes in parts.items())
-        work, key = _largest_work(recipe, skipped_stages)
-        advice = getattr(recipe, key).saves_memory if work else "choose smaller networks"
+    gpu = device.default()
+    if gpu.type != "cuda":
+        return
+
+    total = torch.cuda.get_device_properties(gpu).total_memory
+    needed_bytes = sum(bytes_by_purpose.values())
+    if needed_bytes > total:
+        terms = ", ".join(f"{num_bytes / 2**30:.1f} GiB for {name}" for name, num_bytes in bytes_by_purpose.items())
+        working_bytes, stage_name = _largest_work(recipe, skipped_stages)
+        advice = getattr(recipe, stage_name).saves_memory if working_bytes else "choose smaller networks"
         raise InputError(
-            f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {sum(parts.values()) / 2**30:.1f} GiB ({terms}); "
+            f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {needed_bytes / 2**30:.1f} GiB ({terms}); "
             f"{advice} or set gpus=0 for one of these stages"
         )
 
 
 def _largest_work(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> tuple[int, str]:
-    """The most bytes that an annotator needs besides its weights, and its key in the recipe."""
+    """Returns the most GPU bytes that any annotator needs besides its weights, and its key in the recipe."""
     size = recipe.cut.frames, recipe.cut.height, recipe.cut.width
-    on_gpu = [(one.working_bytes(*size), key) for key, one in recipe if isinstance(one, Annotator) and one.gpus]
+    on_gpu = [
+        (section.working_bytes(*size), key)
+        for key, section in recipe
+        if isinstance(section, Annotator) and section.gpus
+    ]
     return max(((work, key) for work, key in on_gpu if key not in skipped_stages), default=(0, ""))

@@ -29,7 +29,10 @@ _MAX_WARNINGS = 5
 
 @dataclass(frozen=True, kw_only=True)
 class MatchedLabels:
-    """What all clips of a video need to know about its label file."""
+    """The result of matching an imported file of camera poses to the frames of its video.
+
+    It is computed once when the video is cut, and stored for the workers that label the video's clips.
+    """
 
     frames: list[int]
     """The frames of the video that clips may use."""
@@ -58,7 +61,10 @@ class LabelImporter:
         self._num_warnings = Counter[str]()
 
     def match(self, entry: Entry, video: Video) -> MatchedLabels:
-        """Finds the frame of each pose. Raises InputError if the label file is damaged, or does not fit the video."""
+        """Validates a video's imported label file, and finds the video frame that belongs to each camera pose.
+
+        Raises InputError if the label file is damaged, or does not fit the video.
+        """
         labels = self._open(entry)
         labels.verify()
         labels.window((video.height, video.width))  # it refuses labels of another shape

@@ -27,7 +27,10 @@ _TRIAL_SHAPE = (5, 128, 192)
 
 
 class Labeler:
-    """The loaded annotators of a recipe. Raises InputError if they cannot fit or be loaded, or one fails its self-test."""
+    """Loads the annotators of a recipe, and labels and scores clips with them.
+
+    Loading raises InputError if they do not fit into the GPU, cannot be loaded, or fail a self-test.
+    """
 
     def __init__(self, recipe: AnnotateRecipe, threads: int, skipped_stages: Collection[str] = ()) -> None:
         """Loads and tests all stages except `skipped_stages`, whose labels the clips are expected to bring."""
@@ -95,7 +98,7 @@ def _needs_no_setup(annotator: Annotator | None) -> bool:
 
 
 def _add_stand_ins(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
-    """Gives the trial clip simple imported labels in place of those that the skipped stages would make."""
+    """Adds constant cameras, depth or masks to the smoke test's clip, in place of the output of skipped stages."""
     if not labels:
         return clip
     clip = clip.with_(cameras=_still_cameras(clip), scores={IMPORTED: 1.0})
@@ -108,7 +111,7 @@ def _add_stand_ins(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
 
 
 def trial_clip() -> AnnotatedClip:
-    """A textured wall that moves by two pixels per frame."""
+    """Creates the smoke test's clip: a textured wall that moves by two pixels per frame."""
     frames, height, width = _TRIAL_SHAPE
     coarse = np.random.default_rng(0).integers(0, 255, (height // 3, width // 3, 3), dtype=np.uint8)
     wall = cv2.resize(coarse, (width + 2 * frames, height), interpolation=cv2.INTER_CUBIC)
@@ -117,6 +120,7 @@ def trial_clip() -> AnnotatedClip:
 
 
 def _still_cameras(clip: AnnotatedClip) -> Cameras:
+    """Creates placeholder cameras for a clip, with identity poses and a focal length of one image width."""
     frames, height, width = clip.shape
     intrinsics = np.array([width, width, width / 2, height / 2], np.float64)
     return Cameras(

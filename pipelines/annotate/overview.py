@@ -17,14 +17,19 @@ _MAX_LISTED_NETWORKS = 3
 
 
 def announce(
-    recipe: AnnotateRecipe, name: str, out: str, *, on_cluster: bool = False, given_labels: Collection[str] = ()
+    recipe: AnnotateRecipe,
+    name: str,
+    dataset_folder: str,
+    *,
+    on_cluster: bool = False,
+    given_labels: Collection[str] = (),
 ) -> None:
-    """Prints which recipe will label the dataset folder `out`. `name` is the value of `--recipe`.
+    """Prints the recipe, the device and the networks with which `annotate` is about to label a dataset.
 
-    It leaves out the networks for `given_labels`, which the source brings.
+    `name` is the value of `--recipe`. The networks for `given_labels`, which come with the videos, are left out.
     """
-    if name == "auto" and saved_recipe(out):
-        name = f"the one saved in {out}"
+    if name == "auto" and saved_recipe(dataset_folder):
+        name = f"the one saved in {dataset_folder}"
     elif name == "auto":
         has_depth_network = any(option == "depth" for option, _, _ in weights.needed(recipe))
         name = "light" if has_depth_network else "embedded"
@@ -45,8 +50,14 @@ def announce(
 
 def size(num_bytes: int | float) -> str:
     """Formats a size, such as `0.4 MB`, `297 MB` or `6.2 GB`."""
-    scale, unit = next((pair for pair in ((1e12, "TB"), (1e9, "GB")) if num_bytes >= pair[0]), (1e6, "MB"))
-    return f"{num_bytes / scale:.{int(num_bytes < 10 * scale)}f} {unit}"
+    if num_bytes >= 1e12:
+        scale, unit = 1e12, "TB"
+    elif num_bytes >= 1e9:
+        scale, unit = 1e9, "GB"
+    else:
+        scale, unit = 1e6, "MB"
+    decimals = 1 if num_bytes < 10 * scale else 0
+    return f"{num_bytes / scale:.{decimals}f} {unit}"
 
 
 def _list(networks: list[Network]) -> str:

@@ -44,20 +44,26 @@ def starter(
     address: str | None,
     skipped_stages: tuple[str, ...] = (),
 ) -> Callable[[], WorkerPool]:
-    """A function that starts workers in this process, on this machine or on a cluster."""
-    reused = {earlier.name: earlier.keys} if earlier else {}
-    place = sources.place(source)
+    """Returns a function that creates the worker pool of `annotate`: in this process, locally or on a Ray cluster.
+
+    Args:
+        earlier: The recipe and cache keys of the labels that `--redo` replaces, so that unchanged ones are reused.
+        revisions: The hub revision of each network.
+        skipped_stages: The stages that workers do not load, because the videos come with their labels.
+    """
+    previous_cache_keys = {earlier.name: earlier.keys} if earlier else {}
+    source_uri = sources.place(source)
     video_folder = getattr(recipe.source, "videos", None)
-    local = (
-        uri for uri in (place, video_folder, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri)
+    local_paths = (
+        uri for uri in (source_uri, video_folder, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri)
     )
-    shared = () if address is None else tuple(filter(files.exists, local))
+    required_paths = () if address is None else tuple(filter(files.exists, local_paths))
     arguments: dict[str, Any] = {
-        "source": url_secrets.signed(place),
-        "previous_cache_keys": reused,
-        "required_paths": shared,
+        "source": url_secrets.signed(source_uri),
+        "previous_cache_keys": previous_cache_keys,
+        "required_paths": required_paths,
+        "revisions": revisions,
     }
-    arguments["revisions"] = revisions
     if skipped_stages:
         arguments["skipped_stages"] = skipped_stages
 
@@ -76,7 +82,10 @@ def starter(
 
 
 def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
-    """The workers for the machines of a cluster, or without one for this machine. Raises InputError if they do not fit."""
+    """Chooses the labeling workers for the machines of a cluster, or for this machine if `cluster` is None.
+
+    `arguments` are passed on to each worker. Raises InputError if the workers do not fit.
+    """
     needs_gpus = any(annotator.gpus for annotator in recipe.annotators)
     machines = [this_machine(with_gpus=needs_gpus)] if cluster is None else cluster
     fitted = _fit(recipe, machines, grows=cluster is not None, **arguments)
@@ -86,6 +95,7 @@ def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments
 
 
 def _fit(recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any) -> list[Worker]:
+    """Returns the specifications of as many workers for the recipe as fit on these machines."""
     annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
 
     # A skipped stage keeps its share of a GPU, because a clip may still need it. But it alone does not require a GPU.
@@ -101,32 +111,35 @@ def _fit(recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **ar
 
 
 def _warn_of_unused_gpus(recipe: "AnnotateRecipe", fitted: list[Worker], machines: list[Machine]) -> None:
-    """Warns if the user's options leave GPUs without workers, or give each GPU at most half of the workers that it needs."""
-    chosen = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
-    if not chosen:
+    """Warns if the user's options leave GPUs without workers, or give each GPU at most half the workers it needs."""
+    user_options = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
+    if not user_options:
         return
-    available = int(sum(machine.get("GPU", 0) for machine in machines))
-    by_default = recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(chosen)))
-    default = _fit(by_default, machines if available else [_TYPICAL_MACHINE], grows=True)
-    used = count_gpus(fitted)
-    per_gpu = _count_annotators(fitted) / used
-    needed_per_gpu = min(_count_annotators(default) / count_gpus(default), _WORKERS_TO_FILL_A_GPU)
-    if used < count_gpus(default):
-        problem = f"Only {used} of {available} GPUs get workers."
+
+    # Compare with the workers that would start without the user's options.
+    available_gpus = int(sum(machine.get("GPU", 0) for machine in machines))
+    default_recipe = recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(user_options)))
+    default_workers = _fit(default_recipe, machines if available_gpus else [_TYPICAL_MACHINE], grows=True)
+    used_gpus = count_gpus(fitted)
+    per_gpu = _count_annotators(fitted) / used_gpus
+    needed_per_gpu = min(_count_annotators(default_workers) / count_gpus(default_workers), _WORKERS_TO_FILL_A_GPU)
+    if used_gpus < count_gpus(default_workers):
+        problem = f"Only {used_gpus} of {available_gpus} GPUs get workers."
     elif per_gpu <= needed_per_gpu / 2:
         problem = f"Each GPU gets only {number(round(per_gpu), 'worker')}, which is too few to keep it busy."
     else:
         return
+
     remedies = []
-    if available:
-        options = " ".join(f"--set fleet.{name}=null" for name in chosen)
-        remedies.append(f"To start the {_count_annotators(default)} workers that fit, add `{options}`.")
-    if used > available:
+    if available_gpus:
+        options = " ".join(f"--set fleet.{name}=null" for name in user_options)
+        remedies.append(f"To start the {_count_annotators(default_workers)} workers that fit, add `{options}`.")
+    if used_gpus > available_gpus:
         size = 2 * _WORKERS_TO_FILL_A_GPU
-        options = f"--set fleet.workers={size * used} --set fleet.workers_per_gpu={size}"
+        options = f"--set fleet.workers={size * used_gpus} --set fleet.workers_per_gpu={size}"
         if recipe.fleet.share_networks is False:
             options += " --set fleet.share_networks=null"
-        remedies.append(f"To fill {number(used, 'GPU')} of a cluster that scales automatically, add `{options}`.")
+        remedies.append(f"To fill {number(used_gpus, 'GPU')} of a cluster that scales automatically, add `{options}`.")
     messages.warning(problem, *remedies)
 
 
@@ -135,9 +148,10 @@ def _count_annotators(workers: list[Worker]) -> int:
 
 
 def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:
-    """A worker process with the recipe's annotators, or one that only cuts and packs.
+    """Returns the specification of one worker process for a recipe: its arguments, cores, GPUs and memory.
 
-    The recipe fixes its number of threads, so that labels do not depend on the machine.
+    Unless it `annotates`, the worker only cuts videos and packs shards. The recipe fixes its number of threads, so that
+    labels do not depend on the machine.
     """
     cpus = max(annotator.cpus for annotator in recipe.annotators) if annotates else 1.0
     threads = max(1, int(cpus))
@@ -156,21 +170,28 @@ def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Wo
 
 
 def _with_network_process(annotator: Worker, plan: Plan, share_networks: bool | None) -> Worker:
-    """The worker with a network process for the stages that `fleet.share_networks` selects, if there are any."""
+    """Moves a worker's neural networks into a separate process that several workers can share.
+
+    If `share_networks` is None, only networks on a GPU are moved. If there are none to move, the worker is unchanged.
+    """
     stages = plan.stages
-    shared = [
+    shared_stages = [
         stage for stage in stages if stage.is_shareable and (stage.gpus if share_networks is None else share_networks)
     ]
-    if not shared:
+    if not shared_stages:
         return annotator
+
     arguments = {
         name: value
         for name, value in annotator.arguments.items()
         if name in ("recipe", "threads", "revisions", "skipped_stages")
     }
-    networks = replace(annotator, factory=_NETWORKS, arguments=arguments | {"stages": [stage.name for stage in shared]})
-    return replace(annotator, networks=networks, gpus=max(stage.gpus for stage in stages if stage not in shared))
+    networks = replace(
+        annotator, factory=_NETWORKS, arguments=arguments | {"stages": [stage.name for stage in shared_stages]}
+    )
+    return replace(annotator, networks=networks, gpus=max(stage.gpus for stage in stages if stage not in shared_stages))
 
 
 def clip_bytes(recipe: "AnnotateRecipe") -> int:
+    """Estimates the memory for labeling one clip, in bytes."""
     return recipe.cut.frames * recipe.cut.height * recipe.cut.width * _BYTES_PER_PIXEL

@@ -68,7 +68,7 @@ def check_room(folder: str, clip_bytes: int, workers: int) -> None:
 
 
 def check_codecs() -> None:
-    """Check that videos can be decoded, and that a few encoded frames can be read back. Raises InputError if PyAV cannot do it."""
+    """Raises InputError if PyAV lacks a common video decoder, or cannot write H.264 and read it back."""
     import av
 
     from ...shared.shards import codecs
@@ -76,6 +76,7 @@ def check_codecs() -> None:
     advice = "install PyAV's own wheel: pip install av"
     if missing := [name for name in _DECODERS if name not in av.codecs_available]:
         raise InputError(f"this build of PyAV cannot decode {', '.join(missing)}; {advice}")
+
     rgb = np.zeros((4, 32, 48, 3), np.uint8)
     rgb[:, :, 24:] = 200
     try:

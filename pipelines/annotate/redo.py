@@ -19,23 +19,29 @@ if TYPE_CHECKING:
 
 
 def conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
-    """The options that prevent resuming with this recipe, each with its saved and its new value."""
-    annotators = {key: one for key, one in recipe if isinstance(one, Annotator)}
-    tuning = {f"{key}.{name}" for key, one in annotators.items() for name in one.defaults_of(RECORDED)}
+    """Finds the options in which a recipe differs from a dataset's saved one, so that labeling cannot resume.
+
+    Returns the saved and the new value of each option. Tuning options and the share of a GPU may differ.
+    """
+    annotators = {key: section for key, section in recipe if isinstance(section, Annotator)}
+    tuning_options = {f"{key}.{name}" for key, section in annotators.items() for name in section.defaults_of(RECORDED)}
     return {
         path: values
         for path, values in differences(stored_options(saved), label_options(recipe)).items()
-        if path not in tuning and not (path.endswith(".gpus") and all(values))  # another share of a GPU
+        if path not in tuning_options and not (path.endswith(".gpus") and all(values))  # another share of a GPU
     }
 
 
 def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:
-    """The cache key of each label."""
+    """Returns the cache key of each label, by which `--redo` recognizes labels that it can reuse."""
     return recipe.plan.keys(label_options(recipe).get("source"))
 
 
 def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") -> str:
-    """A hash of everything that the clip's stored labels depend on. An uncompressed video keeps its clip IDs if it is replaced."""
+    """Hashes everything that a clip's stored labels depend on.
+
+    The video's checksum is included, because an uncompressed video keeps its clip IDs if it is replaced.
+    """
     inputs = [clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")]
     if recipe.cut.keeps_shots_whole:
         inputs.append("whole_shots")  # it can give a clip another lens under the same ID
@@ -45,19 +51,27 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
 def reuse(
     clip: AnnotatedClip, tar: str, keys: Mapping[str, str], recipe: "AnnotateRecipe"
 ) -> tuple[AnnotatedClip, ReadEarlier | None]:
-    """The clip with a stored caption or embedding that no stage recorded, and a reader of its labels in `tar`.
+    """Prepares a clip for relabeling with `--redo`, so that unchanged labels can be taken from its existing shard.
 
-    The reader is None if the tar's codec is lossier than the recipe's. `keys` are the cache keys of the earlier labels, if
-    stored.
+    Args:
+        tar: The shard that holds the clip.
+        keys: The cache keys of the existing labels, if they were stored.
+
+    Returns:
+        The clip with any still valid caption or embedding that no stage recorded, and a function that reads its
+        stored labels. That function is None if the shard's codec is lossier than the recipe's.
     """
     index = shards.read_index(tar)
     (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
     is_too_lossy = recipe.store.codec == "plain" and any(part["name"].endswith(".wrz") for part in row["parts"])
     read = None if is_too_lossy else functools.partial(shards.read_clip, shards.folder_of(tar), row)
-    # a text is not recorded as a stage's if `worldreel tools` added it, or a release that kept no record
-    recorded = [name for stage in read(()).provenance.values() for name in stage["labels"]] if read else []
-    now = label_keys(recipe)
-    unchanged = [name for name in ("caption", "embedding") if name not in recorded and keys.get(name) == now.get(name)]
+
+    # No stage has recorded a caption or embedding that `worldreel tools` or an early release added.
+    stage_labels = [name for stage in read(()).provenance.values() for name in stage["labels"]] if read else []
+    new_keys = label_keys(recipe)
+    unchanged = [
+        name for name in ("caption", "embedding") if name not in stage_labels and keys.get(name) == new_keys.get(name)
+    ]
     if "caption" in unchanged and row["caption_source"] and not clip.caption:
         clip = clip.with_(caption=row["caption"], caption_source=row["caption_source"])
     if "embedding" in unchanged and row["embedding"]:
@@ -65,11 +79,14 @@ def reuse(
     return clip, read
 
 
-def text_licences(clip: AnnotatedClip, out: str) -> set[str]:
-    """The licences of the models whose caption and embedding a reused clip has kept. The recipe need not have those models."""
+def text_licences(clip: AnnotatedClip, dataset_folder: str) -> set[str]:
+    """Returns the licences of the models that made a clip's reused caption and embedding.
+
+    The current recipe need not contain those models.
+    """
     from .captions import model_of_run  # not at the top: it imports the recipes
 
     licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
-    if clip.embedding is not None and (model := model_of_run(out, "embedding")):
+    if clip.embedding is not None and (model := model_of_run(dataset_folder, "embedding")):
         licences.add(model.terms())
     return licences

@@ -60,16 +60,24 @@ def annotate(
 ) -> Summary:
     """Cuts and labels every video of `source`, and writes shards to the dataset folder `out`. It resumes earlier work.
 
-    `retry` (`failed`, `quarantined`) repeats such clips. `redo` allows a recipe that differs from the saved one. `start_pool`
-    replaces the recipe's workers. The relative paths of a list start at `video_folder`.
+    Args:
+        inline: Whether to do the work in this process, for debugging.
+        address: The address of a Ray cluster.
+        retry: `failed` or `quarantined`, to try such clips again.
+        redo: Whether to relabel a dataset that was made with another recipe.
+        limit: The largest number of videos in the dataset.
+        video_folder: The folder at which the relative paths of a list start.
+        start_pool: Creates a pool that replaces the recipe's workers.
 
-    Raises InputError or StorageError if annotation cannot start or continue, has labeled no clip, or could not
-    replace a finished one.
+    Raises:
+        InputError: If annotation cannot start or continue, has labeled no clip, or could not replace a finished one.
+        StorageError: If storage stays unavailable.
     """
     from ..recipes import for_out, for_source
 
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
+
     source = sources.canonical(source)
     started_at = time.monotonic()
     out_as_given = out
@@ -92,16 +100,17 @@ def annotate(
 
     with manifest.remembered(out), folder.write(out) as target:
         files.check_writable(out)
-        run, earlier = _choose_run(target, source, recipe, redo=redo)
-        if earlier is not None and not redo and not manifest.saved_recipe(out):
+        setup, previous_setup = _choose_run(target, source, recipe, redo=redo)
+        if previous_setup is not None and not redo and not manifest.saved_recipe(out):
             advice = "restore it, repeat the options of the first command, or add --redo to relabel the folder"
             raise InputError(
                 f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
             )
+
         changed = changes.follow(listing, target)
-        if earlier is not None:
-            replacement.refuse_losing_clips(target, run)
-        replacement.begin_run(target, run)
+        if previous_setup is not None:
+            replacement.refuse_losing_clips(target, setup)
+        replacement.begin_run(target, setup)
         files.write_whole(target.uri("recipe.yaml"), config.save(_without_secrets(recipe)))
         if retry is not None:
             replacement.begin_retry(target, retry)
@@ -110,7 +119,14 @@ def annotate(
         folders = Folders(out=out, artifacts=artifacts)
         revisions = _pin_revisions(target, recipe, skipped_stages, on_cluster=address is not None, redo=redo)
         start_pool = start_pool or pools.starter(
-            recipe, source, folders, earlier, revisions, inline=inline, address=address, skipped_stages=skipped_stages
+            recipe,
+            source,
+            folders,
+            previous_setup,
+            revisions,
+            inline=inline,
+            address=address,
+            skipped_stages=skipped_stages,
         )
         stored = DatasetContents(target)
         batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
@@ -119,6 +135,7 @@ def annotate(
         new_clips = progress.timed_clips - timed_before
         _write_left_out(listing, target)
 
+        # Clips that were labeled again now replace their earlier versions.
         troubles: list[str] = []
         if stored.is_redo and not changed.replacing:
             _refuse_no_clips(progress, source)
@@ -150,64 +167,78 @@ def _without_secrets(recipe: "AnnotateRecipe") -> "AnnotateRecipe":
     return config.load(type(recipe), config.without_secrets(recipe.model_dump(mode="json")))
 
 
-def _check_source(listing: sources.Listing, out: str, recipe: "AnnotateRecipe") -> None:
-    """Raises InputError if the source cannot be used."""
+def _check_source(listing: sources.Listing, dataset_folder: str, recipe: "AnnotateRecipe") -> None:
+    """Raises InputError if the source of videos cannot be used. It may be missing if the dataset already exists."""
     try:
         is_bucket_folder = listing.source.startswith("s3://") and files.is_folder(listing.source)
         with memo.remembered(listing.source) if is_bucket_folder else nullcontext():
             sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
     except files.NotFound:
-        if not files.exists(files.join(out, "recipe.yaml")):  # a finished dataset needs no source
+        if not files.exists(files.join(dataset_folder, "recipe.yaml")):  # a finished dataset needs no source
             raise
 
 
-def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
-    """Raises InputError with the first option that affects labels and differs from the dataset folder's recipe."""
-    if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
+def _refuse_other_recipe(dataset_folder: str, recipe: "AnnotateRecipe") -> None:
+    """Raises InputError if the dataset was labeled with another recipe, and names the first option that differs."""
+    if not (manifest.list_files(dataset_folder) and (saved := manifest.saved_recipe(dataset_folder))):
         return
     options = config.load(type(recipe), saved).model_dump(mode="json")
     options["cut"] |= upgrade.cut_options(saved)
-    for path, (old, new) in conflicts(options, recipe).items():
+
+    changed_options = conflicts(options, recipe)
+    if changed_options:
+        path, (old, new) = next(iter(changed_options.items()))
         advice = "choose another folder, or add --redo to relabel it"
-        raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
+        raise InputError(f"{dataset_folder}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
 
 def _choose_run(
     target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool
 ) -> tuple[LabelingSetup, LabelingSetup | None]:
-    """The setup for this recipe, new or resumed, and the setup of another recipe that it replaces."""
+    """Decides whether labeling resumes under the dataset's existing recipe and stage versions, or starts anew.
+
+    Returns the setup to use, and the setup whose labels it replaces, if any. Warns if a resumed dataset was labeled
+    with other versions of the stages.
+    """
     tars = Tars(target)
     options = label_options(recipe)
     versions = recipe.plan.versions()
     current = tars.current_run
     if current is None:
         return LabelingSetup.of(source, options, versions, label_keys(recipe)), None
-    existing = [run for run in (tars.run, current) if run is not None]
-    resumable = [run for run in existing if stored_options(run.recipe) == options and run.versions == versions]
+
+    # Without `--redo`, a setup is also resumed if only its stage versions or tuning options differ.
+    existing = [setup for setup in (tars.run, current) if setup is not None]
+    resumable = [setup for setup in existing if stored_options(setup.recipe) == options and setup.versions == versions]
     if not resumable and not redo:
-        resumable = [run for run in existing if not conflicts(run.recipe, recipe)]
-    run = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
-    changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
-    if changed:
+        resumable = [setup for setup in existing if not conflicts(setup.recipe, recipe)]
+    setup = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
+
+    changed_stages = ", ".join(name for name, version in versions.items() if setup.versions.get(name) != version)
+    if changed_stages:
         advice = "Finished clips keep their labels. To update them, add `--redo`."
-        log.warning(f"{target.folder} was labeled with other versions of these stages: {changed}. {advice}")
-    return run, None if current.name == run.name else current
+        log.warning(f"{target.folder} was labeled with other versions of these stages: {changed_stages}. {advice}")
+    return setup, None if current.name == setup.name else current
 
 
 def _pin_revisions(
     target: Output, recipe: "AnnotateRecipe", skipped_stages: tuple[str, ...], *, on_cluster: bool, redo: bool
 ) -> dict[str, str]:
-    """The revisions of the networks that name none, by their hub IDs. The record keeps the first one found."""
+    """Fixes the hub revision of each network that specifies none, so that all clips get the same weights.
+
+    The first revision that is found is stored with the dataset and reused later. Returns the revisions by hub ID.
+    """
     revisions = dict(target.results.get(_REVISIONS, RecordEntry()).facts)
     for option, annotator, network in weights.needed(recipe):
-        if redo and network.is_unpinned and (kept := revisions.get(network.source)):
+        if redo and network.is_unpinned and (pinned_revision := revisions.get(network.source)):
             advice = f"To use other weights, give their file in the options of `{option}`."
             if hasattr(annotator, "revision"):
                 advice = f"To use another revision, add `--set {option}.revision=COMMIT`."
             log.warning(
-                f"{network.name} keeps the revision {kept}, "
+                f"{network.name} keeps the revision {pinned_revision}, "
                 f"because {target.folder} was first labeled with those weights. {advice}"
             )
+
         if not network.is_unpinned or network.source in revisions:
             continue
         if revision := weights.find_revision(network):
@@ -229,12 +260,12 @@ def _label_batches(
     display: Display,
     on_cluster: bool,
 ) -> Progress:
-    """Runs the scheduler until all batches are committed, and removes the artifacts that they needed."""
+    """Runs the scheduler until all videos are labeled and packed into shards, and deletes the temporary files."""
     progress = batches.progress
     journal = Journal(folders.out)
     clip_bytes = pools.clip_bytes(recipe)
-    for place in artifacts_folders(folders.out):
-        remove_leftovers(place, keep=batches.is_open)
+    for scratch_folder in artifacts_folders(folders.out):
+        remove_leftovers(scratch_folder, keep=batches.is_open)
 
     def start() -> WorkerPool:
         memo.stop()  # workers write to the dataset folder
@@ -254,6 +285,7 @@ def _label_batches(
         find_rows=batches.stored.find_rows,
         on_cluster=on_cluster,
     )
+
     options = _without_secrets(recipe).model_dump(mode="json")
     journal.write("run", run=batches.run.name, source=batches.listing.source, recipe=options)
     try:
@@ -267,8 +299,9 @@ def _label_batches(
         display.close()
         progress.write(folders.out)
         journal.flush()
-    for place in artifacts_folders(folders.out):
-        remove_leftovers(place, keep=lambda batch: False)
+
+    for scratch_folder in artifacts_folders(folders.out):
+        remove_leftovers(scratch_folder, keep=lambda batch: False)
     return progress
 
 
@@ -282,23 +315,24 @@ def _write_left_out(listing: sources.Listing, target: Output) -> None:
 
 
 def _refuse_no_clips(progress: Progress, source: str) -> None:
-    if progress.annotated == 0:
-        reasons = (progress.screened + progress.failed).most_common(3)
-        why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
-        example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
-        advice = f". {RETRY_ADVICE}" if progress.failed else ""
-        raise InputError(
-            f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example}){advice}"
-        )
+    """Raises InputError with the most common reasons if no clip at all was labeled."""
+    if progress.annotated != 0:
+        return
+
+    reasons = (progress.screened + progress.failed).most_common(3)
+    why = "; ".join(f"{count} {reason}" for reason, count in reasons) or "no clip was found"
+    example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
+    advice = f". {RETRY_ADVICE}" if progress.failed else ""
+    raise InputError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example}){advice}")
 
 
-def _report_unreplaced(progress: Progress, troubles: list[str], out: str) -> None:
-    """Raises InputError if finished clips could not be replaced. All troubles but the last become warnings."""
+def _report_unreplaced(progress: Progress, problems: list[str], dataset_folder: str) -> None:
+    """Reports why existing clips could not be relabeled. The last problem raises InputError, and the others warn."""
     if progress.outdated:
         failed = f"{number(progress.outdated, 'finished clip')} could not be labeled again"
-        advice = f"Run {messages.command('status', out)} to see why. {RETRY_ADVICE}"
-        troubles = [f"{out}: {failed}, so the earlier labels are kept. {advice}", *troubles]
-    for trouble in troubles[:-1]:
-        messages.warning(trouble)
-    if troubles:
-        raise InputError(troubles[-1])
+        advice = f"Run {messages.command('status', dataset_folder)} to see why. {RETRY_ADVICE}"
+        problems = [f"{dataset_folder}: {failed}, so the earlier labels are kept. {advice}", *problems]
+    for problem in problems[:-1]:
+        messages.warning(problem)
+    if problems:
+        raise InputError(problems[-1])

@@ -47,28 +47,30 @@ _ADVICE_FOR_MISSING_FOOTAGE = {
 """Maps a pattern in the index column `unused` to the advice for that cause."""
 
 
-def command(out: str) -> str:
-    """The command that shows the progress, to be copied to a shell."""
-    return terminal.command("worldreel", "status", out)
+def command(dataset_folder: str) -> str:
+    """Returns the shell command that shows a dataset's progress."""
+    return terminal.command("worldreel", "status", dataset_folder)
 
 
-def show(out: str, *, as_json: bool = False) -> None:
-    """Prints the progress of an annotation. Raises InputError if the folder holds none."""
-    with manifest.remembered(out):
-        kind = output.kind_of(out)
+def show(dataset_folder: str, *, as_json: bool = False) -> None:
+    """Prints how far a dataset is labeled, its problems and the next step. Raises InputError if it is no dataset."""
+    with manifest.remembered(dataset_folder):
+        kind = output.kind_of(dataset_folder)
         if kind not in (None, kinds.ANNOTATION):
-            raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
-        folder = files.absolute(out)
+            raise InputError(f"{dataset_folder}: holds {kind.title}, expected annotated videos or a training run")
+        folder = files.absolute(dataset_folder)
         progress = upgrade.count_progress(folder) or Progress.read(folder)
         is_running = output.is_busy(folder, kinds.ANNOTATION)
         time, formats = _sum_shards(folder)
         unread_paths = left_out.describe_saved(folder)
         listing = current.list_shards(files.join(folder, "shards"))
         absent_shards = absent.describe(listing)
+
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
         print(json.dumps(facts | {"absent_shards": len(listing.absent)}, indent=1))
         return
+
     rows = [
         *_count_rows(progress),
         *formats.rows(),
@@ -77,32 +79,32 @@ def show(out: str, *, as_json: bool = False) -> None:
     ]
     messages.result(_describe_state(progress, is_running), *messages.table(rows))
     messages.result(*_list_problems(progress), *unread_paths, *filter(None, [absent_shards]))
-    _advise(out, progress, time, formats, is_running)
+    _advise(dataset_folder, progress, time, formats, is_running)
 
 
-def _sum_shards(out: str) -> tuple[source_time.SourceTime, FormatReport]:
-    """Sums the duration of the footage, and counts the formats of the clips, over the current shards."""
-    record = output.read(out)
+def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatReport]:
+    """Adds up a dataset's used and unused video time, and counts the frame rates, lengths and sizes of its clips."""
+    record = output.read(dataset_folder)
     if record is not None and tars.RUN in record.results:
-        time = shard_statistics.count_source_time(out, record.results)
-        formats, is_sample = shard_statistics.count_formats(out, record.results)
-        return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(out))
+        time = shard_statistics.count_source_time(dataset_folder, record.results)
+        formats, is_sample = shard_statistics.count_formats(dataset_folder, record.results)
+        return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(dataset_folder))
 
     # The first releases kept no record, so every index must be read.
     time = source_time.SourceTime()
     formats = ClipFormats()
-    if files.exists(files.join(out, "shards")):
-        for table in shards.iter_index(out, shard_statistics.COLUMNS):
+    if files.exists(files.join(dataset_folder, "shards")):
+        for table in shards.iter_index(dataset_folder, shard_statistics.COLUMNS):
             shard_sums = shard_statistics.of_rows(table.to_pylist())
             time.add(shard_sums["time"])
             formats.merge(shard_sums["formats"])
-    return time, FormatReport(formats=formats, is_sample=False, cut=_read_cut_options(out))
+    return time, FormatReport(formats=formats, is_sample=False, cut=_read_cut_options(dataset_folder))
 
 
-def _read_cut_options(out: str) -> Cut | None:
+def _read_cut_options(dataset_folder: str) -> Cut | None:
     """Reads the section `cut` of the saved recipe. Returns None if it is missing or unreadable."""
     try:
-        options = manifest.saved_recipe(out).get("cut")
+        options = manifest.saved_recipe(dataset_folder).get("cut")
         return config.load(Cut, options) if isinstance(options, dict) else None
     except InputError:
         return None
@@ -117,6 +119,7 @@ def _describe_state(progress: Progress, is_running: bool) -> str:
 
 
 def _count_rows(progress: Progress) -> list[tuple[str, str]]:
+    """Returns table rows with the numbers of videos and clips in each state, and the reasons for skipping clips."""
     at_least = "" if progress.is_listed else "at least "
     videos = f"{at_least}{progress.videos} found, {progress.videos_cut} cut into clips, {progress.videos_failed} failed"
     failed_clips = progress.failed.total() - progress.videos_failed
@@ -143,19 +146,21 @@ def _percent(share: float) -> str:
 
 
 def describe_speed(progress: Progress) -> Iterator[str]:
-    """Says how long a clip takes, whether the networks or the CPUs are the bottleneck, and which stages are the slowest there."""
+    """Yields lines that give the time per clip, the bottleneck (networks or CPUs), and the slowest stages there."""
     stages = Counter(progress.stage_seconds)
     networks = Counter(progress.network_seconds)
     if not (progress.timed_clips and stages.total()):
         return
     yield f"one worker takes {messages.duration(stages.total() / progress.timed_clips)} per clip"
+
     if networks.total():
-        busy = networks.total() / (networks.total() + progress.network_idle_seconds)
+        busy_share = networks.total() / (networks.total() + progress.network_idle_seconds)
         per_clip = messages.duration(networks.total() / progress.timed_clips)
-        yield f"the networks take {per_clip} of that, and are busy {busy:.0%} of the time"
-        is_saturated = busy >= _SATURATED_SHARE
+        yield f"the networks take {per_clip} of that, and are busy {busy_share:.0%} of the time"
+        is_saturated = busy_share >= _SATURATED_SHARE
         yield "to go faster, add GPUs" if is_saturated else "to go faster, add workers or CPU cores"
         stages = +networks if is_saturated else stages - networks
+
     slowest = (f"{stage} ({seconds / stages.total():.0%})" for stage, seconds in stages.most_common(3))
     yield f"slowest stages: {', '.join(slowest)}"
 
@@ -172,21 +177,24 @@ def _list_problems(progress: Progress) -> Iterator[str]:
         yield f"{number(progress.outdated, 'clip')} could not be labeled again, so the earlier labels are kept."
     if progress.unused:
         yield f"{number(progress.videos_partly_used, 'video')} could be read only in part. This footage is missing:"
-        yield from (f"  {files.printable(uri)}: {what}" for uri, what in progress.unused.items())
-    if more := progress.videos_partly_used - len(progress.unused):
-        yield f"  For the other {more}, see the column `unused` in shards/*.parquet."
+        yield from (f"  {files.printable(uri)}: {description}" for uri, description in progress.unused.items())
+    if num_unlisted := progress.videos_partly_used - len(progress.unused):
+        yield f"  For the other {num_unlisted}, see the column `unused` in shards/*.parquet."
 
 
 def _advise(
-    out: str, progress: Progress, time: source_time.SourceTime, formats: FormatReport, is_running: bool
+    dataset_folder: str, progress: Progress, time: source_time.SourceTime, formats: FormatReport, is_running: bool
 ) -> None:
+    """Prints the end of `worldreel status`: how to fix failed or missing footage, and which command to run next."""
     if progress.failed:
         messages.warning(
-            f"Some footage could not be labeled. The logs are in {files.join(out, 'failures')}.", RETRY_ADVICE
+            f"Some footage could not be labeled. The logs are in {files.join(dataset_folder, 'failures')}.",
+            RETRY_ADVICE,
         )
     for pattern, advice in _ADVICE_FOR_MISSING_FOOTAGE.items():
         if any(re.search(pattern, cause) for cause in progress.unused.values()):
             messages.warning(advice)
+
     formats.print_notes()
     if time.uneven_clips:
         messages.note(
@@ -194,9 +202,10 @@ def _advise(
             "Either the video has a variable frame rate, "
             "or `cut.max_fps` forces a rate that is not a divisor of the video's frame rate.",
         )
+
     if is_running:
         return
     if progress.complete:
-        messages.next_step(f"{messages.command('curate', out)} to select the clips for training")
+        messages.next_step(f"{messages.command('curate', dataset_folder)} to select the clips for training")
     else:
         messages.next_step("repeat the `annotate` command to resume")

@@ -78,7 +78,7 @@ class Summary:
         messages.next_step(f"{look}, then {messages.command('curate', self.out)}")
 
     def _has_long_video(self) -> bool:
-        """Whether a video gave several clips. The index is read only if the counts leave that open."""
+        """Returns whether any video gave several clips. The index is read only if the counts leave that open."""
         if self.annotated > self.videos:
             return True
         if self.annotated < 2:
@@ -105,15 +105,15 @@ def find_long_videos(dataset_folder: str) -> dict[str, str]:
 
 
 def describe_leftover(time: SourceTime, cut: Cut) -> str:
-    """Says how much footage was too short for another clip, and in a second line how to use it. Empty if that is little."""
+    """Returns a note on how much footage was too short for another clip and how to use it, or "" if it is little."""
     if time.leftover <= _NOTABLE_LEFTOVER * time.total:
         return ""
-    found = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."
+    finding = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."
     option = suggest_rest_option(cut)
     if option is None:
-        return f"{found}\nTo use more of it, lower `cut.frames` or `cut.min_frames`, and add `--redo`."
+        return f"{finding}\nTo use more of it, lower `cut.frames` or `cut.min_frames`, and add `--redo`."
     shorter = f"shorter clips of at least {cut.min_frames} frames"
-    return f"{found}\nTo make {shorter} from it, add `--redo --set {option}`."
+    return f"{finding}\nTo make {shorter} from it, add `--redo --set {option}`."
 
 
 def suggest_rest_option(cut: Cut) -> str | None:

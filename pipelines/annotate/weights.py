@@ -19,19 +19,20 @@ log = logging.getLogger(__name__)
 
 
 def list_rows(*recipes: Config) -> list[dict[str, Any]]:
-    """A row for each network: the option that needs it, address, size, licence, and its path (None: not on this machine)."""
+    """Describes each network that these recipes need. Its `path` is None if it is not on this machine."""
     return [_row(option, network, weights.find(network)) for option, _, network in _needed(recipes)]
 
 
 def fetch(*recipes: Config) -> list[dict[str, Any]]:
-    """Download missing networks and return the rows of all.
+    """Downloads the missing network weights of these recipes, and returns a description of every network.
 
-    Raises InputError if the recipe does not accept a licence (then nothing is downloaded), or if a download fails.
+    Raises InputError if a recipe does not accept a licence (then nothing is downloaded), or if a download fails.
     """
     needed = _needed(recipes)
     for option, annotator, network in needed:
         if network.notice and not getattr(annotator, "accept_licence", False):
             raise InputError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
+
     rows = []
     for option, _, network in needed:
         if weights.find(network) is None:
@@ -42,9 +43,10 @@ def fetch(*recipes: Config) -> list[dict[str, Any]]:
 
 
 def check(recipe: Config, name: str) -> list[dict[str, Any]]:
-    """Check that every file is on this machine and has exactly the keys and shapes of its network, and return the rows.
+    """Checks that a recipe's weight files are on this machine and have the right tensor names and shapes.
 
-    Raises InputError that names each wrong or missing file, and the command that fetches those of the recipe `name`.
+    Returns a description of each network. Raises InputError with each wrong or missing file, and with the command that
+    downloads the weights of the recipe `name`.
     """
     rows = []
     missing = []
@@ -59,6 +61,7 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
             weights.check(network, path)
         except InputError as error:
             problems.append(str(error))
+
     if missing:
         problems.append(
             f"this machine lacks the weights of {', '.join(missing)}: run `worldreel tools weights fetch --recipe {name}`, or put "
@@ -81,7 +84,7 @@ def run_self_tests(recipe: AnnotateRecipe) -> None:
 
 
 def show(rows: list[dict[str, Any]]) -> None:
-    """Prints a few lines for each network."""
+    """Prints the size, licence, purpose, source and local path of each network's weights."""
     for row in rows:
         on_disk = size(row["megabytes"] * 1e6) if row["megabytes"] or row["path"] else "size unknown"
         in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
@@ -96,14 +99,16 @@ def show(rows: list[dict[str, Any]]) -> None:
 
 
 def _needed(recipes: Iterable[Config]) -> list[tuple[str, HasStages, Network]]:
-    """What these recipes need, each network once."""
-    found = (need for recipe in recipes for need in weights.needed(recipe))
-    return list(
-        {(option, network.source, network.file): (option, by, network) for option, by, network in found}.values()
-    )
+    """Lists the option, annotator and network of every network in these recipes, without duplicates."""
+    networks = {}
+    for recipe in recipes:
+        for option, annotator, network in weights.needed(recipe):
+            networks[option, network.source, network.file] = (option, annotator, network)
+    return list(networks.values())
 
 
 def _row(option: str, network: Network, path: Path | None) -> dict[str, Any]:
+    """Describes a network's weights for `worldreel tools weights`. `path` is None if they are not downloaded."""
     return {
         "option": option,
         "name": network.name,

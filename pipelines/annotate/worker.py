@@ -51,7 +51,11 @@ def assumed_fps(entry: Entry, recipe: "AnnotateRecipe") -> float:
 
 
 class VideoClips:
-    """Clips cut from videos. `footage` is the dataset that they belong to, if any, with captions, scores and estimated labels."""
+    """Cuts video files into clips, and loads those clips.
+
+    `footage` is the published dataset to which the videos belong, if any. It adds captions, scores and estimated
+    labels.
+    """
 
     truth = ""
     """The `source` of labels that are ground truth."""
@@ -66,9 +70,10 @@ class VideoClips:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
     def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
-        """Writes the list of the wanted clips to this URI. Returns what of the video could not be used, and why.
+        """Cuts a video into clips, and writes the list of those that `is_wanted` accepts to the URI `to`.
 
-        Raises InputError with the reason if the dataset excludes the video, or could not download it.
+        Returns a description of any part of the video that could not be used. Raises InputError with the reason if the
+        video's dataset excludes it, or could not download it.
         """
         caption = entry.caption
         scores = entry.scores
@@ -77,28 +82,30 @@ class VideoClips:
             note = self._footage.describe(entry.uri)
             caption = note.caption
             scores = note.scores
-        stated = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as}
-        whole = video.probe(entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **stated)
+        metadata = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as}
+        source_video = video.probe(
+            entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
+        )
         clips = cut_list.Writer(to, entry.dataset)
 
-        def found(spans: list[cutting.Span]) -> None:
+        def add_wanted_clips(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
 
         camera = KnownCamera.of(entry.camera) if entry.camera else None
         labeled_frames = None
         if entry.label_file:
-            matched = self._importer.match(entry, whole)
+            matched = self._importer.match(entry, source_video)
             matched.write(to)
             labeled_frames = np.array(matched.frames, np.int64)
             if matched.has_intrinsics:
                 camera = None
 
-        start, end = entry.time_range(whole)
-        whole = cutting.find_clips(
-            whole,
+        start, end = entry.time_range(source_video)
+        source_video = cutting.find_clips(
+            source_video,
             self._cut,
             self._recipe.screen,
-            found,
+            add_wanted_clips,
             start=start,
             end=end,
             camera=camera,
@@ -106,8 +113,8 @@ class VideoClips:
             labeled_frames=labeled_frames,
             undistort=not self._keeps_frames,
         )
-        clips.close(whole)
-        return whole.unused
+        clips.close(source_video)
+        return source_video.unused
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
         span = cut_list.read_span(cut_uri, number)
@@ -118,7 +125,7 @@ class VideoClips:
 
 
 class SceneClips:
-    """Clips of a dataset with ground truth."""
+    """Cuts the scenes of a dataset with ground truth into clips, and loads those clips with their labels."""
 
     def __init__(self, recipe: "AnnotateRecipe", dataset: Dataset) -> None:
         self._dataset = dataset
@@ -127,7 +134,11 @@ class SceneClips:
         self._open = functools.lru_cache(maxsize=2)(functools.partial(open_for_cutting, dataset, cut=recipe.cut))
 
     def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
-        """Writes the list of the scene's wanted clips. Raises InputError if the scene is excluded, or its labels fail a check."""
+        """Cuts a scene with ground truth into clips, and writes the list of those that `is_wanted` accepts to `to`.
+
+        Returns a description of any frames that could not be used. Raises InputError if the scene is excluded, or if
+        its labels fail a consistency check.
+        """
         # not at the top: they import torch, which a worker that only cuts videos does not need
         from ...annotate.datasets.importing import clips as importing
         from ...annotate.datasets.importing import selfcheck
@@ -148,7 +159,7 @@ class SceneClips:
 
 
 def clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneClips:
-    """The source of clips for entries of this dataset, or for those of `video`."""
+    """Creates the object that cuts and loads the clips of the named dataset. `video` stands for plain video files."""
     if dataset == "video":
         return VideoClips(recipe)
     config = recipe.source
@@ -159,7 +170,7 @@ def clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneCli
 
 
 class TaskRunner:
-    """Holds the loaded annotators. It is called with a task and returns numbers and strings."""
+    """Runs the tasks of `annotate` in a worker process: it cuts videos, labels clips and packs shards."""
 
     def __init__(
         self,
@@ -214,21 +225,23 @@ class TaskRunner:
         return labeler
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        """The result has the messages of all `UnreadInput` warnings under `notes`, which the scheduler prints."""
+        """Runs a task. Warnings about unread input are returned under `notes`, so that the scheduler can print them."""
         with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
             try:
                 result = self._run(task)
             except files.NotFound:
                 result = self._run(task)  # storage may have been gone, and have returned before it was looked for
+
         notes = set[str]()
-        for each in caught or ():
-            if each.category is UnreadInput:
-                notes.add(str(each.message))
+        for warning in caught or ():
+            if warning.category is UnreadInput:
+                notes.add(str(warning.message))
             else:
-                warnings.showwarning(each.message, each.category, each.filename, each.lineno)
+                warnings.showwarning(warning.message, warning.category, warning.filename, warning.lineno)
         return result | ({"notes": sorted(notes)} if notes else {})
 
     def _run(self, task: Task) -> dict[str, Any]:
+        """Dispatches a task by its kind. If it fails while the whole source is missing, raises StorageError instead."""
         run = {"cut": self._cut, "annotate": self._annotate, "pack": packing.pack}[task.kind]
         try:
             return run(**task.arguments)
@@ -239,47 +252,53 @@ class TaskRunner:
             raise
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
-        """List the clips of a video, except those that were removed from `out`."""
-        listed = Entry(**entry)
-        if (name := files.printable(listed.uri)) != listed.uri:
+        """Cuts a video and writes its list of clips to `to`, omitting those that were removed from the dataset `out`."""
+        video_entry = Entry(**entry)
+        if (name := files.printable(video_entry.uri)) != video_entry.uri:
             raise InputError(f"{name}: its name is not UTF-8, so it cannot be stored in the dataset; rename the file")
-        url_secrets.remember(listed.signed)
-        url_secrets.remember(listed.signed_label_file)
-        if sha256 := listed.hash_content():
-            write_source_hash(to.rpartition("/")[0], listed, sha256)
-        is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
-        unused = self._clip_source(listed.dataset).cut(listed, to, is_wanted)
+        url_secrets.remember(video_entry.signed)
+        url_secrets.remember(video_entry.signed_label_file)
+
+        if sha256 := video_entry.hash_content():
+            write_source_hash(to.rpartition("/")[0], video_entry, sha256)
+        is_wanted = self._read_removed(out).clip_filter(video_entry.uri, sha256)
+        unused = self._clip_source(video_entry.dataset).cut(video_entry, to, is_wanted)
         return {"clips": cut_list.read(to)} | ({"unused": unused} if unused else {})
 
     def _annotate(
         self, *, entry: dict[str, Any], cut_uri: str, number: int, to: str, earlier_tar: str = ""
     ) -> dict[str, Any]:
-        """Annotate one clip and write it as an artifact. `earlier_tar` is the URI of a tar that has it under another recipe."""
+        """Labels clip `number` of the list at `cut_uri`, writes it to the file `to`, and returns timings and sizes.
+
+        With `--redo`, `earlier_tar` is the shard from which unchanged labels are reused.
+        """
         assert self._labeler is not None, "a worker without models was given a clip"
-        listed = Entry(**entry)
-        url_secrets.remember(listed.signed)
-        url_secrets.remember(listed.signed_label_file)
+        video_entry = Entry(**entry)
+        url_secrets.remember(video_entry.signed)
+        url_secrets.remember(video_entry.signed_label_file)
         clock = calls.CallerClock(calls.caller) if calls.caller else Clock()
-        source = self._clip_source(listed.dataset)
+        source = self._clip_source(video_entry.dataset)
         clip = source.load(cut_uri, number)
-        key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
+        key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], video_entry), self._recipe)
         licences: set[str] = set()
-        if listed.label_file:
+        if video_entry.label_file:
             matched = MatchedLabels.read(cut_uri)
-            clip = self._importer.attach(clip, listed, matched)
+            clip = self._importer.attach(clip, video_entry, matched)
             key += HASH_SEPARATOR + matched.content_hash
             licences.update(matched.licences)
         clock.lap("decode")
 
         licences |= self._labeler.licences(clip)
         read_earlier = None
-        if (keys := self._previous_cache_keys.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
+        earlier_setup_name = earlier_tar.rpartition("/")[2].partition("-")[0]
+        keys = self._previous_cache_keys.get(earlier_setup_name)
+        if keys is not None:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
         clip = self._labeler(clip, clock, read_earlier)
 
-        row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
+        row = shards.index_row(clip, dataset=video_entry.dataset, work_key=key, annotator_licences=licences)
         row |= sketch.columns(clip)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
         clock.lap("encode")
@@ -297,7 +316,7 @@ def load_networks(
     revisions: dict[str, str] | None = None,
     skipped_stages: tuple[str, ...] = (),
 ) -> sharing.Host:
-    """The network process: it loads the networks of these stages, and runs them for the workers of its group."""
+    """Loads the neural networks of these labeling stages in a process that serves them to several workers."""
     import torch
 
     from ..recipes import AnnotateRecipe
@@ -305,6 +324,7 @@ def load_networks(
     cv2.setNumThreads(threads)
     torch.set_num_threads(threads)
     weights.pin(revisions or {})
+
     host = sharing.Host()
     with sharing.loading_through(host):
         for stage in AnnotateRecipe.model_validate(recipe).plan.without(skipped_stages).stages:
@@ -314,6 +334,7 @@ def load_networks(
 
 
 def _is_gone(source: str) -> bool:
+    """Returns whether the source is missing or is an empty folder, as after its disk was unmounted."""
     if not source:
         return False
     if files.is_remote(source):
