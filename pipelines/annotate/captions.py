@@ -237,7 +237,7 @@ class _Indexes:
             self.close()
 
     def close(self) -> None:
-        """Writes all buffered values to the shards' indexes, and saves the embedding model's options if they are new."""
+        """Writes all buffered values to the indexes, and saves the embedding model's options if they are new."""
         if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:
             recorded = {"embedding": self._model.model_dump(mode="json")}
             self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})

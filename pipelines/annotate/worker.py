@@ -252,7 +252,7 @@ class TaskRunner:
             raise
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
-        """Cuts a video and writes its list of clips to `to`, omitting those that were removed from the dataset `out`."""
+        """Cuts a video and writes its list of clips to `to`, omitting those removed from the dataset `out`."""
         video_entry = Entry(**entry)
         if (name := files.printable(video_entry.uri)) != video_entry.uri:
             raise InputError(f"{name}: its name is not UTF-8, so it cannot be stored in the dataset; rename the file")

@@ -43,6 +43,8 @@ _FIRST_CLIPS = 8
 
 @dataclass(frozen=True, kw_only=True)
 class Folders:
+    """The folders to which `annotate` writes: the dataset folder `out`, and `artifacts` for its temporary files."""
+
     out: str
     artifacts: str
 
@@ -55,40 +57,43 @@ class Folders:
         return files.join(self.out, "failures")
 
 
-def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
-    """The folder where finished clips of the dataset folder wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
+def artifacts_folder(dataset_folder: str, scratch: str | None, *, on_cluster: bool) -> str:
+    """Returns the folder in which labeled clips wait to be packed. `scratch` is the option `fleet.scratch`."""
     if scratch is not None:
-        return files.join(scratch, digest(out))
-    if on_cluster or not files.is_remote(out):
-        return files.join(out, "artifacts")
-    return str(local_copy.cache_folder() / digest(out))
+        return files.join(scratch, digest(dataset_folder))
+    if on_cluster or not files.is_remote(dataset_folder):
+        return files.join(dataset_folder, "artifacts")
+    return str(local_copy.cache_folder() / digest(dataset_folder))
 
 
-def artifacts_folders(out: str) -> list[str]:
-    """The folders in which `annotate` may have left artifacts of the dataset folder, on one machine or on a cluster."""
-    scratch = saved_recipe(out).get("fleet", {}).get("scratch")
-    return sorted({artifacts_folder(out, scratch, on_cluster=False), files.join(out, "artifacts")})
+def artifacts_folders(dataset_folder: str) -> list[str]:
+    """Lists the folders in which `annotate` may have left temporary files, on one machine or on a cluster."""
+    scratch = saved_recipe(dataset_folder).get("fleet", {}).get("scratch")
+    return sorted(
+        {artifacts_folder(dataset_folder, scratch, on_cluster=False), files.join(dataset_folder, "artifacts")}
+    )
 
 
-def find_waiting(out: str, clip_id: str | None) -> str | None:
-    """The URI of a finished clip that waits for its shard: the one with this ID, or any."""
-    folders = filter(files.exists, artifacts_folders(out))
+def find_waiting(dataset_folder: str, clip_id: str | None) -> str | None:
+    """Returns the URI of a labeled clip that is not yet in a shard: the one with this ID, or without an ID any."""
+    folders = filter(files.exists, artifacts_folders(dataset_folder))
     waiting = (uri for folder in folders for uri in files.list_files(folder, (".clip",)))
     return next((uri for uri in waiting if clip_id is None or _name(uri) == f"{clip_id}.clip"), None)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Leftovers:
-    """What earlier commands left of a batch."""
+    """The work that earlier commands did on a batch of videos, as read from storage so that `annotate` can resume."""
 
     sizes: dict[str, int]
     """Bytes of the artifacts, by file name."""
     failures: dict[str, list[Failure]]
     rows: dict[str, Sequence[ColumnValues]]
-    """The rows that tars have of each video."""
+    """The index rows that existing shards have of each video."""
     lists: dict[str, list[cut_list.Listed]]
+    """The clips that were found in each video."""
     cut: set[str]
-    """The keys of the videos whose lists are complete."""
+    """The keys of the videos that were cut to their end."""
 
 
 class FirstClips(NamedTuple):
@@ -101,14 +106,17 @@ class FirstClips(NamedTuple):
 
 
 class OpenBatch:
-    """One batch from its first task to its last commit.
+    """Tracks a batch of videos while they are cut, labeled and packed into shards, and creates the tasks for that.
 
     Only `read_leftovers`, `find_first_clips` and `record_failures` use storage. They change no state, so other threads
     may call and repeat them.
     """
 
     def __init__(self, batch: VideoBatch, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
-        """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
+        """Prepares a batch whose work is counted in `progress`.
+
+        Labeling one clip needs about `clip_bytes` of memory.
+        """
         self.name = batch.name
         self._folders = folders
         self._fleet = fleet
@@ -150,31 +158,37 @@ class OpenBatch:
         """The failures from before `annotate` resumed, by key."""
 
     def read_leftovers(self, find_rows: FindRows) -> Leftovers:
-        """Reads what earlier commands left."""
+        """Reads the clip lists, labeled clips and failures that earlier commands saved for this batch of videos."""
         files.sweep(self.folder)
         sizes = files.sizes(self.folder)
         failures = self._read_failures()
+
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
         complete = {key: uri for key, uri in uris.items() if _name(uri) in sizes}
         lists = dict(zip(complete, files.for_each(cut_list.read, complete.values())))
         given_up = {key for key in uris if is_given_up(failures.get(key, []), self._fleet)}
         lists |= {key: list(cut_list.read_unfinished(uris[key])) for key in given_up}
-        for name in sizes:  # incomplete lists are deleted, because their videos may have been replaced since
-            if (key := name.partition(".cut.json.")[0]) != name and key not in lists:
+
+        # Incomplete lists are deleted, because their videos may have been replaced since.
+        for name in sizes:
+            key, separator, _ = name.partition(".cut.json.")
+            if separator and key not in lists:
                 files.remove(files.join(self.folder, name))
+
         rows = {key: find_rows(self._batch, entry) for key, entry in self.entries.items()}
         return Leftovers(sizes=sizes, failures=failures, rows=rows, lists=lists, cut=complete.keys() - given_up)
 
-    def open(self, leftovers: Leftovers) -> list[Pending]:
-        """Counts what earlier commands left, and returns the tasks that remain."""
-        self._sizes = leftovers.sizes
-        self._failures = leftovers.failures
+    def open(self, saved_state: Leftovers) -> list[Pending]:
+        """Restores the batch's progress from earlier commands, and returns the tasks that remain."""
+        self._sizes = saved_state.sizes
+        self._failures = saved_state.failures
         shard_statistics.add_batch(self._progress, [shard_statistics.of_rows(self._batch.finished_rows)])
+
         tasks: list[Pending] = []
         for key in self.entries:
-            self._add_found(key, leftovers.rows[key])
-            tasks += self._add_clips(key, leftovers.lists.get(key, []))
-            if key in self._packed or key in leftovers.cut:
+            self._add_found(key, saved_state.rows[key])
+            tasks += self._add_clips(key, saved_state.lists.get(key, []))
+            if key in self._packed or key in saved_state.cut:
                 self._finish_cut(key, has_failed=key in self._packed)
             else:
                 arguments = CutArguments(
@@ -184,6 +198,7 @@ class OpenBatch:
         return tasks
 
     def _add_found(self, key: str, rows: Sequence[ColumnValues]) -> None:
+        """Counts a video's clips that are already in shards as done, and remembers those that must be relabeled."""
         for row in rows:
             if not row["is_replaced"]:
                 self._packed.add(row["clip_id"])
@@ -200,26 +215,32 @@ class OpenBatch:
             return []
 
     def _read_first_clips(self, keys: list[str]) -> list[FirstClips]:
+        """Reads the clips that workers have newly found in these videos, so that labeling can start during cutting."""
         names = set(files.sizes(self.folder))
-        found = []
+        new_clips = []
         for key in keys:
             uri = cut_uri(self.folder, key)
-            since = self._num_clips[key]
-            if cut_list.has_started(uri, since, names) and (clips := list(cut_list.read_unfinished(uri, since))):
-                found.append(FirstClips(key, clips, _share_cut(self.entries[key], clips[-1])))
-        return found
+            num_known = self._num_clips[key]
+            if cut_list.has_started(uri, num_known, names) and (
+                clips := list(cut_list.read_unfinished(uri, num_known))
+            ):
+                new_clips.append(FirstClips(key, clips, _share_cut(self.entries[key], clips[-1])))
+        return new_clips
 
-    def add_first_clips(self, found: list[FirstClips]) -> list[Pending]:
-        """Tasks for the clips of those of these videos that are still being cut."""
+    def add_first_clips(self, first_clips: list[FirstClips]) -> list[Pending]:
+        """Returns labeling tasks for the clips found so far in videos that are still being cut.
+
+        It also extrapolates each video's total number of clips for the progress bar.
+        """
         tasks: list[Pending] = []
-        for key, clips, share in found:
+        for key, clips, share in first_clips:
             if key in self.missing:
                 tasks += self._add_clips(key, clips)
                 self._expect(key, round(self._num_clips[key] / share))
         return tasks
 
     def add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
-        """Tasks for the clips of a video that has just been cut."""
+        """Marks a video as completely cut, and returns labeling tasks for its new clips."""
         tasks = self._add_clips(key, clips)
         self._finish_cut(key)
         return tasks
@@ -238,9 +259,14 @@ class OpenBatch:
         self._num_expected[key] = num_clips
 
     def _add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
+        """Registers the new clips of the video `key`, and returns tasks for those that still need labeling.
+
+        A clip needs no task if it is unsuitable, or if its labels are already in a shard or a temporary file.
+        """
         clips = [clip for clip in clips if clip.number >= self._num_clips[key]]
         self._num_clips[key] += len(clips)
         self._progress.listed_clips += len(clips)
+
         tasks: list[Pending] = []
         for clip in clips:
             self._clips[clip.clip_id] = (key, clip.uri, clip.number)
@@ -248,6 +274,7 @@ class OpenBatch:
             self._num_wanted[key] += not clip.reason
             if clip.clip_id in self._packed:
                 continue
+
             self._progress.clips_found += 1
             self._rows[key][clip.clip_id] = clip.row | {"reason": clip.reason}
             if clip.reason:
@@ -262,6 +289,7 @@ class OpenBatch:
         return tasks
 
     def _add_clip(self, clip_id: str) -> list[Pending]:
+        """Returns a list with the task that labels a clip, or an empty list if the clip has failed too often."""
         key, uri, number = self._clips[clip_id]
         arguments = AnnotateArguments(
             entry=self._arguments[key], cut_uri=uri, number=number, to=clip_uri(self.folder, clip_id)
@@ -273,7 +301,7 @@ class OpenBatch:
     def _add_task(
         self, kind: TaskKind, key: str, video: str, arguments: CutArguments | AnnotateArguments
     ) -> list[Pending]:
-        """The task, unless earlier commands used up its attempts."""
+        """Creates a cutting or labeling task and returns it in a list, which is empty if it has failed too often."""
         task = self._task(kind, key, arguments)
         pending = Pending(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
         if self.give_up(pending):
@@ -302,11 +330,20 @@ class OpenBatch:
         return not (self.missing or self._packing or any(self._rows.values()))
 
     def pack_tasks(self, is_taken: Callable[[str], bool]) -> list[Pending]:
-        """The task that writes the next tar, if nothing of it is missing and no other is being written."""
-        tars = ((name, self._next_rows(keys, size)) for name, keys, size in self._next_tars(is_taken))
-        name, rows = ("", []) if self._packing else next((tar for tar in tars if tar[1]), ("", []))
-        if not rows:
+        """Returns a list with the task that packs the batch's next shard, if all clips of that shard are finished.
+
+        A batch packs one shard at a time. `is_taken` says whether a shard name is already in use.
+        """
+        if self._packing:
             return []
+        for name, video_keys, max_clips in self._next_tars(is_taken):
+            rows = self._next_rows(video_keys, max_clips)
+            if rows:
+                return [self._begin_packing(name, rows)]
+        return []
+
+    def _begin_packing(self, name: str, rows: list[tuple[str, DraftRow]]) -> Pending:
+        """Creates the task that writes the shard `name`. `rows` has the video key and the index row of each clip."""
         videos: list[VideoToPack] = [
             {
                 "entry": self._arguments[key],
@@ -319,17 +356,21 @@ class OpenBatch:
             name=name, folder=self.folder, shards_uri=self._folders.shards, videos=videos, spent=self._spent
         )
         self._packing = self._task("pack", name, arguments)
-        return [Pending(task=self._packing, uri=name)]
+        return Pending(task=self._packing, uri=name)
 
     def finish_pack(self, damaged: list[str]) -> list[Pending]:
-        """Ends the packing of a tar. If `damaged` artifacts prevented its commit, returns the tasks that label those clips
-        again."""
+        """Marks the clips of the shard that was just written as packed.
+
+        If the temporary files of the clips `damaged` were unreadable, no shard was written. It then returns the tasks
+        that label those clips again.
+        """
         assert self._packing is not None
         task = self._packing
         self._packing = None
         if damaged:
             self._progress.annotated -= len(damaged)
             return [pending for clip_id in damaged for pending in self._add_clip(clip_id)]
+
         self._spent = []
         for video in task.arguments["videos"]:
             for row in video["rows"]:
@@ -341,31 +382,39 @@ class OpenBatch:
         return []
 
     def _next_tars(self, is_taken: Callable[[str], bool]) -> Iterator[tuple[str, list[str], int]]:
-        """For each series: the name of its next tar, its videos, and the most clips in that tar."""
-        size = self._fleet.clips_per_shard
-        yield (
-            self._find_name("{:02d}", is_taken)[0],
-            [key for key in self.entries if self._num_wanted[key] <= size],
-            size,
-        )
-        for key in (key for key in self.entries if self._num_wanted[key] > size and self._rows[key]):
-            name, number = self._find_name(digest(key, size=4) + "_{:04d}", is_taken)
-            yield name, [key], min(_FIRST_CLIPS << number, size)
+        """Yields the shards that could be packed next, each as its name, its videos' keys and its most clips.
+
+        All short videos share one series of shards, and each long video has a series of its own.
+        """
+        max_clips = self._fleet.clips_per_shard
+        name, _ = self._find_name("{:02d}", is_taken)
+        short_videos = [key for key in self.entries if self._num_wanted[key] <= max_clips]
+        yield name, short_videos, max_clips
+
+        for key in self.entries:
+            if self._num_wanted[key] > max_clips and self._rows[key]:
+                name, number = self._find_name(digest(key, size=4) + "_{:04d}", is_taken)
+                yield name, [key], min(_FIRST_CLIPS << number, max_clips)
 
     def _find_name(self, series: str, is_taken: Callable[[str], bool]) -> tuple[str, int]:
-        """The first free name of this format, and its number."""
+        """Returns the first unused shard name with the format string `series`, and its number."""
         while is_taken(name := f"{self.name}-{series.format(self._next_number[series])}"):
             self._next_number[series] += 1
         return name, self._next_number[series]
 
     def _next_rows(self, keys: list[str], size: int) -> list[tuple[str, DraftRow]]:
-        """The rows of these videos up to `size` clips, each with its video; none if one of them is missing."""
+        """Collects the video key and index row of each clip for the next shard, or none if a clip is still unfinished.
+
+        The shard takes up to `size` clips of the videos `keys`, in order. Skipped clips do not count against that.
+        """
         rows: list[tuple[str, DraftRow]] = []
         for key in keys:
             if key in self.missing:
                 return []
             for clip_id, row in self._rows[key].items():
-                if (size := size - (not row["reason"])) < 0:
+                if not row["reason"]:
+                    size -= 1
+                if size < 0:
                     return rows
                 if clip_id in self.missing:
                     return []
@@ -373,8 +422,14 @@ class OpenBatch:
         return rows
 
     def _with_status(self, key: str, row: DraftRow) -> DraftRow:
+        """Adds the final status, the reason for a failure and the video's unreadable range to a clip's index row."""
         failure = self.failed.get(row["clip_id"])
-        status = "failed" if failure else "screened" if row["reason"] else "annotated"
+        if failure:
+            status = "failed"
+        elif row["reason"]:
+            status = "screened"
+        else:
+            status = "annotated"
         unused = None if row["clip_id"] == key else self.failed.get(key, self._unused[key])
         return row | {"status": status, "reason": failure or row["reason"], "unused": unused}
 
@@ -383,17 +438,20 @@ class OpenBatch:
     def record_failures(self, pending: Pending) -> list[FirstClips]:
         """Writes the failed attempts of a task. For a video, it returns the clips that were listed before it failed."""
         uri = files.join(self._folders.failures, self.name, f"{pending.task.key}.json")
-        attempts = [{"kind": each.kind, "message": each.message, "log": each.log} for each in pending.failures]
+        attempts = [
+            {"kind": failure.kind, "message": failure.message, "log": failure.log} for failure in pending.failures
+        ]
         content = {"video": files.printable(pending.uri), "attempts": attempts}
         files.write_whole(uri, json.dumps(content, indent=1).encode())
         return self._read_first_clips([pending.task.key]) if pending.task.kind == "cut" else []
 
     def give_up(self, pending: Pending) -> bool:
-        """Gives up a video or clip that has no attempt left. False if it may be tried again."""
+        """Marks a video or clip as failed if it has no attempt left. Returns False if it may be tried again."""
         failures = pending.failures
         key = pending.task.key
         if not is_given_up(failures, self._fleet):
             return False
+
         self.failed[key] = f"{failures[-1].kind}: {failures[-1].message}"
         self.missing.discard(key)
         self._progress.add_reason("failed", files.printable(pending.uri), self.failed[key])
@@ -408,7 +466,7 @@ class OpenBatch:
 
 
 def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
-    """The share of a video's duration that is cut when this clip is listed; 1 if the frame rate is too uneven to tell."""
+    """Returns the fraction of a video's duration up to the clip `last`, or 1 if its frame rate is too uneven."""
     video = cut_list.read_span(last.uri, last.number).video
     reached = (last.row["last_frame"] + 1) / video.fps
     end = min(entry.end or math.inf, video.num_frames / video.fps)
@@ -416,19 +474,19 @@ def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
 
 
 def _failed_row(entry: Entry, reason: str) -> DraftRow:
-    """The row of a video that could not be cut."""
+    """Creates the index row of a video that could not be cut."""
     stated = {"dataset": entry.dataset, "caption": entry.caption, "licence": entry.licence, "reason": reason}
     scores = {SCORE + name: score for name, score in entry.scores.items()}
     return {"clip_id": video_key(entry), "source": files.printable(entry.uri), **stated, **scores}
 
 
 def failure_files(folder: str) -> list[str]:
-    """URIs of the failure files below a folder, one for each video or clip that failed at least once."""
+    """Lists the failure logs below a folder. Each video or clip that failed at least once has one."""
     return list(files.list_files(folder, (".json",))) if files.exists(folder) else []
 
 
 def read_failures(uri: str) -> list[Failure]:
-    """The failed attempts of one video or clip."""
+    """Reads the failed attempts of one video or clip."""
     return [Failure(**attempt) for attempt in json.loads(files.read_bytes(uri))["attempts"]]
 
 
@@ -437,7 +495,7 @@ def _name(uri: str) -> str:
 
 
 def video_key(entry: Entry) -> str:
-    """The hexadecimal key of a video in artifacts and failures, and in the index if it fails."""
+    """Returns the key that identifies a video in temporary files and failure logs, and in the index if it fails."""
     return digest(entry.uri) + entry.tag
 
 
@@ -450,7 +508,7 @@ def write_source_hash(folder: str, entry: Entry, sha256: str) -> None:
 
 
 def read_source_hash(folder: str, entry: Entry) -> str | None:
-    """The SHA-256 that a video had when it was cut, or None."""
+    """Returns the SHA-256 that a video had when it was cut, or None."""
     try:
         return files.read_bytes(files.join(folder, f"{video_key(entry)}.sha256")).decode()
     except files.NotFound:

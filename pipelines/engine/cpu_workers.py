@@ -124,6 +124,7 @@ class CpuWorkers:
         self._bar.update(f"{self._activity}: {count} done", self._num_done, self._total_clips)
 
     def _choose_pool(self, first_tasks: Sequence[Task]) -> WorkerPool:
+        """Creates the worker pool. Without a cluster, a tiny job or a job with one worker runs in this process."""
         # Clips that are already done count too: the last clip of a large job may be one that crashes its process.
         num_clips = self._num_done + sum(task.num_clips for task in first_tasks)
         is_tiny = max(num_clips, len(first_tasks)) <= self._max_inline_clips
@@ -164,7 +165,10 @@ class CpuWorkers:
             os.environ[name] = "1"
 
     def _prepare_required_paths(self) -> dict[str, str]:
-        """Maps each input and output on a disk to a path that exists on the machines which share it."""
+        """Returns the paths by which each machine of a cluster checks that it sees the same local inputs and outputs.
+
+        An input maps to itself, and an output folder maps to a marker file that is written here.
+        """
         required_paths = {path: path for path in map(files.absolute, self._inputs) if os.path.exists(path)}
         for target in self._outputs:
             if not files.is_remote(target.folder):

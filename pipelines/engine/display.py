@@ -36,25 +36,29 @@ class Display:
             messages.warning(warning)
 
     def update(self, progress: Progress, doing: Collection[str], workers: int) -> None:
-        """Shows the progress, and stores the throughput in it. `doing` has a phrase for each busy worker."""
+        """Updates the labeling progress bar, and stores the current throughput in `progress`.
+
+        `doing` has a phrase for each busy worker, such as "cutting a.mp4".
+        """
         now = time.monotonic()
         if self._labeled_before is None:
             self._labeled_before = progress.annotated
-        labeled = progress.annotated - self._labeled_before
-        progress.clips_per_second = labeled / (now - self._started_at + 1e-9)
+        num_labeled = progress.annotated - self._labeled_before
+        progress.clips_per_second = num_labeled / (now - self._started_at + 1e-9)
         if now - self._updated_at < _UPDATE_S:
             return
         self._updated_at = now
+
         is_long = now - self._started_at > _LONG_JOB_S and progress.clips_settled < progress.clips_expected
-        if labeled and is_long and not self._has_suggested_look:
+        if num_labeled and is_long and not self._has_suggested_look:
             self._has_suggested_look = True
             look = messages.command("look", self._out)
             messages.note(f"The first clip is ready. To view it now, run {look} in another terminal.")
 
         details = [f"{len(doing)} of {workers} workers busy"] if len(doing) > _MAX_LISTED_TASKS else [*doing]
-        if not doing and not labeled:
+        if not doing and not num_labeled:
             details = ["starting workers"]
-        if labeled and labeled >= 2 * workers:  # the first clip of each worker includes its start
+        if num_labeled and num_labeled >= 2 * workers:  # the first clip of each worker includes its start
             details += [f"{progress.clips_per_second * 60:.1f} clips/min", progress.time_left()]
         activity = self.trouble or ", ".join(details)
         text = _describe_counts(progress) + (f" ({activity})" if activity else "")
@@ -65,6 +69,7 @@ class Display:
 
 
 def _describe_counts(progress: Progress) -> str:
+    """Formats the counts for the progress bar, such as "Labeling 3 videos: 5 of about 12 clips done"."""
     text = f"Labeling {progress.describe_videos()}"
     if progress.cut_clips or progress.is_cut:  # before that, nothing is known about the remaining videos
         about = "" if progress.is_cut else "about "

@@ -22,7 +22,7 @@ _MAX_LINES = 100_000
 
 
 class Journal:
-    """Collects events, and appends them to the journal. Trouble with storage delays its lines, but never the work."""
+    """Buffers events, and appends them to a dataset's JSON Lines log. Storage errors delay the log, not the work."""
 
     def __init__(self, out: str) -> None:
         self._out = out
@@ -40,13 +40,14 @@ class Journal:
             self.flush()
 
     def flush(self) -> None:
-        """Writes all lines that are not written yet, if storage is available."""
+        """Appends the buffered events to the log. If storage is unavailable, they stay buffered."""
         if not self._lines:
             return
         count = len(self._lines)  # another thread may add lines meanwhile
         text = b"".join(self._lines[:count])
         written = len(text)
         self._sent = time.monotonic()
+
         try:
             if self._bucket:
                 files.write_whole(files.join(self._out, "journal", f"{time.time_ns()}.jsonl"), text)
@@ -66,23 +67,23 @@ def record(out: str, event: str, **facts: Any) -> None:
         journal.flush()
 
 
-def read(out: str, *events: str) -> Iterator[dict[str, Any]]:
-    """The events of these kinds, the oldest first. Lines that a crash has torn are skipped."""
-    places = filter(files.exists, (files.join(out, name) for name in ("journal.jsonl", "journal")))
-    marks = [f'"event": "{event}"'.encode() for event in events]
-    for uri in chain.from_iterable(map(files.list_files, places)):
+def read(dataset_folder: str, *events: str) -> Iterator[dict[str, Any]]:
+    """Yields the events of these kinds from a dataset's log, oldest first. Lines that a crash cut off are skipped."""
+    journal_paths = filter(files.exists, (files.join(dataset_folder, name) for name in ("journal.jsonl", "journal")))
+    patterns = [f'"event": "{event}"'.encode() for event in events]
+    for uri in chain.from_iterable(map(files.list_files, journal_paths)):
         with files.open_input(uri) as file:
-            for line in filter(lambda line: any(mark in line for mark in marks), file):
+            for line in filter(lambda line: any(pattern in line for pattern in patterns), file):
                 with suppress(ValueError):
                     yield json.loads(line)
 
 
-def read_first_line(out: str) -> str:
-    """Returns the oldest event as text, or "" if the folder has no journal."""
+def read_first_line(dataset_folder: str) -> str:
+    """Returns the oldest line of a dataset's event log, or "" if it has no log."""
     first_lines = []
     for name in ("journal.jsonl", "journal"):  # a dataset that has moved between a disk and a bucket has both
-        place = files.join(out, name)
-        oldest_file = min(files.list_files(place), default=None) if files.exists(place) else None
+        journal_path = files.join(dataset_folder, name)
+        oldest_file = min(files.list_files(journal_path), default=None) if files.exists(journal_path) else None
         if oldest_file is not None:
             with files.open_input(oldest_file) as file:
                 first_lines.append(file.readline().decode(errors="replace"))

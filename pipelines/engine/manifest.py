@@ -35,18 +35,18 @@ _BYTES_PER_SECOND = 500_000
 
 @dataclass(frozen=True, kw_only=True)
 class VideoBatch:
-    """A batch: videos whose clips may share a tar."""
+    """A group of videos that `annotate` processes together. Only clips of the same batch can share a shard."""
 
     name: str
-    """The name of the setup and the number of the batch, as HASH-NUMBER."""
+    """The hash of the labeling setup and the number of the batch, as HASH-NUMBER."""
     entries: tuple[Entry, ...]
     finished_rows: tuple[dict[str, Any], ...] = ()
-    """The rows of the videos of a reopened batch that need no work. Those videos are not among the entries."""
+    """If a batch is partly relabeled, the index rows of its videos that need no work and are not among `entries`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LabelingSetup:
-    """The setup of a dataset folder: its source, recipe and stage versions."""
+    """Describes how a dataset is labeled: the source of its videos, the recipe, and the version of each stage."""
 
     name: str
     """A hash of source, recipe and stage versions. Equal names mean equal bytes."""
@@ -65,14 +65,14 @@ class LabelingSetup:
 
 
 class Manifest:
-    """A dataset's unfinished batches: first those that are recorded, then the rest of the source, which is listed on demand.
+    """Assigns the videos of a source to batches, and stores that assignment so that `annotate` can resume.
 
-    Memory holds one file of the manifest at a time, and 8 bytes for each video.
+    The source is listed on demand. Memory holds one file of the manifest at a time, and 8 bytes for each video.
     """
 
     def __init__(
         self,
-        out: str,
+        dataset_folder: str,
         run: LabelingSetup,
         listing: Callable[[], Iterator[Entry]],
         *,
@@ -80,13 +80,13 @@ class Manifest:
         limit: int | None = None,
         is_finished: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        self._out = out
+        self._out = dataset_folder
         self.run = run
         self._listing = listing
         self._videos_per_batch = videos_per_shard
         self._limit = limit
         self._is_finished = is_finished
-        self._files = list_files(out)
+        self._files = list_files(dataset_folder)
         self._hashes = np.empty(0, np.uint64)
         """The sorted hashes of the keys of all recorded videos."""
         self._entries: Iterator[Entry] | None = None
@@ -114,7 +114,10 @@ class Manifest:
         progress.open_bytes = self.open_bytes
 
     def batches(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[VideoBatch]:
-        """Every unfinished batch in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""
+        """Yields every unfinished batch of videos in order, and lists more of the source when the stored ones run out.
+
+        `retry` calls a function, and calls it again while storage is unavailable.
+        """
         for number in itertools.count():
             if number == len(self._files) and not retry(self.extend):
                 return
@@ -124,47 +127,58 @@ class Manifest:
                     yield VideoBatch(name=name, entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
-        """Writes the next file of the manifest; False if the source holds no new video."""
+        """Assigns the source's next new videos to batches, and writes a manifest file.
+
+        Returns False if there are none.
+        """
         count = FILE_VIDEOS if self._limit is None else min(FILE_VIDEOS, self._limit - self.num_videos)
-        first = self._files[0] if self._files else files.join(self._out, "manifest", f"{self.run.name}-")
-        uri = f"{first.rpartition('-')[0]}-{len(self._files):06d}.jsonl"
+        first_file = self._files[0] if self._files else files.join(self._out, "manifest", f"{self.run.name}-")
+        uri = f"{first_file.rpartition('-')[0]}-{len(self._files):06d}.jsonl"
+
         try:
-            new = enumerate(with_stamps(self._next_videos(count).values()))
-            videos = [(self._next_batch + number // self._videos_per_batch, entry) for number, entry in new]
+            new_videos = enumerate(with_stamps(self._next_videos(count).values()))
+            videos = [(self._next_batch + number // self._videos_per_batch, entry) for number, entry in new_videos]
             self.is_listed = len(videos) < FILE_VIDEOS
             if not videos:
                 return False
-            files.write_whole(uri, encode(read_header(first) if self._files else self.run, videos))
+            files.write_whole(uri, encode(read_header(first_file) if self._files else self.run, videos))
         except files.StorageError:
             self._entries = None  # whoever tries again needs the same videos: list from the start
             raise
+
         self._count(videos)
         self._files.append(uri)
         return True
 
     def _next_videos(self, count: int) -> dict[int, Entry]:
-        """The next videos of the source that are not recorded, by hash. Of several with the same key, the first is taken."""
-        new: dict[int, Entry] = {}
+        """Takes up to `count` videos from the source that the manifest lacks, and returns them by their keys' hashes.
+
+        Of several videos with the same key, the first is taken.
+        """
+        new_videos: dict[int, Entry] = {}
         self._entries = self._entries or self._listing()
-        while len(new) < count and (entry := next(self._entries, None)) is not None:
+        while len(new_videos) < count and (entry := next(self._entries, None)) is not None:
             key = hash_key(entry.key)
             position = np.searchsorted(self._hashes, np.uint64(key))
             if position == len(self._hashes) or self._hashes[position] != key:
-                new.setdefault(key, entry)
-        return new
+                new_videos.setdefault(key, entry)
+        return new_videos
 
     def _count(self, videos: list[tuple[int, Entry]]) -> None:
-        numbers = {batch for batch, _ in videos}
-        self.num_batches += len(numbers)
-        self._next_batch = max(numbers, default=self._next_batch - 1) + 1
+        """Adds pairs of batch number and video to the known videos, the batch count and the unfinished bytes."""
+        batch_numbers = {batch for batch, _ in videos}
+        self.num_batches += len(batch_numbers)
+        self._next_batch = max(batch_numbers, default=self._next_batch - 1) + 1
         hashes = (hash_key(entry.key) for _, entry in videos)
         self._hashes = np.union1d(self._hashes, np.fromiter(hashes, np.uint64))
-        left = (entry for batch, entry in videos if not self._is_finished(batch_name(self.run.name, batch)))
-        self.open_bytes += sum(map(estimate_bytes, left))
+        unfinished_videos = (
+            entry for batch, entry in videos if not self._is_finished(batch_name(self.run.name, batch))
+        )
+        self.open_bytes += sum(map(estimate_bytes, unfinished_videos))
 
 
 def estimate_bytes(entry: Entry) -> int:
-    """The size of a video or time range. It stands for the duration, which is not known before a worker has opened the file."""
+    """Estimates the size of a video or time range, as a proxy for its duration until a worker has opened the file."""
     if entry.end is not None:
         return round((entry.end - entry.start) * _BYTES_PER_SECOND)
     return stamps.size(entry.stamp) or 1
@@ -174,56 +188,59 @@ def batch_name(run: str, number: int) -> str:
     return f"{run}-{number:06d}"
 
 
-def recorded_keys(out: str) -> Iterator[str]:
+def recorded_keys(dataset_folder: str) -> Iterator[str]:
     """Yields the keys by which a listing recognizes the videos and time ranges in a dataset's manifest."""
-    for uri in list_files(out):
+    for uri in list_files(dataset_folder):
         for _, entry in read(uri):
             yield from (entry.key, entry.file_name, entry.key_after_move)
 
 
-def signed_addresses(out: str) -> dict[str, str]:
-    """The signed address of each video of the dataset folder that has one, by its public address."""
-    return {entry.uri: entry.signed for uri in list_files(out) for _, entry in read(uri) if entry.signed}
+def signed_addresses(dataset_folder: str) -> dict[str, str]:
+    """Maps the public URL of each of a dataset's videos to its signed URL, if it has one."""
+    return {entry.uri: entry.signed for uri in list_files(dataset_folder) for _, entry in read(uri) if entry.signed}
 
 
-def remembered(out: str) -> AbstractContextManager[None]:
+def remembered(dataset_folder: str) -> AbstractContextManager[None]:
     """Within this context, a dataset's manifest and other small files are read from its bucket only once."""
-    return memo.remembered(out, "manifest", record.FOLDER)
+    return memo.remembered(dataset_folder, "manifest", record.FOLDER)
 
 
-def saved_recipe(out: str) -> dict[str, Any]:
-    """The options that `annotate` was last started with in this folder; empty if it never was."""
-    uri = files.join(out, "recipe.yaml")
+def saved_recipe(dataset_folder: str) -> dict[str, Any]:
+    """Reads the options with which `annotate` was last started in this folder. They are empty if it never was."""
+    uri = files.join(dataset_folder, "recipe.yaml")
     saved = read_yaml(uri) if files.exists(uri) else None
     return saved if isinstance(saved, dict) else {}  # a user's file of this name is refused before the first write
 
 
-def runs(out: str) -> dict[str, LabelingSetup]:
-    """The setup of the manifest, by the name of its files. Earlier releases had two manifests during a `--redo`."""
+def runs(dataset_folder: str) -> dict[str, LabelingSetup]:
+    """Reads the source, recipe and stage versions from each manifest of a dataset, by the manifest's file prefix.
+
+    There is usually one manifest. Earlier releases had two during a `--redo`.
+    """
     by_name: dict[str, LabelingSetup] = {}
-    for uri in list_files(out):
+    for uri in list_files(dataset_folder):
         name = uri.rpartition("/")[2].rpartition("-")[0]
         if name not in by_name:
             by_name[name] = read_header(uri)
     return by_name
 
 
-def list_files(out: str, run: str = "") -> list[str]:
-    """The manifest's files, of all setups or of the one named `run`, in order."""
-    folder = files.join(out, "manifest")
+def list_files(dataset_folder: str, run: str = "") -> list[str]:
+    """Lists the manifest's files in order, optionally only those whose names begin with `run`."""
+    folder = files.join(dataset_folder, "manifest")
     uris = sorted(files.list_files(folder, (".jsonl",))) if files.exists(folder) else []
     return [uri for uri in uris if uri.rpartition("/")[2].startswith(run)]
 
 
 def encode(run: LabelingSetup, videos: Iterable[tuple[int, Entry]]) -> bytes:
-    """One file of the manifest from pairs of batch number and video."""
+    """Serializes one manifest file: a header, and a line for each pair of batch number and video."""
     lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": batch, **entry.to_json()} for batch, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     return b"".join(json.dumps(line).encode() + b"\n" for line in lines)
 
 
 def read_header(uri: str) -> LabelingSetup:
-    """The setup that a file of the manifest states in its first line."""
+    """Reads the source, recipe and stage versions from the first line of a manifest file."""
     with files.open_input(uri) as file:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
@@ -233,12 +250,11 @@ def read_header(uri: str) -> LabelingSetup:
 
 
 def read(uri: str) -> Iterator[tuple[int, Entry]]:
-    """The pairs of batch number and video in one file of the manifest."""
+    """Yields the batch number and the description of each video in a manifest file."""
     for line in files.read_bytes(uri).splitlines()[1:]:
         row = json.loads(line)
-        if (address := url_secrets.public(row["uri"])) != row[
-            "uri"
-        ]:  # an earlier release knew it by its signed address
+        address = url_secrets.public(row["uri"])
+        if address != row["uri"]:  # an earlier release identified the video by its signed URL
             row |= {
                 "uri": address,
                 "signed": row.get("signed") or row["uri"],

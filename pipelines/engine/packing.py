@@ -19,10 +19,11 @@ Item = tuple[str, Mapping[str, bytes], ColumnValues]
 
 
 def pack(*, name: str, folder: str, shards_uri: str, videos: list[VideoToPack], spent: list[str]) -> dict[str, Any]:
-    """Writes one tar from the `rows` of these videos, unless an earlier attempt has written it. The scheduler commits it.
+    """Packs labeled clips from their temporary files into one tar, unless an earlier attempt has written it.
 
-    If an artifact has vanished or is damaged, it is removed, its clip is returned as `missing`, and no tar is written.
-    `spent` names the clips of the tar before, which is committed. Their artifacts are deleted.
+    Returns the tar's checksum and statistics, which the scheduler commits. If a clip's file is missing or damaged, it
+    is removed, the clip's ID is returned under `missing`, and no tar is written. `spent` has the IDs of the clips in
+    the previous tar, whose temporary files are deleted now.
     """
     files.for_each(files.remove, [clip_uri(folder, clip_id) for clip_id in spent])
     if not files.exists(files.join(shards_uri, f"{name}.parquet")):
@@ -30,8 +31,8 @@ def pack(*, name: str, folder: str, shards_uri: str, videos: list[VideoToPack], 
             shards.write_shard(shards_uri, name, (clip for video in videos for clip in _read_video(folder, video)))
         except _Damaged as damaged:
             return {"missing": list(damaged.args)}
-    of_index = shard_statistics.read(files.join(shards_uri, f"{name}.tar"))
-    return {"missing": [], "sha256": shards.tar_sha256(shards_uri, name), "sums": of_index}
+    statistics = shard_statistics.read(files.join(shards_uri, f"{name}.tar"))
+    return {"missing": [], "sha256": shards.tar_sha256(shards_uri, name), "sums": statistics}
 
 
 class _Damaged(Exception):
@@ -39,7 +40,7 @@ class _Damaged(Exception):
 
 
 def _read_video(folder: str, video: VideoToPack) -> Iterator[Item]:
-    """The clips of one video with its current caption, licence and scores, which may have been corrected since annotation."""
+    """Yields a video's clips with its current caption, licence and scores, which may have changed since labeling."""
     entry = Entry(**video["entry"])
     sha256 = read_source_hash(folder, entry)
     for row in video["rows"]:
@@ -48,7 +49,10 @@ def _read_video(folder: str, video: VideoToPack) -> Iterator[Item]:
 
 
 def _read_row(folder: str, row: DraftRow) -> Item:
-    """The clip of an index row. It has no members if its labels stay in an earlier tar (`is_stored`)."""
+    """Reads a labeled clip from its temporary file, and returns its ID, its tar members and its complete index row.
+
+    A clip has no members if it was skipped or failed, or if its labels stay in an earlier tar (`is_stored`).
+    """
     clip_id = row["clip_id"]
     if row.pop("is_stored", False) or row["status"] != "annotated":
         return clip_id, {}, row
@@ -60,13 +64,17 @@ def _read_row(folder: str, row: DraftRow) -> Item:
     return clip_id, members, complete_row | {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
 
 
-def _restate(clip: Item, new: DraftRow) -> Item:
+def _restate(clip: Item, metadata: DraftRow) -> Item:
+    """Writes a video's current caption, licence and other metadata into a clip's index row and JSON member."""
     clip_id, members, row = clip
-    if "caption" in new and row.get("caption_source"):  # the user's caption wins over a model's; an empty one does not
-        new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
+    if "caption" in metadata and row.get(
+        "caption_source"
+    ):  # the user's caption wins over a model's; an empty one does not
+        metadata = metadata | ({"caption_source": ""} if metadata["caption"] else {"caption": row["caption"]})
     if not members:
-        return clip_id, members, {**row, **new}
-    corrected = {name: new[name] for name in ("caption", "licence") if new.get(name, row[name]) != row[name]}
-    row = {**row, **new}
+        return clip_id, members, {**row, **metadata}
+
+    corrected = {name: metadata[name] for name in ("caption", "licence") if metadata.get(name, row[name]) != row[name]}
+    row = {**row, **metadata}
     facts = {name: row.get(name) for name in ("source", *lone_tars.PACKED)}  # the video may have been moved since
     return clip_id, {**members, "json": restate(members["json"], **corrected, **facts)}, row

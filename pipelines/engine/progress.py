@@ -73,7 +73,7 @@ class Progress:
     """Whether all batches are committed."""
 
     def add_row(self, row: Mapping[str, Any]) -> None:
-        """Counts one row of the index, but not its video."""
+        """Counts the clip of an index row as labeled, skipped or failed. The counts of videos are not changed."""
         self.clips_found += row.get("num_frames") is not None
         if row["status"] == "annotated":
             self.annotated += 1
@@ -97,7 +97,7 @@ class Progress:
             self.unused[source] = what
 
     def add_time(self, kind: str, done: Done) -> None:
-        """Counts the time of a finished task of this kind."""
+        """Adds the timings of a finished task to the totals of each labeling stage."""
         for stage, seconds in done.value.get("wall", {kind: done.seconds}).items():
             self.stage_seconds[stage] = self.stage_seconds.get(stage, 0.0) + seconds
         for stage, seconds in done.value.get("network_wall", {}).items():
@@ -107,15 +107,15 @@ class Progress:
             self.timed_clips += 1
             self.timed_bytes += done.value["bytes"]
 
-    def keep_timing(self, out: str) -> None:
-        """Takes over the times that were measured before `annotate` resumed."""
+    def keep_timing(self, dataset_folder: str) -> None:
+        """Restores the stage timings that an earlier `annotate` command saved in the dataset folder."""
         with suppress(ValueError):
-            if (before := self.read(out)).timed_clips:
-                self.stage_seconds = before.stage_seconds
-                self.network_seconds = before.network_seconds
-                self.network_idle_seconds = before.network_idle_seconds
-                self.timed_clips = before.timed_clips
-                self.timed_bytes = before.timed_bytes
+            if (saved := self.read(dataset_folder)).timed_clips:
+                self.stage_seconds = saved.stage_seconds
+                self.network_seconds = saved.network_seconds
+                self.network_idle_seconds = saved.network_idle_seconds
+                self.timed_clips = saved.timed_clips
+                self.timed_bytes = saved.timed_bytes
 
     @property
     def clips_settled(self) -> int:
@@ -124,7 +124,7 @@ class Progress:
 
     @property
     def clips_expected(self) -> int:
-        """Clips found so far, and an estimate for the rest: by its duration once a video is opened, and before by its size."""
+        """The number of clips found so far, plus an estimate from the other videos' durations or file sizes."""
         uncut = round((self.open_bytes - self.cut_bytes) * self.cut_clips / max(self.cut_bytes, 1))
         return self.clips_found + max(self.cut_clips - self.listed_clips, 0) + uncut
 
@@ -137,7 +137,7 @@ class Progress:
         return ("" if self.is_listed else "at least ") + number(self.videos, "video")
 
     def time_left(self) -> str:
-        """The remaining time as a phrase, estimated from the throughput and the share of clips that passed screening."""
+        """Estimates the remaining labeling time from the throughput, as a phrase such as "about 5 min left"."""
         clips_left = self.clips_expected - self.clips_settled
         if self.is_cut and clips_left <= 0:
             return "no clip left"
@@ -147,25 +147,28 @@ class Progress:
         seconds = clips_left * share_kept / self.clips_per_second
         return left(seconds) if self.is_listed else f"at least {duration(seconds)} left"
 
-    def write(self, out: str) -> None:
-        """Writes `progress.json` for `worldreel status`, and `metrics.prom` for the textfile collector of a node exporter."""
+    def write(self, dataset_folder: str) -> None:
+        """Writes `progress.json` for `worldreel status`, and `metrics.prom` for a Prometheus node exporter."""
         with suppress(files.StorageError):
-            files.write_whole(files.join(out, "progress.json"), json.dumps(vars(self), indent=1).encode())
-            files.write_whole(files.join(out, "metrics.prom"), self._prometheus().encode())
+            files.write_whole(files.join(dataset_folder, "progress.json"), json.dumps(vars(self), indent=1).encode())
+            files.write_whole(files.join(dataset_folder, "metrics.prom"), self._prometheus().encode())
 
     @classmethod
-    def read(cls, out: str) -> "Progress":
-        """Reads what `write` wrote last. Raises InputError if `out` is not a dataset folder."""
-        uri = files.join(out, "progress.json")
+    def read(cls, dataset_folder: str) -> "Progress":
+        """Reads the labeling progress from a dataset's `progress.json`. Raises InputError if there is none."""
+        uri = files.join(dataset_folder, "progress.json")
         try:
             values = json.loads(files.read_bytes(uri))
         except files.NotFound:
-            raise InputError(f"{out}: was not written by worldreel annotate or train; check the path") from None
+            raise InputError(
+                f"{dataset_folder}: was not written by worldreel annotate or train; check the path"
+            ) from None
         except ValueError:  # an object that was rewritten while it was read
             values = json.loads(files.read_bytes(uri))
         return cls(**values | {name: Counter(values[name]) for name in ("screened", "failed")})
 
     def _prometheus(self) -> str:
+        """Formats all numeric fields as gauges in the text format of Prometheus."""
         lines: list[str] = []
         for name, value in vars(self).items():
             if name in ("examples", "unused", "machines_left_out"):
@@ -188,7 +191,7 @@ def describe_left_out(device: str, why: str) -> str:
 
 
 def split_reason(reason: str) -> tuple[str, str]:
-    """Kind and message of a reason of the index, which is `kind: message`, or the thresholds that a clip's scores violate."""
+    """Splits the reason why a clip was skipped or failed into a category for counting, and the message."""
     if beyond := _BEYOND_THRESHOLD.match(reason):
         return f"{beyond['score']} {beyond['side']} {beyond['threshold']}", reason
     kind, _, message = reason.partition(": ")

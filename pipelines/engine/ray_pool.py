@@ -80,9 +80,10 @@ class _Actor:
 
 
 class RayPool:
-    """One actor for each group of workers. It holds their guards, on the machine where they run.
+    """Runs workers on a Ray cluster. Each group of workers has one actor, which supervises their processes.
 
-    If the head is restarted, the cluster is a new one that knows nothing of these actors, and the pool starts them there.
+    If the head is restarted, the cluster is a new one that knows nothing of these actors, and the pool starts them
+    there.
     """
 
     def __init__(self, address: str | None, workers: Sequence[Worker] = ()) -> None:
@@ -97,6 +98,7 @@ class RayPool:
         return [node["Resources"] for node in self._ray.nodes() if node["Alive"]]
 
     def start(self, number: int) -> Future[Outcome]:
+        """Starts or restarts a worker in its Ray actor, after reconnecting to the cluster if necessary."""
         if not self._ray.is_initialized():
             self._connect_again()
         try:
@@ -124,11 +126,15 @@ class RayPool:
         return {number: group for group in groups(self.workers) for number in group}
 
     def _actor_of_group(self, number: int) -> _Actor:
-        """The actor of this worker's group, which is replaced only if it is lost: the other workers may be busy in it."""
+        """Returns the Ray actor that hosts this worker, and creates it if it does not exist or has died.
+
+        A live actor is never replaced, because other workers of the same group may be busy in it.
+        """
         numbers = self._groups[number]
         actors = {self._actors[other] for other in numbers if other in self._actors}
         if alive := next((actor for actor in actors if not actor.is_lost), None):
             return alive
+
         for actor in actors:
             self._ray.kill(actor.handle)
         reserved = self.workers[number].networks or self.workers[number]
@@ -142,25 +148,28 @@ class RayPool:
         return _Actor(remote.remote([self.workers[other] for other in numbers]), numbers)
 
     def _connect_again(self) -> None:
-        """Waits until the head is back. Raises InputError if it stays away."""
+        """Reconnects to the Ray cluster once its head node is back. Raises InputError if that takes too long."""
         self._actors.clear()
         log.warning(f"--address {self._address}: the head of the cluster is unreachable; waiting for it")
-        end = time.monotonic() + _PATIENCE_S
+        deadline = time.monotonic() + _PATIENCE_S
         while True:
             self._ray.shutdown()
             try:
                 connect(self._address)
                 return
             except InputError as error:
-                if time.monotonic() > end:
+                if time.monotonic() > deadline:
                     raise InputError(f"{error}; nothing is lost: run the same command again to resume") from None
             time.sleep(_POLL_S)
 
     def _call(self, actor: _Actor, method: str, number: int, *arguments: Any) -> Future[Outcome]:
-        """The result of a call to a worker's guard. An exception of Ray becomes an outcome too, and the actor counts as lost."""
+        """Calls a method of a Ray actor for one worker, and returns a future of the outcome.
+
+        An exception of Ray becomes a `Failure`, and marks the actor as lost.
+        """
         outcome: Future[Outcome] = Future()
 
-        def lose(error: Exception) -> None:
+        def mark_lost(error: Exception) -> None:
             actor.is_lost = True
             if isinstance(error, self._ray.exceptions.OutOfMemoryError):
                 # Ray ends the task that began last, not the one that fills the memory
@@ -169,17 +178,17 @@ class RayPool:
             else:
                 outcome.set_result(_vanished(error))
 
-        def pass_on(done: Future[Outcome]) -> None:
+        def forward_result(done: Future[Outcome]) -> None:
             try:
                 outcome.set_result(done.result())
             except Exception as error:
-                lose(error)
+                mark_lost(error)
 
         try:
             call = getattr(actor.handle, method).remote(actor.numbers.index(number), *arguments)
-            call.future().add_done_callback(pass_on)
+            call.future().add_done_callback(forward_result)
         except Exception as error:  # the head is gone
-            lose(error)
+            mark_lost(error)
         return outcome
 
 
@@ -197,7 +206,7 @@ def _vanished(error: Exception | str) -> Failure:
 
 
 class _Group:
-    """The pool of one group of workers, on another machine than the scheduler's."""
+    """The Ray actor that runs a group of worker processes on one machine of the cluster."""
 
     def __init__(self, workers: Sequence[Worker]) -> None:
         forget_missing_folders()
@@ -226,9 +235,10 @@ def forget_missing_folders() -> None:
 
 
 def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bool]:
-    """Connects to the cluster at `address`, or starts Ray here. Also returns whether the caller must shut it down.
+    """Connects to the Ray cluster at `address`, or starts a local one if it is None.
 
-    With `shows_output`, this process prints what its actors print.
+    Returns the `ray` module, and whether the caller must shut it down. With `shows_output`, this process prints what
+    its actors print.
     """
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # otherwise Ray starts on this machine when a cluster is gone
@@ -240,7 +250,8 @@ def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bo
 
     if ray.is_initialized():
         return ray, False
-    quiet = {"log_to_driver": shows_output, "logging_level": logging.ERROR}
+
+    log_options = {"log_to_driver": shows_output, "logging_level": logging.ERROR}
     if address is None:
         with contextlib.chdir(_ROOT), _in_home(_home_of_head()):
             ray.init(
@@ -248,15 +259,16 @@ def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bo
                 include_dashboard=False,
                 object_store_memory=_OBJECT_STORE_BYTES,
                 _node_ip_address="127.0.0.1",
-                **quiet,
+                **log_options,
             )
         return ray, True
+
     _check_address(address)
     for attempts_left in (2, 1, 0):
         try:
             # workers import from this folder first, so a checkout at its path would hide the code that is sent
             with tempfile.TemporaryDirectory() as empty, contextlib.chdir(empty):
-                ray.init(address=address, runtime_env=runtime_env(), **quiet)
+                ray.init(address=address, runtime_env=runtime_env(), **log_options)
             break
         except (ConnectionError, RuntimeError, ValueError) as error:
             if not attempts_left or _HEAD_FAILED not in str(error):
@@ -266,9 +278,10 @@ def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bo
 
 @functools.cache
 def _home_of_head() -> str:
-    """A home folder with links to all that the user's holds, and an empty configuration of a cluster.
+    """Creates a temporary home folder for a local Ray head, so that it does not contact cloud metadata services.
 
-    Without that file, a head asks the metadata addresses of three clouds, even if usage reports are off.
+    Without a cluster configuration in its home, a head asks the metadata addresses of three clouds, even if usage
+    reports are off. The folder holds an empty configuration, and links to everything in the user's home.
     """
     home = Path(tempfile.mkdtemp())
     atexit.register(shutil.rmtree, home, ignore_errors=True)
@@ -281,16 +294,17 @@ def _home_of_head() -> str:
 
 @contextlib.contextmanager
 def _in_home(folder: str) -> Iterator[None]:
-    before = str(Path.home())
+    """Temporarily sets the environment variable HOME to this folder."""
+    original_home = str(Path.home())
     os.environ["HOME"] = folder
     try:
         yield
     finally:
-        os.environ["HOME"] = before
+        os.environ["HOME"] = original_home
 
 
 def check_code() -> None:
-    """On a machine of a cluster: raises InputError if it has imported other code than the command has sent."""
+    """Raises InputError if this cluster machine has imported another copy of worldreel than the command sent to it."""
     sent = os.environ.get(_CODE_HASH)
     if sent and sent != _hash_code(_ROOT):
         raise InputError(
@@ -317,7 +331,10 @@ def runtime_env() -> dict[str, Any]:
 
 @functools.cache
 def _package_folder() -> str:
-    """A folder `worldreel` with the package and nothing else. For a checkout it is a temporary copy, laid out as in a wheel."""
+    """Returns a folder that contains only the worldreel package, for Ray to upload to the cluster.
+
+    For a git checkout, it is a temporary copy with the layout of a wheel.
+    """
     if not (_ROOT / "worldreel.py").exists():
         return str(_ROOT)
     copy = Path(tempfile.mkdtemp(), "worldreel")
@@ -329,14 +346,14 @@ def _package_folder() -> str:
 
 
 def explain(error: Exception) -> str:
-    """Says why Ray does not connect."""
+    """Turns Ray's connection error into a short message for the user."""
     if "token authentication" in str(error).lower():
         return (
             "the cluster does not know this machine's token: run `ray get-auth-token` on the cluster's head, and put "
             "what it prints into ~/.ray/auth_token here"
         )
-    said = str(error).strip()
-    cause = said.splitlines()[-1] if "Traceback" in said else said  # the head sends its own
+    message = str(error).strip()
+    cause = message.splitlines()[-1] if "Traceback" in message else message  # the head sends its own
     return f"no Ray cluster answers ({one_line(cause)})"
 
 
@@ -345,17 +362,18 @@ def one_line(error: Exception | str) -> str:
 
 
 def _check_address(address: str) -> None:
-    """Fails at once where Ray itself would try for minutes."""
+    """Raises InputError at once if a Ray address is malformed or unreachable. Ray itself would try for minutes."""
     if address == "auto":
         return
-    from_elsewhere = address.startswith(_CLIENT)
+    uses_client = address.startswith(_CLIENT)
     host, colon, port = address.removeprefix(_CLIENT).rpartition(":")
     if "/" in host or not colon or not port.isdigit():
         raise InputError(
             f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, or ray://HOST:10001 from outside"
         )
-    if from_elsewhere and importlib.util.find_spec("grpc") is None:
+    if uses_client and importlib.util.find_spec("grpc") is None:
         raise InputError(f"--address {address}: this address needs Ray's client: pip install 'ray[client]'")
+
     try:
         socket.create_connection((host, int(port)), timeout=10).close()
     except OSError as error:

@@ -28,10 +28,10 @@ _MAX_INDEXES_FOR_FORMATS = 100
 
 
 def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
-    """Sums rows of the index: clips, and videos that could not be cut."""
+    """Summarizes a shard's index rows for progress reports: clip counts, failures, videos, durations and formats."""
     clips = Progress()
     videos = set[str]()
-    uncut = set[str]()
+    failed_videos = set[str]()
     unused = {}
     formats = ClipFormats()
     for row in rows:
@@ -41,12 +41,15 @@ def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
         video = digest([row["source"], tag_of(row.get("clip_id", ""))], size=6)
         videos.add(video)
         if row.get("num_frames") is None:
-            uncut.add(video)
+            failed_videos.add(video)
         if row["unused"]:
             unused[video] = [row["source"], row["unused"]]
+
     sums = {name: getattr(clips, name) for name in (*_NUMBERS, "screened", "failed")}
-    sums["examples"] = {kind: found if kind in clips.failed else found[:1] for kind, found in clips.examples.items()}
-    sums |= {"videos": " ".join(sorted(videos)), "uncut": " ".join(sorted(uncut)), "unused": unused}
+    sums["examples"] = {
+        kind: examples if kind in clips.failed else examples[:1] for kind, examples in clips.examples.items()
+    }
+    sums |= {"videos": " ".join(sorted(videos)), "uncut": " ".join(sorted(failed_videos)), "unused": unused}
     sums["time"] = vars(source_time.of_rows(rows))
     sums["formats"] = vars(formats)
     return {name: value for name, value in sums.items() if value}
@@ -58,25 +61,25 @@ def read(tar: str) -> Sums:
     return of_rows(table.to_pylist())
 
 
-def of_tars(out: str, results: Sequence[RecordEntry]) -> list[Sums]:
-    """The sums of these tars of the dataset folder."""
-    uris = [files.join(out, result.files[1]) for result in results if FACT not in result.facts]
+def of_tars(dataset_folder: str, results: Sequence[RecordEntry]) -> list[Sums]:
+    """Returns the statistics of each tar. Those that the dataset's record lacks are computed from the tar's index."""
+    uris = [files.join(dataset_folder, result.files[1]) for result in results if FACT not in result.facts]
     missing = iter(files.for_each(read, uris))
     return [result.facts.get(FACT) or next(missing) for result in results]
 
 
-def count_source_time(out: str, results: Mapping[str, RecordEntry]) -> source_time.SourceTime:
-    """Sums the videos' time over the current tars among the results of a dataset folder's record."""
+def count_source_time(dataset_folder: str, results: Mapping[str, RecordEntry]) -> source_time.SourceTime:
+    """Adds up how much of the videos' duration became clips, over all current shards of a dataset."""
     time = source_time.SourceTime()
-    for of_tar in of_tars(out, _current_tars(results)):
-        time.add(of_tar["time"])
+    for statistics in of_tars(dataset_folder, _current_tars(results)):
+        time.add(statistics["time"])
     return time
 
 
-def count_formats(out: str, results: Mapping[str, RecordEntry]) -> tuple[ClipFormats, bool]:
-    """Counts the formats of the clips in the current tars. The second value is true if only a sample was counted.
+def count_formats(dataset_folder: str, results: Mapping[str, RecordEntry]) -> tuple[ClipFormats, bool]:
+    """Counts the frame rates, lengths and sizes of a dataset's clips. Also returns whether it used only a sample.
 
-    The sums of earlier releases lack the formats, which must then be read from each tar's index. If that concerns many
+    Earlier releases did not store these counts, which must then be read from each tar's index. If that concerns many
     tars, only every n-th tar of the dataset is counted.
     """
     tars = _current_tars(results)
@@ -89,7 +92,7 @@ def count_formats(out: str, results: Mapping[str, RecordEntry]) -> tuple[ClipFor
         if "formats" in tar.facts.get(FACT, {}):
             formats.merge(tar.facts[FACT]["formats"])
         else:
-            unknown_uris.append(files.join(out, tar.files[1]))
+            unknown_uris.append(files.join(dataset_folder, tar.files[1]))
 
     read_formats = list(files.for_each(_read_formats, unknown_uris))
     for stored_fields in read_formats:
@@ -110,22 +113,23 @@ def _current_tars(results: Mapping[str, RecordEntry]) -> list[RecordEntry]:
 
 
 def add_batch(progress: Progress, tars: Iterable[Sums]) -> None:
-    """Counts the tars of one batch. A video may have rows in several of them."""
+    """Adds the statistics of a batch's shards to `progress`. A video that spans several shards is counted once."""
     videos = set[str]()
-    uncut = set[str]()
+    failed_videos = set[str]()
     unused = {}
     for sums in tars:
         for name in _NUMBERS:
             setattr(progress, name, getattr(progress, name) + sums.get(name, 0))
         progress.screened.update(sums.get("screened", {}))
         progress.failed.update(sums.get("failed", {}))
-        for kind, found in sums.get("examples", {}).items():
-            progress.examples[kind] = [*progress.examples.get(kind, ()), *found][:MAX_EXAMPLES]
+        for kind, examples in sums.get("examples", {}).items():
+            progress.examples[kind] = [*progress.examples.get(kind, ()), *examples][:MAX_EXAMPLES]
         videos.update(sums.get("videos", "").split())
-        uncut.update(sums.get("uncut", "").split())
+        failed_videos.update(sums.get("uncut", "").split())
         unused |= sums.get("unused", {})
-    progress.videos_cut += len(videos - uncut)
-    progress.videos_failed += len(uncut)
-    for video, (source, what) in unused.items():
-        if video not in uncut:
-            progress.add_unused(source, what)
+
+    progress.videos_cut += len(videos - failed_videos)
+    progress.videos_failed += len(failed_videos)
+    for video, (source, description) in unused.items():
+        if video not in failed_videos:
+            progress.add_unused(source, description)

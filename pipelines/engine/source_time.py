@@ -20,7 +20,7 @@ _CAUSES = {
 
 @dataclass(kw_only=True)
 class SourceTime:
-    """Seconds of the videos in committed shards."""
+    """Accounts for the duration of the source videos: the seconds that became clips, and those lost for each cause."""
 
     in_clips: float = 0.0
     lost: Counter[str] = field(default_factory=Counter)
@@ -45,7 +45,7 @@ class SourceTime:
 
 
 def of_rows(rows: Iterable[Mapping[str, Any]]) -> SourceTime:
-    """Sums the `COLUMNS` of rows of the index."""
+    """Adds up, from index rows, how many seconds of video became labeled clips, and why the rest did not."""
     time = SourceTime()
     for row in rows:
         time.lost.update({cause: row[SCORE + name] for name, cause in _CAUSES.items() if row.get(SCORE + name)})

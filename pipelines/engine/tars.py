@@ -21,7 +21,10 @@ NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
 
 
 class Tars:
-    """The tars of a locked dataset folder. `by_batch` is not updated by later commits."""
+    """Looks up which shards a dataset has, and which batches of videos are finished or are being relabeled.
+
+    The dataset folder must be locked. `by_batch` is not updated by later commits.
+    """
 
     def __init__(self, target: Output) -> None:
         self.target = target
@@ -37,18 +40,18 @@ class Tars:
                 self.by_batch[int(name["batch"])].append(key)
 
     def names(self, batch: int) -> list[str]:
-        """The names of the batch with this number: under the setup in progress, and then under the one that it replaces."""
+        """Returns a batch's name under the recipe in progress and, during a `--redo`, under the replaced recipe."""
         return [*dict.fromkeys(manifest.batch_name(run.name, batch) for run in (self.run, self.current_run) if run)]
 
     def state(self, name: str) -> RecordEntry | None:
-        """The record's entry of a batch; None if it was never finished."""
+        """Returns the stored state of a batch, or None if it was never finished."""
         return self.target.results.get(batch_key(name))
 
     def is_finished(self, name: str) -> bool:
         return self.state(name) == RecordEntry()
 
     def is_replacing(self, batch: int) -> bool:
-        """Whether new tars of a batch are staged."""
+        """Returns whether a batch is being relabeled, so that its new shards are hidden from readers for now."""
         results = (self.target.results[key] for key in self.by_batch.get(batch, ()))
         return self.is_redo or any(result.facts.get("replaced") or not result.is_current for result in results)
 

@@ -34,7 +34,7 @@ FailureKind = Literal[
 
 @dataclass(frozen=True, kw_only=True)
 class Rule:
-    """What a failure of one kind costs, and when its task is tried again."""
+    """The retry policy for one kind of task failure, such as a crash or a timeout."""
 
     blames: bool = False
     """Whether the failure counts against the video or clip. Such an attempt is recorded, and still counts after resuming."""
@@ -102,7 +102,7 @@ class Done:
 
 @dataclass(frozen=True, kw_only=True)
 class Failure:
-    """A failure that a guard or a pool observed. `RULES` says what follows from it."""
+    """Describes why a task or the start of a worker failed. Its `kind` selects the retry policy in `RULES`."""
 
     kind: FailureKind
     message: str
@@ -136,7 +136,7 @@ class StagesNotLoaded(Exception):
 
 
 class Device(NamedTuple):
-    """What may be at fault when a task fails: one GPU of a machine, or the whole machine if the task uses no GPU."""
+    """A GPU of a cluster machine, or the whole machine for CPU tasks. The scheduler tracks failures by device."""
 
     node: str
     gpu: str = ""
@@ -147,7 +147,7 @@ class Device(NamedTuple):
 
 @dataclass(kw_only=True, eq=False)
 class Pending:
-    """A task that is not finished, and what happened to it so far."""
+    """An unfinished task with the history of its failed attempts, which decides whether and where it is retried."""
 
     task: Task
     uri: str
@@ -159,7 +159,7 @@ class Pending:
     failed_on: dict[Device, tuple[float, Failure]] = field(default_factory=dict)
     """The devices that may be at fault, each with the time and the failure of the task there. See `health`."""
     is_decisive: bool = True
-    """Whether a failure of the last attempt counts against the task."""
+    """Whether a failure of the latest attempt counts against the task, instead of possibly against its device."""
     waits_since: float | None = None
     """The time at which storage became unavailable for the task."""
     alone: bool = False
@@ -169,12 +169,12 @@ class Pending:
 
 
 def is_given_up(failures: list[Failure], fleet: Fleet) -> bool:
-    """Whether a video or clip that is to blame for these failures has no attempt left."""
+    """Returns whether these failures have used up all attempts of a video or clip."""
     return bool(failures) and len(failures) >= (RULES[failures[-1].kind].attempts or fleet.attempts)
 
 
 def wait_before(kind: FailureKind, times: int) -> float:
-    """Seconds before the next attempt, after this many failures of this kind."""
+    """Returns the exponential backoff in seconds after this many failures of this kind."""
     return min(RULES[kind].wait_s * 2.0 ** (times - 1), MAX_WAIT_S)
 
 

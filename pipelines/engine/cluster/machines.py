@@ -17,7 +17,10 @@ class Answer(NamedTuple):
 
 
 def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, Answer]:
-    """Calls `question(CPUs, GPUs, *arguments)` on each machine. Returns each one's answer by its name, or why it gave none."""
+    """Runs `question(num_cpus, num_gpus, *arguments)` on every machine of a Ray cluster.
+
+    Returns each machine's lines of text by its name. If a machine fails or times out, its lines say so.
+    """
     ray, must_shut_down = ray_pool.connect(address)
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
@@ -33,6 +36,7 @@ def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> di
             name = f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
             sizes[name] = resources.get("CPU", 0), resources.get("GPU", 0)
             calls[name] = task.remote(*sizes[name], *arguments)
+
         ray.wait(list(calls.values()), num_returns=len(calls), timeout=_PATIENCE_S)
         return {name: Answer(*sizes[name], lines=_answer(ray, call)) for name, call in calls.items()}
     finally:

@@ -41,7 +41,10 @@ class _Rank:
     def train(
         self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]
     ) -> Outcome | InputError | StorageError:
-        """Trains until the end, in `folder`. A refusal is returned, because Ray would wrap an exception in a traceback."""
+        """Runs this rank's training with `folder` as the working directory.
+
+        Input and storage errors are returned instead of raised, because Ray would wrap them in a traceback.
+        """
         with contextlib.suppress(OSError):  # another machine may not have it
             os.chdir(folder)
         ray_pool.forget_missing_folders()
@@ -62,13 +65,18 @@ def _own_address() -> str:
 def _train_rank(
     train: Callable[[], Outcome], environment: dict[str, str], address: str
 ) -> Outcome | InputError | StorageError:
-    """Trains as the rank that the environment describes. The other ranks reach it at `address`."""
+    """Sets the environment variables of one distributed rank, and runs `train`.
+
+    `address` is the IP address at which the other ranks reach this one. Input and storage errors are returned instead
+    of raised.
+    """
     os.environ.update(environment)
     if interface := network.find_interface(address):  # Gloo would go by the machine's name
         os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
     if environment.get("RANK") == "0":
         messages.show()
         messages.LOGGER.propagate = False
+
     try:
         ray_pool.check_code()
         return train()
@@ -81,20 +89,30 @@ def _train_rank(
 
 
 def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
-    """Calls `train` in this many processes of this machine. Signals and errors are treated as in `run_on_cluster`."""
+    """Runs distributed training in `ranks` processes on this machine, and returns the result of rank 0.
+
+    After SIGTERM, SIGHUP or Ctrl-C, the ranks write a checkpoint and end. Raises InputError if there are too few GPUs,
+    if the recipe or the data are invalid, or if a rank dies.
+    """
     from torch import cuda, distributed, multiprocessing
 
     spawning.check_main_guard()
     if 0 < (gpus := cuda.device_count()) < ranks:
         raise InputError(f"--ranks {ranks}: this machine has {number(gpus, 'GPU')}, expected one for each rank")
+
     listener = socket.create_server((network.LOOPBACK, 0))  # torch itself would listen on every address
     port = listener.getsockname()[1]
     store = distributed.TCPStore(network.LOOPBACK, port, is_master=True, master_listen_fd=listener.detach())
-    common = {"MASTER_ADDR": network.LOOPBACK, "MASTER_PORT": str(store.port), "TORCHELASTIC_USE_AGENT_STORE": "True"}
-    common |= {"WORLD_SIZE": str(ranks), "LOCAL_WORLD_SIZE": str(ranks)}
+    environment = {
+        "MASTER_ADDR": network.LOOPBACK,
+        "MASTER_PORT": str(store.port),
+        "TORCHELASTIC_USE_AGENT_STORE": "True",
+    }
+    environment |= {"WORLD_SIZE": str(ranks), "LOCAL_WORLD_SIZE": str(ranks)}
+
     outcomes = multiprocessing.get_context("spawn").SimpleQueue()
     with signals.hidden_from_children(signal.SIGINT), spawning.parcel(train) as parcel:
-        started = multiprocessing.start_processes(_local_rank, (parcel, common, outcomes), ranks, join=False)
+        started = multiprocessing.start_processes(_local_rank, (parcel, environment, outcomes), ranks, join=False)
     try:
         _join(started)
     except multiprocessing.ProcessExitedException as error:
@@ -108,14 +126,17 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
     return outcome
 
 
-def _local_rank(rank: int, train: Callable[[], Any], common: dict[str, str], outcomes: Any) -> None:
-    """The process of one rank. It reports a refusal, or the outcome of the first rank."""
+def _local_rank(rank: int, train: Callable[[], Any], environment: dict[str, str], outcomes: Any) -> None:
+    """Runs one training rank in a spawned process.
+
+    Puts an input or storage error, or rank 0's result, in `outcomes`.
+    """
     import torch
 
     system.die_with(os.getppid())
     if "OMP_NUM_THREADS" not in os.environ:
         torch.set_num_threads(1)
-    outcome = _train_rank(train, common | {"RANK": str(rank), "LOCAL_RANK": str(rank)}, network.LOOPBACK)
+    outcome = _train_rank(train, environment | {"RANK": str(rank), "LOCAL_RANK": str(rank)}, network.LOOPBACK)
     is_refused = isinstance(outcome, InputError | StorageError)
     if is_refused or rank == 0:
         outcomes.put(outcome)
@@ -153,10 +174,11 @@ def count_default_ranks(address: str | None) -> int:
 
 
 def run_on_cluster(train: Callable[..., Outcome], address: str, ranks: int | None) -> Outcome:
-    """Calls `train(stop=event)` in every rank on a cluster. `ranks` None: one for each GPU, or one without GPUs.
+    """Runs distributed training on a Ray cluster, by calling `train(stop=event)` in every rank.
 
-    After SIGTERM, SIGHUP or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if
-    the recipe or data are refused, and if a rank died.
+    By default, there is one rank for each GPU, or a single rank without GPUs. After SIGTERM, SIGHUP or Ctrl-C, the
+    ranks write a checkpoint and end. Raises InputError if the cluster has no room, if the recipe or the data are
+    invalid, or if a rank dies.
     """
     ray, must_shut_down = ray_pool.connect(address, shows_output=True)
     try:
@@ -167,6 +189,7 @@ def run_on_cluster(train: Callable[..., Outcome], address: str, ranks: int | Non
 
 
 def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Outcome:
+    """Reserves a Ray placement group, trains with one actor for each rank, and releases the group afterwards."""
     resources = ray.cluster_resources()
     gpus = int(resources.get("GPU", 0))
     ranks = ranks or max(1, gpus)
@@ -174,6 +197,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
     if any(ranks * amount > resources.get(name, 0) for name, amount in per_rank.items()):
         cpus = int(resources.get("CPU", 0))
         raise InputError(f"the cluster has {cpus} CPUs and {gpus} GPUs, too few for {ranks} ranks")
+
     group = ray.util.placement_group([per_rank] * ranks, strategy="PACK")
     try:
         if not group.wait(timeout_seconds=60):
@@ -210,6 +234,7 @@ def _describe_ranks(addresses: list[tuple[str, int]]) -> list[dict[str, str]]:
 
 
 def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) -> list[Any]:
+    """Starts one Ray actor for each training rank, each in its own bundle of the placement group."""
     from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
     actor = ray.remote(_Rank)
@@ -225,7 +250,10 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
 
 
 def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
-    """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it forever."""
+    """Waits for all training ranks on Ray, and returns the first result. A signal asks them to save and stop.
+
+    If one rank fails, its error is raised at once, because the others would wait for it forever.
+    """
     signaled = threading.Event()
     stopping = False
     running = calls

@@ -39,7 +39,10 @@ class Background:
         return bool(self._running)
 
     def run(self, job: Callable[[], T], then: Callable[[T], object] = lambda _: None, *, retries: bool = True) -> None:
-        """Starts a job, which is repeated while storage is unavailable. `poll` calls `then`, or raises its error."""
+        """Runs `job` in a background thread, and by default repeats it while storage is unavailable.
+
+        A later `poll` passes the job's result to `then`, or raises the job's exception.
+        """
         result = Future[T]()
 
         def work() -> None:
@@ -70,7 +73,7 @@ class Background:
             self._callbacks.get()()
 
     def retry(self, action: Callable[[], T]) -> T:
-        """Within a job: calls a function again and again while storage is unavailable."""
+        """Calls `action`, and retries it with exponential backoff after storage errors, up to a time limit."""
         began = time.monotonic()
         pause = 1.0
         while True:

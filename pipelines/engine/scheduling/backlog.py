@@ -14,7 +14,11 @@ _MAX_CLIPS = 50_000
 
 
 class Backlog:
-    """The queues of waiting tasks by priority: packing, which frees the disk; short videos' clips; cutting; long videos' clips."""
+    """Queues the tasks that wait for a worker, by priority.
+
+    Packing comes first, because it frees the disk. Then come the clips of short videos, cutting, and the clips of long
+    videos.
+    """
 
     def __init__(self, max_short: int) -> None:
         """A video is short if at most `max_short` of its clips wait."""
@@ -36,6 +40,8 @@ class Backlog:
         if kind == "annotate":
             queue = self._long.get(pending.uri) or self._short.setdefault(pending.uri, deque())
         queue.insert(0 if pending.began else len(queue), pending)
+
+        # A video counts as long once too many of its clips wait.
         if kind == "annotate" and pending.uri in self._short:
             if len(queue) > self._max_short:
                 self._long[pending.uri] = self._short.pop(pending.uri)
@@ -46,7 +52,7 @@ class Backlog:
         self._cut_lead_s = max(self._cut_lead_s + (seconds if kind == "cut" else -seconds), 0.0)
 
     def count_urgent(self) -> int:
-        """The number of waiting tasks without the clips of long videos, which must not keep later batches from being opened."""
+        """Counts the waiting tasks, except clips of long videos, which must not keep later batches from starting."""
         return self._counts.total() - sum(map(len, self._long.values()))
 
     def has(self, kind: TaskKind) -> bool:
@@ -54,19 +60,23 @@ class Backlog:
         return self._counts[kind] > 0 and (kind != "cut" or self._counts["annotate"] < _MAX_CLIPS)
 
     def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> Pending | None:
-        """The most urgent task of these kinds that fits."""
-        short = list(islice(self._short.values(), _NUM_CANDIDATES))
-        clips = random.choice(short) if short else min(self._long.values(), key=len, default=deque())
+        """Removes and returns the most urgent waiting task that has one of these kinds and that `fits` accepts."""
+        short_videos = list(islice(self._short.values(), _NUM_CANDIDATES))
+        clips = random.choice(short_videos) if short_videos else min(self._long.values(), key=len, default=deque())
         cuts = self._cuts if self.has("cut") else deque()
         catches_up = self._cut_lead_s > 0 and len(self._long) > 1  # one long video must not keep short ones waiting
-        for queue in (self._packs, clips, cuts) if short or catches_up else (self._packs, cuts, clips):
-            if queue and queue[0].task.kind in kinds and fits(queue[0].task):
-                pending = queue[random.randrange(min(len(queue), _NUM_CANDIDATES))]
-                queue.remove(pending)
-                self._counts[pending.task.kind] -= 1
-                if queue is clips and len(queue) == self._max_short:
-                    self._short[pending.uri] = self._long.pop(pending.uri)
-                elif queue is clips and not queue:
-                    del self._short[pending.uri]
-                return pending
+        queues = (self._packs, clips, cuts) if short_videos or catches_up else (self._packs, cuts, clips)
+
+        for queue in queues:
+            if not (queue and queue[0].task.kind in kinds and fits(queue[0].task)):
+                continue
+            pending = queue[random.randrange(min(len(queue), _NUM_CANDIDATES))]
+            queue.remove(pending)
+            self._counts[pending.task.kind] -= 1
+
+            if queue is clips and len(queue) == self._max_short:
+                self._short[pending.uri] = self._long.pop(pending.uri)
+            elif queue is clips and not queue:
+                del self._short[pending.uri]
+            return pending
         return None

@@ -18,7 +18,10 @@ class _Group:
 
 
 class Commits:
-    """Each method returns at once. Its `then` is called when the change is in the record."""
+    """Commits finished shards and batches to the dataset's record in the background, several in one write.
+
+    Each method returns at once. Its callback `then` is called when the change is stored.
+    """
 
     def __init__(self, tars: Tars, background: Background) -> None:
         self._tars = tars

@@ -22,7 +22,7 @@ _FIRST_TRIALS = 8
 
 
 class Health:
-    """What the devices have done with the tasks of one kind."""
+    """Tracks the successes and failures of one kind of task on each device, to tell bad devices from bad tasks."""
 
     def __init__(self, expects_workers: Callable[[], bool]) -> None:
         """`expects_workers` says whether workers are starting that may be on further devices."""
@@ -47,6 +47,7 @@ class Health:
         self._nodes[device.node] += 1
 
     def leave(self, worker: int, device: Device) -> None:
+        """Unregisters a worker, and also its device and its machine if they have no other worker."""
         self._succeeded.pop(worker, None)
         self.workers[device].remove(worker)
         if not self.workers[device]:
@@ -62,19 +63,27 @@ class Health:
         return device in self._succeeded and not self._strikes[device]
 
     def may_retry(self, worker: int, device: Device, pending: Pending) -> bool:
-        """Whether this worker may get a task that has failed."""
+        """Returns whether this worker may retry a task that has failed.
+
+        While the hardware may be at fault, the task must go to another device, preferably on another machine. Once the
+        task itself is suspected, it goes to a worker that has succeeded since, or else to the device with the latest
+        success.
+        """
         if not self._is_suspect(pending):
             if self._has_failed_everywhere(pending):
                 return True
-            nodes = {failed.node for failed in pending.failed_on}
-            return device not in pending.failed_on and (device.node not in nodes or self._nodes.keys() <= nodes)
-        if self._succeeded.get(worker, 0.0) > max(when for when, _ in pending.failed_on.values()):
+            failed_nodes = {failed.node for failed in pending.failed_on}
+            return device not in pending.failed_on and (
+                device.node not in failed_nodes or self._nodes.keys() <= failed_nodes
+            )
+
+        if self._succeeded.get(worker, 0.0) > max(failed_at for failed_at, _ in pending.failed_on.values()):
             return True
         is_latest = device == next(reversed(self.workers))
         return is_latest and not self._num_trials and not self._awaits_others(device)
 
     def begin(self, device: Device, pending: Pending) -> None:
-        """Notes that an attempt begins, and sets whether it is decisive."""
+        """Registers the start of an attempt, and decides whether its failure would count against the task."""
         is_only = len(self.workers) == 1 and not self._awaits_others(device)
         pending.is_decisive = (is_only or self._is_suspect(pending)) and not self.is_faulty(device)
         self._num_trials += not pending.is_decisive
@@ -85,28 +94,31 @@ class Health:
         self.running[device] -= 1
 
     def count_success(self, worker: int, device: Device, pending: Pending) -> dict[Device, Failure]:
-        """Returns the faulty devices among those that have failed this task, each with its failure."""
+        """Records a task's success, and gives a strike to each device that failed it and has not succeeded since.
+
+        Returns the devices that failed the task and now count as faulty, each with its failure.
+        """
         self._succeeded[worker] = self._succeeded[device] = time.monotonic()
         self._strikes[device] = 0
         self.workers.move_to_end(device)
-        for other, (when, _) in pending.failed_on.items():
-            self._strikes[other] += self._succeeded.get(other, 0.0) < when
+        for other, (failed_at, _) in pending.failed_on.items():
+            self._strikes[other] += self._succeeded.get(other, 0.0) < failed_at
         return {other: failure for other, (_, failure) in pending.failed_on.items() if self.is_faulty(other)}
 
     def _is_suspect(self, pending: Pending) -> bool:
-        """Whether a task has failed in enough places, or on all devices, in a way that may be its own fault."""
-        blaming = [device for device, (_, failure) in pending.failed_on.items() if RULES[failure.kind].blames]
-        nodes = {device.node for device in blaming}
-        trials = len(nodes)
-        if self._succeeded and self._nodes.keys() <= nodes:
-            trials = len(blaming)
-        if trials >= (_TRIALS if self._succeeded else _FIRST_TRIALS):
+        """Returns whether a task has failed on enough machines or GPUs to suspect the task, not the hardware."""
+        failed_devices = [device for device, (_, failure) in pending.failed_on.items() if RULES[failure.kind].blames]
+        failed_nodes = {device.node for device in failed_devices}
+        num_trials = len(failed_nodes)
+        if self._succeeded and self._nodes.keys() <= failed_nodes:
+            num_trials = len(failed_devices)
+        if num_trials >= (_TRIALS if self._succeeded else _FIRST_TRIALS):
             return True
-        return trials > 0 and self._has_failed_everywhere(pending)
+        return num_trials > 0 and self._has_failed_everywhere(pending)
 
     def _has_failed_everywhere(self, pending: Pending) -> bool:
         return self.workers.keys() <= pending.failed_on.keys()
 
     def _awaits_others(self, device: Device) -> bool:
-        """A faulty device may be the first to start. So one that is not known to be sound decides nothing yet."""
+        """Returns whether an unproven device must wait for others to start before its failures count against tasks."""
         return not self.is_sound(device) and self._expects_workers()

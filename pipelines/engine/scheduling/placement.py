@@ -20,7 +20,7 @@ _RETRIES_OFFERED = 8
 
 @dataclass(eq=False)
 class Machine:
-    """A machine, and the sums of the tasks that run on it."""
+    """The scheduler's view of one machine: its running tasks, their estimated memory, and its idle workers."""
 
     name: str
     memory_gib: float
@@ -39,7 +39,7 @@ class Machine:
 
 
 class Placement:
-    """The waiting tasks, and the workers by their numbers."""
+    """Assigns waiting tasks to idle workers, given the machines' memory and the devices' earlier failures."""
 
     def __init__(self, fleet: Fleet, *, on_cluster: bool) -> None:
         self._fleet = fleet
@@ -90,7 +90,10 @@ class Placement:
         return any(self._starting.values())
 
     def expects_workers(self, kind: TaskKind) -> bool:
-        """Whether workers for this kind of task are starting on one of several devices. A full cluster may never start them."""
+        """Returns whether workers for this kind of task may soon join on other devices.
+
+        A worker is no longer expected after the start timeout, because a full cluster may never start it.
+        """
         newest = next(reversed(self._starting[kind].values()), None)
         has_devices = self._on_cluster or (self.has_several_gpus and kind == "annotate")
         return has_devices and newest is not None and time.monotonic() - newest < self._fleet.start_timeout_s
@@ -102,7 +105,7 @@ class Placement:
             self._starting[kind][worker] = time.monotonic()
 
     def join(self, worker: int, name: str, memory_gib: float, gpu: str) -> None:
-        """Notes that a worker has started on the machine of this name."""
+        """Registers a worker that has started on the machine `name`, and makes it available for tasks."""
         self.leave(worker)
         machine = self.machine_of[worker] = self.machines.setdefault(name, Machine(name, memory_gib))
         self._gpu_of[worker] = gpu
@@ -112,7 +115,7 @@ class Placement:
         self._to_ask.add(worker)
 
     def leave(self, worker: int) -> None:
-        """Forgets a worker that has no task."""
+        """Unregisters an idle or starting worker, so that it gets no more tasks."""
         machine = self.machine_of.get(worker)
         for kind in self.workers[worker].kinds:
             self._starting[kind].pop(worker, None)
@@ -122,7 +125,7 @@ class Placement:
         self.machine_of.pop(worker, None)
 
     def release(self, worker: int, pending: Pending) -> None:
-        """Notes that a worker's attempt has ended."""
+        """Marks a worker as idle after its task, and wakes the workers that were waiting for room on its machine."""
         machine = self.machine_of[worker]
         machine.count(pending, -1)
         self.health[pending.task.kind].end(self.device_of(worker, pending.task.kind), pending)
@@ -131,7 +134,10 @@ class Placement:
         machine.blocked.clear()
 
     def reconsider(self) -> None:
-        """Lets `assign` ask the idle workers again whose answer may have changed. It takes time for each machine."""
+        """Marks the idle workers that may now be able to take a task, so that the next `assign` checks them again.
+
+        It visits every machine, which is too slow to do after every task.
+        """
         self._largest.clear()
         asks_all = bool(self._alone) or any(self._retries.values())
         if asks_all:
@@ -146,6 +152,7 @@ class Placement:
             machine = self.machine_of.get(worker)
             if machine is None or worker not in machine.idle:
                 continue
+
             kinds = self.workers[worker].kinds
             if (pending := self._next_task(worker, machine)) is not None:
                 machine.idle.remove(worker)
@@ -165,7 +172,11 @@ class Placement:
                 yield heapq.heappop(resting)
 
     def _next_task(self, worker: int, machine: Machine) -> Pending | None:
-        """The most urgent task. One that needs a machine to itself gets the largest, once that labels no clip."""
+        """Takes the most urgent waiting task that this worker can run now, or returns None.
+
+        A task that ran out of memory gets the largest machine to itself, once that machine labels no clip. Retries come
+        next, and new tasks last.
+        """
         kinds = self.workers[worker].kinds
         if self.workers[worker].at_first and self.is_starting:
             kinds -= {"annotate"}  # for those that are loading their models
@@ -175,6 +186,7 @@ class Placement:
             if not machine.tasks["annotate"]:
                 return self._alone.popleft()
             kinds -= {"annotate"}
+
         for kind in kinds & self._retries.keys():
             device = self.device_of(worker, kind)
             for pending in islice(self._retries[kind], _RETRIES_OFFERED):
@@ -184,7 +196,10 @@ class Placement:
         return self.backlog.take(kinds, partial(self._fits, machine))
 
     def _is_on_largest(self, worker: int, kind: TaskKind) -> bool:
-        """Whether the worker accepts this kind of task, and its device is the sound one whose machine has most memory."""
+        """Returns whether this worker is on the device that retries tasks of this kind after they ran out of memory.
+
+        That device is the one whose machine has the most memory, among those that are known to work, if any are.
+        """
         if kind not in self.workers[worker].kinds:
             return False
         if kind not in self._largest:

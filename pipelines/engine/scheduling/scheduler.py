@@ -76,7 +76,13 @@ class Scheduler:
         find_rows: FindRows,
         on_cluster: bool,
     ) -> None:
-        """`clip_bytes` is the estimated memory for annotating one clip."""
+        """Prepares the scheduler without starting any worker.
+
+        Args:
+            start_pool: Creates the worker pool, once there is work for it.
+            clip_bytes: The estimated memory for labeling one clip.
+            find_rows: Returns the index rows that existing shards have of a video.
+        """
         self._start_pool = start_pool
         self._folders = folders
         self._fleet = fleet
@@ -90,6 +96,7 @@ class Scheduler:
         self._commits = Commits(tars, self.background)
         self._placement = Placement(fleet, on_cluster=on_cluster)
         self._pool: WorkerPool | None = None
+
         self._batches: Iterator[VideoBatch] | None = None
         """The batches that are not opened yet. It is None while the next one is fetched, and after the last."""
         self._open: dict[str, OpenBatch] = {}
@@ -97,6 +104,7 @@ class Scheduler:
         """The number of videos in the open batches whose leftovers are still being read."""
         self._scratch_bytes = 0
         self._max_scratch_bytes = math.inf if files.is_remote(folders.artifacts) else fleet.scratch_gib * 2**30
+
         self._timers = sched.scheduler(delayfunc=lambda _: None)
         self._num_paused = 0
         """The number of tasks and starts that wait for their delayed retry."""
@@ -122,7 +130,7 @@ class Scheduler:
         self._report_due = 0.0
 
     def run(self, batches: Iterator[VideoBatch]) -> None:
-        """Works until every batch is committed. Without a task, no worker is started.
+        """Cuts, labels and packs all these batches of videos. If there is nothing to do, no worker is started.
 
         Raises InputError if too many tasks fail, and StorageError if storage stays unavailable.
         """
@@ -142,17 +150,20 @@ class Scheduler:
             self.background.close(patience_s)
 
     def _step(self) -> None:
+        """Runs one iteration of the event loop: fetches videos, gives tasks to idle workers, and handles results."""
         self._timers.run(blocking=False)
         for action in (self._fetch_batch, self._give_tasks):
             # a single worker waits for storage, so that it does its tasks in the order of their priority
             if len(self._placement.workers) > 1 or not self.background.is_busy:
                 action()
+
         if self._is_still():
             self._placement.reconsider()
             self._give_tasks()
         if self._is_still():  # only tasks that were set aside are left
             self._check_workers()
             raise files.StorageError(RESUME.format(self._set_aside[0]) + f" (waiting tasks: {len(self._set_aside)})")
+
         self.background.poll(_POLL_S)
         if self._pool is not None or self._display.trouble:
             self._display.update(self._progress, self._doing.values(), len(self._placement.workers))
@@ -161,7 +172,7 @@ class Scheduler:
         return not (self._doing or self._num_paused or self._placement.is_starting or self.background.is_busy)
 
     def _look_around(self) -> None:
-        """Does the periodic work."""
+        """Updates the disk usage, looks for new clips, checks the workers, and schedules its own next call."""
         self._scratch_bytes = sum(batch.waiting_bytes for batch in self._open.values())
         self._placement.reconsider()
         self._search_first_clips()
@@ -171,13 +182,14 @@ class Scheduler:
     # Batches and their tasks
 
     def _fetch_batch(self) -> None:
-        """Asks for the next batch, unless two tasks wait for each worker, or finished clips take too much disk."""
+        """Fetches the next batch of videos in the background, unless enough tasks wait or the scratch disk is full."""
         num_workers = len(self._placement.workers)
         num_waiting = self._placement.count_waiting() + self._num_paused + self._opening_videos
         max_open = max(_MAX_OPEN_BATCHES, _OPEN_VIDEOS_PER_WORKER * num_workers / self._fleet.videos_per_shard)
         is_needed = not self._open or (len(self._open) < max_open and num_waiting < 2 * num_workers)
         if self._batches is None or not is_needed:
             return
+
         if self._open and self._scratch_bytes >= self._max_scratch_bytes:
             if not num_waiting and len(self._doing) < len(self._placement.machine_of):
                 full = f"finished clips take {self._fleet.scratch_gib:g} GiB in {self._folders.artifacts}"
@@ -185,33 +197,38 @@ class Scheduler:
                     [f"Workers are idle, because {full}. If that disk has more room, raise fleet.scratch_gib."]
                 )
             return
+
         batches = self._batches
         self._batches = None
         self.background.run(lambda: next(batches, None), partial(self._open_batch, batches), retries=False)
 
-    def _open_batch(self, rest: Iterator[VideoBatch], batch: VideoBatch | None) -> None:
+    def _open_batch(self, remaining_batches: Iterator[VideoBatch], batch: VideoBatch | None) -> None:
+        """Starts work on a batch of videos: reads its saved progress in the background, then queues its tasks."""
         if batch is None:
             return
-        self._batches = rest
+        self._batches = remaining_batches
         opened = self._open[batch.name] = OpenBatch(batch, self._folders, self._fleet, self._clip_bytes, self._progress)
         self._opening_videos += len(batch.entries)
 
-        def read() -> Leftovers:
+        def read_saved_state() -> Leftovers:
             self._tars.target.lock.check()
             return opened.read_leftovers(self._find_rows)
 
-        def begin(leftovers: Leftovers) -> None:
+        def queue_tasks(saved_state: Leftovers) -> None:
             self._opening_videos -= len(batch.entries)
-            tasks = opened.open(leftovers)
+            tasks = opened.open(saved_state)
             self._journal.write("opened", shard=batch.name, videos=len(batch.entries), tasks=len(tasks))
             if self._pool is None and not opened.is_finished:
                 self._start_workers()
             self._add_tasks(opened, tasks)
 
-        self.background.run(read, begin)
+        self.background.run(read_saved_state, queue_tasks)
 
     def _add_tasks(self, batch: OpenBatch, tasks: list[Pending]) -> None:
-        """Queues tasks of a batch, and the packing of its next tar once that tar's clips are finished."""
+        """Queues tasks for a batch of videos.
+
+        Also packs its next shard, or closes the batch, if that is now possible.
+        """
         for pending in tasks:
             self._placement.add(pending)
         for pending in batch.pack_tasks(self._tars.has):
@@ -226,6 +243,7 @@ class Scheduler:
         self.background.run(lambda: files.remove_folder(batch.folder))
 
     def _give_tasks(self) -> None:
+        """Submits waiting tasks to idle workers, and registers a callback for each outcome."""
         for worker, pending in self._placement.assign():
             assert self._pool is not None
             task = pending.task
@@ -237,32 +255,42 @@ class Scheduler:
             self.background.watch(self._pool.submit(worker, task), partial(self._handle, worker, pending))
 
     def _search_first_clips(self) -> None:
-        """Looks from time to time for clips of videos that are still being cut, and often if a worker is idle."""
+        """Polls storage for clips of videos that are still being cut, so that their labeling can start early.
+
+        It polls more often while a worker is idle.
+        """
         now = time.monotonic()
-        pause = _POLL_S if len(self._doing) < len(self._placement.machine_of) else _CLIP_SEARCH_S
-        if now - self._looked < pause:
+        interval_s = _POLL_S if len(self._doing) < len(self._placement.machine_of) else _CLIP_SEARCH_S
+        if now - self._looked < interval_s:
             return
         self._looked = now
-        keys: dict[str, list[str]] = {}
+
+        videos_by_batch: dict[str, list[str]] = {}
         for pending in self._cutting:
-            if now - pending.began > pause and pending.task.batch not in self._searched:
-                keys.setdefault(pending.task.batch, []).append(pending.task.key)
-        for name in random.sample(list(keys), min(len(keys), _MAX_SEARCHES - len(self._searched))):
+            if now - pending.began > interval_s and pending.task.batch not in self._searched:
+                videos_by_batch.setdefault(pending.task.batch, []).append(pending.task.key)
+        for name in random.sample(
+            list(videos_by_batch), min(len(videos_by_batch), _MAX_SEARCHES - len(self._searched))
+        ):
             self._searched.add(name)
             batch = self._open[name]
-            self.background.run(partial(batch.find_first_clips, keys[name]), partial(self._add_first_clips, batch))
+            self.background.run(
+                partial(batch.find_first_clips, videos_by_batch[name]), partial(self._add_first_clips, batch)
+            )
 
-    def _add_first_clips(self, batch: OpenBatch, found: list[FirstClips]) -> None:
+    def _add_first_clips(self, batch: OpenBatch, first_clips: list[FirstClips]) -> None:
         self._searched.remove(batch.name)
-        for pending in batch.add_first_clips(found):
+        for pending in batch.add_first_clips(first_clips):
             self._placement.add(pending)
 
     # Outcomes
 
     def _handle(self, worker: int, pending: Pending, outcome: Outcome) -> None:
+        """Frees a worker after its task, and handles the task's success or failure, or a failure to load the models."""
         del self._doing[worker]
         self._cutting.discard(pending)
         self._placement.release(worker, pending)
+
         if isinstance(outcome, Done):
             self._storage_down_since = None
             self._display.trouble = ""
@@ -278,15 +306,20 @@ class Scheduler:
             self._handle_failure(worker, pending, outcome)
 
     def _handle_failure(self, worker: int, pending: Pending, failure: Failure) -> None:
-        """Does what the rule for this kind of failure says, unless another device must try the task first."""
+        """Applies the retry policy to a failed task.
+
+        If the worker's machine or GPU may be the cause, the task is tried elsewhere without using up an attempt.
+        """
         rule = RULES[failure.kind]
         task = pending.task
         machine = self._placement.machine_of[worker]
         device = self._placement.device_of(worker, task.kind)
+
         if not pending.is_decisive and failure.kind != "vanished":
             pending.failed_on[device] = time.monotonic(), failure
             if self._placement.health[task.kind].is_faulty(device):
                 self._leave_out(device, task.kind, failure)
+
         pending.alone = rule.alone and (pending.is_decisive or not rule.blames)
         if failure.kind == "storage":
             self._wait_for_storage(pending, failure.message)
@@ -302,6 +335,7 @@ class Scheduler:
             self._placement.add(pending)
 
     def _finish(self, pending: Pending, outcome: Done) -> None:
+        """Logs a successful task, and starts the next step: labeling after cutting, then packing, then committing."""
         task = pending.task
         value = outcome.value
         batch = self._open[task.batch]
@@ -311,6 +345,7 @@ class Scheduler:
         self._progress.add_time(task.kind, outcome)
         self._placement.backlog.count_time(task.kind, outcome.seconds)
         self._display.warn_once(value.get("notes", ()))
+
         if task.kind == "cut":
             self._refused_videos = 0
             self._add_tasks(batch, batch.add_clips(task.key, value["clips"]))
@@ -328,7 +363,7 @@ class Scheduler:
         self._add_tasks(batch, batch.finish_pack(damaged))
 
     def _use_up_attempt(self, pending: Pending, failure: Failure) -> None:
-        """Records the failure of a video or clip."""
+        """Stores a failed attempt of a video or clip, and then retries it or gives up. Failed packing stops the job."""
         self._storage_down_since = pending.waits_since = None
         if pending.task.kind == "pack":
             raise InputError(f"shard {pending.task.key} cannot be packed: {failure.message}")
@@ -336,16 +371,26 @@ class Scheduler:
         pending.failures = [*pending.failures, failure]
         self.background.run(partial(batch.record_failures, pending), partial(self._retry_or_give_up, batch, pending))
 
-    def _retry_or_give_up(self, batch: OpenBatch, pending: Pending, found: list[FirstClips]) -> None:
-        """`found` has the clips that a long video gave before it failed, which are kept."""
+    def _retry_or_give_up(self, batch: OpenBatch, pending: Pending, first_clips: list[FirstClips]) -> None:
+        """Queues a failed task again, or marks its video or clip as failed if it has no attempt left.
+
+        `first_clips` has the clips that a video gave before its cutting failed. They are still labeled.
+        """
         task = pending.task
         failure = pending.failures[-1]
-        tasks = batch.add_first_clips(found)
+        tasks = batch.add_first_clips(first_clips)
         is_given_up = batch.give_up(pending)
-        event = "failed" if failure.kind == "refused" else "quarantined" if is_given_up else "attempt failed"
+
+        if failure.kind == "refused":
+            event = "failed"
+        elif is_given_up:
+            event = "quarantined"
+        else:
+            event = "attempt failed"
         facts = {"kind": failure.kind, "message": failure.message, "video": files.printable(pending.uri)}
         self._journal.write(event, task=task.kind, key=task.key, **facts)
         self._add_tasks(batch, tasks if is_given_up else [*tasks, pending])
+
         self._count_failure("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
@@ -355,12 +400,16 @@ class Scheduler:
             )
 
     def _retry_lost(self, pending: Pending, failure: Failure) -> None:
-        """Tries a task again that is not to blame, unless that happens every time."""
+        """Retries a task whose worker was killed or lost through no fault of the task.
+
+        If that keeps happening, it counts as a crash, or the task is postponed until the command is repeated.
+        """
         rule = RULES[failure.kind]
         task = pending.task
         pending.blameless_failures[failure.kind] += 1
         times = pending.blameless_failures[failure.kind]
         self._journal.write("lost", task=task.kind, key=task.key, kind=failure.kind, message=failure.message)
+
         if rule.attempts is None or times < rule.attempts:
             self._later(wait_before(failure.kind, times), lambda: self._placement.add(pending))
         elif rule.then:
@@ -370,9 +419,10 @@ class Scheduler:
             self._set_aside.append(f"{failure.message}, {times} times")
 
     def _wait_for_storage(self, pending: Pending, message: str) -> None:
-        """Pauses a task for which storage is unavailable.
+        """Retries a task with backoff after a storage error.
 
-        After `storage_patience_s` it stops `annotate`, or sets the task aside if storage works for others.
+        After `storage_patience_s`, it stops `annotate`. If storage works for other tasks, it only postpones this one
+        until the command is repeated.
         """
         self._check_patience(message)
         now = time.monotonic()
@@ -392,7 +442,7 @@ class Scheduler:
             raise files.StorageError(RESUME.format(message))
 
     def _later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Calls the action after about this many seconds, with jitter, so that waiting tasks do not all retry at once."""
+        """Calls `action` after a random delay of up to `seconds`, so that waiting tasks do not all retry at once."""
 
         def resume() -> None:
             self._num_paused -= 1
@@ -402,11 +452,14 @@ class Scheduler:
         self._timers.enter(seconds * random.uniform(0.5, 1.0), 0, resume)
 
     def _count_failure(self, kind: str) -> None:
-        """Adds the kind of a task's failure ("": none). Stops `annotate` if one kind has too large a share of the last tasks."""
+        """Records a task's kind of failure ("" for none), and stops the job if too many recent tasks failed alike."""
         self._recent_failures.append(kind)
         if len(self._recent_failures) < _RECENT_TASKS:
             return
-        for worst, times in Counter(filter(None, self._recent_failures)).most_common(1):
+
+        failure_counts = Counter(filter(None, self._recent_failures))
+        if failure_counts:
+            ((worst, times),) = failure_counts.most_common(1)
             if times > self._fleet.max_failure_share * _RECENT_TASKS:
                 raise InputError(
                     f"stopped because {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}). Run "
@@ -428,7 +481,11 @@ class Scheduler:
         self.background.watch(self._pool.start(worker), partial(self._handle_start, worker))
 
     def _handle_start(self, worker: int, outcome: Outcome) -> None:
-        """Marks a started worker as idle. After a failed start it starts it again, unless that keeps failing."""
+        """Makes a worker that has started available for tasks, or restarts one that failed to start.
+
+        After repeated failures, it excludes the worker if its machine or GPU may be faulty, and otherwise stops the
+        job.
+        """
         if isinstance(outcome, Done):
             for kind in RULES:
                 del self._failed_starts[kind, worker], self._failed_starts[kind, None]
@@ -437,14 +494,18 @@ class Scheduler:
             )
             self._journal.write("worker started", worker=worker, **outcome.value)
             return
+
         rule = RULES[outcome.kind]
         facts = {"node": outcome.node, "gpu": outcome.gpu, "kind": outcome.kind, "message": outcome.message}
         self._journal.write("worker not started", worker=worker, **facts, log=outcome.log)
+
+        # Failures are counted for each worker, unless their cause must be common to all workers.
         is_one_gpu = bool(outcome.gpu) and self._placement.has_several_gpus and outcome.kind != "storage"
         may_be_device = bool(outcome.node) or is_one_gpu
         cause = outcome.kind, None if rule.blames and not may_be_device else worker
         self._failed_starts[cause] += 1
         times = max(self._failed_starts[cause], self._failed_loads[worker] * rule.blames)
+
         if may_be_device and times >= rule.starts:
             device = Device(outcome.node or socket.gethostname(), outcome.gpu)
             self._leave_out_worker(worker, device, f"a worker cannot start: {outcome.message}")
@@ -458,10 +519,10 @@ class Scheduler:
         self._later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
 
     def _judge_devices(self, worker: int, pending: Pending) -> None:
-        """After the success of a task, leaves out the faulty devices that have failed it.
+        """Records a task's success, and excludes the machines or GPUs that keep failing tasks which succeed elsewhere.
 
-        The cause may have been common to all devices, and have passed. So a device that is at work again, or that
-        lacked storage, is left out only at its next failure.
+        The cause may have been temporary and common to all devices. So a device that is running a task again, or that
+        could not reach storage, is excluded only at its next failure.
         """
         kind = pending.task.kind
         health = self._placement.health[kind]
@@ -470,13 +531,16 @@ class Scheduler:
                 self._leave_out(other, kind, failure)
 
     def _leave_out(self, device: Device, kind: TaskKind, failure: Failure) -> None:
-        """Leaves out a device's idle workers for this kind of task. The busy ones follow when they fail."""
+        """Excludes a device's idle workers for this kind of task. The busy ones follow when they fail."""
         idle = self._placement.machines[device.node].idle
         for worker in idle & self._placement.health[kind].workers.get(device, set()):
             self._leave_out_worker(worker, device, f"tasks fail there that succeed elsewhere: {failure.message}")
 
     def _leave_out_worker(self, worker: int, device: Device, why: str) -> None:
-        """The worker keeps its place in the cluster, so that Ray puts no other there."""
+        """Stops giving tasks to a worker on a faulty machine or GPU for a while, and warns the user.
+
+        The worker keeps its resources in the cluster, so that Ray places no other worker there.
+        """
         self._placement.leave(worker)
         self._timers.enter(_LEFT_OUT_S, 0, self._readmit, (worker, device))
         sentence = describe_left_out(str(device), why)
@@ -503,7 +567,7 @@ class Scheduler:
         self._display.trouble = f"storage is unavailable, retrying: {message}"
 
     def _report(self) -> None:
-        """Writes the journal, and the progress if it is due. It then calls itself again."""
+        """Saves the event log and the progress in the background when due, and schedules its next call."""
         progress = None
         if self._pool is not None and time.monotonic() > self._report_due:
             self._report_due = time.monotonic() + _REPORT_S

@@ -22,7 +22,7 @@ KEPT_BYTES = 16 << 20
 
 
 class Caller:
-    """Sends a worker's requests to its network process, and sums the time that they take."""
+    """Sends a worker's inference requests to the process that hosts the shared networks, and times them."""
 
     def __init__(self, pipe: Connection, mailbox: int) -> None:
         self._pipe = pipe
@@ -32,7 +32,7 @@ class Caller:
         """The sums of what `Callee` measures, and of `queued`: the time in which calls waited for their turn."""
 
     def __call__(self, request: Any) -> Any:
-        """Sends a request and returns the answer. If the network process fails on it, the guard ends this worker instead."""
+        """Sends a request and returns the answer. If the request fails, this worker is killed instead."""
         with self._lock:
             _put(self._mailbox, request)
             began = time.perf_counter()
@@ -49,13 +49,13 @@ caller: Caller | None = None
 
 
 class Callee:
-    """Answers the workers' calls in the network process, and measures their time."""
+    """Answers the workers' inference requests in the process that hosts the shared networks, and times them."""
 
     def __init__(self) -> None:
         self._idle_since: float | None = None
 
     def __call__(self, host: Callable[[int, Any], Any], call: Call) -> Done:
-        """Lets the host answer a request. Returns the seconds that this took, and for how long the process was `idle` before."""
+        """Lets `host` answer a request. Returns the time that this took, and the idle time before it."""
         idle = time.perf_counter() - self._idle_since if self._idle_since else 0.0
         clock = Clock()
         _put(call.mailbox, host(call.mailbox, _get(call.mailbox)))
@@ -65,7 +65,10 @@ class Callee:
 
 
 class CallerClock(Clock):
-    """A worker's clock that includes the CPU time of its calls to the network process, and leaves out their time in the queue."""
+    """Times the labeling stages of a worker whose neural networks run in a separate, shared process.
+
+    It includes the CPU time which that process spends for this worker, and excludes the time in its queue.
+    """
 
     def __init__(self, caller: Caller) -> None:
         super().__init__()
@@ -75,6 +78,10 @@ class CallerClock(Clock):
         self._of_stage.clear()
 
     def lap(self, stage: str) -> None:
+        """Ends the timing of a stage.
+
+        Adds the CPU time of its remote network calls, and subtracts their queuing time.
+        """
         super().lap(stage)
         calls = self._of_stage
         self.wall[stage] = round(self.wall[stage] - calls["queued"], 4)
@@ -91,7 +98,7 @@ class CallerClock(Clock):
 
 
 def new_mailbox() -> int:
-    """The descriptor of an empty mailbox."""
+    """Creates an empty file in memory for a worker's requests and their answers, and returns its descriptor."""
     return system.anonymous_file()
 
 

@@ -29,6 +29,7 @@ def explain(error: Exception, *, is_fatal: bool = False) -> Failure:
 
 
 def _classify(error: Exception, is_fatal: bool) -> FailureKind:
+    """Maps a worker's exception to the kind of failure that decides whether its task is retried."""
     if isinstance(error, StorageError) or (isinstance(error, OSError) and error.errno in _STORAGE_ERRORS):
         return "storage"
     if isinstance(error, InputError) and not is_fatal:  # whoever raised it has already judged its cause
@@ -47,7 +48,7 @@ def _with_root_cause(error: Exception) -> str:
 
 
 def _format_traceback(error: Exception) -> str:
-    """A long traceback loses its middle, because the root cause comes first and the final error last."""
+    """Formats a traceback without secrets. A long one loses its middle, to keep the root cause and the final error."""
     text = url_secrets.redact("".join(traceback.format_exception(error)))
     kept = 2 * LOG_BYTES
     return text if len(text) <= 2 * kept else f"{text[:kept]}\n[...]\n{text[-kept:]}"

@@ -48,7 +48,7 @@ _CLOSING = Failure(kind="killed", message="the command ends")
 
 @dataclasses.dataclass
 class _Attempt:
-    """A task, or the loading of a worker, and the time that it has used in its own process and in the network process."""
+    """Tracks the time that one task, or the loading of a worker's models, has used, in order to enforce its timeout."""
 
     name: str
     timeout_s: float
@@ -62,9 +62,10 @@ class _Attempt:
 
 @dataclasses.dataclass(order=True)
 class _Waiting:
-    """A call that waits for the network process. The oldest task's call goes first.
+    """An inference request that waits for the process with the shared networks. The oldest task's request goes first.
 
-    In the order of their arrival, the clips of a group would stay in step: all wait for the networks, then all need a core.
+    If requests were served in order of arrival, the workers would stay in step: all would wait for the networks, and
+    then all would need a core.
     """
 
     began: float
@@ -74,7 +75,10 @@ class _Waiting:
 
 
 class Guard:
-    """Supervises one process. Use it from one thread only, such as its `thread`: a process dies with the thread that started it."""
+    """Supervises one worker process: starts it, sends it tasks, limits its time and memory, and explains its death.
+
+    Use it from one thread only, such as its `thread`, because a process dies with the thread that started it.
+    """
 
     def __init__(
         self, worker: Worker, environment: dict[str, str] | None = None, networks: "Guard | None" = None
@@ -114,7 +118,7 @@ class Guard:
         return self._load(self._worker.at_first or self._worker)
 
     def _load(self, worker: Worker) -> Outcome:
-        """Loads this worker in the current process, or in a new one if there is none."""
+        """Loads a worker's models in the supervised process, after starting that process if there is none."""
         if self._process is None:
             self._spawn()
         self._loaded = worker
@@ -125,12 +129,17 @@ class Guard:
         return dataclasses.replace(outcome, starting=True)
 
     def run(self, task: Task) -> Outcome:
-        """Runs one task, in a new process if there is none or if it has reached `fleet.recycle_after`."""
+        """Runs one task in the supervised process, and returns its result or the reason for its failure.
+
+        A new process is started first if there is none, or if it has run `fleet.recycle_after` tasks.
+        """
         if self._num_tasks >= self._worker.limits.recycle_after:
             self._kill()
         is_ready = self._process is not None and task.kind in self._loaded.kinds
-        if not is_ready and not isinstance(outcome := self._load(self._worker), Done):
-            return outcome
+        if not is_ready:
+            outcome = self._load(self._worker)
+            if not isinstance(outcome, Done):
+                return outcome
         self._num_tasks += 1
         began = time.monotonic()
         outcome = self._ask(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
@@ -141,7 +150,7 @@ class Guard:
         return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
 
     def _add_stages(self, names: tuple[str, ...]) -> None:
-        """Ends the process and its network process if they skip these stages. Their next start then loads them."""
+        """Enables skipped labeling stages. Kills the worker and network processes that lack them, to force a reload."""
         worker = self._worker.with_stages(names)
         if worker != self._worker:
             self._worker = worker
@@ -164,19 +173,25 @@ class Guard:
             oldest.outcome.set_exception(error)
 
     def _serve(self, call: Call, attempt: _Attempt) -> Outcome:
-        """Runs one call in this network process. The process is replaced first if it died, holds too much memory, or is due."""
+        """Runs a worker's inference request in the supervised process, which hosts the shared networks.
+
+        The process is restarted first if it has died, uses too much memory, or has served `fleet.recycle_after` tasks.
+        """
         if self.closing:
             return _CLOSING
         is_new_task = attempt.num_calls == 0
-        is_due = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
-        is_sound = self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
-        if (is_due or not is_sound) and not isinstance(outcome := self.start(), Done):
-            return outcome
+        needs_recycling = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
+        is_healthy = self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
+        if needs_recycling or not is_healthy:
+            outcome = self.start()
+            if not isinstance(outcome, Done):
+                return outcome
         self._num_tasks += is_new_task
         attempt.num_calls += 1
         return self._ask(call, attempt)
 
     def close(self) -> None:
+        """Kills the supervised process, and closes the files that it shared with this one."""
         self.closing = True
         self._kill()
         if self._networks is not None:
@@ -186,31 +201,32 @@ class Guard:
         self._log.close()
 
     def _spawn(self) -> None:
+        """Starts the worker subprocess with a pipe for messages, a shared heartbeat, and a log file for its output."""
         self._pipe, worker_end = connection.Pipe()
         threads = str(self._worker.threads)
-        home = os.path.dirname(
-            worldreel_old_imports.__file__
-        )  # a checkout may be in `sys.path` only as the working directory
-        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path, home) if folder)
+        # A checkout may be in `sys.path` only as the working directory.
+        package_root = os.path.dirname(worldreel_old_imports.__file__)
+        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path, package_root) if folder)
         environment = {
             "PYTHONPATH": os.pathsep.join(path),
             "PYTHONFAULTHANDLER": "1",
             **dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), threads),
         }
-        inherited = (self._shared_file.fileno(), worker_end.fileno())
+
+        inherited_fds = (self._shared_file.fileno(), worker_end.fileno())
         command = [
             sys.executable,
             "-P",
             "-m",
             "worldreel.pipelines.engine.workers.worker_process",
             str(os.getpid()),
-            *map(str, inherited),
+            *map(str, inherited_fds),
             _users_python_path(),
             str(self._mailboxes[0]) if self._networks else "",
         ]
         self._process = subprocess.Popen(
             command,
-            pass_fds=(*inherited, *self._mailboxes),
+            pass_fds=(*inherited_fds, *self._mailboxes),
             stdin=subprocess.DEVNULL,
             stdout=self._log,
             stderr=self._log,
@@ -221,38 +237,52 @@ class Guard:
         self._num_tasks = self._held_mib = 0
 
     def _ask(self, message: Worker | Task | Call, attempt: _Attempt) -> Outcome:
-        """Sends a message to the process and returns its answer, or the reason why there is none."""
+        """Sends a message to the worker process and waits for its answer, while enforcing the time and memory limits.
+
+        Returns a `Failure` if the process dies or exceeds a limit. Its calls to shared networks are forwarded
+        meanwhile.
+        """
         self._log_start = self._log.seek(0, os.SEEK_END)
         self._signs[heartbeat.WAITS] = 0
         oom_kills = system.count_oom_kills()
         waited_s = 0.0
-        step = self._signs[heartbeat.MOVES]
+        last_heartbeat = self._signs[heartbeat.MOVES]
+
         try:
             self._pipe.send(message)
             while not self.closing:
                 began = time.monotonic()
                 answer = self._pipe.recv() if self._pipe.poll(_POLL_S) else None
                 seconds = time.monotonic() - began
+
+                # Waiting for storage does not count as work, and any progress restarts the timeout.
                 if self._signs[heartbeat.WAITS]:
                     waited_s += seconds
                 else:
                     attempt.worked_s = attempt.worked_s + seconds
                     waited_s = 0.0
-                if self._signs[heartbeat.MOVES] != step:
+                if self._signs[heartbeat.MOVES] != last_heartbeat:
                     attempt.worked_s = 0.0
-                    step = self._signs[heartbeat.MOVES]
+                    last_heartbeat = self._signs[heartbeat.MOVES]
+
                 if isinstance(answer, Failure) and answer.is_fatal:
                     self._kill()
                 if isinstance(answer, Done | Failure):
                     return answer
-                if failure := self._check_limits(attempt, waited_s) or (answer and self._forward(answer, attempt)):
+                failure = self._check_limits(attempt, waited_s)
+                if failure is None and answer is not None:
+                    failure = self._forward(answer, attempt)
+                if failure is not None:
                     return failure
             return _CLOSING
         except (EOFError, OSError):  # the pipe closes when the process ends
             return self._explain_death(attempt.name, oom_kills)
 
     def _check_limits(self, attempt: _Attempt, waited_s: float) -> Failure | None:
-        """Kills the process if it has exceeded a limit. `waited_s` is the time for which it has been waiting for storage."""
+        """Kills the worker process and returns a failure if it has exceeded its memory or time limit.
+
+        `waited_s` is the time for which it has been waiting for storage, which has a limit of its own.
+        """
         self._held_mib = self._used_mib()
         if self._held_mib > self._max_mib:
             self._kill()
@@ -268,7 +298,10 @@ class Guard:
         return None
 
     def _forward(self, call: Call, attempt: _Attempt) -> Failure | None:
-        """Queues a call for the network process. If it fails there, the worker is killed, so that no stage can ignore that."""
+        """Passes a worker's inference request to the process with the shared networks, and sends the answer back.
+
+        If the request fails, the worker is killed, so that no labeling stage can ignore the failure.
+        """
         assert self._networks is not None
         outcome = self._networks._wait_for_turn(call, attempt)
         if isinstance(outcome, Failure):
@@ -278,17 +311,19 @@ class Guard:
         return None
 
     def _explain_death(self, name: str, oom_kills_before: int) -> Outcome:
+        """Finds out whether a dead worker process ran out of memory, was killed from outside, or crashed."""
         process = self._process
         assert process is not None
         with contextlib.suppress(subprocess.TimeoutExpired):  # the pipe closes a moment before the process is gone
             process.wait(timeout=5)
         self._kill()
+
         status = process.returncode
         if status == -signal.SIGKILL and system.count_oom_kills() > oom_kills_before:
-            filled_it = self._held_mib > _BLAMED_MEMORY_SHARE * memory_gib() * 1024
+            filled_memory = self._held_mib > _BLAMED_MEMORY_SHARE * memory_gib() * 1024
             reason = f"{name} was killed by the system, which had no memory left; it held {self._held_mib} MiB"
             return Failure(
-                kind="out of memory" if filled_it else "no memory left", message=reason, log=self._read_log()
+                kind="out of memory" if filled_memory else "no memory left", message=reason, log=self._read_log()
             )
         if -status in _EXTERNAL_SIGNALS:
             return Failure(kind="killed", message=f"{name}: its worker was killed by {signal.Signals(-status).name}")
@@ -296,7 +331,7 @@ class Guard:
         return Failure(kind="crash", message=f"{name} crashed its worker with {cause}", log=self._read_log())
 
     def _read_log(self) -> str:
-        """The end of what the process wrote during the current task."""
+        """Returns the last output of the worker process during its current task, without the secrets of URLs."""
         end = self._log.seek(0, os.SEEK_END)
         self._log.seek(max(self._log_start, end - LOG_BYTES - _MODULE_LIST_BYTES))
         log = _MODULE_LIST.sub(b"", self._log.read())[-LOG_BYTES:].decode(errors="replace").strip()

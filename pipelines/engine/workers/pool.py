@@ -24,13 +24,16 @@ _USUAL_FILES = 1024
 
 @runtime_checkable
 class WorkerPool(Protocol):
-    """Workers by number. Every call ends with an outcome, whatever happens to the worker."""
+    """The interface for starting numbered workers and running tasks on them, locally or on a cluster.
+
+    Every future ends with a result or a failure, even if its worker dies.
+    """
 
     @property
     def workers(self) -> Sequence[Worker]: ...
 
     def start(self, number: int) -> Future[Outcome]:
-        """Starts or replaces a worker and loads its models: `Done` with `node` and `memory_gib` of its machine, and any `gpu`."""
+        """Starts or replaces a worker and loads its models. The result gives its `node`, `memory_gib` and any `gpu`."""
         ...
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
@@ -43,7 +46,7 @@ class WorkerPool(Protocol):
 
 
 class InlinePool:
-    """One worker in this process, without a guard: for debugging."""
+    """A pool that runs its one worker in the calling process, without limits or protection against crashes."""
 
     def __init__(self, worker: Worker) -> None:
         self.workers = [worker]
@@ -54,6 +57,7 @@ class InlinePool:
         return completed_future(replace(outcome, value=describe_machine()) if isinstance(outcome, Done) else outcome)
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
+        """Runs a task at once. If it needs labeling stages that are not loaded, loads them and runs it again."""
         outcome = worker_process.attempt(self._loaded, task)
         if isinstance(outcome, Done) or not outcome.unloaded_stages:
             return completed_future(outcome)
@@ -68,7 +72,10 @@ class InlinePool:
 
 
 class LocalPool:
-    """Processes of this machine, each with a guard in its own thread. A network process starts with the first call to it."""
+    """Runs workers as subprocesses of this machine, each supervised by a `Guard` in its own thread.
+
+    A process for shared networks starts with the first call to it.
+    """
 
     def __init__(self, workers: Sequence[Worker]) -> None:
         """Raises InputError if this process may not open enough files for so many workers."""
@@ -78,12 +85,14 @@ class LocalPool:
         self._guards: dict[int, Guard] = {}
         self._network_guards: list[Guard] = []
         self._gpus: dict[int, str] = {}
+
+        # Each group takes the next share of the GPUs, and sees only those.
         gpus_taken = 0.0
         for numbers in groups(workers):
             networks = workers[numbers[0]].networks
-            first = int(gpus_taken + 1e-6)
+            first_gpu = int(gpus_taken + 1e-6)
             share = (networks or workers[numbers[0]]).gpus
-            visible = gpus[first : first + max(1, round(share))] if share else []
+            visible = gpus[first_gpu : first_gpu + max(1, round(share))] if share else []
             gpus_taken += share
             environment = {"CUDA_VISIBLE_DEVICES": ",".join(visible)} if gpus else None
             self._gpus |= dict.fromkeys(numbers, ",".join(visible))
@@ -96,6 +105,7 @@ class LocalPool:
         return guard.thread.submit(lambda: _with_gpu(guard.start(), self._gpus[number]))
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
+        """Runs a task on a worker process without blocking. A failure is tagged with the worker's GPU."""
         guard = self._guards[number]
 
         def run() -> Outcome:
@@ -105,6 +115,7 @@ class LocalPool:
         return guard.thread.submit(run)
 
     def close(self) -> None:
+        """Interrupts the running tasks, and ends all worker processes and then those that host shared networks."""
         for guard in (*self._guards.values(), *self._network_guards):
             guard.closing = True
         for guards in (self._guards.values(), self._network_guards):  # a worker's guard may still queue a call
@@ -121,15 +132,20 @@ def _with_gpu(outcome: Outcome, gpu: str) -> Outcome:
 
 
 def groups(workers: Sequence[Worker]) -> list[list[int]]:
-    """The numbers of the workers that share a network process, and so a machine. Any other worker is a group by itself."""
-    found: dict[tuple[str, int], list[int]] = {}
+    """Groups the numbers of the workers that share a network process. Any other worker is a group by itself."""
+    numbers_by_group: dict[tuple[str, int], list[int]] = {}
     for number, worker in enumerate(workers):
-        found.setdefault(("group", worker.group) if worker.networks else ("worker", number), []).append(number)
-    return list(found.values())
+        numbers_by_group.setdefault(("group", worker.group) if worker.networks else ("worker", number), []).append(
+            number
+        )
+    return list(numbers_by_group.values())
 
 
 def this_machine(*, with_gpus: bool) -> Machine:
-    """The resources that this process may use. GPUs are counted only on request, because that imports torch."""
+    """Returns the cores, GPUs, memory and number of processes that are available on this machine.
+
+    GPUs are counted only on request, because that imports torch.
+    """
     return {
         "CPU": float(limits.num_cores()),
         "GPU": float(len(_visible_gpus()) if with_gpus else 0),
@@ -144,7 +160,7 @@ def _max_processes() -> int:
 
 
 def _raise_file_limit(num_processes: int) -> None:
-    """Raises the soft limit of open files, so that the guards leave the usual number to the rest of this process."""
+    """Raises the soft limit of open files for this many worker processes. Fails if the hard limit is too low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = num_processes * _FILES_PER_PROCESS + _USUAL_FILES
     if num_processes > _max_processes():
@@ -156,9 +172,10 @@ def _raise_file_limit(num_processes: int) -> None:
 
 
 def _visible_gpus() -> list[str]:
-    """The GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES. An entry like -1 ends that list.
+    """Lists the GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES.
 
-    A GPU that torch cannot use counts too, so that the command fails with the reason instead of taking the CPU.
+    An entry such as -1 ends that list. A GPU that torch cannot use counts too, so that the command fails with the
+    reason instead of falling back to the CPU.
     """
     if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
         names = (name.strip() for name in visible.split(","))

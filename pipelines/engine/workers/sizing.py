@@ -28,15 +28,21 @@ _USABLE_MEMORY = 0.8
 def fit_workers(
     annotator: Worker, assistant: Worker, fleet: Fleet, machines: list[Machine], *, grows: bool
 ) -> list[Worker]:
-    """As many annotating workers as fit on the machines. If they use GPUs, assistants cut and pack on the remaining cores. If
-    there are no assistants and the workers hold no GPU, the last one begins as an assistant.
+    """Chooses how many workers run on the machines, and returns the specification of each.
 
-    If the cluster `grows`, `fleet.workers` may exceed what fits now. Otherwise this raises InputError if no worker fits, or fewer
-    than `fleet.workers`.
+    Args:
+        annotator: The template of a worker that labels clips.
+        assistant: The template of a worker that only cuts videos and packs shards. If labeling uses GPUs, such
+            workers get the remaining cores. Without them, the last local CPU worker begins in this role.
+        grows: Whether the cluster may add machines, so that `fleet.workers` may exceed what fits now.
+
+    Raises:
+        InputError: If the cluster cannot grow, and no worker fits, or fewer than `fleet.workers`.
     """
     annotator = replace(annotator, cpus=fleet.cpus or annotator.cpus)
     fit = _fit_groups if annotator.networks else _fit_unshared
     workers, cpus, all_fit = fit(annotator, fleet, machines, grows)
+
     uses_gpus = (annotator.networks or annotator).gpus
     num_assistants = (fleet.cpu_workers or _count_assistants(workers, cpus, machines)) if uses_gpus else 0
     are_enough = num_assistants >= (len(workers) if annotator.networks else 1)
@@ -69,14 +75,17 @@ def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine
 def _fit_unshared(
     worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool
 ) -> tuple[list[Worker], float, bool]:
-    """Workers with their own networks, the cores that they reserve, and whether all of them fit now."""
+    """Chooses the number of workers if each loads its own copy of the networks.
+
+    Returns the workers, the total number of cores that they reserve, and whether all of them fit on the machines now.
+    """
     per_gpu = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
     worker = replace(worker, gpus=worker.gpus / per_gpu)
-    fit = sum(_count_fitting(machine, worker.cpus, worker.gpus) for machine in machines)
+    num_fitting = sum(_count_fitting(machine, worker.cpus, worker.gpus) for machine in machines)
     if not grows:
-        _check_fit(fit, worker.cpus, worker.gpus, per_gpu if worker.gpus else None, fleet, machines)
+        _check_fit(num_fitting, worker.cpus, worker.gpus, per_gpu if worker.gpus else None, fleet, machines)
     count = fleet.workers or count_default_workers(machines, worker)
-    return [worker] * count, count * worker.cpus, count <= fit
+    return [worker] * count, count * worker.cpus, count <= num_fitting
 
 
 def _count_unshared(machine: Machine, worker: Worker) -> int:
@@ -87,37 +96,44 @@ def _count_unshared(machine: Machine, worker: Worker) -> int:
 
 
 def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
-    """Workers that share networks, their reserved cores, and whether all fit now. A group has a GPU, or else a machine.
+    """Divides workers into groups that each share one copy of the networks, with one group per GPU or CPU machine.
 
-    All groups have the size that the smallest machine allows, so that Ray can place any of them on any machine.
+    Returns the workers, the cores that they reserve, and whether all fit now. All groups have the size that the
+    smallest machine allows, so that Ray can place any of them on any machine.
     """
     networks = worker.networks
     assert networks is not None
     counts = [_count_fitting(machine, worker.cpus, networks.gpus) for machine in machines]
-    places = [(machine, count if networks.gpus else 1) for machine, count in zip(machines, counts) if count]
-    cores = min((machine["CPU"] // count for machine, count in places), default=math.inf)
-    memory = min((machine.get("memory", math.inf) / count for machine, count in places), default=math.inf)
-    # on a cluster, `fleet.workers` has always asked for GPUs
-    if worker.gpus or not places or (grows and fleet.workers):
-        size = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
+    capacities = [(machine, count if networks.gpus else 1) for machine, count in zip(machines, counts) if count]
+    cores = min((machine["CPU"] // count for machine, count in capacities), default=math.inf)
+    memory = min((machine.get("memory", math.inf) / count for machine, count in capacities), default=math.inf)
+
+    # Choose the size of a group. On a cluster, `fleet.workers` has always asked for GPUs.
+    if worker.gpus or not capacities or (grows and fleet.workers):
+        group_size = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
     else:
         by_memory = (_USABLE_MEMORY * memory - networks.memory_bytes) / worker.memory_bytes
         by_cores = min(cores, _MAX_CORES_PER_GROUP * worker.cpus) / worker.cpus + _WAITING_WORKERS
-        by_files = min(machine.get("processes", math.inf) / count for machine, count in places) - 1
-        size = fleet.workers_per_gpu or max(1, int(min(by_cores, by_memory, by_files)))
-    num_places = sum(count for _, count in places)
+        by_files = min(machine.get("processes", math.inf) / count for machine, count in capacities) - 1
+        group_size = fleet.workers_per_gpu or max(1, int(min(by_cores, by_memory, by_files)))
+
+    max_groups = sum(count for _, count in capacities)
     if not grows:
-        _check_fit(size * num_places, worker.cpus, networks.gpus, size, fleet, machines)
-    count = fleet.workers or size * max(num_places, 1)
-    num_groups = max(min(count, num_places), math.ceil(count / size))
-    size = math.ceil(count / num_groups)
-    cpus = min(size * worker.cpus, max(cores, worker.cpus))  # while the network process works, its caller does not
+        _check_fit(group_size * max_groups, worker.cpus, networks.gpus, group_size, fleet, machines)
+    count = fleet.workers or group_size * max(max_groups, 1)
+    num_groups = max(min(count, max_groups), math.ceil(count / group_size))
+    group_size = math.ceil(count / num_groups)
+    cpus = min(
+        group_size * worker.cpus, max(cores, worker.cpus)
+    )  # while the network process works, its caller does not
     # what the network process keeps for the other clips must not count against the one that it works on
-    limits = networks.limits.changed(worker_gib=networks.limits.worker_gib + (size - 1) * worker.memory_bytes / 2**30)
+    limits = networks.limits.changed(
+        worker_gib=networks.limits.worker_gib + (group_size - 1) * worker.memory_bytes / 2**30
+    )
     worker = replace(worker, networks=replace(networks, cpus=cpus, limits=limits))
     # the scheduler prefers low numbers, so a few clips are spread over all groups
     workers = [replace(worker, group=number % num_groups) for number in range(count)]
-    return workers, num_groups * cpus, num_groups <= num_places
+    return workers, num_groups * cpus, num_groups <= max_groups
 
 
 def _count_fitting(machine: Machine, cpus: float, gpus: float) -> int:
@@ -125,18 +141,20 @@ def _count_fitting(machine: Machine, cpus: float, gpus: float) -> int:
     return math.floor(1e-6 + (min(by_cpu, machine.get("GPU", 0.0) / gpus) if gpus else by_cpu))
 
 
-def _check_fit(fit: int, cpus: float, gpus: float, per_gpu: int | None, fleet: Fleet, machines: list[Machine]) -> None:
-    """Raises InputError if no worker fits, or fewer than `fleet.workers`."""
+def _check_fit(
+    num_fitting: int, cpus: float, gpus: float, per_gpu: int | None, fleet: Fleet, machines: list[Machine]
+) -> None:
+    """Raises InputError with advice if the machines have room for no worker, or for fewer than the user asked for."""
     needed = f"a worker needs {cpus:g} CPUs and {gpus:.2g} GPUs"
-    available = ", ".join(f"{m.get('CPU', 0):g} CPUs and {m.get('GPU', 0):g} GPUs" for m in machines)
-    if fit == 0:
+    available = ", ".join(f"{machine.get('CPU', 0):g} CPUs and {machine.get('GPU', 0):g} GPUs" for machine in machines)
+    if num_fitting == 0:
         raise InputError(
             f"{needed}, but only these are available: {available}; choose a smaller recipe, lower fleet.cpus, or give the "
             "--address of a cluster"
         )
-    if fleet.workers and fleet.workers > fit:
+    if fleet.workers and fleet.workers > num_fitting:
         advice = f"raise fleet.workers_per_gpu (now {per_gpu}) if the machine has enough memory, " if per_gpu else ""
         raise InputError(
-            f"fleet.workers is {fleet.workers}, but only {fit} fit on {available}; "
+            f"fleet.workers is {fleet.workers}, but only {num_fitting} fit on {available}; "
             f"{advice}lower fleet.workers, or lower fleet.cpus"
         )

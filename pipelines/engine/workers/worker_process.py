@@ -21,9 +21,12 @@ _IDLE_S = 2.0
 
 
 def main(pipe: connection.Connection) -> None:
-    """Loads each worker that a message describes, and runs every task or call that follows on it."""
+    """Runs the loop of a worker process: answers its supervisor's messages until the pipe closes.
+
+    A message asks it to load a worker's models, to run a task, or to run a shared network for another worker.
+    """
     worker: Any = None
-    answer = calls.Callee()
+    answer_call = calls.Callee()
     with contextlib.suppress(EOFError):
         while True:
             if not pipe.poll(_IDLE_S):
@@ -34,7 +37,7 @@ def main(pipe: connection.Connection) -> None:
                     worker, outcome = load(message)
             else:
                 try:
-                    outcome = answer(worker, message) if isinstance(message, Call) else attempt(worker, message)
+                    outcome = answer_call(worker, message) if isinstance(message, Call) else attempt(worker, message)
                 except Exception as error:  # both raise only if this process cannot continue
                     outcome = failures.explain(error, is_fatal=True)
             pipe.send(outcome)
@@ -52,7 +55,7 @@ def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, 
 
 
 def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
-    """Runs one task. An exception becomes an outcome, unless the process cannot continue after it."""
+    """Runs one task, and returns its result or its exception as an outcome. Errors that break CUDA are raised."""
     try:
         return Done(value=worker(task))
     except StagesNotLoaded as error:

@@ -71,6 +71,7 @@ class Agent:
 
 
 def _watch_ray(process: "subprocess.Popen[str]") -> None:
+    """Follows the output of `ray start`, and reports to the head node when Ray is ready and when it has ended."""
     assert process.stdout is not None
     last_lines: deque[str] = deque(maxlen=_RAY_OUTPUT_LINES)
     for line in process.stdout:
@@ -90,7 +91,7 @@ def _report(kind: str, **details: Any) -> None:
 
 
 def main(head_address: str) -> None:
-    """Describes this node to the head, and then serves its requests."""
+    """Reports this Slurm node's address, cores and GPUs to the first node, and then runs the requests from stdin."""
     # Slurm sends the signal to the agent's descendants too.
     signal.signal(signal.SIGTERM, lambda *_: _report("signaled"))
     _, max_open_files = resource.getrlimit(resource.RLIMIT_NOFILE)

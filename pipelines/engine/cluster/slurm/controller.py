@@ -16,7 +16,7 @@ _DEFAULT_KILL_WAIT_S = 30
 
 @dataclass(frozen=True)
 class JobState:
-    """What the controller knows about the job. A job without a time limit has an infinite one."""
+    """The time limit and the state of a Slurm job, as `scontrol` reports them. A missing time limit is infinite."""
 
     time_limit_s: float
     time_left_s: float
@@ -27,7 +27,7 @@ class JobState:
 
 
 def read_job_state() -> JobState:
-    """Asks for the job's state. If the controller does not answer, the job appears to run without a time limit."""
+    """Reads this Slurm job's state with `scontrol`. Without an answer, the job appears to run without a time limit."""
     job = _show("job", _job_id())
     time_limit_s = parse_duration(job.get("TimeLimit", "")) or math.inf
     run_time_s = parse_duration(job.get("RunTime", "")) or 0

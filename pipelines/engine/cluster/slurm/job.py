@@ -54,7 +54,10 @@ def build_ray_command(arguments: list[str]) -> list[str]:
 
 
 def _run(command: list[str], is_training: bool) -> tuple[int, str]:
-    """Runs the command. Returns the job's exit status, and the words that say what the command did."""
+    """Runs a command on the Slurm job's nodes.
+
+    Returns the exit status, and a phrase such as "finished successfully".
+    """
     other_host = controller.find_other_host()
     try:
         head_address = network.find_own_address(other_host) if other_host else network.LOOPBACK
@@ -75,7 +78,10 @@ def _run(command: list[str], is_training: bool) -> tuple[int, str]:
 
 
 def _conclude_unfinished(step: Step, status: int, failure: str, is_training: bool) -> tuple[int, str]:
-    """Tells a stop from a failure, and requeues a preempted job. Returns the same values as `_run`."""
+    """Finds out whether an unfinished Slurm job failed or was stopped, and requeues it if it was preempted.
+
+    Returns the job's exit status, and a phrase that tells the user what happened.
+    """
     job = controller.read_job_state()
     has_saved = is_training and status == launch.STOPPED_STATUS
     if not (step.is_stopping or job.is_being_killed or has_saved):

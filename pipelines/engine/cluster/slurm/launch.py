@@ -27,7 +27,10 @@ class LaunchError(Exception):
 
 
 def run_with_ray(step: Step, command: list[str]) -> int:
-    """Runs the command on the head, and returns its exit status. A job with one node needs no Ray."""
+    """Starts Ray on a Slurm job's nodes, runs the command on the first one, and returns its exit status.
+
+    A job with one node needs no Ray.
+    """
     head, *workers = _wait_for_nodes(step)
     variables = {}
     if workers:

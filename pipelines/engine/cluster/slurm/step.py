@@ -93,7 +93,7 @@ class Step:
         self._srun.kill()
 
     def _read_output(self) -> None:
-        """Copies the step's output to the job's log, and takes the events out of it."""
+        """Copies the output of `srun` to the job's log, except for the nodes' JSON events, which it queues."""
         assert self._srun.stdout is not None
         for line in self._srun.stdout:
             text, _, event = line.partition(agent.EVENT_PREFIX)
@@ -105,6 +105,7 @@ class Step:
         self._events.put({"kind": "step_ended", "status": self._srun.wait()})
 
     def _handle(self, event: dict[str, Any]) -> None:
+        """Updates the state of the Slurm job step after an event, such as the end of a command."""
         node = event.get("node", "")
         match event["kind"]:
             case "joined":
@@ -126,6 +127,7 @@ class Step:
                 self._deadline = 0.0
 
     def _handle_signal(self, has_reached_commands: bool) -> None:
+        """Reacts to a stop signal: sets a deadline if Slurm is killing the job, or else stops the commands."""
         if self.is_stopping and has_reached_commands:
             return  # every node reports the same signal
         self.is_stopping = True
