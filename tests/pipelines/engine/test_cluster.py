@@ -34,6 +34,8 @@ def cluster() -> Iterator[tuple[str, str]]:
         port = free.getsockname()[1]
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")  # all of it stays on 127.0.0.1
+        # The head starts a process for each remote client. On a busy machine, the default of 30 s is too short.
+        patch.setenv("RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S", "300")
         from ray._private import ray_constants
         from ray.cluster_utils import Cluster
 
