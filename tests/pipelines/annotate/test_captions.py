@@ -39,8 +39,8 @@ def out(tmp_path: Path) -> Path:
     clip = scene.tiny()
     for name, color in colors.items():
         rgb = np.full_like(clip.rgb, color)
-        one = clip.with_(id=name, source=f"{name}.mp4", rgb=rgb, caption="mine" * (name == "red"))
-        items.append((name, shards.encode(one, shards.Store(codec="plain")), shards.index_row(one)))
+        colored_clip = clip.with_(id=name, source=f"{name}.mp4", rgb=rgb, caption="mine" * (name == "red"))
+        items.append((name, shards.encode(colored_clip, shards.Store(codec="plain")), shards.index_row(colored_clip)))
     shards.write_shard(tmp_path / "out" / "shards", "a", [*items[:2], ("bad", {}, {"status": "failed"})])
     shards.write_shard(tmp_path / "out" / "shards", "b", items[2:])
     return tmp_path / "out"
@@ -51,30 +51,37 @@ def column(out: Path, name: str) -> dict:
 
 
 @pytest.mark.slow
-def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
+    out: Path, server: ChatServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame")
     command = ("caption", out, *sets(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"))
     server.script = [(400, "too dark")]
+
     assert "1 clip got no caption" in refusal(*command, "--inline")
     assert "Added 1 caption (0 failed, 3 clips already had one)" in worldreel(*command)
     assert len(server.requests) == 4
-    found = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
-    assert found["red"] == ("mine", "")
-    assert found["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
+
+    # The user's own caption is kept, and the others carry the model's licence.
+    stored_captions = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
+    assert stored_captions["red"] == ("mine", "")
+    assert stored_captions["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
     assert [name for name, terms in column(out, "annotator_licences").items() if not terms] == ["red"]
     shards.verify(out / "shards", "a")
+
+    # The API key is stored nowhere.
     assert not any(b"sesame" in path.read_bytes() for path in out.rglob("*") if path.is_file())
     assert "Added 3 captions" in worldreel(*command, "--inline", "--redo")
 
 
-def test_a_corrected_list_wins_over_a_model_unless_it_has_no_caption(out: Path, server: ChatServer) -> None:
+def test_user_caption_replaces_a_generated_one_unless_it_is_empty(out: Path, server: ChatServer) -> None:
     worldreel("caption", out, "--inline", *sets(*server.options))
     living.correct_index(out, "b", {"green": {"caption": "grass"}, "blue": {"caption": "", "licence": "MIT"}})
     assert [column(out, name)["green"] for name in ("caption", "caption_source")] == ["grass", ""]
     assert [column(out, name)["blue"] for name in ("caption", "licence")] == ["3 images of brightness 40.", "MIT"]
 
 
-def test_a_model_that_cannot_be_loaded_is_refused(out: Path, tmp_path: Path) -> None:
+def test_caption_command_rejects_an_unloadable_or_disabled_model(out: Path, tmp_path: Path) -> None:
     assert "cannot load it" in refusal("caption", out, "--inline", f"--set=caption.model={tmp_path}")
     assert "expected a model" in refusal("caption", out, "--set=caption.kind=none")
 
@@ -83,38 +90,57 @@ def test_a_model_that_cannot_be_loaded_is_refused(out: Path, tmp_path: Path) -> 
     ("model", "gpus", "sizes"),
     [(TransformersCaptioner(gpus=1), 2, [3, 3]), (TransformersCaptioner(), 0, [1] * 6), (Embedding(), 0, [1] * 5)],
 )
-def test_a_gpu_has_one_model_and_a_cpu_as_many_as_its_memory_holds(
+def test_text_workers_share_one_model_per_gpu_and_load_their_own_on_cpus(
     model: Describer, gpus: int, sizes: list[int]
 ) -> None:
+    """`sizes` has the number of workers that use each loaded captioning or embedding model."""
     (label,) = model.provides
     worker = captions._worker(captions.Options(**{label: model}), label, "shards")
+
     workers = captions.fit_describers(
         worker, model, [{"CPU": 16.0, "GPU": float(gpus), "memory": 16.0 * 2**30}], grows=False
     )
+
     assert [len(group) for group in pool.groups(workers)] == sizes
 
 
 @pytest.mark.release  # two processes import transformers
-def test_a_shared_model_gives_the_same_embeddings(out: Path, tmp_path: Path) -> None:
+def test_embeddings_are_identical_whether_or_not_workers_share_the_model(out: Path, tmp_path: Path) -> None:
     save_embedder(model := tmp_path / "siglip")
     other = shutil.copytree(out, tmp_path / "other")
+
     worldreel("embed", out, *sets(f"embedding.model={model}", "fleet.share_networks=true", "fleet.workers=2"))
     worldreel("embed", other, "--inline", f"--set=embedding.model={model}")
+
     assert column(out, "embedding") == column(other, "embedding")
 
 
-def test_weights_commands_know_captioners_and_embedders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_weights_list_shows_each_captioning_and_depth_model_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+
     listed = worldreel("tools", "weights", "list", "--recipe=open")
+
     headings = "\n".join(line for line in listed.splitlines() if not line.startswith(" "))
     assert [headings.count(f"{name} (") for name in ("2.2B-Instruct", "256M-Video-Instruct", "MoGe-2 L")] == [1, 1, 1]
+
+
+def test_weights_check_accepts_an_embedding_model_only_if_all_its_files_exist(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
     options = ("--recipe=embedded", "--set=embedding={kind: transformers, model: me/siglip}")
     assert "lacks the weights of siglip" in refusal("tools", "weights", "check", *options)
     assert f"put the files of me/siglip at {tmp_path}/me/siglip" in refusal("tools", "weights", "fetch", *options)
+
     save_embedder(folder := tmp_path / "me" / "siglip")
     assert f"Path      {folder}" in worldreel("tools", "weights", "check", *options)
     assert Encoder(Embedding(model="me/siglip")).of_text("a dog").size
+
+    # A sharded checkpoint lacks its second file.
     (folder / "model.safetensors").rename(folder / "a.safetensors")
     (folder / "model.safetensors.index.json").write_text(
         json.dumps({"weight_map": {"a": "a.safetensors", "b": "b.safetensors"}})
@@ -123,34 +149,41 @@ def test_weights_commands_know_captioners_and_embedders(tmp_path: Path, monkeypa
 
 
 @pytest.mark.slow
-def test_embed_then_search(out: Path, tmp_path: Path) -> None:
+def test_embed_command_enables_searching_clips_by_text_and_by_similarity(out: Path, tmp_path: Path) -> None:
     assert "worldreel tools embed" in refusal("clips", out, "--search", "a dog")
     assert "worldreel tools embed" in refusal("clips", out, "--like", "red")
+
     save_embedder(model := tmp_path / "siglip")
     assert "Added 4 embeddings" in worldreel("embed", out, "--inline", f"--set=embedding.model={model}")
     assert "cannot be mixed" in refusal("embed", out, "--set=embedding.model=other")
-    alike = [line.split()[0] for line in worldreel("clips", out, "--like", "red").splitlines()]
-    assert (alike[0], len(alike)) == ("pink", 3)
+
+    similar_ids = [line.split()[0] for line in worldreel("clips", out, "--like", "red").splitlines()]
+    assert (similar_ids[0], len(similar_ids)) == ("pink", 3)
+
     query = Encoder(Embedding(model=str(model))).of_text("a green cat")
     expected = sorted(((clip.embedding @ query, clip.id) for clip in shards.read_clips(out, ())), reverse=True)
     lines = worldreel("clips", out, "--search", "A green cat", "--top=2", "--json").splitlines()
-    found = [(row["similarity"], row["clip_id"]) for row in map(json.loads, lines)]
-    assert found == [(pytest.approx(similarity, abs=1e-5), name) for similarity, name in expected[:2]]
+    matches = [(row["similarity"], row["clip_id"]) for row in map(json.loads, lines)]
+    assert matches == [(pytest.approx(similarity, abs=1e-5), name) for similarity, name in expected[:2]]
+
+    # A search can be limited to the clips that curation kept.
     worldreel("curate", out, *sets("duplicates=null", "report.previews=0", "balance.max_clips.camera_motion=1"))
     assert len(worldreel("clips", out, "--search", "a dog", "--kept").splitlines()) == 1
 
 
 @pytest.mark.slow
-def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
+def test_caption_server_failure_keeps_other_labels_and_redo_requests_only_the_missing_caption(
     annotated: Path, tmp_path: Path, server: ChatServer
 ) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     command = ("annotate", annotated / "videos", out, "--inline", "--redo", *SMALL)
+
     server.script = [completion("first"), (400, "")]
-    said = terminal_output(*command, *sets(*server.options))
-    assert "Labeled 2 clips" in said
-    assert "1 clip got no caption" in said
+    printed = terminal_output(*command, *sets(*server.options))
+    assert "Labeled 2 clips" in printed
+    assert "1 clip got no caption" in printed
     assert all(column(out, "camera_motion").values())
+
     server.script = [completion("second")]
     keys = column(out, "work_key")
     worldreel(*command, *sets("motion.max_speed_ratio=3", "caption.timeout_s=9"))
@@ -159,19 +192,25 @@ def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
 
 
 @pytest.mark.slow
-def test_captions_that_were_added_later_survive_redo(annotated: Path, tmp_path: Path, server: ChatServer) -> None:
+def test_relabeling_keeps_captions_that_the_caption_command_added(
+    annotated: Path, tmp_path: Path, server: ChatServer
+) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     worldreel("caption", out, "--inline", *sets(*server.options))
     before = column(out, "caption")
+
     worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain", KNOWN_FOCAL)
+
     assert column(out, "caption") == before
     assert all(before.values())
 
 
 @pytest.mark.parametrize("name", ["open", "paper"])
-def test_a_run_that_began_without_the_caption_key_resumes_without_captions(name: str, tmp_path: Path) -> None:
-    began = recipes.ANNOTATE[name].model_dump(mode="json", exclude={"caption", "embedding"})
-    (tmp_path / "recipe.yaml").write_text(yaml.safe_dump(began))
+def test_saved_recipe_without_a_caption_section_resumes_with_captioning_off(name: str, tmp_path: Path) -> None:
+    saved_options = recipes.ANNOTATE[name].model_dump(mode="json", exclude={"caption", "embedding"})
+    (tmp_path / "recipe.yaml").write_text(yaml.safe_dump(saved_options))
+
     resumed = recipes.annotate_recipe(name, recipes.without_gpu(name, str(tmp_path)))
-    assert resumed == config.load(recipes.AnnotateRecipe, began)
+
+    assert resumed == config.load(recipes.AnnotateRecipe, saved_options)
     assert (recipes.ANNOTATE[name].caption.kind, resumed.caption.kind) == ("transformers", "none")

@@ -35,50 +35,58 @@ def without_weights(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "hub"))
 
 
-def _megabytes(said: str) -> float:
-    return float(re.findall(r"^  Disk +about ([\d.]+) MB", said, re.MULTILINE)[0])
+def _megabytes(printed: str) -> float:
+    return float(re.findall(r"^  Disk +about ([\d.]+) MB", printed, re.MULTILINE)[0])
 
 
 @pytest.mark.usefixtures("without_weights")
 @pytest.mark.parametrize("name", recipes.ANNOTATE)
-def test_the_plan_has_a_line_for_each_stage_in_order(name: str, tmp_path: Path) -> None:
-    said = terminal_output(
+def test_dry_run_lists_stages_and_downloads_even_if_the_source_is_missing(name: str, tmp_path: Path) -> None:
+    printed = terminal_output(
         "annotate", tmp_path / "missing", tmp_path / "out", f"--recipe={name}", "--dry-run", "--verbose"
     )
-    assert said.startswith(f"Recipe: {name}, on the ")
-    table = said.partition("\nstage ")[2]
+
+    assert printed.startswith(f"Recipe: {name}, on the ")
+    table = printed.partition("\nstage ")[2]
     stages = recipes.ANNOTATE[name].plan.stages
     for stage, line in zip(stages, table.splitlines()[1 : 1 + len(stages)], strict=True):
         assert re.match(rf"{stage.name} +{re.escape(stage.kind)} +{', '.join(stage.provides)}", line)
-    assert ("Downloads  none" in said) == (name == "embedded")
-    assert ("SmolVLM2-256M-Video-Instruct (1.0 GB)" in said) == (name == "open")  # it runs on the CPU here
-    assert ("SmolVLM2-2.2B-Instruct (9.0 GB)" in said) == (name == "paper")
-    assert bool(re.search(r"(?s)GPU memory  at least \d\d GB.*cameras.* GB for the work of depth", said)) == (
+
+    assert ("Downloads  none" in printed) == (name == "embedded")
+    assert ("SmolVLM2-256M-Video-Instruct (1.0 GB)" in printed) == (name == "open")  # it runs on the CPU here
+    assert ("SmolVLM2-2.2B-Instruct (9.0 GB)" in printed) == (name == "paper")
+    assert bool(re.search(r"(?s)GPU memory  at least \d\d GB.*cameras.* GB for the work of depth", printed)) == (
         name == "paper"
     )
-    assert re.search("no forecast .*missing: no such file or folder", said)
+
+    assert re.search("no forecast .*missing: no such file or folder", printed)
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.slow
-def test_the_forecast_rests_on_a_trial_and_then_on_the_run(videos: Path, tmp_path: Path) -> None:
+def test_dry_run_forecasts_from_a_trial_clip_and_later_from_already_labeled_clips(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     before = terminal_output("annotate", videos, out, *EMBEDDED, "--dry-run")
     assert not out.exists()
     assert "Clips      about 60 from 30 videos" in before
     assert "the length of 20 videos" in before
     assert "one clip of 9 frames that was labeled on this machine." in before
+
     worldreel("annotate", videos, out, *EMBEDDED, "--limit=1")
     after = terminal_output("annotate", videos, out, *EMBEDDED, "--dry-run")
     assert "Clips      about 60 from 30 videos" in after
     assert f"scaled from the 2 clips in {out}" in after
-    stored = sum(part["size"] for row in shards.read_index(out).to_pylist() for part in row["parts"])
-    assert _megabytes(after) == pytest.approx(30 * stored / 1e6, rel=0.05)
+    stored_bytes = sum(part["size"] for row in shards.read_index(out).to_pylist() for part in row["parts"])
+    assert _megabytes(after) == pytest.approx(30 * stored_bytes / 1e6, rel=0.05)
     assert _megabytes(before) == pytest.approx(_megabytes(after), rel=0.25)
+
+    # The time is divided among the workers.
     progress = json.loads((out / "progress.json").read_text())
     (out / "progress.json").write_text(json.dumps(progress | {"stage_seconds": {"flow": 200.0, "cameras": 400.0}}))
-    said = worldreel("annotate", videos, out, *EMBEDDED, "--set=fleet.workers=10", "--dry-run")
-    assert "about 30 min with 10 workers" in said
+    printed = worldreel("annotate", videos, out, *EMBEDDED, "--set=fleet.workers=10", "--dry-run")
+    assert "about 30 min with 10 workers" in printed
+
+    # Shared networks that are slow limit the speed instead.
     slow_networks = {"stage_seconds": {"flow": 200.0, "cameras": 400.0}, "network_seconds": {"flow": 160.0}}
     (out / "progress.json").write_text(json.dumps(progress | slow_networks))
     shared = (f"--set=fleet.{option}" for option in ("share_networks=true", "workers=10", "workers_per_gpu=10"))
@@ -87,23 +95,25 @@ def test_the_forecast_rests_on_a_trial_and_then_on_the_run(videos: Path, tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_weights")
-def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path: Path) -> None:
+def test_dry_run_downloads_no_networks_and_says_that_their_time_is_not_included(videos: Path, tmp_path: Path) -> None:
     (tmp_path / "in").mkdir()
     shutil.copy(videos / "00.mp4", tmp_path / "in")
     (tmp_path / "in" / "broken.mp4").write_text("no video")
     (tmp_path / "in" / "metadata.csv").write_text("file_name,caption\n00.mp4,a room\n")
     options = ("--recipe=light", *SMALL, KNOWN_FOCAL, "--set=caption={kind: transformers, model: someone/model}")
-    said = terminal_output("annotate", tmp_path / "in", tmp_path / "out", *options, "--dry-run")
-    assert "model (size unknown)" in said
-    assert "Downloads  more than " in said
-    assert "Clips      about 2 from 2 videos" in said
-    assert "plus the time of the networks" in said
-    assert "without the recipe's networks" in said
+
+    printed = terminal_output("annotate", tmp_path / "in", tmp_path / "out", *options, "--dry-run")
+
+    assert "model (size unknown)" in printed
+    assert "Downloads  more than " in printed
+    assert "Clips      about 2 from 2 videos" in printed
+    assert "plus the time of the networks" in printed
+    assert "without the recipe's networks" in printed
     assert [path.name for path in tmp_path.iterdir()] == ["in"]
 
 
 @pytest.mark.slow
-def test_the_forecast_counts_the_clusters_workers_and_does_not_need_the_cluster(
+def test_dry_run_counts_cluster_workers_and_only_warns_if_the_cluster_is_unreachable(
     annotated: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket() as not_listening:
@@ -117,18 +127,19 @@ def test_the_forecast_counts_the_clusters_workers_and_does_not_need_the_cluster(
             "--set=fleet.workers=null",
             "--dry-run",
         )
-        said = terminal_output(*command)
-    assert "with 1 worker\n" in said
-    assert "warning: The forecast does not know the size of the cluster" in said
+        printed = terminal_output(*command)
+    assert "with 1 worker\n" in printed
+    assert "warning: The forecast does not know the size of the cluster" in printed
+
     monkeypatch.setattr("worldreel.pipelines.engine.ray_pool.list_machines", lambda address: [{"CPU": 16.0}] * 4)
     assert "with 64 workers" in worldreel(*command)
 
 
 @pytest.mark.slow
-def test_a_dataset_gets_a_forecast_too(tmp_path: Path) -> None:
-    said = worldreel("annotate", "rooms:3", tmp_path / "out", *EMBEDDED, "--dry-run")
-    assert re.search(r"Clips      about \d+ from 3 ", said)
-    assert _megabytes(said) > 0
+def test_dry_run_forecasts_clips_and_disk_space_for_a_synthetic_dataset(tmp_path: Path) -> None:
+    printed = worldreel("annotate", "rooms:3", tmp_path / "out", *EMBEDDED, "--dry-run")
+    assert re.search(r"Clips      about \d+ from 3 ", printed)
+    assert _megabytes(printed) > 0
 
 
 @pytest.mark.parametrize(

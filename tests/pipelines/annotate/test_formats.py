@@ -37,7 +37,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def forget_formats(dataset_folder: Path) -> None:
-    """Rewrites the folder's record as earlier releases wrote it."""
+    """Removes the stored counts of clip formats from a dataset, to imitate one from an earlier release."""
     path = dataset_folder / ".worldreel/annotation/record.json"
     record = json.loads(path.read_text())
     for key, result in record["results"].items():
@@ -56,7 +56,7 @@ def test_annotate_counts_the_clips_with_a_higher_rate(folder, capsys, caplog):
 
 
 @pytest.mark.parametrize("options", [["cut.fps=4"], ["cut.frames=9", "cut.min_frames=5"]])
-def test_the_advice_of_status_gives_all_clips_the_requested_format(folder, options):
+def test_option_suggested_by_status_gives_all_clips_the_same_frame_rate_and_length(folder, options):
     annotate(folder, *options)
     (advised_option,) = re.findall(r"`--redo --set (\S+)`", terminal_output("status", folder / "out"))
 
@@ -72,7 +72,7 @@ def test_status_counts_the_clips_with_a_lower_rate(folder):
     assert "2 of 2 clips got a lower frame rate than cut.fps=15" in terminal_output("status", folder / "out")
 
 
-def test_status_counts_the_clips_with_another_size(folder):
+def test_status_counts_clips_whose_resolution_differs_from_the_requested_one(folder):
     quick.video(folder / "videos" / "portrait.mp4", 2, frames=5, height=64, width=48)
     annotate(folder)
 
@@ -104,7 +104,7 @@ def test_status_samples_a_large_dataset_of_an_earlier_release(folder, monkeypatc
     assert "counted in a sample of 1 clip" in terminal_output("status", folder / "out")
 
 
-def test_status_counts_the_shards_that_a_partial_copy_of_an_earlier_release_has(folder):
+def test_status_reports_clip_formats_as_a_sample_if_an_old_dataset_lacks_a_shard(folder):
     annotate(folder)
     forget_formats(folder / "out")
     tar = min(folder.glob("out/shards/*.tar"))

@@ -76,7 +76,9 @@ def test_sam_without_a_detector_is_loaded_for_a_clip_without_masks(without_weigh
     assert runner.find_unloaded(labeling.bare(scene.tiny())) == ["instances"]
 
 
-def test_a_skipped_stage_is_loaded_when_a_clip_needs_it(source, tmp_path: Path, expecting_depth, monkeypatch):
+def test_depth_estimator_is_loaded_on_demand_if_a_clip_lacks_the_expected_imported_depth(
+    source, tmp_path: Path, expecting_depth, monkeypatch
+):
     for annotator in (Multiview, FlowBA):  # they stand for networks
         monkeypatch.setattr(annotator, "skip_smoke_test", False)
     monkeypatch.setattr(FlowBA, "load", lambda self: pytest.fail("the cameras are given"))
@@ -87,7 +89,7 @@ def test_a_skipped_stage_is_loaded_when_a_clip_needs_it(source, tmp_path: Path, 
     assert clip.depth.source.startswith("multiview")
 
 
-def test_a_skipped_network_that_cannot_be_loaded_stops_the_run_and_fails_no_clip(
+def test_failing_to_load_a_network_on_demand_stops_annotate_without_marking_clips_failed(
     source, tmp_path: Path, expecting_depth, without_weights
 ):
     options = (*PAPER_ON_CPU, *SMALL, "--set=source.depth=false", "--set=fleet.workers=1")

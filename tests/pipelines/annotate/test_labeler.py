@@ -23,7 +23,7 @@ def _needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def labeled_in_trial(recipe: AnnotateRecipe) -> list[AnnotatedClip]:
-    """The clips that a labeler finishes during its trial."""
+    """Runs a recipe's smoke test, and returns the clips that it labeled."""
     clips = []
 
     class Recording(labeler.Labeler):
@@ -36,7 +36,7 @@ def labeled_in_trial(recipe: AnnotateRecipe) -> list[AnnotatedClip]:
 
 
 @pytest.mark.slow
-def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
+def test_smoke_test_computes_every_label_of_the_default_recipe() -> None:
     (clip,) = labeled_in_trial(AnnotateRecipe())
     assert all(label is not None for label in (clip.cameras, clip.depth, clip.motion, clip.flow))
     assert np.median(clip.flow.forward[..., 0]) == pytest.approx(-2, abs=0.2)  # the wall's speed
@@ -44,13 +44,13 @@ def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
 
 
 @pytest.mark.slow
-def test_only_a_recipe_with_weights_or_gpus_needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_smoke_test_is_skipped_for_a_recipe_without_weights_or_gpus(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
     assert not labeled_in_trial(AnnotateRecipe())
     assert len(labeled_in_trial(AnnotateRecipe(flow=Dis(gpus=0.5)))) == 1
 
 
-def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_touched(
+def test_worker_fails_to_start_if_its_flow_model_raises_in_the_smoke_test(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def load(self: Dis) -> Any:
@@ -63,24 +63,27 @@ def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_to
         return Broken()
 
     monkeypatch.setattr(Dis, "load", load)
+
     outcome = InlinePool(pools.worker(AnnotateRecipe(), annotates=True)).start(0).result()
+
     assert isinstance(outcome, Failure)
     assert outcome.message == (
         "flow (dis): fails on a trial of 5 frames: RuntimeError: no kernel image is available for execution on the device"
     )
 
 
-def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_smoke_test_runs_a_camera_estimator_only_if_the_estimator_supports_it(monkeypatch: pytest.MonkeyPatch) -> None:
     recipe = AnnotateRecipe()
     monkeypatch.setattr(type(recipe.cameras), "supports_smoke_test", False)
     monkeypatch.setattr(type(recipe.cameras), "load", lambda self: lambda clip, flow: 1 / 0)
     labeler.Labeler(recipe, 1).trial()
+
     monkeypatch.setattr(type(recipe.cameras), "supports_smoke_test", True)
     with pytest.raises(InputError, match=r"cameras \(flow_ba\): fails on a trial"):
         labeler.Labeler(recipe, 1).trial()
 
 
-def test_a_trial_is_repeated_only_after_a_failure_or_with_other_weights(
+def test_smoke_test_is_repeated_only_after_a_failure_or_a_change_of_weights(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     label = Mock(side_effect=[RuntimeError("broken"), None, None])
@@ -90,11 +93,13 @@ def test_a_trial_is_repeated_only_after_a_failure_or_with_other_weights(
     weights = tmp_path / "flow.safetensors"
     weights.write_bytes(b"1")
     recipe = AnnotateRecipe(flow=SeaRaft(weights=str(weights), gpus=0))
+
     with pytest.raises(InputError, match="broken"):
         labeler.Labeler(recipe, 1).trial()
     for _ in range(2):
         labeler.Labeler(recipe, 1).trial()
     assert label.call_count == 2
+
     weights.write_bytes(b"22")
     labeler.Labeler(recipe, 1).trial()
     assert label.call_count == 3

@@ -24,7 +24,7 @@ def plan(command: str, machines: list[Machine]) -> list[int]:
 
 @pytest.mark.parametrize("machines", [LARGE, MODEST], ids=["large", "modest"])
 @pytest.mark.parametrize("heading", [example.RAY, example.SLURM, "Other kinds of cluster"])
-def test_the_manuals_options_give_each_of_32_gpus_four_workers(heading, machines, capsys):
+def test_cluster_commands_in_the_manual_give_each_of_32_gpus_at_least_four_workers(heading, machines, capsys):
     commands = [command for command in example.read_commands(heading) if re.search(r"annotate|slurm\.sh s3", command)]
     assert commands
     for command in commands:
@@ -51,11 +51,12 @@ def test_the_manual_states_the_number_of_workers():
         ("workers=64", ONLY_A_HEAD, "Each GPU gets only 2 workers"),
     ],
 )
-def test_unused_gpu_capacity_is_reported_and_the_remedy_uses_it(option, machines, problem, capsys):
+def test_options_that_underuse_gpus_get_a_warning_whose_advice_fixes_them(option, machines, problem, capsys):
     command = f"--recipe open --set fleet.{option}"
     plan(command, machines)
     warning = capsys.readouterr().err
     assert warning.startswith(f"warning: {problem}")
+
     per_gpu = plan(f"{command} {warning.split('`')[1]}", machines)
     assert len(per_gpu) == 32
     assert min(per_gpu) >= 4
@@ -71,6 +72,6 @@ def test_unused_gpu_capacity_is_reported_and_the_remedy_uses_it(option, machines
         ("--recipe light --set fleet.workers=1", LARGE),
     ],
 )
-def test_there_is_no_warning_if_more_workers_would_not_help_a_gpu_or_not_fit(command, machines, capsys):
+def test_no_idle_gpu_warning_is_printed_if_more_workers_would_not_help_or_fit(command, machines, capsys):
     plan(command, machines)
     assert capsys.readouterr().err == ""

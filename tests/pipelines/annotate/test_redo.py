@@ -35,29 +35,34 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("first", "is_kept"), [((PLAIN,), True), ((), False)], ids=["lossless", "lossy"])
-def test_a_redo_stores_the_bytes_of_a_fresh_run(
+def test_relabeling_with_a_changed_option_writes_the_same_shards_as_a_fresh_run(
     fresh: Path, tmp_path: Path, first: tuple[str, ...], is_kept: bool
 ) -> None:
+    """Stages that the option does not affect are reused, unless their labels were stored with a lossy codec."""
     video = fresh.with_name("video.mp4")
     redone = tmp_path / "redone"
     annotate(video, redone, *first)
+
     annotate(video, redone, PLAIN, CHANGE, "--redo")
+
     tars = [[tar.read_bytes() for tar in out.glob("shards/*.tar")] for out in (redone, fresh)]
     assert tars[0] == tars[1]
     assert len(list(shards.read_clips(redone))) == 1
+
     events = map(json.loads, (redone / "journal.jsonl").read_text().splitlines())
-    *_, last = (event["cpu"].keys() for event in events if "cpu" in event)
-    assert "scene_flow" in last
-    assert last.isdisjoint({"flow", "cameras", "dynamic", "alignment"}) == is_kept
+    *_, stages_run = (event["cpu"].keys() for event in events if "cpu" in event)
+    assert "scene_flow" in stages_run
+    assert stages_run.isdisjoint({"flow", "cameras", "dynamic", "alignment"}) == is_kept
 
 
-def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Path) -> None:
+def test_reused_caption_and_embedding_keep_the_licences_of_their_models(tmp_path: Path) -> None:
     (tmp_path / "embedding.yaml").write_text(
         "embedding: {kind: transformers, model: mine, weights_licence: CC-BY-NC-4.0}"
     )
     out = str(tmp_path)
     clip = scene.tiny()
     assert text_licences(clip, out) == set()
+
     described = clip.with_(caption_source="a (b) (licence: Custom (v2))", embedding=np.ones(1, np.float32))
     assert text_licences(described, out) == {"Custom (v2)", "CC-BY-NC-4.0"}
 
@@ -77,18 +82,22 @@ def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Pa
         ("paper", "depth.refine=false", False, False),
     ],
 )
-def test_only_options_of_speed_and_memory_may_change_on_resume(name, option, resumes, keeps_keys) -> None:
+def test_labeling_can_resume_only_if_the_changed_options_concern_speed_or_memory(
+    name, option, resumes, keeps_keys
+) -> None:
+    """An option that may change the numerical results also changes the labels' cache keys."""
     before = annotate_recipe(name, [])
     now = annotate_recipe(name, [option])
+
     for saved, recipe in ((before, now), (now, before)):
         assert (not conflicts(saved.model_dump(mode="json"), recipe)) == resumes
     assert (label_keys(now) == label_keys(before)) == keeps_keys
     assert (label_options(now) == label_options(before)) == keeps_keys
 
 
-def test_a_clip_records_a_chunk_that_changes_its_numbers() -> None:
+def test_clip_provenance_records_a_tuning_option_only_if_it_changes_the_results() -> None:
     plan = annotate_recipe("paper", ["depth.decode_chunk=4", "depth.low_memory=true"]).plan
     recorded = record({stage: StageOutput(Labels()) for stage in plan.stages}, plan.stage_keys())
-    assert {name: one["options"] for name, one in recorded.items() if "options" in one} == {
+    assert {name: provenance["options"] for name, provenance in recorded.items() if "options" in provenance} == {
         "depth": {"decode_chunk": 4}
     }

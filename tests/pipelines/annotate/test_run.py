@@ -84,7 +84,7 @@ def _journal(out: Path) -> list[dict[str, Any]]:
 
 
 @pytest.mark.slow
-def test_a_single_worker_is_given_its_next_task_at_once(
+def test_scheduler_never_sleeps_between_the_tasks_of_a_single_worker(
     one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits: list[float] = []
@@ -97,17 +97,22 @@ def test_a_single_worker_is_given_its_next_task_at_once(
 def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path, tmp_path: Path) -> None:
     for name in _NAMES[::2]:
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a random time
+
     for workers in (1, 4):
         assert run_annotate(videos, tmp_path / str(workers), workers=workers).annotated == 12
-    found = stored_bytes(tmp_path / "1")
-    assert stored_bytes(tmp_path / "4") == found
-    assert len([name for name in found if name.endswith(".tar")]) == 3  # of the first shard two: it has eight clips
+
+    expected_files = stored_bytes(tmp_path / "1")
+    assert stored_bytes(tmp_path / "4") == expected_files
+    assert (
+        len([name for name in expected_files if name.endswith(".tar")]) == 3
+    )  # of the first shard two: it has eight clips
 
 
 @pytest.mark.slow
-def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
+def test_annotate_writes_a_complete_dataset_and_starts_no_worker_when_repeated(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = run_annotate(videos, out)
+
     names = {".worldreel", "journal.jsonl", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
     assert {path.name for path in out.iterdir()} == names
     clips = list(shards.read_clips(out))
@@ -124,13 +129,16 @@ def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
     assert run_annotate(videos, out, start_pool=no_pool) == first  # there is nothing to do
 
 
-def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, tmp_path: Path) -> None:
-    """Of a video that others' models called ugly no clip is kept; of one that cannot be opened the index says it too."""
+def test_scores_from_a_video_list_are_stored_in_the_index_and_used_by_curate(videos: Path, tmp_path: Path) -> None:
+    """The scores are also stored for a video that cannot be opened."""
     (videos / "broken.mp4").write_bytes(b"no video")
     names = ["a.mp4", "b.mp4", "broken.mp4"]
-    marks = [5.0, 3.0, 4.5]
-    pq.write_table(pa.table({"path": names, "aesthetic": marks, "score.vlm": [1, None, 0]}), videos / "list.parquet")
+    aesthetic_scores = [5.0, 3.0, 4.5]
+    pq.write_table(
+        pa.table({"path": names, "aesthetic": aesthetic_scores, "score.vlm": [1, None, 0]}), videos / "list.parquet"
+    )
     out = tmp_path / "out"
+
     run_annotate(videos / "list.parquet", out)
     rows = {(Path(row["source"]).name, row["status"]): row for row in _rows(out)}
     assert {key: row["score.aesthetic"] for key, row in rows.items()} == {
@@ -139,20 +147,23 @@ def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, t
         ("broken.mp4", "failed"): 4.5,
     }
     assert rows["b.mp4", "annotated"]["score.vlm"] is None
+
     select.curate(str(out), load(CurateRecipe, CurateRecipe(duplicates=None), ["checks.image.aesthetic.fail_below=4"]))
     table = read_selection(str(out))
     assert table is not None
-    reported = {Path(row["source"]).name: row["reasons"] for row in table.to_pylist() if not row["keep"]}
-    assert reported["b.mp4"] == ["image: aesthetic is 3, below 4"]
-    assert set(reported) == {"b.mp4", "broken.mp4"}
+    rejections = {Path(row["source"]).name: row["reasons"] for row in table.to_pylist() if not row["keep"]}
+    assert rejections["b.mp4"] == ["image: aesthetic is 3, below 4"]
+    assert set(rejections) == {"b.mp4", "broken.mp4"}
 
 
-def test_new_videos_become_new_shards(one_video: Path, tmp_path: Path) -> None:
+def test_added_videos_go_into_new_shards_and_leave_existing_shards_unchanged(one_video: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     run_annotate(one_video, out)
     before = stored_bytes(out)
+
     quick.video(one_video / "aa.mp4", 99)
     summary = run_annotate(one_video, out)
+
     after = stored_bytes(out)
     assert (summary.videos, summary.annotated) == (2, 4)
     assert {name: after[name] for name in before} == before
@@ -160,14 +171,18 @@ def test_new_videos_become_new_shards(one_video: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_failure_costs_its_own_clips_and_is_reported(one_video: Path, tmp_path: Path) -> None:
-    """With processes and their guards; a name that is no text costs one entry, too."""
+def test_crashes_and_invalid_videos_fail_only_their_own_clips_and_store_the_reason(
+    one_video: Path, tmp_path: Path
+) -> None:
+    """The workers are real processes, which fail as a video's name tells them. One file name is not UTF-8."""
     for seed, (name, frames) in enumerate({"segv_g": 6, "once_kill_h": 12, "refuse_i": 12}.items()):
         quick.video(one_video / f"{name}.mp4", 20 + seed, frames=frames)
     (one_video / "zz.mp4").write_text("no video at all")
     Path(os.fsdecode(bytes(one_video) + b"/caf\xe9.mp4")).write_bytes((one_video / "a.mp4").read_bytes())
     out = tmp_path / "out"
+
     summary = run_annotate(one_video, out, start_pool=quick.pool(quick.recipe()))
+
     assert (summary.annotated, summary.failed) == (4, 5)
     failed: dict[str, list[str]] = {}
     for row in _rows(out):
@@ -178,6 +193,7 @@ def test_a_failure_costs_its_own_clips_and_is_reported(one_video: Path, tmp_path
     }  # fmt: skip
     assert "SIGSEGV" in failed["segv_g"][0]
     assert "zz.mp4" in failed["zz"][0]
+
     attempts = [json.loads(file.read_text())["attempts"] for file in (out / "failures").rglob("*.json")]
     (crashes,) = (reported for reported in attempts if reported[0]["kind"] == "crash")
     assert len(crashes) == 3
@@ -185,20 +201,24 @@ def test_a_failure_costs_its_own_clips_and_is_reported(one_video: Path, tmp_path
 
 
 @pytest.mark.slow
-def test_retry_gives_quarantined_clips_another_chance(one_video: Path, tmp_path: Path) -> None:
+def test_retry_option_labels_only_the_failed_clips_and_matches_a_fresh_run(one_video: Path, tmp_path: Path) -> None:
     quick.video(one_video / "once_raise_g.mp4", 7)
     (one_video / "zz.mp4").write_text("no video at all")
     out = tmp_path / "out"
     run_annotate(one_video, out, quick.recipe(attempts=1))
     assert _status(out) == {"annotated": 3, "failed": 2}  # the first clip of g failed, the second did not
+
     with pytest.raises(InputError, match="--retry all: expected failed or quarantined"):
         run_annotate(one_video, out, retry="all")
+
+    # `quarantined` repeats the clip that raised an error, and `failed` also the unreadable video.
     summary = run_annotate(one_video, out, retry="quarantined")
     assert (summary.annotated, summary.failed) == (4, 1)
     assert Counter(event["event"] for event in _journal(out) if event.get("task") == "annotate")["done"] == 4
     quick.video(one_video / "zz.mp4", 8)
     assert run_annotate(one_video, out, retry="failed").annotated == 6
     assert not list((out / "failures").rglob("*.json"))
+
     run_annotate(one_video, tmp_path / "fresh")
     assert contents(out) == contents(tmp_path / "fresh")
 
@@ -209,7 +229,7 @@ def film(tmp_path: Path) -> Path:
     return quick.video(tmp_path / "in" / "film.mp4", 1, frames=32)
 
 
-def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
+def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     out = tmp_path / "out"
@@ -228,13 +248,14 @@ def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
 
     monkeypatch.setattr(cut_list.Writer, "close", close_late)
     monkeypatch.setattr(scheduler, "_CLIP_SEARCH_S", 0.1)
+
     assert run_annotate(film.parent, out, workers=2).annotated == 6
     assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
     assert [clip.depth is not None for clip in seen] == [True, True]
     assert seen[0].id == seen[1].id in {row["clip_id"] for row in _rows(out)}
 
 
-def test_a_film_whose_cut_is_interrupted_is_cut_again_to_the_same_bytes(
+def test_resuming_after_an_interrupt_during_cutting_writes_identical_shards(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(self: cut_list.Writer, video: Video) -> None:
@@ -246,11 +267,12 @@ def test_a_film_whose_cut_is_interrupted_is_cut_again_to_the_same_bytes(
         with pytest.raises(KeyboardInterrupt):
             run_annotate(film.parent, out)
     assert len(list(out.glob("artifacts/*/*.cut.json.*"))) == 2
+
     assert run_annotate(film.parent, out) == replace(run_annotate(film.parent, tmp_path / "calm"), out=str(out))
     assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
 
 
-def test_a_film_that_crashes_late_keeps_its_first_clips(
+def test_video_whose_cutting_crashes_near_the_end_keeps_its_earlier_clips(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def crash(self: cut_list.Writer, video: Video) -> None:
@@ -258,6 +280,7 @@ def test_a_film_that_crashes_late_keeps_its_first_clips(
 
     monkeypatch.setattr(cut_list.Writer, "close", crash)
     summary = run_annotate(film.parent, tmp_path / "out")
+
     assert (summary.annotated, summary.failed) == (5, 1)
     reported = {row["status"]: row["reason"] or row["unused"] for row in _rows(tmp_path / "out")}
     assert set(reported) == {"annotated", "failed"}
@@ -265,13 +288,14 @@ def test_a_film_that_crashes_late_keeps_its_first_clips(
     assert run_annotate(film.parent, tmp_path / "out") == summary
 
 
-def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
+def test_damaged_range_of_a_video_is_reported_in_the_index_log_status_and_curation(
     one_video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     damaged = quick.video(one_video / "a.mp4", 0, frames=32)
     out = tmp_path / "out with space"
-    whole = damaged.read_bytes()
+    intact_bytes = damaged.read_bytes()
     blank(damaged, 0.6, 0.7)
+
     summary = run_annotate(one_video, out)
     summary.report()
     assert f"1 video could be read only in part. Run `worldreel status '{out}'`" in capsys.readouterr().err
@@ -279,28 +303,32 @@ def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
     assert re.fullmatch(r"[\d.]+ of 4.00 s: damaged at frame \d+", reported)
     assert {row["source"]: row["unused"] for row in _rows(out) if row["unused"]} == {str(damaged): reported}
     assert [event["unused"] for event in _journal(out) if "unused" in event] == [reported]
+
     status.show(str(out))
     shown = capsys.readouterr().out
     assert "read only in part" in shown
     assert f"  {damaged}: {reported}" in shown
     assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): reported}
     assert run_annotate(one_video, out) == summary
-    damaged.write_bytes(whole)
+
+    # After the file is repaired, a retry labels all of it.
+    damaged.write_bytes(intact_bytes)
     repaired = run_annotate(one_video, out, retry="failed")
     assert (repaired.videos_partly_used, repaired.annotated) == (0, 6)
 
 
-def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_path: Path) -> None:
+def test_skipped_clips_are_counted_together_under_the_threshold_that_they_violate(tmp_path: Path) -> None:
     for number, level in enumerate((5, 9, 60)):
         (tmp_path / "in").mkdir(exist_ok=True)
         flat = codecs.encode_rgb(np.full((5, 48, 64, 3), level, np.uint8), 8.0)
         (tmp_path / "in" / f"{number}.mp4").write_bytes(flat)
+
     with pytest.raises(InputError, match=r"3 contrast below 1"):
         run_annotate(tmp_path / "in", tmp_path / "out")
     assert 'screened{kind="contrast below 1"} 3' in (tmp_path / "out" / "metrics.prom").read_text()
 
 
-def test_another_recipe_is_refused_unless_it_takes_over(
+def test_annotate_rejects_a_changed_recipe_unless_redo_is_given(
     one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
@@ -309,6 +337,7 @@ def test_another_recipe_is_refused_unless_it_takes_over(
     run_annotate(one_video, out, quick.recipe(workers=1))  # the fleet is free to change
     before = {clip.id: clip for clip in shards.read_clips(out)}
     keys = {row["clip_id"]: row["work_key"] for row in _rows(out)}
+
     with pytest.raises(InputError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
         run_annotate(one_video, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
 
@@ -320,7 +349,7 @@ def test_another_recipe_is_refused_unless_it_takes_over(
 
 
 @pytest.mark.slow
-def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
+def test_new_stage_version_warns_on_resume_and_is_applied_by_redo(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     video = tmp_path / "video.mp4"
@@ -350,19 +379,22 @@ def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
     assert first["network_cpu"]["flow"] > 0 == first["network_cpu"]["encode"]
     before = stored_bytes(out)
     (row,) = _rows(out)
+
     monkeypatch.setattr(FlowBA, "version", FlowBA.version + 1)
-    said, clips = command()
+    warnings, clips = command()
     assert (
         "other versions of these stages: cameras. Finished clips keep their labels. To update them, add `--redo`"
-        in said
+        in warnings
     )
     assert (clips, stored_bytes(out)) == ([first], before)
+
     _, (_, second) = command("--redo")
     assert {"cameras", "scene_flow"} <= second["cpu"].keys()
     assert "flow" not in second["cpu"]
     assert [again["work_key"] != row["work_key"] for again in _rows(out)] == [True]
-    said, clips = command()
-    assert "other versions" not in said
+
+    warnings, clips = command()
+    assert "other versions" not in warnings
     assert len(clips) == 2
 
 
@@ -379,9 +411,12 @@ def test_missing_captions_are_reported_unless_the_recipe_writes_them(
     ("name", "message"),
     [("missing", "no such file or folder"), ("empty", "holds no video"), ("file.txt", "holds no video")],
 )
-def test_an_empty_source_writes_nothing(tmp_path: Path, name: str, message: str) -> None:
+def test_annotate_rejects_a_source_without_videos_and_creates_no_output(
+    tmp_path: Path, name: str, message: str
+) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "file.txt").write_text("")
+
     with pytest.raises(InputError, match=message):
         run_annotate(tmp_path / name, tmp_path / "out")
     assert not (tmp_path / "out").exists()
@@ -395,7 +430,7 @@ def test_an_output_that_cannot_be_written_is_refused(videos: Path, tmp_path: Pat
     assert "write-check" not in str(refusal.value)
 
 
-def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
+def test_annotate_fails_with_the_reasons_if_no_video_gives_a_clip(tmp_path: Path) -> None:
     for name in ("a.mp4", "b.mp4"):
         (tmp_path / "in").mkdir(exist_ok=True)
         (tmp_path / "in" / name).write_bytes(b"\0" * 1000)
@@ -405,9 +440,10 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
+def test_annotate_aborts_if_most_recent_tasks_fail_in_the_same_way(tmp_path: Path) -> None:
     for number in range(10):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
+
     with pytest.raises(
         InputError, match=r"stopped because \d+ of the last 50 tasks failed in the same way \(exception\)"
     ):
@@ -415,7 +451,7 @@ def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
     assert len(_journal(tmp_path / "out")) < 150
 
 
-def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path, tmp_path: Path) -> None:
+def test_missing_weights_stop_annotate_without_marking_clips_failed(videos: Path, tmp_path: Path) -> None:
     worker = pools.Worker(factory="tests.support.workers.wild:Wild", arguments={"refuse": "x.pt: no weights here"})
     with pytest.raises(InputError, match=r"^x\.pt: no weights here$"):
         run_annotate(videos, tmp_path / "out", start_pool=lambda: InlinePool(worker))
@@ -423,7 +459,7 @@ def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path,
 
 
 @pytest.mark.slow
-def test_bytes_in_flight_are_bounded_but_one_always_runs(videos: Path, tmp_path: Path) -> None:
+def test_tiny_memory_budget_runs_exactly_one_task_at_a_time(videos: Path, tmp_path: Path) -> None:
     recipe = quick.recipe(in_flight_gib=1e-6)
     pool = ThreadPool(recipe, 3)
     assert run_annotate(videos, tmp_path / "out", recipe, start_pool=lambda: pool).annotated == 12
@@ -443,7 +479,7 @@ def _mount(folder: Path) -> None:
     folder.with_name("away").replace(folder)
 
 
-def test_a_source_that_vanishes_for_a_while_costs_nothing(one_video: Path, tmp_path: Path) -> None:
+def test_briefly_unmounted_video_folder_fails_no_clip(one_video: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     recipe = quick.recipe()
 
@@ -479,13 +515,14 @@ def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(one_vide
         run_annotate(one_video, out, recipe, start_pool=start)
     assert "\n" not in str(error.value)
     assert not (out / "failures").exists()
+
     _mount(one_video)
     assert run_annotate(one_video, out).annotated == 2
     assert _status(out) == {"annotated": 2}
 
 
 class Unlucky(ThreadPool):
-    """One clip meets these failures before it succeeds, each after a while."""
+    """A worker pool in which one clip fails in each of these ways, after `seconds` each, before it succeeds."""
 
     def __init__(self, recipe: AnnotateRecipe, kinds: list[FailureKind], seconds: float = 0.0) -> None:
         super().__init__(recipe, 2)
@@ -502,9 +539,10 @@ class Unlucky(ThreadPool):
 
 
 @pytest.mark.slow
-def test_patience_with_storage_begins_anew_after_a_failure(one_video: Path, tmp_path: Path) -> None:
+def test_storage_retry_timeout_restarts_after_a_failure_of_another_kind(one_video: Path, tmp_path: Path) -> None:
     recipe = quick.recipe(storage_patience_s=1.0)
     kinds = ["storage", "exception", "storage"]
+
     assert (
         run_annotate(one_video, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 2
     )
@@ -521,17 +559,21 @@ def test_patience_with_storage_begins_anew_after_a_failure(one_video: Path, tmp_
         (["refused"], "refused: bad luck"),
     ],
 )
-def test_how_many_failures_a_clip_survives(
+def test_clip_is_marked_failed_only_after_the_retry_limit_for_its_kind_of_failure(
     one_video: Path, tmp_path: Path, kinds: list[FailureKind], reason: str
 ) -> None:
     out = tmp_path / "out"
     recipe = quick.recipe()
+
     summary = run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, kinds))
+
     assert (summary.failed, kinds) == (bool(reason), [])
     assert [row["reason"] for row in _rows(out) if row["status"] == "failed"] == [reason] * bool(reason)
 
 
-def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(one_video: Path, tmp_path: Path) -> None:
+def test_clip_that_keeps_losing_its_machine_is_postponed_instead_of_marked_failed(
+    one_video: Path, tmp_path: Path
+) -> None:
     out = tmp_path / "out"
     recipe = quick.recipe()
     with pytest.raises(files.StorageError, match="bad luck, 10 times; nothing is lost or marked failed"):
@@ -541,7 +583,9 @@ def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(one_vi
 
 
 @pytest.mark.parametrize("times", [9, 10])
-def test_a_worker_may_be_killed_nine_times_while_it_starts(one_video: Path, tmp_path: Path, times: int) -> None:
+def test_annotate_gives_up_only_after_a_worker_is_killed_ten_times_during_startup(
+    one_video: Path, tmp_path: Path, times: int
+) -> None:
     kills = iter(range(times))
 
     class Slow(ThreadPool):
@@ -563,7 +607,9 @@ def test_a_worker_may_be_killed_nine_times_while_it_starts(one_video: Path, tmp_
 
 
 @pytest.mark.slow
-def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tmp_path: Path) -> None:
+def test_clip_is_retried_without_concurrent_clips_after_its_machine_ran_out_of_memory(
+    videos: Path, tmp_path: Path
+) -> None:
     class Watched(Unlucky):
         """Notes when each clip is under work."""
 
@@ -578,23 +624,27 @@ def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tm
     recipe = quick.recipe()
     for name in _NAMES:
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a while
+
     assert (
         run_annotate(videos, tmp_path / "out", start_pool=lambda: Watched(recipe, ["no memory left"])).annotated == 12
     )
-    unlucky = next(key for key, _, _ in times if [other for other, _, _ in times].count(key) == 2)
-    _, began, ended = [span for span in times if span[0] == unlucky][-1]
-    assert [key for key, first, last in times if first < ended and last > began] == [unlucky]
+
+    retried_key = next(key for key, _, _ in times if [other for other, _, _ in times].count(key) == 2)
+    _, began, ended = [span for span in times if span[0] == retried_key][-1]
+    assert [key for key, first, last in times if first < ended and last > began] == [retried_key]
 
 
-def test_a_full_disk_is_waited_for(one_video: Path, tmp_path: Path) -> None:
+def test_briefly_full_disk_fails_no_clip(one_video: Path, tmp_path: Path) -> None:
     quick.video(one_video / "once_full_g.mp4", 7)
     assert run_annotate(one_video, tmp_path / "out").annotated == 4
     assert not (tmp_path / "out" / "failures").exists()
 
 
-def test_an_artifact_that_is_damaged_is_made_again(one_video: Path, tmp_path: Path) -> None:
+def test_clip_is_labeled_again_if_its_temporary_file_is_truncated_before_packing(
+    one_video: Path, tmp_path: Path
+) -> None:
     out = tmp_path / "out"
-    whole = tmp_path / "whole"
+    reference = tmp_path / "whole"
 
     class Damaging(ThreadPool):
         """Damages one artifact before the first shard is packed."""
@@ -606,8 +656,8 @@ def test_an_artifact_that_is_damaged_is_made_again(one_video: Path, tmp_path: Pa
             return super().submit(number, task)
 
     assert run_annotate(one_video, out, start_pool=lambda: Damaging(quick.recipe(), 1)).annotated == 2
-    run_annotate(one_video, whole)
-    assert stored_bytes(out) == stored_bytes(whole)
+    run_annotate(one_video, reference)
+    assert stored_bytes(out) == stored_bytes(reference)
 
 
 # Schedulers
@@ -620,26 +670,29 @@ def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
 
 
 @pytest.mark.slow
-def test_the_death_of_schedulers_costs_nothing(one_video: Path, tmp_path: Path) -> None:
-    """A clip that was under work when two schedulers died is not to blame, and does not hold up the others."""
+def test_killing_the_scheduler_twice_loses_no_clip_and_changes_no_shard(one_video: Path, tmp_path: Path) -> None:
+    """The clips that were in progress are not marked as failed, and no finished clip is labeled twice."""
     quick.video(one_video / "scheduler_g.mp4", 7)
     out = tmp_path / "out"
+
     deaths = 0
     while (scheduler := _drive(one_video, out)).wait() != 0:
         error = scheduler.communicate()[1]
         assert scheduler.returncode == -9, error
         deaths += 1
     scheduler.communicate()
+
     assert deaths == 2
     assert _status(out) == {"annotated": 4}
     assert not (out / "failures").exists()
-    done = Counter(e["key"] for e in _journal(out) if e["event"] == "done" and e["task"] == "annotate")
+    done = Counter(event["key"] for event in _journal(out) if event["event"] == "done" and event["task"] == "annotate")
     assert set(done.values()) == {1}
+
     run_annotate(one_video, tmp_path / "calm")
     assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
 
 
-def test_a_second_scheduler_is_refused(videos: Path, tmp_path: Path) -> None:
+def test_annotate_rejects_a_dataset_that_another_command_has_locked(videos: Path, tmp_path: Path) -> None:
     with (
         output.write(tmp_path / "out", kinds.ANNOTATION),
         pytest.raises(InputError, match=r"another command is at work here \(process \d+\)"),
@@ -648,24 +701,28 @@ def test_a_second_scheduler_is_refused(videos: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Finished clips wait in a folder that only this user can write to."""
+def test_annotate_reads_from_and_writes_to_a_bucket_through_a_private_scratch_folder(
+    videos: Path, tmp_path: Path, bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Resuming and locking the dataset also work in the bucket."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     for name in "ab":
         files.write_whole(f"{bucket}/in/{name}.mp4", (videos / f"{name}.mp4").read_bytes())
-    scratch: list[int] = []
+    scratch_modes: list[int] = []
 
     class Looking(ThreadPool):
         def submit(self, number: int, task: Task) -> Future[Outcome]:
-            scratch.append((tmp_path / "cache" / "worldreel").stat().st_mode & 0o777)
+            scratch_modes.append((tmp_path / "cache" / "worldreel").stat().st_mode & 0o777)
             return super().submit(number, task)
 
     summary = run_annotate(f"{bucket}/in", f"{bucket}/out", start_pool=lambda: Looking(quick.recipe(), 1))
+
     assert summary.annotated == 4
-    assert set(scratch) == {0o700}
+    assert set(scratch_modes) == {0o700}
     assert run_annotate(f"{bucket}/in", f"{bucket}/out") == summary
     clips = list(shards.read_clips(f"{bucket}/out"))
     assert {clip.source for clip in clips} == {f"{bucket}/in/a.mp4", f"{bucket}/in/b.mp4"}
+
     with (
         output.write(f"{bucket}/out", kinds.ANNOTATION),
         pytest.raises(InputError, match="another command is at work here"),

@@ -19,15 +19,16 @@ def test_the_summary_says_how_to_retry_only_if_clips_failed(failed: int, capsys:
 
 
 @pytest.mark.slow
-def test_many_leftover_frames_are_reported_and_the_advice_makes_a_clip_of_them(tmp_path: Path) -> None:
+def test_annotate_reports_leftover_frames_and_its_suggested_option_turns_them_into_a_clip(tmp_path: Path) -> None:
     texture = np.random.default_rng(0).integers(0, 256, (12, 20, 3), np.uint8).repeat(4, 0).repeat(4, 1)
     for number in range(15):
         drawing.image(tmp_path / "frames" / f"{number}.png", texture[:, number : number + 64])
     size = [f"--set=cut.{option}" for option in ("frames=9", "min_frames=5", "fps=24", "height=48", "width=64")]
     command = ["annotate", tmp_path / "frames", tmp_path / "out", "--recipe=embedded", "--inline", KNOWN_FOCAL, *size]
     command.append("--set=cut.keep_rest=false")
-    said = terminal_output(*command)
-    result, _, note, advice, next_step = said.splitlines()[-5:]
+
+    printed = terminal_output(*command)
+    result, _, note, advice, next_step = printed.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")
     assert note == "note: 40% of the footage was left over after cutting 9-frame clips."
     assert "`--redo --set cut.keep_rest=true`" in advice

@@ -17,14 +17,16 @@ from worldreel.shared.errors import InputError
 OPEN = recipes.ANNOTATE["open"]
 
 
-def test_the_advice_moves_a_trial_from_the_cpu_to_the_gpus(tmp_path, monkeypatch, capsys):
+def test_idle_gpu_warning_suggests_options_that_turn_a_cpu_recipe_into_the_gpu_recipe(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
-    trial = recipes.annotate_recipe("open", recipes.without_gpu("open"))
-    (tmp_path / "recipe.yaml").write_text(config.dump(trial))
-    kept = recipes.without_gpu("open", str(tmp_path), on_cluster=True)
-    preflight.check_device(recipes.annotate_recipe("open", kept), on_cluster=True)
+    cpu_recipe = recipes.annotate_recipe("open", recipes.without_gpu("open"))
+    (tmp_path / "recipe.yaml").write_text(config.dump(cpu_recipe))
+    saved_overrides = recipes.without_gpu("open", str(tmp_path), on_cluster=True)
+
+    preflight.check_device(recipes.annotate_recipe("open", saved_overrides), on_cluster=True)
+
     (advice,) = re.findall(r"GPU stays idle; .*`--redo --set (.*)`", capsys.readouterr().err)
-    assert recipes.annotate_recipe("open", [*kept, *advice.split(" --set ")]) == OPEN
+    assert recipes.annotate_recipe("open", [*saved_overrides, *advice.split(" --set ")]) == OPEN
 
 
 @pytest.mark.parametrize(("cpus", "needs_gpus"), [(0.0, False), (4.0, True)])
@@ -35,12 +37,13 @@ def test_a_cluster_without_workers_is_not_ready(cpus, needs_gpus, capsys):
 
 
 @pytest.mark.slow
-def test_workers_keep_the_revision_that_a_dataset_first_used(tmp_path, monkeypatch, capsys):
+def test_dataset_keeps_its_first_hub_revision_of_the_weights_until_the_user_sets_another(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
     recipe = quick.recipe().changed(flow=SeaRaft(gpus=0))
     (network,) = recipe.flow.networks()
     cache = tmp_path / f"models--{network.source.replace('/', '--')}"
+
     for seed, revision in enumerate(("a" * 40, "b" * 40)):
         monkeypatch.setattr(weights, "_pinned", {})  # as in a new process
         files.write_whole(cache / "snapshots" / revision / network.file, b"")
@@ -50,10 +53,11 @@ def test_workers_keep_the_revision_that_a_dataset_first_used(tmp_path, monkeypat
         assert weights.get(network).parent.name == "a" * 40
 
     run_annotate(video.parent, tmp_path / "out", recipe, inline=True, start_pool=None, redo=True)
-    said = capsys.readouterr().err
-    assert f"keeps the revision {'a' * 40}" in said
-    assert "--set flow.revision=" in said
-    moved = recipe.changed(flow=recipe.flow.changed(revision="b" * 40))
-    run_annotate(video.parent, tmp_path / "out", moved, inline=True, start_pool=None, redo=True)
-    assert weights.get(moved.flow.networks()[0]).parent.name == "b" * 40
-    assert moved.plan.keys()["flow"] != recipe.plan.keys()["flow"]
+    warnings = capsys.readouterr().err
+    assert f"keeps the revision {'a' * 40}" in warnings
+    assert "--set flow.revision=" in warnings
+
+    updated_recipe = recipe.changed(flow=recipe.flow.changed(revision="b" * 40))
+    run_annotate(video.parent, tmp_path / "out", updated_recipe, inline=True, start_pool=None, redo=True)
+    assert weights.get(updated_recipe.flow.networks()[0]).parent.name == "b" * 40
+    assert updated_recipe.plan.keys()["flow"] != recipe.plan.keys()["flow"]

@@ -14,7 +14,9 @@ from worldreel.shared import files
 from worldreel.shared.errors import UnreadInput
 
 
-def test_unread_input_becomes_a_note_and_other_warnings_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_returns_warnings_about_ignored_input_with_its_result_and_shows_the_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def pack() -> dict[str, int]:
         warnings.warn("masks are missing", UnreadInput, stacklevel=1)
         warnings.warn("overflow", RuntimeWarning, stacklevel=1)
@@ -28,7 +30,7 @@ def test_unread_input_becomes_a_note_and_other_warnings_are_shown(monkeypatch: p
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["cut", "annotate"])
-def test_a_bucket_that_goes_and_returns_between_any_two_requests_fails_no_video(kind, tmp_path, monkeypatch):
+def test_bucket_outage_at_any_request_is_never_mistaken_for_a_missing_video(kind, tmp_path, monkeypatch):
     with bucket_server.serve() as server:
         for name, value in server.environment.items():
             monkeypatch.setenv(name, value)
@@ -48,9 +50,13 @@ def test_a_bucket_that_goes_and_returns_between_any_two_requests_fails_no_video(
 
         run("cut")
         run(kind)
+
+        # During an outage, a task must succeed or raise StorageError, which is retried.
         for first, length in itertools.product(range(len(server.requests)), (1, 2, 3, 100)):
             with contextlib.suppress(files.StorageError):
                 run(kind, range(first, first + length))
+
+        # A video that is really missing is still reported.
         run("cut")
         files.remove(entry["uri"])
         with pytest.raises(files.NotFound, match=r"a\.mp4"):

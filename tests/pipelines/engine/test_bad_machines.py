@@ -35,7 +35,10 @@ Fault = tuple[str, Any, int]
 
 
 class Cluster:
-    """Machines with two workers each. Bad ones start first and fail at once. One clip and one video fail everywhere."""
+    """Simulates a cluster with two workers per machine, in which faulty machines start first and fail at once.
+
+    One clip and one video fail on every machine.
+    """
 
     def __init__(self, num_machines: int, faults: dict[str, Fault]) -> None:
         self.workers = [Worker(factory="")] * 2 * num_machines
@@ -64,7 +67,7 @@ class Cluster:
 
 
 class Gpus:
-    """Machines with several GPUs, each with two workers. Bad GPUs start first and fail at once."""
+    """Simulates machines with two workers per GPU, in which faulty GPUs start first and fail at once."""
 
     def __init__(self, num_machines: int, num_gpus: int, faults: dict[str, Fault]) -> None:
         nodes = [socket.gethostname()] if num_machines == 1 else [f"node-{number}" for number in range(num_machines)]
@@ -128,6 +131,7 @@ def annotate(calm: Path, out: Path, cluster: Cluster | Gpus, address: str | None
 
 @pytest.fixture(scope="module")
 def calm(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The reference dataset, labeled by one healthy machine."""
     out = tmp_path_factory.mktemp("machines") / "calm"
     for number in range(NUM_VIDEOS):
         files.write_whole(out.parent / "in" / f"{number}.mp4", bytes(CLIPS_PER_VIDEO * FRAMES * BYTES_PER_FRAME))
@@ -136,7 +140,9 @@ def calm(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("seed", slow_except(list(range(28)), 0))
-def test_a_machines_fault_is_never_a_clips(calm: Path, tmp_path: Path, seed: int, monkeypatch: Any) -> None:
+def test_faulty_machines_fail_no_good_clip_and_change_no_shard(
+    calm: Path, tmp_path: Path, seed: int, monkeypatch: Any
+) -> None:
     monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.01)
     rng = random.Random(seed)
     num_machines = rng.choice((2, 3, 8))
@@ -144,25 +150,31 @@ def test_a_machines_fault_is_never_a_clips(calm: Path, tmp_path: Path, seed: int
     for index, number in enumerate(rng.sample(range(num_machines), rng.randint(1, min(num_machines - 1, 3)))):
         what = rng.choice(("all", "annotate", "annotate", "cut", "pack", "start"))
         faults[f"gpu-{number}"] = what, KINDS[(seed + index) % len(KINDS)], 0 if index else rng.choice((0, 5))
+
     annotate(calm, tmp_path, Cluster(num_machines, faults))
+
     assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
     assert len(list(tmp_path.glob("failures/*/*.json"))) == 2, faults
     assert Progress.read(str(tmp_path)).machines_left_out.keys() <= faults.keys()
 
 
 @pytest.mark.parametrize("seed", slow_except(list(range(20)), 0))
-def test_the_fault_of_a_gpu_is_never_a_clips(calm: Path, tmp_path: Path, seed: int, monkeypatch: Any) -> None:
+def test_faulty_gpus_fail_no_good_clip_and_change_no_shard(
+    calm: Path, tmp_path: Path, seed: int, monkeypatch: Any
+) -> None:
     monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.01)
     rng = random.Random(seed)
     num_machines, num_gpus = ((1, 8), (1, 2), (2, 8), (3, 2))[seed % 4]
     node = socket.gethostname() if num_machines == 1 else "node-0"
-    most = num_gpus - (num_machines == 1)  # on a cluster, a whole machine may be bad
+    max_faulty = num_gpus - (num_machines == 1)  # on a cluster, a whole machine may be bad
     faults = {}
-    for gpu in rng.sample(range(num_gpus), rng.choice((1, most))):
+    for gpu in rng.sample(range(num_gpus), rng.choice((1, max_faulty))):
         what = rng.choice(("annotate", "annotate", "start", "restart"))
         faults[f"GPU {gpu} of {node}"] = what, rng.choice(KINDS[:5]), 0
     gpus = Gpus(num_machines, num_gpus, faults)
+
     annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
+
     assert living.stored_bytes(tmp_path) == living.stored_bytes(calm), faults
     assert len(list(tmp_path.glob("failures/*/*.json"))) == 2, faults
     assert Progress.read(str(tmp_path)).machines_left_out.keys() <= faults.keys()
@@ -171,12 +183,16 @@ def test_the_fault_of_a_gpu_is_never_a_clips(calm: Path, tmp_path: Path, seed: i
 @pytest.mark.slow
 @pytest.mark.parametrize("num_machines", [1, 2])
 @pytest.mark.parametrize("what", ["annotate", "start", "restart"])
-def test_a_bad_gpu_is_reported(calm: Path, tmp_path: Path, num_machines: int, what: str, capsys: Any) -> None:
+def test_excluded_gpu_is_reported_with_its_error_in_the_warning_status_and_log(
+    calm: Path, tmp_path: Path, num_machines: int, what: str, capsys: Any
+) -> None:
     name = f"GPU 1 of {socket.gethostname() if num_machines == 1 else 'node-1'}"
     gpus = Gpus(num_machines, 2, {name: (what, "exception", 2)})
+
     annotate(calm, tmp_path, gpus, "simulated" if gpus.is_cluster else None)
-    for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
-        (line,) = (line for line in said.splitlines() if "gets no more tasks" in line)
+
+    for printed in (capsys.readouterr().err, worldreel("status", tmp_path)):
+        (line,) = (line for line in printed.splitlines() if "gets no more tasks" in line)
         assert line.removeprefix("warning: ").startswith(name)
         assert line.endswith("Xid 79")
     events = journal.read(str(tmp_path), "tried elsewhere", "worker not started")
@@ -185,35 +201,39 @@ def test_a_bad_gpu_is_reported(calm: Path, tmp_path: Path, num_machines: int, wh
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scratch", ["disk", "bucket"])
-def test_only_a_disk_limits_the_waiting_clips_and_says_so(
+def test_scratch_size_limit_warns_of_idle_workers_on_a_disk_but_not_in_a_bucket(
     calm: Path, tmp_path: Path, scratch: str, monkeypatch: Any, capsys: Any
 ) -> None:
-    """Each batch has one video, so the fleet is idle unless further batches are opened."""
+    """Each batch has one video, so workers are idle if the limit keeps further batches from starting."""
     monkeypatch.setattr(scheduler, "_POLL_S", 0.001)
-    begin = Scheduler.__init__
+    original_init = Scheduler.__init__
 
     def in_bucket(*arguments: Any, **options: Any) -> None:
         with monkeypatch.context() as patch:
             patch.setattr(files, "is_remote", lambda uri: True)
-            begin(*arguments, **options)
+            original_init(*arguments, **options)
 
     if scratch == "bucket":
         monkeypatch.setattr(Scheduler, "__init__", in_bucket)
     recipe = quick.recipe(videos_per_shard=1, scratch_gib=1e-10)
+
     run_annotate(calm.parent / "in", tmp_path, recipe, address="simulated", start_pool=lambda: Cluster(1, {}))
+
     assert ("raise fleet.scratch_gib" in capsys.readouterr().err) == (scratch == "disk")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("what", "why"), [("start", "cannot start: no weights"), ("all", "elsewhere: ECC error")])
-def test_a_bad_machine_is_reported(calm: Path, tmp_path: Path, what: str, why: str, capsys: Any) -> None:
+def test_excluded_machine_is_reported_with_its_error_in_the_warning_and_status(
+    calm: Path, tmp_path: Path, what: str, why: str, capsys: Any
+) -> None:
     annotate(calm, tmp_path, Cluster(2, {"gpu-0": (what, "refused", 0)}))
-    for said in (capsys.readouterr().err, worldreel("status", tmp_path)):
-        (line,) = (line for line in said.splitlines() if "The machine gpu-0 gets no more tasks" in line)
+    for printed in (capsys.readouterr().err, worldreel("status", tmp_path)):
+        (line,) = (line for line in printed.splitlines() if "The machine gpu-0 gets no more tasks" in line)
         assert line.endswith(why)
 
 
-def test_a_cluster_of_bad_machines_stops_and_blames_no_clip(calm: Path, tmp_path: Path) -> None:
+def test_annotate_stops_without_failing_clips_if_no_machine_can_start_a_worker(calm: Path, tmp_path: Path) -> None:
     with pytest.raises(
         InputError, match=r"The machine gpu-\d gets no more tasks, because a worker cannot start: no weights"
     ):
@@ -222,7 +242,7 @@ def test_a_cluster_of_bad_machines_stops_and_blames_no_clip(calm: Path, tmp_path
 
 
 @pytest.mark.slow
-def test_the_thread_that_schedules_uses_no_storage(calm: Path, tmp_path: Path, monkeypatch: Any) -> None:
+def test_scheduler_accesses_storage_only_from_background_threads(calm: Path, tmp_path: Path, monkeypatch: Any) -> None:
     threads = set()
     run = Scheduler.run
     split = files.split
@@ -248,6 +268,7 @@ def test_the_thread_that_schedules_uses_no_storage(calm: Path, tmp_path: Path, m
 
     monkeypatch.setattr(Scheduler, "run", watched)
     annotate(calm, tmp_path, Cluster(2, {}))
+
     assert threads
     assert threading.current_thread() not in threads
 
@@ -259,7 +280,7 @@ def test_status_and_a_restart_read_no_index(calm: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow
-def test_a_running_command_keeps_few_commits_beside_its_snapshot(calm: Path, tmp_path: Path) -> None:
+def test_annotate_compacts_its_commit_log_while_it_runs(calm: Path, tmp_path: Path) -> None:
     counts = []
     with living.before_each_change(lambda _: counts.append(len(list(tmp_path.glob(".worldreel/*/0*.json"))))):
         annotate(calm, tmp_path, Cluster(1, {}))

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptio
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[tuple[str, str]]:
-    """The address for machines of the cluster, and the one for all others."""
+    """Starts a local Ray cluster, and yields its address for its own machines and its address for remote clients."""
     pytest.importorskip("grpc")
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -42,13 +42,13 @@ def cluster() -> Iterator[tuple[str, str]]:
         patch.setattr(ray_constants, "ENABLE_RAY_CLUSTER", False)  # an earlier test may have imported Ray
         head = {"num_cpus": 2, "ray_client_server_port": port}
         small = {"object_store_memory": 80_000_000, "include_dashboard": False}
-        found = Cluster(initialize_head=True, head_node_args=head | small)
-        yield found.address, f"ray://127.0.0.1:{port}"
-        found.shutdown()
+        ray_cluster = Cluster(initialize_head=True, head_node_args=head | small)
+        yield ray_cluster.address, f"ray://127.0.0.1:{port}"
+        ray_cluster.shutdown()
 
 
 @pytest.mark.slow
-def test_code_keys_and_folders_of_the_scheduler_reach_every_worker(
+def test_ray_workers_receive_the_drivers_code_and_only_allowed_environment_variables(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = {
@@ -61,28 +61,30 @@ def test_code_keys_and_folders_of_the_scheduler_reach_every_worker(
     ray, must_shut_down = ray_pool.connect(cluster[0])
     assert must_shut_down
 
-    def look() -> dict[str, str]:
+    def read_environment() -> dict[str, str]:
         ray_pool.forget_missing_folders()  # as every worker does
         ray_pool.check_code()
         return dict(os.environ, code=ray_pool.__file__)
 
     try:
-        found: Any = ray.get(ray.remote(look).remote())
+        worker_environment: Any = ray.get(ray.remote(read_environment).remote())
     finally:
         ray.shutdown()
-    assert {name: found.get(name) for name in sent} == sent
-    assert "_ray_pkg_" in found["code"]  # not the checkout, which this machine has too
-    assert not {"HF_HOME", "MY_SECRET"} & set(found)
+
+    assert {name: worker_environment.get(name) for name in sent} == sent
+    assert "_ray_pkg_" in worker_environment["code"]  # not the checkout, which this machine has too
+    assert not {"HF_HOME", "MY_SECRET"} & set(worker_environment)
 
 
 @pytest.mark.slow
-def test_a_cluster_is_checked_before_a_run(
+def test_check_cluster_passes_a_ready_machine_and_reports_missing_videos_and_weights(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     check = ("check-cluster", "--address", cluster[0], "--out", str(tmp_path))
     monkeypatch.setattr(sys, "argv", ["worldreel", *check])
     assert cli.run() == 0, capsys.readouterr()
     assert re.search(r"\(127\.0\.0\.1\): ready$", capsys.readouterr().out, re.M)
+
     monkeypatch.setattr(sys, "argv", ["worldreel", *check, "--recipe", "open", "--source", "/not/there"])
     assert cli.run() == 1
     printed = capsys.readouterr()
@@ -92,12 +94,13 @@ def test_a_cluster_is_checked_before_a_run(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_scheduler_elsewhere_annotates_from_bucket_to_bucket(
+def test_annotate_works_through_a_remote_ray_client_with_input_and_output_in_a_bucket(
     cluster: tuple[str, str], bucket: str, tmp_path: Path
 ) -> None:
     video = quick.video(tmp_path / "a.mp4", 1)
     files.write_whole(f"{bucket}/in/a.mp4", video.read_bytes())
     recipe = quick.recipe()
+
     summary = annotation.annotate(
         f"{bucket}/in",
         f"{bucket}/out",
@@ -105,12 +108,13 @@ def test_a_scheduler_elsewhere_annotates_from_bucket_to_bucket(
         address=cluster[1],
         start_pool=lambda: RayPool(cluster[1], [quick.quick_worker(recipe)]),
     )
+
     assert summary.annotated == 2
     assert {clip.source for clip in shards.read_clips(f"{bucket}/out")} == {f"{bucket}/in/a.mp4"}
 
 
 @pytest.mark.slow
-def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
+def test_ray_actor_of_two_workers_survives_a_worker_restart_and_is_replaced_if_killed(
     cluster: tuple[str, str], tmp_path: Path
 ) -> None:
     def network_pid(outcome: Any) -> int:
@@ -128,6 +132,8 @@ def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
         (tmp_path / "in_worker.go").touch()
         first = network_pid(neighbor.result())
         assert network_pid(pool.submit(0, task("fine")).result()) == first
+
+        # Killing the actor loses both workers, but the idle one's task counts as not tried.
         hanging = pool.submit(0, task("hangs", inside=tmp_path))
         wait_for((tmp_path / "in_network").exists)
         pool._ray.kill(pool._actors[0].handle)
@@ -135,6 +141,7 @@ def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
             lost = (pool.submit(1, task("fine")) if number else hanging).result()
             assert isinstance(lost, Failure)
             assert (lost.kind, lost.starting) == ("vanished", starting)
+
         start(0, 1)
         (second,) = {network_pid(pool.submit(number, task("fine")).result()) for number in (0, 1)}
         assert second != first
@@ -147,7 +154,7 @@ def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> No
         worker.TaskRunner(recipe={}, annotates=False, threads=1, required_paths=(missing,))
 
 
-def test_a_machine_with_other_code_starts_no_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_does_not_start_if_its_code_differs_from_the_drivers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "environ", os.environ | {"WORLDREEL_CODE_HASH": "another"})
     outcome = ray_pool._Group([]).start(0)
     assert isinstance(outcome, Failure)

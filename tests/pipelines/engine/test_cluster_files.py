@@ -15,14 +15,16 @@ PIPELINES = Path(__file__).parents[3] / "pipelines"
 
 
 def assert_the_documented_run_fits(name, node_types):
-    """Ray adds a machine only for an actor that fits one of its types."""
+    """Checks that the workers of a cluster file's example command fit its GPU nodes. Otherwise, Ray adds no node."""
     workers = pools.workers(
         annotate_recipe("open", re.findall(r"--set (fleet\S+)", (PIPELINES / name).read_text())), []
     )
     groups = {worker.group: worker.networks for worker in workers}
     gpu = node_types["gpu"]
     assert len(groups) <= gpu["max_workers"]
-    assert all(one.cpus <= gpu["resources"]["CPU"] and one.gpus <= gpu["resources"]["GPU"] for one in groups.values())
+    assert all(
+        group.cpus <= gpu["resources"]["CPU"] and group.gpus <= gpu["resources"]["GPU"] for group in groups.values()
+    )
 
 
 def aws_cluster():
@@ -39,31 +41,33 @@ def test_the_autoscaler_on_aws_gets_its_packages_in_its_own_environment():
     assert_the_documented_run_fits("cluster.yaml", cluster["available_node_types"])
 
 
-def test_the_autoscaler_on_kubernetes_understands_the_cluster():
+def test_kuberay_config_is_accepted_by_the_autoscaler_and_gives_every_pod_the_bucket_secret():
     from ray.autoscaler._private.kuberay.autoscaling_config import _derive_autoscaling_config_from_ray_cr
 
     cluster = yaml.safe_load((PIPELINES / "kuberay.yaml").read_text())
     cluster["metadata"]["namespace"] = "default"
     node_types = _derive_autoscaling_config_from_ray_cr(cluster)["available_node_types"]
+
     assert node_types["headgroup"]["resources"]["CPU"] == 0
     assert_the_documented_run_fits("kuberay.yaml", node_types)
     for group in (cluster["spec"]["headGroupSpec"], *cluster["spec"]["workerGroupSpecs"]):
         assert group["template"]["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "buckets"}}]
 
 
-def test_the_clusters_install_the_locked_versions():
+def test_cluster_configs_and_dockerfile_install_the_pinned_package_versions():
     root = PIPELINES.parent
     for file in (PIPELINES / "cluster.yaml", root / "Dockerfile"):
         installations = re.findall("pip install .*", file.read_text())
         assert installations
         assert all("constraints/cpu.txt" in line for line in installations)
+
     version = yaml.safe_load((PIPELINES / "kuberay.yaml").read_text())["spec"]["rayVersion"]
     assert f"ray=={version}" in (root / "constraints/cpu.txt").read_text().splitlines()
 
 
 @pytest.mark.release
 @pytest.mark.filterwarnings("default")
-def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, monkeypatch):
+def test_aws_cluster_config_launches_head_and_worker_nodes_in_a_mocked_account(tmp_path, monkeypatch):
     """moto does not resolve the image's alias, and enforces no permissions."""
     import boto3
     from moto import mock_aws
@@ -73,6 +77,7 @@ def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, mon
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setattr("time.sleep", lambda _: None)
+
     with mock_aws(config={"iam": {"load_aws_managed_policies": True}}):
         cluster = bootstrap_aws(aws_cluster())
         instructions = (PIPELINES / "cluster.yaml").read_text().replace("#", "")
@@ -80,6 +85,7 @@ def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, mon
         boto3.client("iam").put_role_policy(
             RoleName=role, PolicyName="test", PolicyDocument=json.dumps(json.loads(policy))
         )
+
         provider = AWSNodeProvider(cluster["provider"], cluster["cluster_name"])
         for name, node_type in cluster["available_node_types"].items():
             kind = "head" if name == cluster["head_node_type"] else "worker"

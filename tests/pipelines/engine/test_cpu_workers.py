@@ -40,13 +40,13 @@ def test_work_in_the_main_process_uses_one_thread_like_a_worker(request: pytest.
 
 
 @pytest.mark.slow
-def test_a_crash_costs_only_its_task_and_a_killed_worker_costs_nothing(tmp_path: Path) -> None:
+def test_crash_fails_only_its_own_task_and_an_external_kill_fails_none(tmp_path: Path) -> None:
     outcomes = run("a", "killed", "crash", marker=str(tmp_path / "marker"), workers=2)
 
     assert {key: type(outcome) for key, outcome in outcomes.items()} == {"a": Done, "killed": Done, "crash": Failure}
 
 
-def test_a_machine_with_its_own_folder_of_the_same_name_is_refused(
+def test_cluster_worker_is_rejected_if_its_output_folder_is_not_the_shared_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start_on_other_machine(worker: Worker, *_: object) -> InlinePool:
@@ -80,7 +80,7 @@ class FailingPool:
 
 
 @pytest.mark.parametrize("was_idle", [False, True])
-def test_losing_a_machine_with_many_workers_costs_no_task(was_idle: bool) -> None:
+def test_all_tasks_finish_after_63_of_64_workers_are_lost(was_idle: bool) -> None:
     pool = FailingPool(Failure(kind="vanished", message="lost", starting=was_idle))
 
     finished = map_tasks(pool, (make_task(str(number), {}) for number in range(100)))
@@ -89,8 +89,8 @@ def test_losing_a_machine_with_many_workers_costs_no_task(was_idle: bool) -> Non
 
 
 @pytest.mark.slow
-def test_the_last_clip_of_a_larger_job_gets_a_guarded_worker() -> None:
-    """It may be left because it has crashed its worker in the previous command."""
+def test_last_remaining_clip_of_a_large_job_runs_in_a_subprocess() -> None:
+    """That clip may remain because it crashed its worker in the previous command."""
     with CpuWorkers(Probe, {}, activity="Probing") as workers:
         workers.advance(99)
         ((_, outcome),) = workers.run([make_task("a", {})])
@@ -130,7 +130,7 @@ class RecordingPool:
 
 
 @pytest.mark.parametrize("kind", ["out of memory", "no memory left"])
-def test_a_task_that_lacked_memory_gets_a_machine_to_itself_while_the_other_works_on(kind: FailureKind) -> None:
+def test_out_of_memory_task_is_retried_alone_on_one_machine_while_the_other_keeps_working(kind: FailureKind) -> None:
     pool = RecordingPool(kind, num_failures=1)
 
     machines = {}
@@ -145,7 +145,9 @@ def test_a_task_that_lacked_memory_gets_a_machine_to_itself_while_the_other_work
 @pytest.mark.parametrize(
     ("kind", "num_attempts"), [("crash", 3), ("timeout", 3), ("out of memory", 3), ("exception", 1), ("refused", 1)]
 )
-def test_only_a_task_that_ends_its_worker_is_retried(kind: FailureKind, num_attempts: int) -> None:
+def test_task_is_retried_after_a_crash_timeout_or_oom_but_not_after_an_exception(
+    kind: FailureKind, num_attempts: int
+) -> None:
     pool = RecordingPool(kind, num_failures=100)
 
     ((_, outcome),) = map_tasks(pool, iter([make_task("0", {})]))

@@ -22,6 +22,7 @@ ROOT = str(Path(__file__).resolve().parents[3])
 
 
 def _worker(threads: int = 1, arguments: dict[str, Any] | None = None, **limits: Any) -> Worker:
+    """Specifies a test worker that misbehaves as the name of its task says, for example by crashing or hanging."""
     fleet = Fleet(worker_gib=1.5, **limits)
     return Worker(
         factory="tests.support.workers.wild:Wild",
@@ -62,14 +63,16 @@ def guard() -> Iterator[Guard]:
     ],
 )
 @pytest.mark.slow
-def test_a_clip_is_blamed_for_errors_crashes_hangs_and_memory(
+def test_supervisor_reports_worker_errors_crashes_hangs_and_oom_and_then_runs_the_next_task(
     guard: Guard, name: str, timeout_s: float, kind: str, message: str, log: str
 ) -> None:
     failure = guard.run(_task(name, timeout_s))
+
     assert isinstance(failure, Failure)
     assert failure.kind == kind
     assert message in failure.message
     assert log in failure.log
+
     after = guard.run(_task("fine"))
     assert isinstance(after, Done)
     assert after.value["threads"] == "3"
@@ -85,36 +88,40 @@ def test_a_clip_is_blamed_for_errors_crashes_hangs_and_memory(
         ("corrupt_a", "refused", "a corrupt member", False),
     ],
 )
-def test_a_failure_is_judged_and_reported_by_its_root_cause(
+def test_wrapped_exception_in_a_worker_is_classified_and_reported_by_its_root_cause(
     guard: Guard, name: str, kind: str, cause: str, is_replaced: bool
 ) -> None:
-    before, failure, after = (guard.run(_task(each)) for each in ("fine", name, "fine"))
+    """The process is replaced only after a fatal GPU error, and the secret of a URL is never shown."""
+    before, failure, after = (guard.run(_task(task_name)) for task_name in ("fine", name, "fine"))
+
     assert isinstance(failure, Failure)
     assert failure.kind == kind
     assert cause in failure.message
     assert cause in failure.log
     assert "sesame" not in failure.message + failure.log
+
     assert isinstance(before, Done)
     assert isinstance(after, Done)
     assert (before.value["pid"] != after.value["pid"]) == is_replaced
 
 
-def test_a_clip_is_not_blamed_for_a_kill_or_a_full_disk(guard: Guard) -> None:
+def test_external_kill_and_full_disk_are_not_classified_as_task_errors(guard: Guard) -> None:
     assert _kind(guard.run(_task("kill_a"))) == "killed"
     assert _kind(guard.run(_task("full_a"))) == "storage"
 
 
-def test_a_worker_that_the_system_ends_for_memory_is_at_fault_only_if_it_filled_it(
+def test_kernel_oom_kill_counts_against_a_task_only_if_its_worker_held_most_of_the_memory(
     guard: Guard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     counts = iter(range(100))
     monkeypatch.setattr(guards.system, "count_oom_kills", lambda: next(counts))
     assert _kind(guard.run(_task("kill_a"))) == "no memory left"
+
     monkeypatch.setattr(guards, "memory_gib", lambda: 1e-3)
     assert _kind(guard.run(_task("late_a"))) == "out of memory"
 
 
-def test_a_worker_that_is_killed_while_it_starts_tried_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_killed_during_startup_is_reported_as_a_failed_start(monkeypatch: pytest.MonkeyPatch) -> None:
     guard = Guard(_worker())
     spawn = Guard._spawn
 
@@ -125,6 +132,7 @@ def test_a_worker_that_is_killed_while_it_starts_tried_no_task(monkeypatch: pyte
 
     monkeypatch.setattr(Guard, "_spawn", spawn_and_kill)
     outcome = guard.run(_task("fine"))
+
     assert isinstance(outcome, Failure)
     assert (outcome.kind, outcome.starting) == ("killed", True)
     guard.close()
@@ -132,7 +140,7 @@ def test_a_worker_that_is_killed_while_it_starts_tried_no_task(monkeypatch: pyte
 
 @pytest.mark.parametrize("name", ["storage_a", "step_a"])
 @pytest.mark.slow
-def test_waiting_for_storage_and_making_progress_are_no_hang(guard: Guard, name: str) -> None:
+def test_task_does_not_time_out_while_it_waits_for_storage_or_makes_progress(guard: Guard, name: str) -> None:
     assert isinstance(guard.run(_task(name, timeout_s=1.0)), Done)  # takes two seconds
 
 
@@ -145,34 +153,38 @@ def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard,
 
 
 @pytest.mark.slow
-def test_a_worker_dies_with_its_scheduler() -> None:
+def test_worker_process_exits_when_its_parent_is_killed() -> None:
     code = (
         "from worldreel.pipelines.engine.workers.guard import Guard; from worldreel.pipelines.engine.tasks import Task, Worker;"
         f"guard = Guard(Worker(factory='tests.support.workers.wild:Wild', path=({ROOT!r},)));"
         "task = lambda name: Task(kind='annotate', key=name, batch='s', timeout_s=100);"
         "print(guard.run(task('fine.mp4')).value['pid'], flush=True); guard.run(task('gil_a.mp4'))"
     )
+
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True) as scheduler:
         assert scheduler.stdout is not None
         worker = int(scheduler.stdout.readline())
         scheduler.send_signal(signal.SIGKILL)
+
     _until_gone(worker)
 
 
 @pytest.mark.slow
-def test_workers_are_recycled() -> None:
+def test_worker_process_is_replaced_after_the_configured_number_of_tasks() -> None:
     guard = Guard(_worker(recycle_after=1))
     answers = [guard.run(_task("fine")) for _ in range(2)]
     guard.close()
     assert len({answer.value["pid"] for answer in answers if isinstance(answer, Done)}) == 2
 
 
-def test_a_worker_may_cut_before_it_loads_its_models() -> None:
+def test_worker_can_cut_videos_first_and_loads_its_models_only_for_a_labeling_task() -> None:
     light = _worker()
     heavy = _worker(arguments={"refuse": "no weights at x"})
     guard = Guard(replace(heavy, at_first=replace(light, kinds=frozenset({"cut"}))))
+
     assert isinstance(guard.start(), Done)
     assert isinstance(guard.run(replace(_task("fine"), kind="cut")), Done)
+
     outcome = guard.run(_task("fine"))
     guard.close()
     assert isinstance(outcome, Failure)
@@ -187,10 +199,13 @@ def test_a_worker_may_cut_before_it_loads_its_models() -> None:
     ],
 )
 @pytest.mark.slow
-def test_a_worker_that_cannot_load_says_so(arguments: dict[str, Any], kind: str, message: str) -> None:
+def test_error_or_timeout_while_loading_models_is_reported_as_a_failed_start(
+    arguments: dict[str, Any], kind: str, message: str
+) -> None:
     guard = Guard(_worker(arguments=arguments, start_timeout_s=3.0 if "hang" in arguments else 900.0))
     outcome = guard.run(_task("fine"))
     guard.close()
+
     assert isinstance(outcome, Failure)
     assert (outcome.kind, outcome.message, outcome.starting) == (kind, message, True)
 
@@ -201,6 +216,7 @@ def _kind(outcome: Outcome) -> str:
 
 
 def _until_gone(pid: int) -> None:
+    """Waits until a process has ended, and fails after 30 seconds."""
     end = time.monotonic() + 30
     while time.monotonic() < end:
         try:
@@ -213,10 +229,13 @@ def _until_gone(pid: int) -> None:
     raise AssertionError(f"process {pid} still runs")
 
 
-def test_the_users_files_are_never_imported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_does_not_import_python_files_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("pipelines", "random", "shared", "train"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a file of the user was imported')")
     monkeypatch.chdir(tmp_path)
+
     guard = Guard(_worker())
     try:
         assert isinstance(guard.start(), Done)
@@ -238,7 +257,7 @@ def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle
 
 
 @pytest.mark.slow
-def test_a_worker_and_its_network_process_restart_with_the_stage_that_a_task_needs() -> None:
+def test_worker_and_its_model_server_load_a_skipped_labeling_stage_when_a_task_needs_it() -> None:
     worker = _worker(arguments={"skipped_stages": ("cameras", "depth")})
     worker = replace(worker, factory="tests.support.workers.skipping:SkippingWorker")
 

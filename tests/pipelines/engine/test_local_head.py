@@ -36,12 +36,14 @@ while not (pathlib.Path.home() / "decided").exists():
 
 
 @pytest.mark.slow
-def test_a_head_in_a_users_home_folder_asks_no_cloud(tmp_path: Path) -> None:
+def test_local_ray_head_queries_no_cloud_metadata_service_and_adds_no_config_to_home(tmp_path: Path) -> None:
     usage_lib = pytest.importorskip("ray._common.usage.usage_lib")
     assert hasattr(usage_lib, "get_cloud_from_metadata_requests")
     (tmp_path / "sitecustomize.py").write_text(INTERCEPT)
     environment = os.environ | {"HOME": str(tmp_path), "PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}
     del environment["RAY_AUTH_TOKEN"]
+
     subprocess.run([sys.executable, "-c", START], env=environment, check=True, timeout=600)
+
     assert not (tmp_path / "asked").exists()
     assert not (tmp_path / "ray_bootstrap_config.yaml").exists()

@@ -32,7 +32,7 @@ def videos(tmp_path: Path) -> Path:
     return tmp_path / "in"
 
 
-def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
+def test_short_videos_are_labeled_before_a_long_one_and_each_shard_is_packed_when_ready(
     videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("worldreel.pipelines.engine.scheduling.backlog._NUM_CANDIDATES", 1)
@@ -40,36 +40,44 @@ def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
     monkeypatch.setattr(
         Backlog, "count_time", lambda self, kind, _: count_time(self, kind, 100.0 if kind == "cut" else 1.0)
     )
+
     run_annotate(videos, out := tmp_path / "out", RECIPE)
+
     rows = shards.read_index(out).to_pylist()
     names = {
         row[column].removesuffix(".tar"): Path(row["source"]).stem for row in rows for column in ("clip_id", "shard")
     }
     events = map(json.loads, (out / "journal.jsonl").read_text().splitlines())
-    done = [f"{each['task']} {names[each['key']]}" for each in events if each.get("task") in ("annotate", "pack")]
-    long = ["annotate a_long", "annotate a_long", "pack a_long"]
-    assert done == ["annotate b", "pack b", "annotate c", "pack c", *long * 3]
+    done = [f"{event['task']} {names[event['key']]}" for event in events if event.get("task") in ("annotate", "pack")]
+    long_video_shard = ["annotate a_long", "annotate a_long", "pack a_long"]
+    assert done == ["annotate b", "pack b", "annotate c", "pack c", *long_video_shard * 3]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.release)])
-def test_a_kill_at_any_point_leaves_usable_clips_and_changes_no_byte(videos: Path, tmp_path: Path, step: int) -> None:
-    calm = run_annotate(videos, tmp_path / "calm", RECIPE, workers=3)
-    usable = set()
+def test_annotate_killed_at_any_point_leaves_readable_clips_and_resumes_to_identical_shards(
+    videos: Path, tmp_path: Path, step: int
+) -> None:
+    reference_summary = run_annotate(videos, tmp_path / "calm", RECIPE, workers=3)
+
+    readable_counts = set()
     for changes in range(0, 100, step):
         out = tmp_path / str(changes)
         with living.killed_after(changes) as kills:
             run_annotate(videos, out, RECIPE)
         if not kills:
             break
-        usable.add(len(living.clips(out)) if (out / "shards").exists() else 0)
-        assert run_annotate(videos, out, RECIPE) == replace(calm, out=str(out))
+        readable_counts.add(len(living.clips(out)) if (out / "shards").exists() else 0)
+        assert run_annotate(videos, out, RECIPE) == replace(reference_summary, out=str(out))
         assert living.stored_bytes(out) == living.stored_bytes(tmp_path / "calm"), changes
-    assert len(usable) > 3
+
+    assert len(readable_counts) > 3
 
 
 @pytest.mark.slow
-def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expected_clip_count_accounts_for_the_duration_of_videos_not_yet_cut(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=32)
     rows = "".join(f"a.mp4,{start},{end}\n" for start, end in ((0, 2.5), (2.5, 3.125), (3.125, 3.75)))
     (tmp_path / "list.csv").write_text(f"path,start,end\n{rows}")
@@ -102,13 +110,13 @@ def being_cut(tmp_path: Path) -> tuple[OpenBatch, Progress]:
     return batch, progress
 
 
-def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(being_cut: tuple[OpenBatch, Progress]) -> None:
+def test_expected_clip_count_is_extrapolated_from_a_partly_cut_video(being_cut: tuple[OpenBatch, Progress]) -> None:
     batch, progress = being_cut
     batch.add_first_clips(batch.find_first_clips(list(batch.entries)))
     assert (progress.clips_found, progress.clips_expected) == (2, 12)
 
 
-def test_trouble_with_storage_loses_no_first_clip(
+def test_storage_error_while_polling_for_newly_cut_clips_loses_and_duplicates_none(
     being_cut: tuple[OpenBatch, Progress], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     batch = being_cut[0]
@@ -123,6 +131,7 @@ def test_trouble_with_storage_loses_no_first_clip(
     with monkeypatch.context() as patch:
         patch.setattr(cut_list, "read_unfinished", read_only_first)
         assert not batch.find_first_clips([first, second])
-    found = batch.find_first_clips([first, second])
-    assert len(batch.add_first_clips(found)) == 2
-    assert not batch.add_first_clips(found)  # two searches may find the same
+
+    first_clips = batch.find_first_clips([first, second])
+    assert len(batch.add_first_clips(first_clips)) == 2
+    assert not batch.add_first_clips(first_clips)  # two searches may find the same

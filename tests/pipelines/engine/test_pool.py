@@ -32,20 +32,32 @@ def _shares_and_kinds(workers: list[Worker]) -> list[tuple[float, list[str]]]:
     return [(worker.gpus, sorted(worker.kinds)) for worker in workers]
 
 
-def test_workers_are_counted_by_machine() -> None:
-    all_kinds = ["annotate", "cut", "pack"]
-    light = ["cut", "pack"]
-    four = _fitting([{"CPU": 4.0}])
-    assert _shares_and_kinds(four) == [(0.0, all_kinds)] * 4
-    assert [worker.at_first and sorted(worker.at_first.kinds) for worker in four] == [None, None, None, light]
-    two = [{"CPU": 8.0, "GPU": 2.0}, {"CPU": 3.0, "GPU": 1.0}]
-    assert _shares_and_kinds(_fitting(two, gpus=1.0)) == [(0.5, ["annotate"])] * 6 + [(0.0, light)] * 5  # the CPUs left
-    assert _shares_and_kinds(_fitting(two, gpus=1.0, workers_per_gpu=1, cpu_workers=1)) == [(1.0, ["annotate"])] * 3 + [
-        (0, light)
-    ]
-    lone = _fitting([{"CPU": 1.0, "GPU": 1.0}], gpus=1.0)
-    assert _shares_and_kinds(lone) == [(0.5, all_kinds)]  # no CPU left: the worker does all
-    assert len(_fitting([{"CPU": 2.0}], grows=True, workers=3)) == 3  # a cluster may grow
+def test_cpu_machine_gets_one_worker_per_core_and_the_last_starts_without_models() -> None:
+    workers = _fitting([{"CPU": 4.0}])
+
+    assert _shares_and_kinds(workers) == [(0.0, ["annotate", "cut", "pack"])] * 4
+    initial_kinds = [worker.at_first and sorted(worker.at_first.kinds) for worker in workers]
+    assert initial_kinds == [None, None, None, ["cut", "pack"]]
+
+
+def test_gpu_workers_only_label_while_spare_cores_cut_videos_and_pack_shards() -> None:
+    machines = [{"CPU": 8.0, "GPU": 2.0}, {"CPU": 3.0, "GPU": 1.0}]
+
+    default_workers = _fitting(machines, gpus=1.0)
+    requested_workers = _fitting(machines, gpus=1.0, workers_per_gpu=1, cpu_workers=1)
+
+    assert _shares_and_kinds(default_workers) == [(0.5, ["annotate"])] * 6 + [(0.0, ["cut", "pack"])] * 5
+    assert _shares_and_kinds(requested_workers) == [(1.0, ["annotate"])] * 3 + [(0, ["cut", "pack"])]
+
+
+def test_gpu_worker_takes_every_kind_of_task_if_no_core_is_spare() -> None:
+    workers = _fitting([{"CPU": 1.0, "GPU": 1.0}], gpus=1.0)
+
+    assert _shares_and_kinds(workers) == [(0.5, ["annotate", "cut", "pack"])]
+
+
+def test_autoscaling_cluster_accepts_more_workers_than_fit_now() -> None:
+    assert len(_fitting([{"CPU": 2.0}], grows=True, workers=3)) == 3
 
 
 @pytest.mark.parametrize(
@@ -65,7 +77,7 @@ def test_workers_are_counted_by_machine() -> None:
         ),
     ],
 )
-def test_workers_that_do_not_fit_are_refused_before_the_start(
+def test_requesting_more_cpus_or_gpus_than_the_machines_have_is_rejected(
     machines: list[Machine], options: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(InputError, match=message):
@@ -96,10 +108,12 @@ def _machine(cores: int, memory_gib: int, gpus: int) -> Machine:
         ("light", ["fleet.share_networks=true"], [(2, 64, 0)], [4], 0),
     ],
 )
-def test_groups_follow_from_cores_memory_and_gpus(
+def test_worker_counts_on_a_cluster_follow_from_its_cores_memory_and_gpus(
     recipe: str, options: list[str], machines: list[tuple[int, int, int]], sizes: list[int], assistants: int
 ) -> None:
+    """`sizes` counts the workers for each loaded copy of the networks, and `assistants` those that label nothing."""
     workers = pools.workers(annotate_recipe(recipe, options), [_machine(*machine) for machine in machines])
+
     annotators = [worker for worker in workers if "annotate" in worker.kinds]
     assert [len(group) for group in pool.groups(annotators)] == sizes
     assert len(workers) - len(annotators) == assistants
@@ -118,7 +132,7 @@ def test_groups_follow_from_cores_memory_and_gpus(
         pytest.param(8, 64, 1024, 65536, 10, 0, id="8 in a container"),
     ],
 )
-def test_plans_for_machines_with_gpus(
+def test_local_workers_per_gpu_are_limited_by_cores_memory_and_open_files(
     monkeypatch: pytest.MonkeyPatch,
     gpus: int,
     cores: int,
@@ -131,13 +145,15 @@ def test_plans_for_machines_with_gpus(
     monkeypatch.setattr(limits, "num_cores", lambda: cores)
     monkeypatch.setattr(limits, "memory_gib", lambda: float(memory_gib))
     monkeypatch.setattr(pool.resource, "getrlimit", lambda _: (1024, open_files))
+
     workers = pools.workers(annotate_recipe("open", []), None)
+
     annotators = [worker for worker in workers if "annotate" in worker.kinds]
     assert [len(group) for group in pool.groups(annotators)] == [per_gpu] * gpus
     assert len(workers) - len(annotators) == assistants
 
 
-def test_each_group_of_this_machine_gets_its_own_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_workers_see_only_the_gpu_that_holds_their_shared_networks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "this_machine", lambda with_gpus: _machine(5, 128, 2))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7")
     with closing(pool.LocalPool(pools.workers(annotate_recipe("open", ["fleet.workers=4"]), None))) as local:
@@ -163,7 +179,7 @@ def test_gpus_are_counted_as_cuda_counts_them(monkeypatch: pytest.MonkeyPatch, v
 
 
 @pytest.mark.slow
-def test_more_workers_run_than_the_soft_limit_of_open_files_allows() -> None:
+def test_local_pool_raises_the_soft_open_file_limit_and_reports_a_too_low_hard_limit() -> None:
     code = """
 import resource
 from contextlib import closing
@@ -175,11 +191,12 @@ with closing(LocalPool([Worker(factory="builtins:dict")] * 3)) as pool:
     print(*(type(start.result()).__name__ for start in [pool.start(number) for number in range(3)]))
 LocalPool([Worker(factory="builtins:dict")] * 5)
 """
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-c", code], cwd=Path(pipelines.__file__).parents[1], capture_output=True, text=True
     )
-    assert done.stdout == "Done Done Done\n", done.stderr
-    assert "only 60 files may be open at once (`ulimit -Hn`), which is enough for 4 of 5" in done.stderr
+
+    assert process.stdout == "Done Done Done\n", process.stderr
+    assert "only 60 files may be open at once (`ulimit -Hn`), which is enough for 4 of 5" in process.stderr
 
 
 def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,10 +204,11 @@ def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.Mo
     assert ray_pool.runtime_env()["env_vars"]["OPENAI_API_KEY"] == "not-a-real-key"
 
 
-def test_what_is_shipped_to_a_cluster_is_the_whole_package_and_nothing_else(tmp_path: Path) -> None:
+def test_code_uploaded_to_ray_holds_only_the_package_and_imports_without_installation(tmp_path: Path) -> None:
     package, old_imports = ray_pool.runtime_env()["py_modules"]
     folders = {path.name for path in Path(package).iterdir() if path.is_dir()} - {"__pycache__"}
     assert folders == {"annotate", "curate", "pipelines", "shared", "train"}
+
     (tmp_path / "worldreel").symlink_to(package)
     shutil.copy(old_imports, tmp_path)
     code = "import worldreel.shared.errors as new, shared.errors as old; assert new is old"
@@ -201,12 +219,12 @@ def test_the_slurm_script_is_valid() -> None:
     subprocess.run(["bash", "-n", Path(pipelines.__file__).parent / "slurm.sh"], check=True)
 
 
-def test_an_address_where_no_cluster_is_gets_a_sentence() -> None:
+def test_unreachable_ray_address_raises_a_short_error() -> None:
     with pytest.raises(InputError, match=r"--address 127\.0\.0\.1:1: no Ray cluster answers"):
         RayPool("127.0.0.1:1")
 
 
-def test_a_missing_token_gets_advice() -> None:
+def test_ray_authentication_errors_explain_how_to_get_the_token() -> None:
     from ray._private.authentication import authentication_constants as texts
 
     messages = [text for name, text in vars(texts).items() if name.startswith("TOKEN_") and name.endswith("_MESSAGE")]
@@ -217,19 +235,21 @@ def test_a_missing_token_gets_advice() -> None:
 
 
 @pytest.mark.slow
-def test_ray_ends_workers_of_a_full_machine_and_blames_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes the task that began last, not the one that fills the memory."""
+def test_kill_by_rays_memory_monitor_does_not_count_against_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ray kills the task that began last, which need not be the one that fills the memory."""
     monkeypatch.setenv("RAY_memory_usage_threshold", "0.001")
     monkeypatch.setenv("RAY_memory_monitor_refresh_ms", "100")
+
     workers = RayPool(None, [quick.quick_worker(quick.recipe())])
     try:
         outcome = workers.start(0).result()
     finally:
         workers.close()
+
     assert isinstance(outcome, Failure)
     assert (outcome.kind, RULES[outcome.kind].blames) == ("no memory left", False)
 
 
 def test_an_error_of_the_head_is_reported_without_its_traceback() -> None:
-    said = "Initialization failure from server:\nTraceback (most recent call last):\n  File a.py, line 1\nTimeoutError: too slow\n"
-    assert ray_pool.explain(ConnectionError(said)) == "no Ray cluster answers (TimeoutError: too slow)"
+    message = "Initialization failure from server:\nTraceback (most recent call last):\n  File a.py, line 1\nTimeoutError: too slow\n"
+    assert ray_pool.explain(ConnectionError(message)) == "no Ray cluster answers (TimeoutError: too slow)"

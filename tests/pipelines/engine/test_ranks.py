@@ -69,6 +69,7 @@ def with_steps(steps: int) -> TrainRecipe:
 
 
 def drive(address: str | None, root: str, run: Path) -> None:
+    """Trains on two ranks until it is stopped, and checks that Ray's CPUs are freed or that Ray was never imported."""
     with open(run.with_suffix(".log"), "w") as log:
         os.dup2(log.fileno(), 2)
     ray = ray_pool.connect(address, shows_output=True)[0] if address else None
@@ -98,7 +99,7 @@ def stopped(root: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.
 
 
 @pytest.mark.slow
-def test_two_ranks_train_what_one_process_trains(root: str, stopped: Path, tmp_path: Path) -> None:
+def test_two_ranks_give_the_same_losses_as_one_process(root: str, stopped: Path, tmp_path: Path) -> None:
     runs.train(RECIPE, root, tmp_path)
     assert [event["ranks"] for event in runs.events(stopped, "start")] == [2]
     assert dict(runs.losses(stopped)[:3]) == pytest.approx(dict(runs.losses(tmp_path)), rel=2e-5)
@@ -130,13 +131,13 @@ def test_notes_and_warnings_of_the_first_rank_are_shown_once(stopped: Path) -> N
     ("train", "sentence"),
     [(partial(files.size, "/not/there"), "^/not/there: no such file$"), (partial(os._exit, 3), "a rank died .*code 3")],
 )
-def test_a_local_rank_that_is_refused_or_dies_gives_one_sentence(train: Any, sentence: str) -> None:
+def test_input_error_or_death_of_a_local_training_rank_raises_a_short_error(train: Any, sentence: str) -> None:
     with pytest.raises(InputError, match=sentence):
         ranks.run_here(train, 1)
 
 
 def _freed(cluster: Any) -> bool:
-    """Ray needs a moment to notice that actors ended."""
+    """Returns whether the cluster's CPUs become free within ten seconds."""
     for _ in range(100):
         if cluster.available_resources().get("CPU") == 2:
             return True
@@ -145,7 +146,7 @@ def _freed(cluster: Any) -> bool:
 
 
 @pytest.mark.slow
-def test_a_refusal_of_a_rank_is_the_same_sentence(cluster: Any, tmp_path: Path) -> None:
+def test_input_error_of_a_ray_rank_reaches_the_driver_with_its_message(cluster: Any, tmp_path: Path) -> None:
     train = partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run"))
     with patch.dict(os.environ):
         answer = cluster.put(ranks._Rank().train({}, os.getcwd(), train))
@@ -167,11 +168,13 @@ def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: P
 
 
 @pytest.mark.slow
-def test_an_audit_on_a_cluster_finds_what_one_machine_finds(cluster: Any, tmp_path: Path) -> None:
+def test_label_audit_on_ray_passes_a_correct_clip_and_fails_one_with_wrong_flow(cluster: Any, tmp_path: Path) -> None:
     clip = true_clip()
     clips = [clip, replace(ERRORS["flow length"](clip), id="half")]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
     shards.write_shard(str(tmp_path / "out" / "shards"), "a", items)
+
     summary = audit(str(tmp_path / "out"), str(tmp_path / "report"), address="auto")
+
     assert dict(summary.outcome) == {"pass": 1, "fail": 1}
     assert _freed(cluster)

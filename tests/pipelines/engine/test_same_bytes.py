@@ -50,6 +50,7 @@ class Reference(NamedTuple):
 
 @pytest.fixture(scope="module", params=COMMANDS, ids=lambda line: line.split()[0])
 def reference(request: pytest.FixtureRequest, dataset: Path, tmp_path_factory: pytest.TempPathFactory) -> Reference:
+    """Runs each command in one undisturbed process, and records the files that it writes."""
     arguments = request.param.split()
     folder = COMMANDS[request.param]
     changes: list[str] = []

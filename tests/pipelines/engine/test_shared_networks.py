@@ -52,7 +52,7 @@ def _has_ended(pid: int) -> bool:
 
 
 def _queue_behind(pool: LocalPool, key: str, folder: Path) -> tuple[Future[Outcome], Future[Outcome]]:
-    """A task that is inside the network process, and a neighbor whose second call waits for its turn."""
+    """Pauses the task `key` inside the shared networks, queues another task behind it, and returns both futures."""
     neighbor = pool.submit(1, task("neighbor", between=folder))
     wait_for((folder / "in_worker").exists)
     first = pool.submit(0, task(key, inside=folder))
@@ -81,11 +81,12 @@ def test_a_broken_gpu_is_reported_with_its_error_and_gets_a_new_network_process(
         ("kill_a", "killed", "", False),
     ],
 )
-def test_a_failure_in_the_networks_is_that_of_one_clip(
+def test_failure_in_the_shared_model_process_fails_only_the_clip_that_it_was_serving(
     pool: LocalPool, tmp_path: Path, key: str, kind: str, log: str, survives: bool
 ) -> None:
     culprit, neighbor = _queue_behind(pool, key, tmp_path)
     (tmp_path / "in_network.go").touch()
+
     assert _failure(culprit).kind == kind
     assert log in _failure(culprit).log
     assert _value(neighbor)["key"] == "neighbor"  # a new process has computed again what the old one held for it
@@ -93,22 +94,26 @@ def test_a_failure_in_the_networks_is_that_of_one_clip(
 
 
 @pytest.mark.slow
-def test_time_in_the_networks_counts_as_a_hang_but_time_in_the_queue_does_not(
+def test_hang_in_a_shared_model_times_out_its_own_clip_but_not_a_queued_clip(
     pool: LocalPool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     culprit, neighbor = _queue_behind(pool, "hangs", tmp_path)
     monkeypatch.setattr(guard, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 5000))
+
     assert _failure(culprit).message == "annotate hangs made no progress for 1000 s (fleet.clip_timeout_s)"
     assert "meet" in _failure(culprit).log
     assert _value(neighbor)["key"] == "neighbor"
 
 
 @pytest.mark.slow
-def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, tmp_path: Path) -> None:
+def test_clip_timings_count_their_own_shared_model_calls_and_report_queuing_separately(
+    pool: LocalPool, tmp_path: Path
+) -> None:
     first, neighbor = _queue_behind(pool, "work", tmp_path)
     (tmp_path / "in_network.go").touch()
     worked = _value(first)
     waited = _value(neighbor)
+
     assert worked["network_pid"] == waited["network_pid"] not in (worked["pid"], waited["pid"])
     assert worked["cpu"]["model"] >= worked["network_cpu"]["model"] >= 0.2 > waited["cpu"]["model"]
     assert worked["wall"]["model"] >= worked["network_wall"]["model"] >= 0.2
@@ -116,31 +121,34 @@ def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, t
 
 
 @pytest.mark.slow
-def test_the_oldest_clip_is_served_first_whichever_asked_first(tmp_path: Path) -> None:
+def test_shared_model_serves_the_oldest_clip_first_regardless_of_request_order(tmp_path: Path) -> None:
     old, young, blocker = folders = [tmp_path / name for name in ("old", "young", "blocker")]
     with closing(LocalPool(group(3))) as pool:
         for number, folder in enumerate(folders):
             folder.mkdir()
             pool.submit(number, task(folder.name, between=folder, inside=folder))
             wait_for((folder / "in_worker").exists)
+
+        # While a third clip occupies the model, the younger clip sends its request first.
         (blocker / "in_worker.go").touch()
         wait_for((blocker / "in_network").exists)
         for count, folder in enumerate((young, old), 1):
             (folder / "in_worker.go").touch()
             wait_for(lambda count=count: pool._network_guards[0]._waiting.qsize() == count)
+
         (blocker / "in_network.go").touch()
         wait_for(lambda: (old / "in_network").exists() or (young / "in_network").exists())
         assert not (young / "in_network").exists()
 
 
-def test_the_network_process_gets_a_core_before_its_workers(pool: LocalPool) -> None:
+def test_shared_model_process_has_a_higher_cpu_priority_than_its_workers(pool: LocalPool) -> None:
     done = _value(pool.submit(0, task("fine")))
     networks, worker = (os.getpriority(os.PRIO_PROCESS, done[name]) for name in ("network_pid", "pid"))
     assert networks < worker or networks == 19  # there is no lower priority
 
 
 @pytest.mark.slow
-def test_a_network_process_that_dies_between_calls_costs_nothing(pool: LocalPool) -> None:
+def test_shared_model_process_that_dies_while_idle_fails_no_task(pool: LocalPool) -> None:
     before = _value(pool.submit(0, task("fine")))
     os.kill(before["network_pid"], signal.SIGSEGV)
     wait_for(lambda: _has_ended(before["network_pid"]))
@@ -148,7 +156,7 @@ def test_a_network_process_that_dies_between_calls_costs_nothing(pool: LocalPool
 
 
 @pytest.mark.slow
-def test_networks_are_recycled_and_no_clip_is_blamed_if_they_do_not_load_again(tmp_path: Path) -> None:
+def test_failure_to_reload_shared_models_is_reported_as_a_failed_start(tmp_path: Path) -> None:
     with closing(LocalPool(group(1, unless=str(tmp_path / "broken"), recycle_after=2))) as pool:
         _value(pool.submit(0, task("fine")))
         (tmp_path / "broken").touch()
@@ -157,7 +165,7 @@ def test_networks_are_recycled_and_no_clip_is_blamed_if_they_do_not_load_again(t
 
 
 @pytest.mark.slow
-def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None:
+def test_closing_the_pool_ends_hanging_and_queued_model_calls_without_failing_their_clips(tmp_path: Path) -> None:
     with closing(LocalPool(group(2))) as pool:
         futures = _queue_behind(pool, "hangs", tmp_path)
     assert not any(RULES[_failure(future).kind].blames for future in futures)
@@ -165,22 +173,26 @@ def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_the_network_process_dies_with_its_scheduler(tmp_path: Path) -> None:
+def test_shared_model_process_exits_when_its_parent_is_killed(tmp_path: Path) -> None:
     code = (
         "from tests.support.workers.wild_networks import group, task;"
         "from worldreel.pipelines.engine.workers.pool import LocalPool;"
         f"LocalPool(group(1)).submit(0, task('hangs', inside={str(tmp_path)!r})).result()"
     )
+
     with subprocess.Popen(
         [sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}
     ) as scheduler:
         wait_for((tmp_path / "in_network").exists)
         scheduler.kill()
+
     wait_for(lambda: _has_ended(int((tmp_path / "in_network").read_text())))
 
 
 @pytest.mark.slow
-def test_shards_are_the_same_with_and_without_sharing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shards_are_identical_whether_or_not_workers_share_their_models(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The motion network and ViPE, an external program, run in the network process."""
     clip = scene.clip("follow", frames=10, height=64, width=64, focal=60.0)
     (tmp_path / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, 24.0, crf=14))
@@ -196,6 +208,8 @@ def test_shards_are_the_same_with_and_without_sharing(tmp_path: Path, monkeypatc
 
     sharing = ("--set=fleet.share_networks=true", "--set=fleet.workers=2", "--set=fleet.workers_per_gpu=2")
     assert annotate("shared", *sharing) == annotate("alone", "--inline")
+
+    # The timings show that the models really ran in the shared process.
     events = map(json.loads, (tmp_path / "shared" / "journal.jsonl").read_text().splitlines())
     first, _ = (event for event in events if "wall" in event)
     assert first["network_wall"].keys() == {"cameras", "dynamic"}

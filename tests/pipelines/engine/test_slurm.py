@@ -93,7 +93,7 @@ def test_slurms_durations_are_converted_to_seconds(text: str, seconds: int | Non
 
 
 @each_script
-def test_a_script_that_is_run_directly_asks_for_sbatch(script: Path) -> None:
+def test_slurm_script_run_outside_a_job_tells_the_user_to_use_sbatch(script: Path) -> None:
     environment = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
 
     process = subprocess.run(["bash", script, "videos", "out"], env=environment, capture_output=True, text=True)
@@ -104,7 +104,9 @@ def test_a_script_that_is_run_directly_asks_for_sbatch(script: Path) -> None:
 
 @each_script
 @pytest.mark.parametrize("installer", ["pipx", "pip --user", "a shell wrapper"])
-def test_a_script_finds_worldreels_python_when_python3_is_another(script: Path, installer: str, tmp_path: Path) -> None:
+def test_slurm_script_uses_worldreels_interpreter_instead_of_python3_on_the_path(
+    script: Path, installer: str, tmp_path: Path
+) -> None:
     program = tmp_path / "environment" / "worldreel"
     first_lines = {"pipx": f"#!{sys.executable} -E", "pip --user": f"#!{sys.executable}"}
     write_program(program, first_lines.get(installer, "#!/bin/sh"))
@@ -132,7 +134,7 @@ def test_under_salloc_a_node_of_the_job_knows_its_own_name(monkeypatch) -> None:
     assert controller.own_node() == "first"
 
 
-def test_an_agent_that_loses_its_head_ends_its_commands() -> None:
+def test_slurm_node_agent_kills_its_commands_when_its_connection_to_the_head_closes() -> None:
     arguments = {"command": [sys.executable, "-c", "import time; time.sleep(30); print('survived')"], "variables": {}}
     request = json.dumps({"node": None, "method": "start_command", "arguments": arguments})
 
