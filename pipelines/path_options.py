@@ -1,4 +1,4 @@
-"""The options of recipes that name files: which must be on a disk, and when two spellings mean the same."""
+"""Validates the recipe options that name files or folders, and recognizes two spellings of the same path."""
 
 import re
 from functools import reduce
@@ -34,20 +34,23 @@ _FIXED_IN_A_RUN = ("model.base", "model.vae", "model.text.folder")
 
 
 def check(options: Config, saved: Config | None = None, prefix: str = "") -> None:
-    """Raises InputError if an option that needs a disk has an address.
+    """Raises InputError if a path option, at any depth of `options`, has a URL that it cannot use.
 
-    A value that a run has `saved` passes, because earlier releases took an address for the name of a local folder.
+    For example, a model folder must be on a local disk. A value that equals the one in `saved`, the options of an
+    existing run, is exempt from that rule, because earlier releases took a URL for the name of a local folder. `prefix`
+    goes before the option names in messages.
     """
     for name, value in options:
-        before = getattr(saved, name, None)
+        saved_value = getattr(saved, name, None)
         if isinstance(value, Config):
-            check(value, before, f"{prefix}{name}.")
-        elif isinstance(value, str) and value != before:
+            check(value, saved_value, f"{prefix}{name}.")
+        elif isinstance(value, str) and value != saved_value:
             is_local = name in _LOCAL.get(type(options), ())
             if is_local or (name == _LOCAL_OR_WEB.get(type(options)) and not files.is_web(value)):
                 paths.require_local(value, prefix + name)
             elif name == _LOCAL_OR_BUCKET.get(type(options)):
                 _require_disk_or_bucket(value, prefix + name)
+
         if name != _LOCAL_OR_WEB.get(type(options)):  # weights are found on the disk by their public address
             _refuse_stored_address(value, prefix + name)
 
@@ -61,7 +64,7 @@ def _require_disk_or_bucket(value: str, option: str) -> None:
 
 
 def _refuse_stored_address(value: object, option: str) -> None:
-    """Raises InputError for an address that was stored without its parameters, and so no longer leads where it did."""
+    """Raises InputError for a URL that no longer works, because it was saved without its secret query parameters."""
     for text in value if isinstance(value, tuple) else (value,):
         if isinstance(text, str) and re.search(rf"://\S*[?&]{url_secrets.DIGEST}=", text):
             raise InputError(
@@ -71,10 +74,13 @@ def _refuse_stored_address(value: object, option: str) -> None:
 
 
 def spelled_as(saved: TrainRecipe, recipe: TrainRecipe) -> TrainRecipe:
-    """The recipe with a run's own spelling of the paths that the run must keep."""
+    """Returns `recipe` with its model paths written as in the run's `saved` recipe, if they name the same folder.
+
+    A resumed run must keep these options, and `./base` in place of `base` must not count as a change.
+    """
     overrides = []
     for option in _FIXED_IN_A_RUN:
-        before, now = (str(reduce(getattr, option.split("."), each)) for each in (saved, recipe))
-        if before != now and paths.is_same(before, now):
-            overrides.append(f"{option}={config.to_inline_yaml(before)}")
+        saved_path, new_path = (str(reduce(getattr, option.split("."), options)) for options in (saved, recipe))
+        if saved_path != new_path and paths.is_same(saved_path, new_path):
+            overrides.append(f"{option}={config.to_inline_yaml(saved_path)}")
     return config.load(TrainRecipe, recipe, overrides) if overrides else recipe

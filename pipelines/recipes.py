@@ -152,15 +152,19 @@ captions."""
 
 
 def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
-    """Options that move networks to the CPU, if `open` finds no GPU or if the dataset folder was created on a CPU.
+    """Returns the `--set` overrides that move the networks of the GPU recipes `open` and `paper` to the CPU.
 
-    They come before those of `--set`. On a cluster, other machines have the GPUs.
+    An existing dataset folder keeps the networks on the CPU that ran there before. For a new folder, `open` falls back
+    to the CPU if this machine has no GPU, unless it runs `on_cluster`, where other machines have the GPUs. Apply these
+    overrides before the user's own.
     """
     if name not in ("open", "paper"):
         return []
+
     if out and (saved := saved_recipe(out)):
         on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not saved.get(part, {}).get("gpus")]
         return [*on_cpu, *upgrade.caption_options(saved)]
+
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
         return []
     log.warning("This machine has no GPU: the networks run on its CPU, slowly.")
@@ -168,13 +172,16 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
 
 
 def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[AnnotateRecipe]:
-    """The recipe as a cluster runs it, and as this machine does: without a GPU, `open` has another captioner."""
-    here = _ON_CPU if name_or_file == "open" and not this_machine(with_gpus=True)["GPU"] else ()
-    return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ((), here)]
+    """Loads a recipe twice: as a GPU cluster runs it, and as this machine does.
+
+    The two may need different weights, because `open` uses another captioner on a CPU.
+    """
+    cpu_overrides = _ON_CPU if name_or_file == "open" and not this_machine(with_gpus=True)["GPU"] else ()
+    return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ((), cpu_overrides)]
 
 
 def choose_and_fetch(
-    out: str, *, fetch: bool = True, given_labels: frozenset[str] = frozenset()
+    dataset_folder: str, *, fetch: bool = True, given_labels: frozenset[str] = frozenset()
 ) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """Chooses the recipe for `--recipe auto`, and downloads its weights.
 
@@ -184,10 +191,11 @@ def choose_and_fetch(
 
     Returns the recipe, and a warning about the networks that it lacks. The warning is empty if it lacks none.
     """
-    if saved := saved_recipe(out):
+    if saved := saved_recipe(dataset_folder):
         return saved, ""
+
     light = ANNOTATE["light"]
-    unusable = defaultdict[str, list[str]](list)
+    unusable_by_reason = defaultdict[str, list[str]](list)
     needs_depth = "raw_depth" not in given_labels
     needs_objects = "instances" not in given_labels
 
@@ -197,11 +205,12 @@ def choose_and_fetch(
         dry_run = not (fetch and is_needed)
         reason = _fetch_weights(network, dry_run=dry_run) or verdicts.why_unusable(subject, dry_run=dry_run)
         if reason and is_needed:
-            unusable[reason].append(network.name)
+            unusable_by_reason[reason].append(network.name)
         return not reason
 
     moge, sam, detector = verdicts.subjects(light.plan, light.motion)
     zoe_depth, *_ = verdicts.subjects(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
+
     recipe = light
     depth_effect = objects_effect = ""
     if not obtain(moge):
@@ -211,35 +220,38 @@ def choose_and_fetch(
         else:
             recipe = recipe.changed(depth=Multiview())
             depth_effect = "Clips get depth only if their camera travels."
+
     if not obtain(sam):
         recipe = recipe.changed(motion=Motion())
         objects_effect = "Objects are not segmented."
     elif not obtain(detector):
         recipe = recipe.changed(motion=light.motion.changed(detector=None))
         objects_effect = "Objects are found only by their motion."
-    if not unusable:
+    if not unusable_by_reason:
         return recipe, ""
 
     effects = filter(None, [depth_effect if needs_depth else "", objects_effect if needs_objects else ""])
-    causes = [f"Cannot use {' or '.join(names)}, because {reason}." for reason, names in unusable.items()]
+    causes = [f"Cannot use {' or '.join(names)}, because {reason}." for reason, names in unusable_by_reason.items()]
     remedy = "`worldreel tools weights list --recipe light` shows where to get the weights."
     return recipe, " ".join([*causes, *effects, remedy])
 
 
 def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
-    """Downloads the network's weights unless they are here. Returns why they cannot be had, or None.
+    """Downloads a network's weights if they are missing. Returns None on success, or why they are unavailable.
 
     A temporary error is raised, because the dataset would otherwise keep a weaker recipe permanently. `dry_run` only
     asks the hub whether it offers the weights.
     """
     if weights.find(network) is not None:
         return None
+
     try:
         weights.ask_hub(network)
     except NotFound as error:
         return f"the weights are not on this machine and {error}"
     if dry_run:
         return None
+
     log.info(f"Downloading {network.name} ({network.num_bytes / 1e6:.0f} MB, licence {network.licence})")
     try:
         weights.get(network)
@@ -253,60 +265,83 @@ def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
 def annotate_recipe(
     name_or_file: str | dict[str, Any] | AnnotateRecipe, overrides: Sequence[str], source: str = ""
 ) -> AnnotateRecipe:
-    """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets an option of SOURCE's dataset."""
-    named = sources.parse_dataset(source)
+    """Loads and validates the options of `worldreel annotate`.
+
+    Args:
+        name_or_file: The name of a built-in recipe, the path of a YAML file, or options that are already loaded.
+        overrides: The `NAME=VALUE` strings of `--set`.
+        source: The videos to label. If it names a public dataset, as in `sintel:FOLDER`, then overrides of the form
+            `source.NAME=VALUE` configure that dataset's reader.
+    """
+    dataset = sources.parse_dataset(source)
     source_options = [option for option in overrides if option.startswith("source.")]
     dataset_options = [option for option in source_options if not option.startswith(_IMPORT_OPTIONS)]
-    if named is None and dataset_options:
+    if dataset is None and dataset_options:
         raise InputError(
             f"--set {dataset_options[0]}: SOURCE names no dataset, "
             "and this option applies only to the datasets that `worldreel tools datasets` lists"
         )
-    kind = [f"source.kind={named[0] if named else 'video'}"] if named or source_options else []
+
+    source_kind = dataset[0] if dataset else "video"
+    kind_override = [f"source.kind={source_kind}"] if dataset or source_options else []
+
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
         base = precedence.with_chosen(base, _METHODS)
-    recipe = load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
+    recipe = load(AnnotateRecipe, base, [*kind_override, *overrides], advise=isinstance(name_or_file, str))
     if not isinstance(base, AnnotateRecipe | dict):
         recipe = precedence.fill(recipe, upgrade.RECIPE_FILE_DEFAULTS)
+
     path_options.check(recipe)
     return recipe
 
 
-def with_saved_options(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
+def with_saved_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
     """Fills the options that the user did not set with the dataset folder's saved values, except those of `fleet`."""
-    if not (manifest.list_files(out) and (saved := saved_recipe(out))):
+    if not (manifest.list_files(dataset_folder) and (saved := saved_recipe(dataset_folder))):
         return recipe
-    values = dict(load(AnnotateRecipe, saved))
-    del values["fleet"]
-    filled = precedence.fill(recipe, values)
-    if kept := precedence.describe_kept(out, for_out(recipe, out), for_out(filled, out)):
-        log.info(kept)
+
+    saved_values = dict(load(AnnotateRecipe, saved))
+    del saved_values["fleet"]
+    filled = precedence.fill(recipe, saved_values)
+    if message := precedence.describe_kept(
+        dataset_folder, for_out(recipe, dataset_folder), for_out(filled, dataset_folder)
+    ):
+        log.info(message)
     return filled
 
 
-def for_out(recipe: AnnotateRecipe, out: str) -> AnnotateRecipe:
+def for_out(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
     """Fills unset `upgrade.cut_options` from the dataset folder, so that its clips and their IDs stay the same."""
-    if not (saved := saved_recipe(out)):
+    if not (saved := saved_recipe(dataset_folder)):
         return recipe
-    kept = {name: value for name, value in upgrade.cut_options(saved).items() if getattr(recipe.cut, name) is None}
-    return recipe.changed(cut=recipe.cut.changed(**kept))
+    saved_values = {
+        name: value for name, value in upgrade.cut_options(saved).items() if getattr(recipe.cut, name) is None
+    }
+    return recipe.changed(cut=recipe.cut.changed(**saved_values))
 
 
 def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
-    """Gives the recipe the default options of SOURCE, unless it has options for that kind of source."""
-    named = sources.parse_dataset(source)
-    kind = named[0] if named else "video"
+    """Returns the recipe with default reader options for `source`, unless it already has options for that dataset.
+
+    If the recipe estimates cameras with ViPE, SpatialVID's own labels are ignored unless the user asks for them.
+    """
+    dataset = sources.parse_dataset(source)
+    kind = dataset[0] if dataset else "video"
     if recipe.source is None or recipe.source.kind != kind:
-        default = datasets.DATASETS[named[0]] if named else None
+        default = datasets.DATASETS[dataset[0]] if dataset else None
         recipe = AnnotateRecipe.model_validate(recipe.model_dump() | {"source": default})
+
     if isinstance(recipe.source, SpatialVID) and recipe.source.labels is None and isinstance(recipe.cameras, Vipe):
         return recipe.changed(source=recipe.source.changed(labels=False))
     return recipe
 
 
 def reference_recipe(name_or_file: str, overrides: Sequence[str] = ()) -> AnnotateRecipe:
-    """The annotators that label generated videos for `evaluate`. With ViPE, depth is ViPE's own, as in the paper's Table 2."""
+    """Loads the annotation recipe with which `evaluate` labels generated videos.
+
+    It writes no captions. If ViPE estimates the cameras, it also gives the depth, as in the paper's Table 2.
+    """
     recipe = annotate_recipe(name_or_file, [*without_gpu(name_or_file), "caption.kind=none", *overrides])
     if isinstance(recipe.cameras, Vipe) and not any(option.startswith("depth.kind=") for option in overrides):
         return recipe.changed(cameras=recipe.cameras.changed(dense_depth=True), depth=Multiview())
@@ -317,7 +352,7 @@ CURATE = {"default": CurateRecipe()}
 
 
 def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
-    """The built-in recipe or a YAML file, with `--set` overrides."""
+    """Loads the options of `worldreel curate` from a built-in recipe or a YAML file, and applies `--set`."""
     return load(CurateRecipe, _base(name_or_file, CURATE), overrides, advise=True)
 
 
@@ -344,43 +379,51 @@ FINETUNE = "finetune"
 
 
 def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
-    """A built-in recipe or a YAML file, with `--set` overrides."""
+    """Loads the options of `worldreel train` from a built-in recipe or a YAML file, and applies `--set`."""
     recipe = load(TrainRecipe, _train_base(name_or_file, overrides), overrides, advise=True)
     path_options.check(recipe)
     return recipe
 
 
-def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
-    """The recipe for training in the folder `run`. An existing run keeps the options that the user does not set."""
-    if name_or_file in (*TRAIN, FINETUNE) and (saved := saved_options.find_recipe(run)):
-        base = precedence.as_defaults(load(TrainRecipe, saved))
-        saved_options.say(f"Using the options that are saved in {saved}. Change them with `--set`.")
+def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
+    """Loads the training options for a new or resumed run in `run_folder`.
+
+    A resumed run keeps its saved value of every option that neither a recipe file nor `overrides` sets.
+    """
+    if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
+        base = precedence.as_defaults(load(TrainRecipe, saved_path))
+        saved_options.say(f"Using the options that are saved in {saved_path}. Change them with `--set`.")
     else:
         base = _train_base(name_or_file, overrides)
-    recipe = saved_options.fill(load(TrainRecipe, base, overrides), run)
-    before = saved_options.read_recipe(run)
-    path_options.check(recipe, before)
-    return recipe if before is None else path_options.spelled_as(before, recipe)
+    recipe = saved_options.fill(load(TrainRecipe, base, overrides), run_folder)
+
+    previous_recipe = saved_options.read_recipe(run_folder)
+    path_options.check(recipe, previous_recipe)
+    return recipe if previous_recipe is None else path_options.spelled_as(previous_recipe, recipe)
 
 
 def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:
-    """A recipe of `annotate`, `curate` or `train` as YAML with a comment for every option."""
-    recipes = {
+    """Formats the options of `annotate`, `curate` or `train` as commented YAML, for `worldreel config`."""
+    loaders = {
         "annotate": (annotate_recipe, "embedded", "SOURCE OUT"),
         "curate": (curate_recipe, "default", "OUT"),
         "train": (train_recipe, "tiny", "OUT RUN"),
     }
-    recipe, default, arguments = recipes[command]
-    options = recipe(name_or_file or default, overrides)
+    load_recipe, default_name, arguments = loaders[command]
+    options = load_recipe(name_or_file or default_name, overrides)
+
+    # A fine-tuned model inherits options from its base model.
     if isinstance(options, TrainRecipe) and options.model.base not in NEW_BASES and Path(options.model.base).is_dir():
         from ..train.models import origin  # imported late: it loads torch
 
         options = origin.inherit(options)
+
     text = config.dump_with_help(options)
     return f"# Save this as my.yaml, change it, and use it: worldreel {command} {arguments} --recipe my.yaml\n\n{text}"
 
 
 def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | paths.AnyPath:
+    """Returns the training recipe of this name, or the path of a recipe file. `finetune` is derived from its base."""
     if name_or_file != FINETUNE:
         return _base(name_or_file, TRAIN, FINETUNE)
     from ..train.run import finetuning  # imported late: it loads torch
@@ -389,6 +432,7 @@ def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | pa
 
 
 def _base(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
+    """Returns the built-in recipe of this name, or the path of a recipe file. The error also suggests `derived`."""
     if name_or_file in built_in:
         return precedence.as_defaults(built_in[name_or_file])
     if config.is_file_name(name_or_file):

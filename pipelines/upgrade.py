@@ -35,17 +35,21 @@ TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 
 def finished_batches(names: Collection[str]) -> set[str]:
-    """The batches that had all their tars, by the names of the files. The first releases wrote a batch's first tar last."""
+    """Returns the batches of videos whose shards are complete, given the file names of an old `shards/` folder.
+
+    The first releases wrote a batch's first tar last, so its presence shows that the batch has finished.
+    """
     started = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
     return started - {name.removesuffix(".open") for name in names}
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Adds `cut_options` to a dataset's stored options, and removes `after`, because stages now declare their order."""
-    slots = {
-        slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
+    methods = {
+        section: {name: value for name, value in options[section].items() if name != "after"}
+        for section in ("cameras", "depth")
     }
-    return {**options, **slots, "cut": options["cut"] | cut_options(options)}
+    return {**options, **methods, "cut": options["cut"] | cut_options(options)}
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -54,24 +58,35 @@ def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
     return {name: options.get("cut", {}).get(name, False) for name in names}
 
 
-def start_time(out: str) -> float:
-    """When the dataset folder was created, or 0. A video that is older than this has not changed since it was labeled."""
-    return next((event["time"] for event in journal.read(out, "run")), 0.0)
+def start_time(dataset_folder: str) -> float:
+    """Returns when the dataset folder was created, or 0. An older video has not changed since it was labeled."""
+    return next((event["time"] for event in journal.read(dataset_folder, "run")), 0.0)
 
 
 def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
-    """The options that resume a dataset without captions if it has none. Early versions of `open` and `paper` wrote none."""
+    """Returns the override that keeps captioning off for a dataset that was started without it.
+
+    Early versions of the recipes `open` and `paper` wrote no captions.
+    """
     return ["caption.kind=none"] if saved_recipe.get("caption", {}).get("kind", "none") == "none" else []
 
 
-def count_progress(out: str) -> Progress | None:
-    """The progress of a dataset folder of the first release, counted from its shards; None for any other."""
-    blocks = [json.loads(line)["block"] for uri in plan_files(out) for line in files.read_bytes(uri).splitlines()[1:]]
+def count_progress(dataset_folder: str) -> Progress | None:
+    """Reconstructs the annotation progress of a dataset from the first release, which did not store its progress.
+
+    Returns None for a dataset of any later release.
+    """
+    blocks = [
+        json.loads(line)["block"]
+        for uri in plan_files(dataset_folder)
+        for line in files.read_bytes(uri).splitlines()[1:]
+    ]
     if not blocks:
         return None
-    progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(out, "shards")))))
+
+    progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(dataset_folder, "shards")))))
     shard_statistics.add_batch(
-        progress, (shard_statistics.of_rows(table.to_pylist()) for table in shards.iter_index(out))
+        progress, (shard_statistics.of_rows(table.to_pylist()) for table in shards.iter_index(dataset_folder))
     )
     progress.videos = len(blocks)
     progress.shards = len(set(blocks))
@@ -79,6 +94,6 @@ def count_progress(out: str) -> Progress | None:
     return progress
 
 
-def plan_files(out: str) -> Iterator[str]:
-    folder = files.join(out, "plan")
+def plan_files(dataset_folder: str) -> Iterator[str]:
+    folder = files.join(dataset_folder, "plan")
     return files.list_files(folder, (".jsonl",)) if files.exists(folder) else iter(())

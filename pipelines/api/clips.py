@@ -49,12 +49,13 @@ def read_clips(
     """
     out = os.fspath(out)
     check_label_names(labels)
-    folder = shards.folder_of(out)
+    shards_folder = shards.folder_of(out)
+
     left_out = Counter[str]()
     rows = ClipFilter(kept=kept).rows(out, left_out)
-    if (first := next(rows, None)) is None:
+    if (first_row := next(rows, None)) is None:
         raise InputError(f"{out}: no clip can be read ({why_none(left_out)})")
-    return (read_kept(folder, row, labels) for row in itertools.chain([first], rows))
+    return (read_kept(shards_folder, row, labels) for row in itertools.chain([first_row], rows))
 
 
 def check_label_names(labels: Collection[str] | None) -> None:
@@ -88,11 +89,12 @@ def label(
         raise InputError(f"options is the text {options!r}, expected a list such as [{options!r}]")
     if fps is not None and not fps > 0:
         raise InputError(f"fps is {fps}, expected a frame rate above 0")
-    given = [_clip_of_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
+    array_clips = [_clip_of_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
+
     threads = cv2.getNumThreads()
     try:
         config = _recipe(recipe, options)
-        clips = given if isinstance(source, np.ndarray) else _clips_of_video(os.fspath(source), fps, config)
+        clips = array_clips if isinstance(source, np.ndarray) else _clips_of_video(os.fspath(source), fps, config)
         return [_with_scale_source(_load_labeler(config.model_dump_json())(clip, Clock())) for clip in clips]
     finally:
         cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
@@ -112,17 +114,19 @@ def _recipe(name: str, options: Sequence[str]) -> "AnnotateRecipe":
 
 @functools.cache
 def _automatic() -> "AnnotateRecipe | dict":
+    """Chooses the labeling methods for `recipe="auto"` and downloads their weights, once per process."""
     from .. import recipes
 
-    with files.scratch_folder() as new_run:
-        recipe, why = recipes.choose_and_fetch(new_run)
-    if why:
-        log.warning(why)
+    with files.scratch_folder() as empty_folder:
+        recipe, warning = recipes.choose_and_fetch(empty_folder)
+    if warning:
+        log.warning(warning)
     return recipe
 
 
 @functools.lru_cache(maxsize=1)
 def _load_labeler(recipe_json: str) -> "Labeler":
+    """Loads the models that label clips. The recipe is passed as JSON, so that it can be the cache key."""
     import torch
 
     from ..annotate.labeler import Labeler
@@ -135,29 +139,37 @@ def _load_labeler(recipe_json: str) -> "Labeler":
 
 
 def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
+    """Validates an array of RGB frames, and copies it into an unlabeled clip whose ID is a hash of the pixels."""
     is_rgb = rgb.dtype == np.uint8 and rgb.ndim == 4 and rgb.shape[3] == 3
     if not is_rgb or len(rgb) < MIN_FRAMES or min(rgb.shape[1:3]) < MIN_SIDE_PX:
         raise InputError(
             f"the array is {rgb.dtype} of shape {rgb.shape}, expected uint8 RGB of shape (frames, height, width, 3) "
             f"with at least {MIN_FRAMES} frames of {MIN_SIDE_PX} pixels a side"
         )
+
     rgb = np.array(rgb, order="C")
     clip_id = hashlib.blake2b(rgb.data, digest_size=16).hexdigest()
     return AnnotatedClip(id=clip_id, rgb=rgb, fps=fps, source="array", frames=np.arange(len(rgb)))
 
 
 def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterator[AnnotatedClip]:
+    """Cuts a video into unlabeled clips, which are decoded one at a time during iteration.
+
+    Warns about frames that end up in no clip, and raises InputError if the video gives no usable clip.
+    """
     from ...annotate.ingest import cut
 
     uri = files.absolute(uri)  # also without a signature, which messages must not show
     probed = video.probe(uri, decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps))
     spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen)
-    screened = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
-    if len(screened) == len(spans):
-        raise InputError(f"{uri}: no clip can be cut from this video ({'; '.join(screened[:3])})")
-    left_out = list(filter(None, [*screened, spans[0].video.unused, *_describe_uncut_footage(spans, recipe)]))
+
+    rejections = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
+    if len(rejections) == len(spans):
+        raise InputError(f"{uri}: no clip can be cut from this video ({'; '.join(rejections[:3])})")
+    left_out = list(filter(None, [*rejections, spans[0].video.unused, *_describe_uncut_footage(spans, recipe)]))
     if left_out:
         warnings.warn(f"{uri}: some frames of this video are not labeled ({'; '.join(left_out)})", stacklevel=3)
+
     return (AnnotatedClip.of(cut.load_clip(span, recipe.cut), scores=span.scores) for span in spans if not span.reason)
 
 

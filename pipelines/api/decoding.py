@@ -29,6 +29,6 @@ def decode(key: str, data: bytes) -> Any:
 
 
 def _decode_metadata(data: bytes) -> dict[str, Any] | None:
-    facts = json.loads(data)
-    is_ours = isinstance(facts, dict) and "seal" in facts
-    return facts | {"scale_source": members.scale_source_of(facts)} if is_ours else None
+    metadata = json.loads(data)
+    is_ours = isinstance(metadata, dict) and "seal" in metadata
+    return metadata | {"scale_source": members.scale_source_of(metadata)} if is_ours else None

@@ -47,13 +47,16 @@ def generate(
         items = test_sets.read(os.fspath(inputs), test_set)
     else:
         items = [lists.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
-    given = {name: options.pop(name, None) for name in registered_conditions()}
-    texts = {name: str(value) for name, value in given.items() if value is not None}
+
+    # The keywords that remain after these are the sampler's.
+    condition_values = {name: options.pop(name, None) for name in registered_conditions()}
+    conditions = {name: str(value) for name, value in condition_values.items() if value is not None}
     scale = options.pop(lists.CAMERA_SCALE, None)
     redo = options.pop("redo", False)
+
     out = os.fspath(out)
     run = None if run is None else os.fspath(run)
-    ids = command.generate(
+    clip_ids = command.generate(
         run,
         out,
         items,
@@ -61,15 +64,18 @@ def generate(
         step=step,
         redo=redo,
         frames=frames,
-        conditions=texts,
+        conditions=conditions,
         camera_scale=1.0 if scale is None else scale,
     )
-    for number, clip in enumerate(command.read(out, ids) if pages and command.is_first_rank() else ()):
-        viewer.show(clip, f"{out}/{number}")
-    return command.read(out, ids)
+
+    if pages and command.is_first_rank():
+        for number, clip in enumerate(command.read(out, clip_ids)):
+            viewer.show(clip, f"{out}/{number}")
+    return command.read(out, clip_ids)
 
 
 def _read(image: PathLike | np.ndarray) -> np.ndarray:
+    """Returns an image as a uint8 RGB array, by reading a file or by validating an array."""
     if not isinstance(image, np.ndarray):
         return photo.read(os.fspath(image))
     if image.dtype != np.uint8 or image.ndim != 3 or image.shape[2] != 3:

@@ -1,4 +1,4 @@
-"""What `ClipDataset` and `stream_clips` share: which kept clips they take, and how a clip becomes an item of tensors."""
+"""Chooses the clips of `ClipDataset` and `stream_clips`, and reads each clip as a dictionary of tensors."""
 
 import warnings
 from collections import Counter
@@ -47,11 +47,11 @@ _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", 
 
 
 class Items:
-    """The kept clips of a dataset folder that can be items of one shape. It holds no rows, so it is cheap to send to a
-    loader's workers.
+    """Finds the curated clips that can be training samples of one shape, and reads each as a dictionary of tensors.
 
-    A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out,
-    enlarged, or shortened by default. Raises InputError if the selection is missing or out of date, or if no clip is left.
+    It holds no rows of the selection, so it is cheap to send to a loader's workers. A partly usable clip is included if
+    it has enough consecutive kept frames. Warns if clips are left out, enlarged, or shortened by default. Raises
+    InputError if the selection is missing or out of date, or if no clip is left.
     """
 
     def __init__(
@@ -65,23 +65,26 @@ class Items:
     ) -> None:
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
+
         self._labels = _chosen_labels(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
-        self._absent = check_current(out)
-        self._out = out
+        self._missing_shards = check_current(out)
+        self._dataset_folder = out
         self._split = split
         self._has_weights = weights
         self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))
+
         self.frames: int = frames or self._shortest()
         self.counts: list[int] = []
         """The number of items in each row group of the selection."""
         longest, sizes = self._survey()
         self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
+
         enlarged = Enlarged()
-        for stored, count in sizes.items():
-            enlarged.add(stored, self.size, count)
+        for stored_size, count in sizes.items():
+            enlarged.add(stored_size, self.size, count)
         if sentence := enlarged.describe("size"):
             warnings.warn(f"{out}: {sentence}", stacklevel=3)
         if frames is None and longest > self.frames:
@@ -89,36 +92,50 @@ class Items:
             warnings.warn(f"{out}: {cut}; pass `frames` to choose the number of frames per sample", stacklevel=3)
 
     def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
-        """Yields the rows of the items, for each of these row groups of the selection; by default for all."""
-        if files.identity(selection_uri(self._out)) != self._identity:
+        """Yields the metadata of the usable clips, as one batch for each Parquet row group of `selection.parquet`.
+
+        `groups` chooses the row groups and their order. The default is all of them.
+        """
+        if files.identity(selection_uri(self._dataset_folder)) != self._identity:
             raise InputError(
-                f"{self._out}: was curated again after this dataset object was created. Create the object again."
+                f"{self._dataset_folder}: was curated again after this dataset object was created. Create the object again."
             )
         for kept in self._kept_rows(groups):
             yield kept.filter((kept_lengths(kept) >= self.frames) & self._is_labeled(kept))
 
     def read(self, row: ClipRow) -> Item:
-        """Reads the item of a row. Only the bytes of the chosen labels are read."""
+        """Loads the clip that `row` describes as a training sample: a dictionary of tensors and metadata.
+
+        Only the bytes of the requested labels are read from the shard.
+        """
         parts = [member for name in self._labels for member in _MEMBERS[name]]
         row = with_columns(row, {"pixels": self._pixels})
         try:
-            weights = read_weighted(self._out, row, parts) if self._has_weights else None
-            clip = read_kept(self._out, row, parts) if weights is None else weights.clip
+            weights = read_weighted(self._dataset_folder, row, parts) if self._has_weights else None
+            clip = read_kept(self._dataset_folder, row, parts) if weights is None else weights.clip
         except InputError:
-            check_current(self._out)  # the shard may have been replaced since the dataset was made
+            check_current(self._dataset_folder)  # the shard may have been replaced since the dataset was made
             raise
         clip = clip.cut(0, self.frames - 1)
+
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
-        if scaled := ("cameras" in self._labels and clip.cameras) or ("depth" in self._labels and clip.depth):
-            item["metric"] = scaled.metric
-            item["scale_source"] = scaled.scale_source
+        cameras = clip.cameras if "cameras" in self._labels else None
+        depth = clip.depth if "depth" in self._labels else None
+        scaled_label = cameras or depth
+        if scaled_label:
+            item["metric"] = scaled_label.metric
+            item["scale_source"] = scaled_label.scale_source
+
         arrays = dict(self._arrays(clip))
         if weights is not None:
             arrays.update(self._weight_arrays(weights))
         return item | {name: torch.tensor(array) for name, array in arrays.items()}
 
     def _shortest(self) -> int:
-        """The length of the shortest clip that is kept whole; if there is none, that of the shortest kept frame range."""
+        """Returns the default number of frames per sample: the length of the shortest clip that `curate` kept whole.
+
+        If all clips are only partly usable, it is the length of the shortest usable frame range.
+        """
         lengths = {True: set[int](), False: set[int]()}
         for kept in self._kept_rows():
             rows = kept.filter((kept_lengths(kept) >= 2) & self._is_labeled(kept))
@@ -127,9 +144,15 @@ class Items:
         return min(lengths[True] or lengths[False], default=2)
 
     def _survey(self) -> tuple[int, Counter[tuple[int, int]]]:
-        """Fills `counts`, says what is left out, and returns the greatest length and the sizes of the clips that are left."""
+        """Counts the usable clips of each row group into `counts`, and warns about clips that are left out.
+
+        A clip is left out if it is too short or lacks a required label. Raises InputError if none remains.
+
+        Returns:
+            The length of the longest usable clip, and the number of usable clips for each (height, width).
+        """
         sizes = Counter[tuple[int, int]]()
-        names = list[str]()
+        example_ids = list[str]()
         longest = num_kept = num_short = num_unlabeled = 0
         for kept in self._kept_rows():
             is_long = kept_lengths(kept) >= self.frames
@@ -137,34 +160,40 @@ class Items:
             num_kept += len(kept)
             num_short += np.sum(~is_long)
             num_unlabeled += np.sum(~is_labeled)
-            names += kept["clip_id"].filter(~(is_long & is_labeled))[: NAMED_CLIPS - len(names)].to_pylist()
+            example_ids += kept["clip_id"].filter(~(is_long & is_labeled))[: NAMED_CLIPS - len(example_ids)].to_pylist()
+
             rows = kept.filter(is_long & is_labeled)
             self.counts.append(len(rows))
             longest = int(kept_lengths(rows).max(initial=longest))
             sizes.update(zip(rows["height"].to_pylist(), rows["width"].to_pylist()))
+
         in_split = f" in the split {self._split}" if self._split else ""
-        why = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self.frames} frames"
+        explanation = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self.frames} frames"
         if self._required:
-            why += f" and {num_unlabeled} lack {' or '.join(self._required)}"
+            explanation += f" and {num_unlabeled} lack {' or '.join(self._required)}"
         if not sizes:
-            raise InputError(f"{self._out}: has no clip that fits the arguments of this ClipDataset ({why})")
-        if names:
+            raise InputError(
+                f"{self._dataset_folder}: has no clip that fits the arguments of this ClipDataset ({explanation})"
+            )
+        if example_ids:
             warnings.warn(
-                f"{self._out}: some clips are left out of this dataset, such as {', '.join(names)} ({why})",
+                f"{self._dataset_folder}: some clips are left out of this dataset, such as {', '.join(example_ids)} ({explanation})",
                 stacklevel=4,
             )
         return longest, sizes
 
     def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the rows of the split's clips that have kept frames, and whose tars are there."""
-        for rows in iter_row_groups(self._out, _COLUMNS, groups):
-            rows = rows.filter((sampling_weights(rows) > 0) & ~in_shards(rows, self._absent))
+        for rows in iter_row_groups(self._dataset_folder, _COLUMNS, groups):
+            rows = rows.filter((sampling_weights(rows) > 0) & ~in_shards(rows, self._missing_shards))
             yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
 
     def _is_labeled(self, rows: pa.RecordBatch) -> np.ndarray:
+        """Returns a boolean for each clip in `rows`: whether its shard stores all the required labels."""
         parts = rows["parts"]
         names = parts.flatten().field("name")
         row_of_part = parts.value_parent_indices().to_numpy()
+
         is_labeled = np.ones(len(rows), bool)
         for label in self._required:
             is_of_label = pc.call_function("starts_with", [names], pc.MatchSubstringOptions(f"{label}."))
@@ -172,10 +201,11 @@ class Items:
         return is_labeled
 
     def _arrays(self, clip: AnnotatedClip) -> Iterator[tuple[str, np.ndarray]]:
+        """Yields (name, array) for the clip's frames and each requested label, resized and cropped to `size`."""
         view = Resize.covering(clip.shape[1:], self.size)
 
-        def resize_frames(fit: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
-            return label if view.source == view.size else np.stack([fit(frame) for frame in label])
+        def resize_frames(resize_frame: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
+            return label if view.source == view.size else np.stack([resize_frame(frame) for frame in label])
 
         if "rgb" in self._labels:
             yield "rgb", resize_frames(view.rgb, clip.rgb)
@@ -188,6 +218,8 @@ class Items:
             yield "flow", resize_frames(view.flow, clip.flow.forward)
         if self._labels.isdisjoint({"dynamic", "scene_flow"}):
             return
+
+        # Without motion labels, the motion of every pixel is unknown.
         nowhere = np.zeros(clip.shape, bool)
         motion = clip.motion or Motion.of_masks(nowhere, "", unknown=~nowhere)
         if "dynamic" in self._labels:
@@ -198,9 +230,11 @@ class Items:
             yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)
 
     def _weight_arrays(self, weights: LabelWeights) -> Iterator[tuple[str, np.ndarray]]:
+        """Yields (name, array) for the loss weights of each requested label, at the sample's length and size."""
         resize = Resize.covering(weights.clip.shape[1:], self.size).nearest_frames
         frames = slice(self.frames)
-        steps = slice(self.frames - 1)
+        frame_pairs = slice(self.frames - 1)
+
         if "rgb" in self._labels:
             yield "rgb_weight", resize(weights.video()[frames])
         if "cameras" in self._labels:
@@ -208,17 +242,17 @@ class Items:
         if "depth" in self._labels:
             yield "depth_weight", resize(weights.depth()[frames])
         if "flow" in self._labels:
-            yield "flow_weight", resize(weights.flow()[steps])
+            yield "flow_weight", resize(weights.flow()[frame_pairs])
         if "dynamic" in self._labels:
             yield "dynamic_weight", resize(weights.dynamic()[frames])
         if "scene_flow" in self._labels:
             scene_flow = weights.scene_flow()
-            yield "across_weight", resize(scene_flow.across[steps])
-            yield "along_weight", resize(scene_flow.along[steps])
+            yield "across_weight", resize(scene_flow.across[frame_pairs])
+            yield "along_weight", resize(scene_flow.along[frame_pairs])
 
 
 def _chosen_labels(labels: Collection[str] | None) -> set[str]:
-    """The labels of an item. `motion` means both motion labels, as it does for `read_clips`."""
+    """Validates the names of the labels to read. None means all, and `motion` means `dynamic` and `scene_flow`."""
     chosen = set(_MEMBERS if labels is None else labels)
     if "motion" in chosen:
         chosen = (chosen - {"motion"}) | {"dynamic", "scene_flow"}

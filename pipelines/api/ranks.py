@@ -1,4 +1,4 @@
-"""Finds out which part a process has in somebody else's training loop: its rank, and whether accelerate divides the data."""
+"""Detects how a user's training loop is distributed: the process's rank, and whether Accelerate splits the data."""
 
 import inspect
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from webdataset.utils import pytorch_worker_info
 
 @dataclass(frozen=True, kw_only=True)
 class Prepared:
-    """A loader that `Accelerator.prepare` has made. It expects all items from its dataset, and divides them among the ranks."""
+    """Describes a data loader from `Accelerator.prepare`, which reads all items and splits them among the ranks."""
 
     items_per_step: int
     """How many consecutive items it takes from one worker. It repeats or drops items if it gets fewer before the end."""
@@ -22,7 +22,7 @@ class Prepared:
 
 @dataclass(frozen=True, kw_only=True)
 class Role:
-    """What a process does in a training loop."""
+    """The rank of a process in distributed training, and the Accelerate loader that it reads through, if any."""
 
     rank: int
     num_ranks: int
@@ -32,7 +32,7 @@ class Role:
 
 
 def find_role() -> Role:
-    """The role of this process. A forked worker has that of its rank; a spawned one cannot find it out."""
+    """Detects this process's rank. A forked loader worker inherits it, but a spawned worker cannot detect it."""
     rank, num_ranks, _, _ = pytorch_worker_info()
     is_in_group = torch.distributed.is_available() and torch.distributed.is_initialized()
     loader = _find_prepared_loader()
@@ -41,9 +41,10 @@ def find_role() -> Role:
 
 
 def _find_prepared_loader() -> Any:
-    """The loader of accelerate among the callers, or None.
+    """Searches the call stack for an Accelerate data loader, and returns it or None.
 
-    Only the callers tell: accelerate does not mark a dataset, and a program with an `Accelerator` may leave a loader unprepared.
+    There is no other way to know: Accelerate does not mark a dataset, and a program with an `Accelerator` may leave a
+    loader unprepared.
     """
     frame = inspect.currentframe()
     while frame is not None:
@@ -56,12 +57,14 @@ def _find_prepared_loader() -> Any:
 
 
 def _describe(loader: Any) -> Prepared:
+    """Finds out how many items an Accelerate data loader reads per step, and whether it can only handle tensors."""
     from accelerate.data_loader import DataLoaderDispatcher, IterableDatasetShard
 
     dataset = loader.dataset
     items_per_step = loader.batch_size or 1
     if isinstance(dataset, IterableDatasetShard):
         items_per_step = (dataset.batch_size or 1) * (1 if dataset.split_batches else dataset.num_processes)
+
     is_unchanged = isinstance(dataset, DataPipeline) and loader.collate_fn is default_collate
     needs_tensors = is_unchanged and isinstance(loader, DataLoaderDispatcher)
     return Prepared(items_per_step=items_per_step, needs_tensors=needs_tensors)

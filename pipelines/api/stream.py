@@ -61,10 +61,14 @@ def stream_clips(
 
 
 class _Pipeline(FluidWrapper):
-    """Tells its source whether `with_epoch` has set the length of an epoch, and explains what accelerate would fail on."""
+    """A `webdataset` pipeline of clips that can resume at any epoch, and that works with Accelerate.
+
+    It passes the epoch length of `with_epoch` to its first stage, seeds shuffle stages reproducibly, and raises a clear
+    error for items that Accelerate cannot send to other ranks.
+    """
 
     def set_epoch(self, epoch: int) -> None:
-        """Makes the next iteration that of this epoch, also in a new process. accelerate calls it before each."""
+        """Makes the next iteration start at this epoch, also in a new process. Accelerate calls it for each epoch."""
         self.pipeline[0].set_epoch(epoch, has_epochs=self.nsamples > 0)
 
     def invoke(self, f: Any, *args: Any, **kwargs: Any) -> Any:
@@ -75,19 +79,26 @@ class _Pipeline(FluidWrapper):
         return super().invoke(f, *args, **kwargs)
 
     def _count_epoch_rows(self) -> int | None:
-        """How many rows a worker reads in an epoch of `with_epoch`, if no stage drops any. None without epochs."""
+        """Returns how many clips a loader worker reads per epoch, or None if `with_epoch` has set no length.
+
+        After a `batched` stage, that length counts batches. The result assumes that no stage drops clips.
+        """
         if self.nsamples <= 0:
             return None
-        sizes = []
+
+        batch_sizes = []
         for stage in self.pipeline:
             if _is_filter(stage, filters.batched):
-                sizes.append(stage.args[0] if stage.args else stage.kw.get("batchsize", 1))
+                batch_sizes.append(stage.args[0] if stage.args else stage.kw.get("batchsize", 1))
             elif _is_filter(stage, filters.unbatched) or _is_filter(stage, filters.unlisted):
-                sizes = sizes[:-1]
-        return self.nsamples * math.prod(sizes)
+                batch_sizes = batch_sizes[:-1]
+        return self.nsamples * math.prod(batch_sizes)
 
     def _shuffle(self, stage: Any, items: Iterator[Any]) -> Iterator[Any]:
-        """Seeds a stage that webdataset would seed by the clock. Each rank of accelerate takes its part of one common order."""
+        """Runs a shuffle stage with a reproducible seed, where webdataset would seed it by the clock.
+
+        Under Accelerate, all ranks must see the same order, because each takes its own part of it.
+        """
         items = iter(items)
         first = list(islice(items, 1))  # the source now knows where it begins
         rng = random.Random(self.pipeline[0].start)
@@ -115,24 +126,30 @@ def _refuse_text(item: Any) -> Any:
 
 @dataclass(frozen=True, kw_only=True)
 class _Reader:
-    """One of the processes that take turns. In each turn, it gets `block` consecutive items."""
+    """The items that one loader worker gets when all workers of all ranks take turns.
+
+    The worker is number `number` of `num_readers`, and takes `block` consecutive items in each turn.
+    """
 
     number: int
     num_readers: int
     block: int = 1
 
     def positions(self, first: int, count: int) -> Int64[np.ndarray, " N"]:
-        """The positions of its own items among `count` items that begin with the item `first`."""
+        """Returns the indices of this worker's items among `count` items, relative to the first one, `first`."""
         return np.flatnonzero(np.arange(first, first + count) // self.block % self.num_readers == self.number)
 
     def count(self, num_items: int) -> int:
-        """How many of the first `num_items` are its own."""
+        """Returns how many of the first `num_items` items belong to this worker."""
         rounds, rest = divmod(num_items, self.num_readers * self.block)
         return rounds * self.block + min(max(rest - self.number * self.block, 0), self.block)
 
 
 class _Share:
-    """Yields the rows of the calling rank and worker. Clips are dealt out, not shards, so that all ranks get equally many."""
+    """The first stage of the stream, which yields the selection's rows for the calling rank and loader worker.
+
+    It divides clips, not shards, so that all ranks get equally many.
+    """
 
     def __init__(self, items: Items, shuffle: bool, seed: int | None) -> None:
         self._items = items
@@ -143,7 +160,7 @@ class _Share:
         self._torch_seed = torch.initial_seed()
         self._num_read = torch.zeros(MAX_LOCAL_RANKS, MAX_WORKERS, dtype=torch.int64).share_memory_()
         """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers after each."""
-        self._sought = torch.full((MAX_LOCAL_RANKS, MAX_WORKERS), -1).share_memory_()
+        self._pending_epoch = torch.full((MAX_LOCAL_RANKS, MAX_WORKERS), -1).share_memory_()
         """The epoch that each worker goes to when it next begins; -1 if it continues."""
         self._epoch: int | None = None
         """The epoch that was last set."""
@@ -160,29 +177,39 @@ class _Share:
         vars(self).update(attributes, _senders={os.getpid(): role})
 
     def role(self) -> Role:
-        """The role of the calling process. A spawned worker has that of the rank which started it."""
+        """Returns the rank of the calling process. A spawned worker has that of the process which started it."""
         is_spawned_worker = get_worker_info() is not None and os.getpid() in self._senders
         return self._senders[os.getpid()] if is_spawned_worker else find_role()
 
     def set_epoch(self, epoch: int, *, has_epochs: bool) -> None:
-        """Sends the workers to the start of an epoch. They continue instead where that gives new clips more surely."""
+        """Makes this rank's loader workers seek to the start of `epoch` when they next iterate.
+
+        Where seeking could repeat clips that were just read, the workers continue from their position instead.
+        `has_epochs` says whether `with_epoch` has set the length of an epoch.
+        """
         role = find_role()
         is_next = has_epochs and self._epoch == epoch - 1  # a filter may have read further than the epoch's length
         is_after_break = role.prepared is not None and self._epoch == epoch  # accelerate counts only whole epochs
-        is_pending = bool(self._sought[role.rank % MAX_LOCAL_RANKS, 0] >= 0)
+        is_pending = bool(self._pending_epoch[role.rank % MAX_LOCAL_RANKS, 0] >= 0)
         if is_pending or not (is_next or is_after_break):
-            self._sought[role.rank % MAX_LOCAL_RANKS] = epoch
+            self._pending_epoch[role.rank % MAX_LOCAL_RANKS] = epoch
         self._epoch = epoch
 
     def __call__(self, epoch_rows: int | None) -> Iterator[dict[str, Any]]:
-        """Yields as many rows as one pass has. With epochs it continues where it stopped; without, it begins a new pass."""
+        """Yields as many rows as this worker gets in one pass over the dataset.
+
+        If `with_epoch` has set a length, `epoch_rows`, the worker continues where it stopped. Otherwise it begins a new
+        pass.
+        """
         has_epochs = epoch_rows is not None
         role = self.role()
         _, _, worker, num_workers = pytorch_worker_info()
         reader = self._reader(role, worker, num_workers, has_epochs)
         num_repeated = 0 if has_epochs or role.prepared else self._count_repeated(role)
-        if not (length := reader.count(self._num_items + num_repeated)):
+        length = reader.count(self._num_items + num_repeated)
+        if not length:
             return
+
         num_read = self._num_read[role.rank % MAX_LOCAL_RANKS, worker]
         if num_repeated and reader.number == 0 and not num_read:
             log.warning(
@@ -190,14 +217,19 @@ class _Share:
                 f"so each pass repeats {num_repeated} of the clips. "
                 "This gives every rank the same number of steps, so that distributed training does not hang."
             )
-        if (sought := self._sought[role.rank % MAX_LOCAL_RANKS, worker]) >= 0:
-            num_read.fill_(int(sought) * (epoch_rows or length))
-            sought.fill_(-1)
+
+        # Both counters are views of shared memory, so they are changed in place.
+        pending_epoch = self._pending_epoch[role.rank % MAX_LOCAL_RANKS, worker]
+        if pending_epoch >= 0:
+            num_read.fill_(int(pending_epoch) * (epoch_rows or length))
+            pending_epoch.fill_(-1)
         if not has_epochs:
             num_read += -num_read % length
         self.start = f"{self._seed_of(role)} {reader.number} from {int(num_read)}"
-        number, skipped = divmod(int(num_read), length)
-        rows = chain.from_iterable(self._pass(role, reader, number + later, length) for later in (0, 1))
+
+        # A worker that starts in the middle of a pass continues into the next one.
+        pass_number, skipped = divmod(int(num_read), length)
+        rows = chain.from_iterable(self._pass(role, reader, pass_number + later, length) for later in (0, 1))
         for row in islice(rows, skipped, skipped + length):
             num_read += 1
             yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
@@ -211,7 +243,10 @@ class _Share:
         return _Reader(number=number, num_readers=num_workers * num_ranks, block=block)
 
     def _count_repeated(self, role: Role) -> int:
-        """How many items a pass repeats, so that all ranks take the same number of steps."""
+        """Returns how many clips must be repeated per pass over the dataset, so that all ranks take equally many steps.
+
+        Ranks without a process group do not wait for each other, so they repeat nothing.
+        """
         if role.is_in_group:
             return -self._num_items % role.num_ranks
         if role.num_ranks > self._num_items:
@@ -228,19 +263,24 @@ class _Share:
         # accelerate needs the same order on all ranks, and the seeds of torch often differ between them
         return 0 if role.prepared else self._torch_seed
 
-    def _pass(self, role: Role, reader: _Reader, number: int, length: int) -> Iterator[dict[str, Any]]:
-        """The `length` rows of a reader, in the order of the pass with this number."""
-        rng = random.Random(f"{self._seed_of(role)} {reader.number} {number}")
+    def _pass(self, role: Role, reader: _Reader, pass_number: int, length: int) -> Iterator[dict[str, Any]]:
+        """Yields the metadata rows of one loader worker's clips, for one pass over the dataset.
+
+        Each `pass_number` has its own shuffled order. A worker with fewer than `length` clips repeats one clip.
+        """
+        rng = random.Random(f"{self._seed_of(role)} {reader.number} {pass_number}")
         groups = np.flatnonzero(self._items.counts).tolist()
         if self._shuffle:
             rng.shuffle(groups)
-        own = chain.from_iterable(
+
+        worker_rows = chain.from_iterable(
             rows.take(reader.positions(int(self._first_items[group]), len(rows))).to_pylist()
             for group, rows in zip(groups, self._items.rows(groups))
         )
-        yield from filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(own) if self._shuffle else own
+        yield from filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(worker_rows) if self._shuffle else worker_rows
+
         if length > reader.count(self._num_items):
-            yield self._row((number + role.rank) % self._num_items)  # another clip in each pass
+            yield self._row((pass_number + role.rank) % self._num_items)  # another clip in each pass
 
     def _row(self, item: int) -> dict[str, Any]:
         group = int(np.searchsorted(self._first_items, item, "right")) - 1

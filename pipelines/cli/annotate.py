@@ -77,24 +77,27 @@ def annotate(
     source = url_secrets.remember(source)
     with manifest.remembered(out):
         output.check(out, kinds.ANNOTATION)  # before weights are downloaded
+
         base, missing_networks = recipe, ""
         if recipe == "auto":
-            given = given_labels.predict_for_auto(source, out, set_, video_folder)
-            base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=given)
+            source_labels = given_labels.predict_for_auto(source, out, set_, video_folder)
+            base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=source_labels)
         with messages.warnings_last():
             cpu_options = recipes.without_gpu(recipe, out, on_cluster=address is not None)
             config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)
             if not redo:
                 config = recipes.with_saved_options(config, out)
-            given = given_labels.predict_for_overview(source, out, config, video_folder)
-            overview.announce(config, recipe, out, on_cluster=address is not None, given_labels=given)
+            source_labels = given_labels.predict_for_overview(source, out, config, video_folder)
+            overview.announce(config, recipe, out, on_cluster=address is not None, given_labels=source_labels)
         if missing_networks:
             messages.warning(missing_networks)
+
         if dry_run:
             from ..annotate.dry_run import show
 
             show(source, out, config, limit=limit, address=address, video_folder=video_folder)
             return
+
         summary = run.annotate(
             source,
             out,

@@ -17,12 +17,13 @@ LOCAL = "local"
 
 
 class Commands(typer.Typer):
-    """Checks the arguments of every command before it begins."""
+    """A Typer application that validates the arguments of each command and expands its paths before it runs."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(cls=Group, **options)
 
     def command(self, *args: Any, **options: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+        """Returns a decorator that registers a function as a command with validated arguments."""
         register = super().command(*args, cls=Command, **options)
 
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -33,6 +34,7 @@ class Commands(typer.Typer):
 
 
 def _with_checks(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a command's function, so that each argument is validated and its path expanded before the call."""
     parameters = inspect.signature(function).parameters
 
     @functools.wraps(function)
@@ -43,13 +45,17 @@ def _with_checks(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _check(value: Any, parameter: inspect.Parameter) -> Any:
-    """Returns the value with `file://` and `~` expanded. Raises InputError if it is empty, or an address that must be local."""
+    """Validates a command-line argument, and returns it with `file://` and `~` expanded.
+
+    Raises InputError if it is empty, or if it is a URL where the command needs a local path.
+    """
     from ...shared.files import paths
 
     if isinstance(value, list):
-        return [_check(each, parameter) for each in value]
+        return [_check(element, parameter) for element in value]
     if not isinstance(value, str):
         return value
+
     name = parameter.name.strip("_").upper()
     if not value and parameter.default != "":  # with an unset variable, "$OUT" would be the root of the disk
         raise InputError(f"{name} is empty, expected a value")

@@ -37,10 +37,11 @@ def config(
         return
     if recipe or set_:
         raise InputError("--recipe and --set need a command, as in `worldreel config annotate --recipe open`")
+
     messages.result(
         "Change an option with --set, as in --set cut.fps=12. `worldreel config COMMAND` lists all its options."
     )
-    shown = (recipes.ANNOTATE, "light"), (recipes.CURATE, "default"), (recipes.TRAIN, "small")
-    for (name, options), (built_in, example) in zip(SHORT_FORM.items(), shown):
+    example_recipes = (recipes.ANNOTATE, "light"), (recipes.CURATE, "default"), (recipes.TRAIN, "small")
+    for (name, options), (built_in, example) in zip(SHORT_FORM.items(), example_recipes):
         messages.result("", f"{name}, with the values of the recipe {example}:")
         messages.result(*(line for path in options.split() for line in summarize(built_in[example], path).split("\n")))

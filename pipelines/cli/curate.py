@@ -47,10 +47,17 @@ def curate(
     """
     from ..curate import decisions, run
 
-    decided = decisions.resolve(out, recipe, set_, reviews, fresh=fresh, writes=not dry_run and explain is None)
+    settings = decisions.resolve(out, recipe, set_, reviews, fresh=fresh, writes=not dry_run and explain is None)
     summary = run.curate(
-        out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain, verbose=verbose, notes=decided.notes
+        out,
+        settings.recipe,
+        marks=settings.marks,
+        dry_run=dry_run,
+        explain=explain,
+        verbose=verbose,
+        notes=settings.notes,
     )
+
     if materialize and summary and not dry_run:
         from .export import publish
 

@@ -14,9 +14,9 @@ _INTERRUPTED = 130
 
 
 def main() -> None:
-    """Calls `run`, flushes the output, and ends the process at once.
+    """Runs the `worldreel` command line, flushes the output, and exits without Python's normal shutdown.
 
-    Without this, native threads of libraries that are still starting sometimes abort the process at exit.
+    During a normal shutdown, native threads of libraries that are still starting sometimes abort the process.
     """
     status = 1
     os.environ["PYTHONSAFEPATH"] = "1"  # no process that we start imports a `random.py` from the working directory
@@ -37,7 +37,10 @@ def main() -> None:
 
 
 def run() -> int:
-    """Runs the command and returns its exit status. Bad input gives a message on standard error, without a traceback."""
+    """Runs the command in `sys.argv`, and returns its exit status.
+
+    Bad input and storage errors give a message on standard error, without a traceback.
+    """
     messages.show()
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
@@ -46,8 +49,8 @@ def run() -> int:
             system.check_supported()
         with signals.asked_to_end(_interrupt):
             status = app(prog_name="worldreel", standalone_mode=False)
-    except SystemExit as ended:
-        return ended.code if isinstance(ended.code, int) else 1
+    except SystemExit as exit_request:
+        return exit_request.code if isinstance(exit_request.code, int) else 1
     except UsageError as error:
         message = error.format_message().rstrip(".")
         if message:  # empty if a command without arguments has printed its help
@@ -63,12 +66,16 @@ def run() -> int:
     except OSError as error:
         messages.error(f"{error.filename or 'input or output'}: {error.strerror or error}")
         return 1
+
     if status == _INTERRUPTED:
         messages.error("interrupted; run the same command again to resume")
     return status or 0
 
 
 def _interrupt() -> None:
-    """Lets SIGTERM and SIGHUP end every command as Ctrl-C does. Spot machines get SIGTERM before they are taken away, and
-    containers when they are stopped, where it would otherwise be ignored. `train` saves a checkpoint first."""
+    """Lets SIGTERM and SIGHUP end every command as Ctrl-C does. `train` saves a checkpoint first.
+
+    Spot machines get SIGTERM before they are taken away. So do containers when they are stopped, where it would
+    otherwise be ignored.
+    """
     raise KeyboardInterrupt

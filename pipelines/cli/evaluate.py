@@ -91,6 +91,7 @@ def calibrate(
         raise InputError("several of --truth, --reviews and --filmed are given, expected at most one")
     if filmed is None and (static or held_out):
         raise InputError("--static and --held-out select real sequences, so they need --filmed FOLDER")
+
     if filmed is not None:
         paths.require_local(clips, "with --filmed, CLIPS")
         run.compare_with_real(clips, filmed, config, to, static=static, held_out=held_out)

@@ -88,6 +88,7 @@ def export(
         raise InputError("--address spreads many clips over a cluster, so it needs a --format")
     if no_motion and format_ != "npz":
         raise InputError("--no-motion leaves arrays out of an npz file, so it needs --format npz")
+
     from ..export import run
 
     if format_ is None:
@@ -151,17 +152,18 @@ def publish(
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)
         _show_publication("the model", dest, card, dry_run=dry_run)
     else:
-        which = ClipFilter(kept=kept, commercial=commercial)
+        clip_filter = ClipFilter(kept=kept, commercial=commercial)
         if dry_run:
-            found = clips.describe(out, dest, which, codec)
+            publication = clips.describe(out, dest, clip_filter, codec)
         else:
-            found = clips.publish(
-                out, dest, which, codec=codec, private=private, redo=redo, workers=workers, address=address
+            publication = clips.publish(
+                out, dest, clip_filter, codec=codec, private=private, redo=redo, workers=workers, address=address
             )
-        _show_publication(number(found.clips, "clip"), dest, found.card, dry_run=dry_run)
-        report.show_filtered(found.left_out)
-        report.show_units(found.scale_sources)
-        clips.raise_if_incomplete(found)
+        _show_publication(number(publication.clips, "clip"), dest, publication.card, dry_run=dry_run)
+        report.show_filtered(publication.left_out)
+        report.show_units(publication.scale_sources)
+        clips.raise_if_incomplete(publication)
+
     if dry_run:
         messages.next_step("repeat the command without `--dry-run` to publish.")
     else:

@@ -142,6 +142,7 @@ def generate(
             f"expected [RUN] OUT, found {len(run_and_out)} folders. Give an optional run folder, "
             "then the output folder."
         )
+
     if table is not None and image is None and not prompt:
         items = test_sets.read(table, test_set)
     elif image is not None and table is None and test_set is None:
@@ -151,7 +152,8 @@ def generate(
         raise typer.BadParameter("expected either --image with its --prompt, or --list")
     conditions = {} if camera is None else {"camera": camera}
     model = str(hub.model_folder(run[0])) if run else None
-    # imported late: they take seconds to load, and a bad image or folder is refused at once
+
+    # These imports take seconds, so they come after a bad image or folder has been rejected.
     from ...train.generate.sampling import Sampler
     from ..common import viewer
     from ..generate import run as command
@@ -169,9 +171,10 @@ def generate(
     )
     if table is None and command.is_first_rank():
         viewer.check_page(f"{out}/look")
+
     is_quick = model is None and table is None
     with messages.warnings_last() if is_quick else nullcontext():
-        ids = command.generate(
+        clip_ids = command.generate(
             model,
             out,
             items,
@@ -184,14 +187,17 @@ def generate(
             conditions=conditions,
             camera_scale=camera_scale,
         )
+
         if not command.is_first_rank():
             return
         if table is None:
-            page = viewer.show(next(command.read(out, ids)), f"{out}/look")
-            messages.result_path(str(page), f"Generated {out}/videos/{ids[0]}.mp4", f"3-D view: {page}")
+            page = viewer.show(next(command.read(out, clip_ids)), f"{out}/look")
+            messages.result_path(str(page), f"Generated {out}/videos/{clip_ids[0]}.mp4", f"3-D view: {page}")
             messages.next_step("open the 3-D view in a browser to see the video with its depth, cameras and motion")
         else:
-            messages.result_path(f"{out}/videos", f"Generated {terminal.number(len(ids), 'video')} in {out}/videos")
+            messages.result_path(
+                f"{out}/videos", f"Generated {terminal.number(len(clip_ids), 'video')} in {out}/videos"
+            )
             messages.next_step(f"{messages.command('look', out)} to view a clip in 3-D")
 
 

@@ -27,6 +27,7 @@ class Group(TyperGroup):
 
 
 def _name_values(parameters: list[Any], context: Any) -> list[Any]:
+    """Gives each parameter a readable placeholder for `--help`, such as `INTEGER` for `<int>`, unless it has one."""
     for parameter in parameters:
         if parameter.metavar is not None:
             continue

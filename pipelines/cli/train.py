@@ -60,28 +60,38 @@ def train(
     from .. import recipes
     from ..train import rooms
 
-    *outs, run = outs_and_run
-    if not outs:
+    *dataset_folders, run_folder = outs_and_run
+    if not dataset_folders:
         raise UsageError("Missing argument 'run'.")
-    config = recipes.recipe_of_run(run, recipe, set_)
-    for out in outs:
-        if not (rooms.source_of(out) or config.unlabeled):
-            clips.find(out)
-    # imported late: it takes seconds to load, and a dataset folder without a selection is refused at once
+    config = recipes.recipe_of_run(run_folder, recipe, set_)
+    for dataset_folder in dataset_folders:
+        if not (rooms.source_of(dataset_folder) or config.unlabeled):
+            clips.find(dataset_folder)
+
+    # These imports take seconds, so they come after a dataset without a selection has been rejected.
     from ...train.run import finetuning, saved_options
     from ...train.run.request import Command
     from ..engine.cluster.ranks import count_default_ranks
     from ..train import run as training
 
-    if recipe == recipes.FINETUNE and saved_options.find_recipe(run) is None:
+    if recipe == recipes.FINETUNE and saved_options.find_recipe(run_folder) is None:
         num_ranks = ranks or (1 if dry_run else count_default_ranks(address))
         config = finetuning.fit_to_ranks(config, num_ranks)
 
-    launch = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
-    typed = Command.typed(outs, run, recipe, set_, back_to, launch)
+    launch_options = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
+    command_line = Command.typed(dataset_folders, run_folder, recipe, set_, back_to, launch_options)
     if os.environ.get("RANK", "0") == "0":
-        messages.result(training.describe_recipe(recipe, run))
+        messages.result(training.describe_recipe(recipe, run_folder))
     if dry_run:
-        training.show_forecast(outs, run, config, ranks or 1, typed)
+        training.show_forecast(dataset_folders, run_folder, config, ranks or 1, command_line)
     else:
-        training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to, typed=typed, is_last_work=True)
+        training.train(
+            dataset_folders,
+            run_folder,
+            config,
+            address=address,
+            ranks=ranks,
+            back_to=back_to,
+            typed=command_line,
+            is_last_work=True,
+        )

@@ -25,7 +25,7 @@ _DUPLICATE_CRF = 32
 
 @dataclass(frozen=True, kw_only=True)
 class Video:
-    """A video inside a Python package."""
+    """A sample video that ships inside another Python package, which the demo uses as its input."""
 
     requirement: str
     """The package and its version, as pip takes them."""
@@ -33,7 +33,10 @@ class Video:
     """The end of the video's path."""
 
     def locate(self) -> Path:
-        """Returns the file, without importing its package. Raises InputError with the command that installs it."""
+        """Returns the video's path, without importing the package that contains it.
+
+        If the package is missing, raises InputError with the command that installs it.
+        """
         with suppress(metadata.PackageNotFoundError):
             for entry in metadata.files(self.requirement.partition("==")[0]) or ():
                 if entry.match(self.file) and (path := Path(entry.locate())).is_file():
@@ -45,7 +48,7 @@ class Video:
 
 @dataclass(frozen=True, kw_only=True)
 class Shot:
-    """The part of a video that gives one clip. `start` and `end` are in seconds."""
+    """An excerpt of a sample video that becomes one clip of the demo. `start` and `end` are in seconds."""
 
     video: Video
     start: float
@@ -66,16 +69,21 @@ SHOTS = (PEOPLE, TRAVELING, BLOCKED)
 
 
 def write_list(path: Path) -> None:
-    """Writes the list of videos that `annotate` reads, and the duplicate beside it. Only the first shot is required."""
+    """Writes the CSV file of the demo's videos for `annotate`, and a re-encoded duplicate for `curate` to detect.
+
+    The first video must be installed. Any other that is missing is skipped with a warning.
+    """
     duplicate = path.with_name(DUPLICATE)
     if not duplicate.exists():
         _write_duplicate(duplicate)
+
     rows = []
     for shot in SHOTS:
         try:
             rows.append((shot.video.locate(), shot.start, shot.end, shot.caption))
         except InputError as error:
             messages.warning(f"{error} The demo continues without this video.")
+
     table = io.StringIO()
     csv.writer(table).writerows([("video", "start", "end", "caption"), *rows, (DUPLICATE, "", "", "")])
     files.write_whole(str(path), table.getvalue().encode())

@@ -25,7 +25,7 @@ _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))
 
 @dataclass(frozen=True, kw_only=True)
 class Training:
-    """What the page says of a finished training."""
+    """The results of the demo's training run, as its web page shows them."""
 
     num_steps: int
     outputs: Sequence[str]
@@ -52,7 +52,7 @@ def describe_clip(card: Card) -> str:
 
 @dataclass(kw_only=True)
 class Page:
-    """The results that the demo has so far."""
+    """The demo's web page. The demo fills in these fields as its steps finish, and rewrites the page each time."""
 
     root: Path
     has_depth_network: bool
@@ -66,7 +66,7 @@ class Page:
         return self.root / INDEX
 
     def write(self) -> None:
-        """Writes the page, which shows and links the other results below `root`."""
+        """Renders the demo's results so far to index.html, and to the script that updates an open browser tab."""
         has_room = (self.root / ROOM / INDEX).exists()
         traveling = next((card for card in self.cards if card.caption == footage.TRAVELING.caption), None)
         html = _pages.get_template(INDEX).render(
@@ -78,5 +78,6 @@ class Page:
             paths_image=PATHS,
             update=UPDATE,
         )
+
         files.write_whole(str(self.path), html.encode())
         files.write_whole(str(self.root / UPDATE), f"update({json.dumps(html)});\n".encode())

@@ -29,56 +29,63 @@ POLL_S = 1.0
 
 
 def run_demo(folder: str) -> None:
-    """Runs every step into `folder`, and writes its index.html. If it is run again, each step resumes where it stopped."""
+    """Runs `worldreel demo`: annotates, curates, trains and generates, and shows the results in `folder`/index.html.
+
+    If it is run again, each step resumes where it stopped.
+    """
     started = time.monotonic()
-    root = Path(folder)
-    run = root / training.FOLDER
-    log = root / "log.txt"
+    demo_folder = Path(folder)
+    run_folder = demo_folder / training.FOLDER
+    log = demo_folder / "log.txt"
     with (
         output.write(
             folder, kinds.DEMO, working=(footage.LIST, footage.DUPLICATE, log.name, INDEX, MOTION, PATHS, UPDATE)
         ),
-        training.prepared(root / "data", run, log) as trainer,
+        training.prepared(demo_folder / "data", run_folder, log) as trainer,
     ):
-        page = _annotate(root, log)
-        page.cards = _curate(root, log, when_selected=trainer.begin)
+        page = _annotate(demo_folder, log)
+        page.cards = _curate(demo_folder, log, when_selected=trainer.begin)
         page.write()
+
         messages.result("Step 3 of 4, train: fitting a small geometry decoder to the labels, in the background")
         _show_motion(page)
-        _generate_room(root, log)
+        _generate_room(demo_folder, log)
         page.write()
+
         messages.result("Waiting for the training to finish")
         trainer.wait()
-        page.training = _describe_training(run)
+        page.training = _describe_training(run_folder)
         page.is_finished = True
         page.write()
+
     messages.result(f"Finished the demo in {messages.duration(time.monotonic() - started)}.")
     messages.next_step(
         f"open {page.path} in a browser, then label your own video with {messages.command('annotate', 'video.mp4', 'out')}"
     )
 
 
-def _annotate(root: Path, log: Path) -> Page:
-    """Labels the footage. As soon as one clip has its labels, the page is written and its path is printed."""
-    data = str(root / "data")
-    videos = root / footage.LIST
+def _annotate(demo_folder: Path, log: Path) -> Page:
+    """Labels the demo's videos, and returns the results page, which is written as soon as one clip has its labels."""
+    dataset_folder = str(demo_folder / "data")
+    video_list = demo_folder / footage.LIST
     messages.result("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos")
-    footage.write_list(videos)
-    chosen, why = recipes.choose_and_fetch(data)
-    recipe = recipes.annotate_recipe(chosen, ["cut.keep_rest=false"])  # one clip of each shot keeps the demo short
-    overview.announce(recipe, "auto", data)
-    if why:
-        messages.warning(why)
-    page = Page(root=root, has_depth_network=not isinstance(recipe.depth, Multiview))
+    footage.write_list(video_list)
+
+    auto_recipe, warning = recipes.choose_and_fetch(dataset_folder)
+    recipe = recipes.annotate_recipe(auto_recipe, ["cut.keep_rest=false"])  # one clip of each shot keeps the demo short
+    overview.announce(recipe, "auto", dataset_folder)
+    if warning:
+        messages.warning(warning)
+    page = Page(root=demo_folder, has_depth_network=not isinstance(recipe.depth, Multiview))
 
     def show_first_clip() -> None:
-        _, clip = look.find_clip(data, None)
-        viewer.show(clip, str(root / "look"))
+        _, clip = look.find_clip(dataset_folder, None)
+        viewer.show(clip, str(demo_folder / "look"))
         page.write()
         messages.result(f"You can open {page.path} now. It shows the first clip in 3-D, and updates as the demo runs.")
 
     with _as_soon_as_possible(show_first_clip):
-        summary = annotate(str(videos), data, recipe)
+        summary = annotate(str(video_list), dataset_folder, recipe)
     messages.result(str(summary))
     with _logged_to(log):
         summary.report()
@@ -87,7 +94,10 @@ def _annotate(root: Path, log: Path) -> Page:
 
 @contextlib.contextmanager
 def _as_soon_as_possible(action: Callable[[], None]) -> Iterator[None]:
-    """Repeats `action` beside the block until it raises no InputError. If it never succeeded, it runs after the block."""
+    """Retries `action` in a background thread while the `with` block runs, until it no longer raises InputError.
+
+    If the action has not succeeded by the end of the block, it is called once more in the calling thread.
+    """
     has_ended = threading.Event()
 
     def repeat() -> bool:
@@ -107,16 +117,21 @@ def _as_soon_as_possible(action: Callable[[], None]) -> Iterator[None]:
         action()
 
 
-def _curate(root: Path, log: Path, when_selected: Callable[[], None]) -> list[gallery.Card]:
-    data = str(root / "data")
+def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> list[gallery.Card]:
+    """Curates the demo's clips, prints each clip's verdict, and returns the clips' cards for the results page.
+
+    `when_selected` is called as soon as the clips are selected, so that training need not wait for the report.
+    """
+    dataset_folder = str(demo_folder / "data")
     recipe = recipes.curate_recipe("default", [])
     with _step("Step 2 of 4, curate: checking which clips and labels are reliable enough for training", log):
-        summary = select.curate(data, recipe)
+        summary = select.curate(dataset_folder, recipe)
         when_selected()
-        report(data, summary, recipe)
-        with selection.write(data) as target:
+        report(dataset_folder, summary, recipe)
+        with selection.write(dataset_folder) as target:
             cards = sorted(gallery.cards(target, recipe), key=_showing_order)
-        look.look(data, cards[0].clip_id, str(root / "look"))
+        look.look(dataset_folder, cards[0].clip_id, str(demo_folder / "look"))
+
     rows = []
     for card in cards:
         rows.append((card.verdict, describe_clip(card)))
@@ -138,25 +153,26 @@ def _show_motion(page: Page) -> None:
     page.write()
 
 
-def _generate_room(root: Path, log: Path) -> None:
+def _generate_room(demo_folder: Path, log: Path) -> None:
     with _step("Step 4 of 4, generate: making two videos of a synthetic room with the included model", log):
         from . import room  # a slow import, which must not delay the first clip
 
-        room.generate_room(root)
+        room.generate_room(demo_folder)
 
 
-def _describe_training(run: Path) -> Training:
+def _describe_training(run_folder: Path) -> Training:
+    """Prints how well the demo's finished training run did, and returns a summary for the results page."""
     # These imports are slow, and must not delay the first clip.
     from ...train.run.checkpoint import record
     from ...train.run.monitoring import predictions
 
-    done = record.of_model(run / "model")
-    outputs = done.outputs if done else []
+    history = record.of_model(run_folder / "model")
+    outputs = history.outputs if history else []
     messages.result(*outputs)
     return Training(
         num_steps=sum(phase.steps for phase in training.recipe().phases),
         outputs=outputs,
-        has_predictions=(run / predictions.FILE_NAME).exists(),
+        has_predictions=(run_folder / predictions.FILE_NAME).exists(),
     )
 
 
@@ -171,6 +187,7 @@ def _step(title: str, log: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _logged_to(log: Path) -> Iterator[None]:
+    """Appends standard output and standard error to the file `log` within the `with` block."""
     with (
         log.open("a", encoding="utf-8", buffering=1) as file,
         contextlib.redirect_stdout(file),

@@ -24,7 +24,7 @@ def recipe() -> TrainRecipe:
 
 
 class Trainer:
-    """A process that trains when it is told to."""
+    """A handle to the demo's training subprocess, which waits until `begin` is called."""
 
     def __init__(self, process: "subprocess.Popen[bytes]", log: Path) -> None:
         self._process = process
@@ -37,18 +37,22 @@ class Trainer:
             self._process.stdin.write(b"\n")
 
     def wait(self) -> None:
-        """Raises InputError if the training has failed."""
+        """Waits until the training has ended. Raises InputError if it has failed."""
         if status := self._process.wait():
             raise InputError(f"The demo's training failed with exit status {status}; {self._log} says why.")
 
 
 @contextlib.contextmanager
-def prepared(data: Path, run: Path, log: Path) -> Iterator[Trainer]:
-    """Starts the process. If the block ends early, the training saves a checkpoint and stops."""
-    command = [sys.executable, "-m", __name__, str(data), str(run)]
+def prepared(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator[Trainer]:
+    """Starts the demo's training subprocess, which loads its libraries and then waits for the handle's `begin`.
+
+    If the `with` block ends early, the training saves a checkpoint and stops.
+    """
+    command = [sys.executable, "-m", __name__, str(dataset_folder), str(run_folder)]
     environment = os.environ | {"OMP_NUM_THREADS": "1"}  # waking a second thread takes longer than these small layers
     with log.open("ab") as file:
         process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=file, stderr=file, bufsize=0)
+
     with process:
         try:
             yield Trainer(process, log)
@@ -56,12 +60,14 @@ def prepared(data: Path, run: Path, log: Path) -> Iterator[Trainer]:
             process.terminate()
 
 
-def _train_when_told(data: str, run: str) -> None:
+def _train_when_told(dataset_folder: str, run_folder: str) -> None:
     from ..train.run import train  # it takes seconds, which the process that starts this one must not spend
 
     is_told = bool(sys.stdin.readline())
-    if is_told and not Path(run, "model").exists():  # a finished run would refuse a selection that has changed since
-        train(data, run, recipe())
+    if (
+        is_told and not Path(run_folder, "model").exists()
+    ):  # a finished run would refuse a selection that has changed since
+        train(dataset_folder, run_folder, recipe())
 
 
 if __name__ == "__main__":

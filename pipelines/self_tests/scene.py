@@ -25,7 +25,7 @@ _COLORS = np.array(
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Scene:
-    """Two frames, and the ground truth of the first."""
+    """Two frames of the synthetic test scene, with the true flow, depth and mask of the ball in the first frame."""
 
     rgb: UInt8[np.ndarray, "2 H W 3"]
     flow: Float32[np.ndarray, "H W 2"]
@@ -35,6 +35,7 @@ class Scene:
 
 @functools.cache
 def render() -> Scene:
+    """Ray-casts the scene on which networks are tested: two views of a tiled corridor with a red ball."""
     still = np.zeros(2)
     ball = raycast.Body(
         half_m=np.full(3, _BALL_RADIUS_M),
@@ -50,8 +51,10 @@ def render() -> Scene:
         ),
         intrinsics=(260.0, 260.0, WIDTH / 2, HEIGHT / 2),
     )
-    fine = raycast.centers(HEIGHT, WIDTH, samples=2).astype(np.float32)
-    frames = [_shade(raycast.cast(world, t, fine)) for t in (0, 1)]
+
+    # Colors are supersampled against aliasing. The ground truth is taken at the pixel centers.
+    subpixels = raycast.centers(HEIGHT, WIDTH, samples=2).astype(np.float32)
+    frames = [_shade(raycast.cast(world, t, subpixels)) for t in (0, 1)]
     hits = raycast.cast(world, 0, raycast.centers(HEIGHT, WIDTH))
     return Scene(
         rgb=np.stack([cv2.resize(frame, (WIDTH, HEIGHT), interpolation=cv2.INTER_AREA) for frame in frames]),
@@ -62,25 +65,30 @@ def render() -> Scene:
 
 
 def _shade(hits: raycast.Hits) -> UInt8[np.ndarray, "H W 3"]:
+    """Computes the RGB image from the ray hits: tiled walls, and a glossy red ball that casts a soft shadow."""
     x, y, z = hits.local
     along_wall = np.stack((np.where(hits.face < 2, y, x), np.where(hits.face < 4, z, y)))
     is_joint = (along_wall / _TILE_M % 1 < 0.06).any(0)
     brightness = 0.65 + 0.2 * _noise(along_wall / _TILE_M) + 0.15 * _noise(along_wall / _GRAIN_M)
     shadow = 1 - 0.6 * np.exp(-((x - 0.45) ** 2 + (y - 1.2) ** 2 + (z - 3.0) ** 2) / 0.15)
     walls = _COLORS[hits.face] * (np.where(is_joint, 0.4, brightness) * shadow * (1.1 - 0.04 * z))[..., None]
+
     light = np.clip((-0.4 * x - 0.7 * y - 0.6 * z) / _BALL_RADIUS_M, 0, 1)[..., None]
     ball = np.array([0.85, 0.1, 0.08]) * (0.35 + 0.65 * light) + 0.5 * light**40
     return (255 * np.where(hits.body[..., None] == 1, ball, walls).clip(0, 1)).astype(np.uint8)
 
 
 def _noise(position: np.ndarray) -> np.ndarray:
-    """A value from 0 to 1 for each unit square of a plane."""
+    """Returns a fixed random value from 0 to 1 for each unit square of a plane."""
     row, column = np.floor(position).astype(int) % 61
     return np.random.default_rng(0).random((61, 61))[row, column]
 
 
 def with_person(rgb: UInt8[np.ndarray, "H W 3"]) -> tuple[UInt8[np.ndarray, "H W 3"], Float32[np.ndarray, " 4"]]:
-    """The frame with a walking person drawn into it, and the person's box as shares of the width and height."""
+    """Draws a walking person into a copy of the image, to test object detectors.
+
+    Returns the new image, and the person's box (x0, y0, x1, y1) as fractions of the width and height.
+    """
     skin = (224, 172, 140)
     hair = (50, 35, 25)
     shirt = (40, 90, 170)
@@ -103,9 +111,11 @@ def with_person(rgb: UInt8[np.ndarray, "H W 3"]) -> tuple[UInt8[np.ndarray, "H W
         (hair, 2, [(93, 48), (95, 48)]),
         (hair, 1, [(87, 57), (93, 57)]),
     ]
+
     drawn = rgb.copy()
     for color, thickness, points in strokes:
         cv2.polylines(drawn, [np.array(points, np.int32)], False, color, thickness, cv2.LINE_AA)
+
     rows, columns = np.nonzero((drawn != rgb).any(-1))
     box = np.array([columns.min(), rows.min(), columns.max(), rows.max()]) / (WIDTH, HEIGHT, WIDTH, HEIGHT)
     return drawn, box.astype(np.float32)

@@ -24,6 +24,8 @@ MIN_VALID_SHARE = 0.2
 
 @dataclass(frozen=True, kw_only=True)
 class SelfTest:
+    """A sanity check for one kind of network: a metric on a synthetic scene, and the range in which it must lie."""
+
     score: Callable[[Any], float]
     """Runs a loaded network on the scene, and compares its output with the ground truth."""
     name: str
@@ -46,36 +48,41 @@ def _flow_error(model: FlowModel) -> float:
 
 
 def _depth_order(annotate: Annotate) -> float:
-    """Kendall's rank correlation on random pairs of pixels, of which one is at least 1.5 times as far as the other."""
+    """Runs a depth network on the test scene, and returns Kendall's rank correlation with the true depth.
+
+    It is computed on random pairs of pixels, of which one is at least 1.5 times as far as the other. The result is 0 if
+    too few pixels get a valid depth.
+    """
     truth = scene.render()
     clip = Inputs(id="proof", rgb=truth.rgb[:1], fps=8.0, source="proof", frames=np.arange(1))
     depth = annotate(clip, NoFlow()).raw_depth
     if depth is None or depth.valid[0].mean() < MIN_VALID_SHARE:
         return 0.0
-    found = depth.z[0][depth.valid[0]]
-    true = truth.z[depth.valid[0]]
-    far, near = np.random.default_rng(0).integers(len(true), size=(2, 20_000))
-    order = np.sign(found[far] - found[near])[true[far] > 1.5 * true[near]]
+
+    predicted_z = depth.z[0][depth.valid[0]]
+    true_z = truth.z[depth.valid[0]]
+    far, near = np.random.default_rng(0).integers(len(true_z), size=(2, 20_000))
+    order = np.sign(predicted_z[far] - predicted_z[near])[true_z[far] > 1.5 * true_z[near]]
     return float(order.sum() / max(len(order), 1)) * (-1 if depth.inverse else 1)
 
 
 def _mask_iou(segment: Segment) -> float:
-    """The IoU of the best mask for a point on the ball."""
+    """Prompts a segmenter with a point on the test scene's ball, and returns the IoU of its best mask."""
     truth = scene.render()
     center = np.argwhere(truth.ball).mean(0)[::-1] / (scene.WIDTH, scene.HEIGHT)
     (logits,) = segment(truth.rgb[:1])(0, center[None].astype(np.float32)).logits
-    masks = [cv2.resize(one, (scene.WIDTH, scene.HEIGHT)) > 0 for one in logits]
+    masks = [cv2.resize(mask_logits, (scene.WIDTH, scene.HEIGHT)) > 0 for mask_logits in logits]
     return max(float((mask & truth.ball).sum() / (mask | truth.ball).sum()) for mask in masks)
 
 
 def _box_iou(detect: Detect) -> float:
-    """The IoU of the person box with the highest confidence."""
-    rgb, true = scene.with_person(scene.render().rgb[0])
-    found = next((one.box for one in detect(rgb[None])[0] if one.name == "person"), None)
-    if found is None:
+    """Runs a detector on a drawing of a person, and returns the IoU of its most confident person box, or 0."""
+    rgb, true_box = scene.with_person(scene.render().rgb[0])
+    box = next((detection.box for detection in detect(rgb[None])[0] if detection.name == "person"), None)
+    if box is None:
         return 0.0
-    common = np.prod((np.minimum(found[2:], true[2:]) - np.maximum(found[:2], true[:2])).clip(min=0))
-    return float(common / (np.prod(found[2:] - found[:2]) + np.prod(true[2:] - true[:2]) - common))
+    intersection = np.prod((np.minimum(box[2:], true_box[2:]) - np.maximum(box[:2], true_box[:2])).clip(min=0))
+    return float(intersection / (np.prod(box[2:] - box[:2]) + np.prod(true_box[2:] - true_box[:2]) - intersection))
 
 
 FLOW = SelfTest(score=_flow_error, name="the median error of its flow in pixels", at_most=1.0)

@@ -19,15 +19,19 @@ _OTHER_PROGRAMS = ("external", "vipe", "server")
 
 
 class Trial:
-    """The trial of a recipe whose networks are loaded. That of plug-ins and of other programs is never remembered."""
+    """Caches on disk that a recipe's networks have passed a trial run together, so that later workers can skip it.
+
+    The entry holds for these options and weights, this version and this machine. Nothing is cached for recipes with
+    plug-ins or external programs, which can break between two starts.
+    """
 
     def __init__(self, recipe: Config, plan: Plan) -> None:
         self._path = None
-        places = list(_find_weights(plan))
-        if places and all(_is_self_contained(value) for _, value in recipe if isinstance(value, Annotator)):
+        weight_paths = list(_find_weights(plan))
+        if weight_paths and all(_is_self_contained(value) for _, value in recipe if isinstance(value, Annotator)):
             options = recipe.model_dump(mode="json", exclude={"source", "cut", "screen", "store", "fleet"})
             on_gpu = any(stage.gpus for stage in plan.stages)
-            self._path = verdicts.path_for("trial", [options, plan.versions(), version()], places, on_gpu=on_gpu)
+            self._path = verdicts.path_for("trial", [options, plan.versions(), version()], weight_paths, on_gpu=on_gpu)
 
     def has_passed(self) -> bool:
         return self._path is not None and os.path.exists(self._path)
@@ -44,7 +48,7 @@ def _is_self_contained(annotator: Annotator) -> bool:
 
 
 def _find_weights(plan: Plan) -> Iterator[Path]:
-    """The files of published networks, and the folders of the user's own."""
+    """Yields the local paths of the weights that the labeling stages use, whether downloaded or the user's own."""
     for stage in plan.stages:
         yield from filter(None, map(weights.find, stage.networks))
         for option in ("model", "detector"):

@@ -36,7 +36,7 @@ SKIP_VARIABLE = "WORLDREEL_SKIP_PROOFS"
 
 @dataclass(frozen=True, kw_only=True)
 class Subject:
-    """A network that has a self-test."""
+    """A pretrained network to be checked on a synthetic scene: what it predicts, and how to load it."""
 
     name: str
     label: Literal["flow", "depth", "mask", "box"]
@@ -61,28 +61,39 @@ def is_switched_off() -> bool:
 
 
 def subjects(plan: Plan, motion: Motion) -> list[Subject]:
-    """The networks for flow, depth from single frames, masks and boxes. Plug-ins without published weights have no self-test."""
-    found = [subject for stage in plan.stages if (subject := _of_stage(stage))]
-    used = {network.source: network for stage in plan.stages for network in stage.networks}
+    """Lists the networks of a labeling plan that can be checked on a synthetic scene before their first use.
+
+    These are the networks for flow, monocular depth, segmentation and detection. Plug-ins without published weights
+    have no self-test.
+    """
+    testable = [subject for stage in plan.stages if (subject := _of_stage(stage))]
+    networks_by_source = {network.source: network for stage in plan.stages for network in stage.networks}
 
     def add(label: Literal["mask", "box"], source: str, load: Callable[[Any], Any]) -> None:
         def on_device() -> Any:
             return load(weights.device_of(motion.gpus))
 
-        if network := used.get(source):
-            found.append(Subject(name=network.name, label=label, load=on_device, gpus=motion.gpus, networks=(network,)))
+        if network := networks_by_source.get(source):
+            testable.append(
+                Subject(name=network.name, label=label, load=on_device, gpus=motion.gpus, networks=(network,))
+            )
 
     add("mask", segmenter.weights_of(motion.variant).source, lambda device: segmenter.load(motion.variant, device))
     # another detector may not take a drawing for a person
     add("box", detector.DEFAULT, lambda device: detector.load(detector.DEFAULT, device))
-    return found
+    return testable
 
 
 def _of_stage(stage: Stage) -> Subject | None:
+    """Returns the optical flow or monocular depth network that a labeling stage runs, or None if it has neither."""
     is_depth = "raw_depth" in stage.provides and not stage.requires
-    folder = Path(stage.options["model"]) if is_depth and stage.kind == "transformers" and not stage.networks else None
-    if not (is_depth or "flow" in stage.provides) or not (stage.networks or folder):
+    if not is_depth and "flow" not in stage.provides:
         return None
+    has_user_weights = is_depth and stage.kind == "transformers" and not stage.networks
+    if not stage.networks and not has_user_weights:
+        return None
+
+    folder = Path(stage.options["model"]) if has_user_weights else None
     return Subject(
         name=stage.networks[0].name if stage.networks else str(folder),
         label="depth" if is_depth else "flow",
@@ -95,7 +106,10 @@ def _of_stage(stage: Stage) -> Subject | None:
 
 
 def require(subject: Subject, *, again: bool = False) -> Verdict:
-    """Raises InputError unless the network has passed its self-test. A network that failed earlier is tested again."""
+    """Checks a network on a synthetic scene, and raises InputError if its output is wrong.
+
+    A cached pass is reused unless `again` is set. A network that failed earlier is always tested again.
+    """
     verdict = run_self_test(subject, can_reuse=lambda earlier: earlier.is_right and not again)
     if not verdict.is_right:
         raise InputError(
@@ -106,9 +120,13 @@ def require(subject: Subject, *, again: bool = False) -> Verdict:
 
 
 def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
-    """For the automatic choice: why a network cannot be used, or None. `dry_run` goes by a remembered verdict only."""
+    """Checks a network on a synthetic scene, and returns why `--recipe auto` must not use it, or None if it may.
+
+    A cached result is reused. With `dry_run`, the network is never run, and counts as usable if nothing is cached.
+    """
     if is_switched_off():
         return None
+
     verdict = _recall(subject)
     if verdict is None and not dry_run:
         log.info(f"Testing {subject.name} on a synthetic scene before its first use")
@@ -120,11 +138,13 @@ def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
         finally:
             gc.collect()
             heap.release()  # this process continues as the scheduler, and needs no network
+
     return None if verdict is None or verdict.is_right else f"it {_describe_failure(subject, verdict)}"
 
 
 @contextlib.contextmanager
 def _quiet_transformers() -> Iterator[None]:
+    """Hides the warnings and progress bars of the `transformers` library within the `with` block."""
     from transformers.utils import logging
 
     verbosity = logging.get_verbosity()
@@ -143,17 +163,20 @@ def _describe_failure(subject: Subject, verdict: Verdict) -> str:
     return f"gives wrong answers about a synthetic scene on the {'GPU' if subject.gpus else 'CPU'} ({verdict.finding})"
 
 
-def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = lambda earlier: True) -> Verdict:
-    """Tests a network, unless `can_reuse` accepts a remembered verdict.
+def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = lambda cached: True) -> Verdict:
+    """Runs a network on a synthetic scene, compares its output with the ground truth, and caches the verdict on disk.
 
-    Raises InputError if the network cannot be loaded or raises an error. That is not remembered, because the cause may pass.
+    A cached verdict is returned instead if `can_reuse` accepts it. Raises InputError if the network cannot be loaded or
+    raises an error. That is not cached, because the cause may be temporary.
     """
     model = None
     if not all(map(weights.find, subject.networks)):
         model = subject.load()  # it downloads the files by which the verdict is remembered
-    with _open_record(subject) as record:
-        if (earlier := _read(record)) and can_reuse(earlier):
-            return earlier
+
+    with _open_record(subject) as cache_file:
+        if (cached := _read(cache_file)) and can_reuse(cached):
+            return cached
+
         self_test = _self_test_of(subject)
         model = model or subject.load()
         try:
@@ -161,16 +184,17 @@ def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = la
         except Exception as error:
             raise InputError(f"{subject.name}: fails on a synthetic scene: {type(error).__name__}: {error}") from error
         verdict = Verdict(is_right=self_test.accepts(score), finding=self_test.describe(score))
-        if record is not None:
+
+        if cache_file is not None:
             with contextlib.suppress(OSError):  # the disk is full: the next command tests it again
-                record.truncate(0)
-                record.write(json.dumps(vars(verdict) | {"name": subject.name, "version": version()}))
-                record.flush()
+                cache_file.truncate(0)
+                cache_file.write(json.dumps(vars(verdict) | {"name": subject.name, "version": version()}))
+                cache_file.flush()
         return verdict
 
 
 def _recall(subject: Subject) -> Verdict | None:
-    """The remembered verdict, without running anything."""
+    """Returns the cached result of a network's self-test, or None, without running anything."""
     with contextlib.suppress(OSError), open(_record_path(subject)) as record:
         return _read(record)
     return None
@@ -184,37 +208,43 @@ def _self_test_of(subject: Subject) -> "SelfTest":
 
 @contextlib.contextmanager
 def _open_record(subject: Subject) -> Iterator[TextIO | None]:
-    """The file of a verdict, or None if it cannot be written. It is locked, so that only one worker does the work."""
+    """Opens the file that caches a network's self-test result, or yields None if it cannot be written.
+
+    The file is locked, so that only one worker runs the test.
+    """
     with contextlib.ExitStack() as stack:
-        record = None
+        cache_file = None
         with contextlib.suppress(OSError):
             path = _record_path(subject)
             path.parent.mkdir(parents=True, exist_ok=True)
-            record = stack.enter_context(open(path, "a+"))
-            fcntl.flock(record, fcntl.LOCK_EX)
-        yield record
+            cache_file = stack.enter_context(open(path, "a+"))
+            fcntl.flock(cache_file, fcntl.LOCK_EX)
+        yield cache_file
 
 
-def _read(record: TextIO | None) -> Verdict | None:
-    """The verdict in a file. A failure holds only for the version of worldreel that found it: the fault may have been ours."""
-    if record is None:
+def _read(cache_file: TextIO | None) -> Verdict | None:
+    """Parses a cached self-test result. Returns None if the file holds no valid result.
+
+    A failure counts only for the version of worldreel that found it, because the bug may have been ours.
+    """
+    if cache_file is None:
         return None
-    record.seek(0)
+    cache_file.seek(0)
     with contextlib.suppress(ValueError, KeyError):  # it is empty, or its writer was killed
-        stored = json.load(record)
+        stored = json.load(cache_file)
         if stored["is_right"] or stored["version"] == version():
             return Verdict(is_right=stored["is_right"], finding=stored["finding"])
     return None
 
 
 def _record_path(subject: Subject) -> Path:
-    places = filter(None, [*map(weights.find, subject.networks), subject.folder])
-    return path_for(subject.name, subject.settings, places, on_gpu=subject.gpus > 0)
+    weight_paths = filter(None, [*map(weights.find, subject.networks), subject.folder])
+    return path_for(subject.name, subject.settings, weight_paths, on_gpu=subject.gpus > 0)
 
 
-def path_for(name: str, settings: Any, places: Iterable[Path], *, on_gpu: bool) -> Path:
-    """The file that remembers a result for these settings, the weights in these places, and this machine."""
-    paths = [path for place in places for path in (sorted(place.glob("*")) if place.is_dir() else [place])]
+def path_for(name: str, settings: Any, weight_paths: Iterable[Path], *, on_gpu: bool) -> Path:
+    """Returns the cache file for a test result. Its name hashes the settings, weights, libraries and hardware."""
+    paths = [path for entry in weight_paths for path in (sorted(entry.glob("*")) if entry.is_dir() else [entry])]
     stamps = [(str(path.resolve()), path.stat().st_size, path.stat().st_mtime_ns) for path in paths]
     libraries = [metadata.version(library) for library in ("torch", "transformers")]
     key = config.digest([name, settings, stamps, libraries, _device(on_gpu=on_gpu)])
