@@ -16,7 +16,7 @@ from ..models.world_model import Models
 
 
 def decode(models: Models, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
-    """The VAE's video and the DPT's output for clean latents, at the size of the renderer if the model has one."""
+    """Decodes clean latents into the VAE's video and the DPT's geometry, both upscaled by `model.detail`."""
     video, predicted = models.decode(x0)
     return upscale_video(video, models.config.detail), upscale_world(predicted, models.config.detail)
 
@@ -44,7 +44,7 @@ def enlarge(video: Float[Tensor, "B T H W C"], detail: int) -> Float[Tensor, "B 
 
 
 def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
-    """The DPT's output at the height and width of the finer video."""
+    """Upsamples the geometry decoder's depth, points, masks and scene flow bilinearly by the factor `detail`."""
     return replace(
         predicted,
         depth=enlarge(predicted.depth[..., None], detail)[..., 0],
@@ -57,6 +57,6 @@ def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
 
 
 def upscale_world(predicted: Predicted, detail: int) -> Predicted:
-    """The DPT's output at the latent frames of the finer video."""
+    """Upsamples the geometry decoder's output in space and time, and scales scene flow to the shorter time step."""
     maps = {name: outputs.between(value, detail) for name, value in enlarge_world(predicted, detail).tensors().items()}
     return Predicted(**maps | {"scene_flow": maps["scene_flow"] / detail})

@@ -24,7 +24,7 @@ from .renderer.network import Renderer
 
 
 def register() -> None:
-    """Fills the slots of the trainer with the experiments."""
+    """Registers the experimental base models, the renderer and the post-processing of videos with the trainer."""
     rooms = Rooms2(), Rooms()
     bases.VARIANTS.fill(rooms)
     bases.UNTRAINED.fill({**{base.name: base for base in rooms}, **dict.fromkeys(SHAPES, SmallCogVideoX())})
@@ -34,13 +34,17 @@ def register() -> None:
 
 
 def build_renderer(config: ModelConfig, channels: int, cell: int, weights: Path) -> Renderer:
-    """Builds the model's renderer, with the weights of this file if it exists."""
+    """Builds the network that sharpens generated videos, and loads the file `weights` if it exists.
+
+    `channels` is the number of latent channels, and `cell` the VAE's spatial downsampling factor.
+    """
     with torch.device("cpu"):  # it is small: every rank can read it
         renderer = Renderer(channels, config.detail * cell, config.detail * KEY_STRIDE)
+
     if weights.exists():
         state = {upgrade.rename_renderer_weight(name): value for name, value in load_file(weights).items()}
-        expected = {name: value.shape for name, value in renderer.state_dict().items()}
-        if {name: value.shape for name, value in state.items()} != expected:
+        expected_shapes = {name: value.shape for name, value in renderer.state_dict().items()}
+        if {name: value.shape for name, value in state.items()} != expected_shapes:
             raise InputError(
                 f"{weights}: is not a renderer for model.detail={config.detail}; use the value in the base's model.yaml, "
                 "or remove the renderer's folder from the base to train a new renderer"
@@ -52,7 +56,11 @@ def build_renderer(config: ModelConfig, channels: int, cell: int, weights: Path)
 def decode(
     models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> AnnotatedClip:
-    """The clip of clean latents with all post-processing that model and sampler ask for. `first` is the given image."""
+    """Decodes the denoised latents `z0` into a video with depth, cameras and motion, and post-processes it.
+
+    Depending on the model and the sampler, the clip is upscaled, and sharpened with details of the input image `first`,
+    either by a learned renderer or by warping.
+    """
     config = models.config
     decoded, predicted = detail.decode(models, z0)
     if models.renderer is not None:
@@ -60,18 +68,23 @@ def decode(
         rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
         clip = labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), world, rendered)
         return outputs.with_sky(clip, predicted.sky_logit[0])
+
     clip = sampling.unlabeled(models, detail.upscale_video(decoded, config.upscale)[0], prompt, sampler)
-    keys = outputs.at_latent_frames(detail.enlarge_world(predicted, config.upscale), gate=bool(sampler.gate_scene_flow))
+    latent_labels = outputs.at_latent_frames(
+        detail.enlarge_world(predicted, config.upscale), gate=bool(sampler.gate_scene_flow)
+    )
     if sampler.match_objects:
-        keys = matching.move_resting_objects(keys)
+        latent_labels = matching.move_resting_objects(latent_labels)
+
     geometry = models.geometry_video(z0)
     min_flow = config.latent.min_flow_diagonals / config.upscale
     if config.upscale == 1:
-        clip = outputs.annotate(clip, keys, geometry, min_flow)
+        clip = outputs.annotate(clip, latent_labels, geometry, min_flow)
     else:
         assert geometry is not None
         geometry = detail.upscale_video(geometry[None], config.upscale)[0]
-        clip = inbetween.annotate(clip, keys, geometry, min_flow, follow_flow=config.object_paths == "flow")
+        clip = inbetween.annotate(clip, latent_labels, geometry, min_flow, follow_flow=config.object_paths == "flow")
+
     if config.warp and sampler.render:
         clip = warping.sharpen(clip, sampling.pixels(first))
     return outputs.with_sky(clip, detail.upscale_world(predicted, config.upscale).sky_logit[0])

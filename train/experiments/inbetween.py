@@ -31,7 +31,7 @@ BLUR_PX = 3.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Scene:
-    """The pointmap and the cameras, which unproject an object's trajectory from the image into the world."""
+    """The pointmaps and cameras of a generated clip, which lift an object's 2-D trajectory into the world."""
 
     points: Float32[Tensor, "K H W 3"]
     """The pointmap of the latent frames."""
@@ -42,13 +42,23 @@ class Scene:
 def annotate(
     clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"], min_flow_diagonals: float, *, follow_flow: bool
 ) -> AnnotatedClip:
-    """`outputs.annotate` for a clip that stores motion at more frames than the decoder predicts."""
+    """Adds depth, cameras, flow and motion labels to a generated clip whose frame rate was upscaled.
+
+    The decoder predicts labels (`keys`) only at latent frames, so masks and scene flow are interpolated between them.
+
+    Args:
+        geometry: The depth and flow video that the VAE decoded, at the size of the clip.
+        follow_flow: Whether objects follow the optical flow between latent frames, instead of a straight line.
+    """
     clip = outputs.with_scene(clip, keys, geometry, min_flow_diagonals)
     assert clip.depth is not None and clip.cameras is not None and clip.flow is not None  # noqa: PT018
     z, poses, intrinsics = map(torch.from_numpy, (clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics))
+
     scene = Scene(points=keys.points.float(), world_from_cam=poses.float(), intrinsics=intrinsics.float())
     flows = keys.scene_flow.float(), keys.key_flow().float(), torch.from_numpy(clip.flow.forward)
     dynamic, velocity = motion(keys.dynamic, *flows, scene if follow_flow else None)
+
+    # Convert from motion per predicted interval to motion per `KEY_STRIDE` frames of the upscaled clip.
     scene_flow = velocity[::KEY_STRIDE].double() * KEY_STRIDE * (len(keys.depth) - 1) / (len(z) - 1)
     cameras = poses[::KEY_STRIDE], intrinsics[::KEY_STRIDE]
     key_flow = outputs.flow_to_next(camera.pointmap(z[::KEY_STRIDE].double(), *cameras) + scene_flow, *cameras)
@@ -56,7 +66,7 @@ def annotate(
 
 
 def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
-    """The connected parts of a mask, without specks and across gaps of two pixels."""
+    """Splits a mask into its connected components, bridging gaps of two pixels and dropping specks."""
     wide = cv2.dilate(dynamic.numpy().astype(np.uint8), np.ones((3, 3), np.uint8))
     count, labels = cv2.connectedComponents(wide)
     parts = (dynamic & torch.from_numpy(labels == number) for number in range(1, count))
@@ -64,18 +74,22 @@ def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
 
 
 def objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) -> list[Bool[Tensor, "H W"]]:
-    """The components of a mask. Two objects that touch are told apart by the directions of their motion."""
-    found = []
+    """Splits a motion mask into one mask per object.
+
+    Each connected component is an object. It is split in two if its scene flow points in different directions, as when
+    two objects touch.
+    """
+    object_masks = []
     directions = F.normalize(scene_flow, dim=-1)
     for mask in components(dynamic):
         centered = directions - directions[mask].mean(0)
-        along = centered @ torch.linalg.eigh(centered[mask].T @ centered[mask]).eigenvectors[:, -1]
-        is_two = along[mask].std() > MIN_SPREAD
-        if is_two:
-            found += [*components(mask & (along > 0)), *components(mask & (along <= 0))]
+        along_main_axis = centered @ torch.linalg.eigh(centered[mask].T @ centered[mask]).eigenvectors[:, -1]
+        has_two_objects = along_main_axis[mask].std() > MIN_SPREAD
+        if has_two_objects:
+            object_masks += [*components(mask & (along_main_axis > 0)), *components(mask & (along_main_axis <= 0))]
         else:
-            found.append(mask)
-    return found
+            object_masks.append(mask)
+    return object_masks
 
 
 def motion(
@@ -85,9 +99,16 @@ def motion(
     flow: Float32[Tensor, "P H W 2"],
     scene: Scene | None = None,
 ) -> tuple[Bool[Tensor, "T H W"], Float32[Tensor, "T H W 3"]]:
-    """The mask of every frame, and at each the velocity, as the scene flow of a whole interval.
+    """Interpolates motion masks and scene flow from the K latent frames to all T frames, one object at a time.
 
-    Without `scene`, objects keep their velocity within an interval. With it they follow their path in the image.
+    Args:
+        key_flow: The optical flow between consecutive latent frames.
+        flow: The optical flow between consecutive video frames.
+        scene: If given, an object's velocity follows its path in the image. Otherwise it is constant between two
+            latent frames.
+
+    Returns:
+        The motion mask of every frame, and the 3-D velocity as a displacement per interval between latent frames.
     """
     stride = len(flow) // len(key_flow)
     grid = camera.pixel_centers(*dynamic.shape[1:], like=flow)
@@ -95,19 +116,23 @@ def motion(
     velocity = torch.zeros(len(flow) + 1, *grid.shape[:2], 3)
     masks[::stride] = dynamic
     velocity[::stride] = scene_flow
-    share = (torch.arange(1, stride) / stride)[:, None, None, None]
+
+    progress = (torch.arange(1, stride) / stride)[:, None, None, None]
     for k in range(len(key_flow)):
         inside = slice(k * stride + 1, (k + 1) * stride)
         for mask in objects(dynamic[k], scene_flow[k]):
             path = _path(
                 grid[mask], key_flow[k][mask].median(0).values, dynamic[k + 1], flow[k * stride : (k + 1) * stride]
             )
-            back = grid - path[:-1, None, None]
+
+            # Move the object's masks of both latent frames along the path, and cross-fade them.
+            source_uv = grid - path[:-1, None, None]
             arrived = warp.sample(_soft(mask), grid - path[-1], border="zero")[..., 0] > 0.02
-            earlier = warp.sample(_soft(mask), back)
-            later = warp.sample(_soft(dynamic[k + 1] & arrived), back + path[-1])
-            moved = torch.lerp(earlier, later, share)[..., 0] > 0.5
+            earlier = warp.sample(_soft(mask), source_uv)
+            later = warp.sample(_soft(dynamic[k + 1] & arrived), source_uv + path[-1])
+            moved = torch.lerp(earlier, later, progress)[..., 0] > 0.5
             masks[inside] |= moved
+
             steps = scene_flow[k][mask].median(0).values.expand(stride, 3)
             if scene is not None:
                 steps = _follow(scene, k, mask, steps[0], path)
@@ -119,19 +144,22 @@ def motion(
 def _follow(
     scene: Scene, k: int, mask: Bool[Tensor, "H W"], step: Float32[Tensor, " 3"], path: Float32[Tensor, "S 2"]
 ) -> Float32[Tensor, "S 3"]:
-    """The velocity of an object in each frame after latent frame k, as the mean over `KEY_STRIDE` frames.
+    """Converts an object's 2-D path between latent frames k and k + 1 into its 3-D velocity in each video frame.
 
-    `step` is its scene flow to the next latent frame. Its depth is that of the straight line there, and it is seen on its path.
+    `step` is the object's scene flow over the whole interval. Its depth is taken from that straight line, and its image
+    position from the pixel displacements in `path`. Velocities are averaged over `KEY_STRIDE` frames.
     """
     frames = slice(k * len(path), (k + 1) * len(path) + 1)
     world_from_cam = scene.world_from_cam[frames]
     intrinsics = scene.intrinsics[frames]
-    share = torch.linspace(0, 1, len(path) + 1)[:, None]
-    straight = camera.transform(camera.invert(world_from_cam), scene.points[k][mask].median(0).values + share * step)
+
+    progress = torch.linspace(0, 1, len(path) + 1)[:, None]
+    straight = camera.transform(camera.invert(world_from_cam), scene.points[k][mask].median(0).values + progress * step)
     uv = camera.project(straight, intrinsics, near=MIN_DEPTH)
-    aside = uv[0] + F.pad(path, (0, 0, 1, 0)) - uv
-    aside -= share * aside[-1]  # the decoder knows better than flow where the object arrives
-    positions = camera.transform(world_from_cam, camera.unproject(uv + aside, straight[:, 2], intrinsics))
+
+    deviation = uv[0] + F.pad(path, (0, 0, 1, 0)) - uv
+    deviation -= progress * deviation[-1]  # the decoder knows better than flow where the object arrives
+    positions = camera.transform(world_from_cam, camera.unproject(uv + deviation, straight[:, 2], intrinsics))
     return (positions[::KEY_STRIDE].diff(dim=0) * len(path) / KEY_STRIDE).repeat_interleave(KEY_STRIDE, dim=0)
 
 
@@ -141,20 +169,28 @@ def _path(
     next_mask: Bool[Tensor, "H W"],
     flow: Float32[Tensor, "S H W 2"],
 ) -> Float32[Tensor, "S 2"]:
-    """The displacement of an object after each frame. `end` is an estimate of the last, which mean shift moves onto the mask."""
+    """Tracks an object from one latent frame to the next, and returns its pixel displacement after each video frame.
+
+    `pixels` are the object's coordinates at the start. `end` estimates its final displacement, and is refined by mean
+    shift on `next_mask`. The path accumulates the optical flow, and is corrected linearly to arrive there.
+    """
     center = pixels.mean(0)
-    share = torch.arange(len(flow) + 1)[:, None] / len(flow)
+    progress = torch.arange(len(flow) + 1)[:, None] / len(flow)
     offsets = pixels - center
     for _ in range(NUM_SHIFTS):
         end = end + mean_shift(next_mask, center + end, offsets)
-    path = warp.sample(flow, center + (share[:-1] * end)[:, None] + INNER_SCALE * offsets).mean(1).cumsum(0)
-    return path + share[1:] * (end - path[-1])
+
+    path = warp.sample(flow, center + (progress[:-1] * end)[:, None] + INNER_SCALE * offsets).mean(1).cumsum(0)
+    return path + progress[1:] * (end - path[-1])
 
 
 def mean_shift(
     mask: Bool[Tensor, "H W"], center: Float32[Tensor, " 2"], offsets: Float32[Tensor, "N 2"]
 ) -> Float32[Tensor, " 2"]:
-    """The step from the center of an object with these pixel offsets to that of the mask around it; 0 if there is none."""
+    """Returns one mean-shift step, which moves an object's `center` toward the centroid of the mask around it.
+
+    `offsets` are the object's pixels relative to its center. The step is 0 if the mask is empty there.
+    """
     on_mask = warp.sample(mask[..., None].float(), center + OUTER_SCALE * offsets)
     return (OUTER_SCALE * offsets * on_mask).sum(0) / on_mask.sum().clamp_min(1)
 

@@ -8,16 +8,19 @@ from ..models.outputs import MIN_SPEED, LatentLabels
 from .inbetween import components
 
 
-def move_resting_objects(keys: LatentLabels) -> LatentLabels:
-    """Gives each dynamic object without scene flow the translation to the nearest object in the next latent frame.
+def move_resting_objects(labels: LatentLabels) -> LatentLabels:
+    """Fills in the scene flow of objects that the decoder marks as moving, but for which it predicts no motion.
 
-    If an object leaves the mask, the nearest one is another object, and the scene flow is wrong.
+    Each gets the translation to the nearest object in the next latent frame. If an object leaves the motion mask, the
+    nearest one is another object, and the scene flow is wrong.
     """
-    scene_flow = keys.scene_flow.clone()
-    for k in range(len(keys.points) - 1):
-        ends = [keys.points[k + 1][mask].median(0).values for mask in components(keys.dynamic[k + 1])]
-        for mask in components(keys.dynamic[k]) if ends else ():
+    scene_flow = labels.scene_flow.clone()
+    for k in range(len(labels.points) - 1):
+        next_centers = [labels.points[k + 1][mask].median(0).values for mask in components(labels.dynamic[k + 1])]
+        if not next_centers:
+            continue
+        for mask in components(labels.dynamic[k]):
             if scene_flow[k][mask].norm(dim=-1).median() < MIN_SPEED:
-                steps = torch.stack(ends) - keys.points[k][mask].median(0).values
-                scene_flow[k][mask] = steps[steps.norm(dim=-1).argmin()]
-    return replace(keys, scene_flow=scene_flow)
+                translations = torch.stack(next_centers) - labels.points[k][mask].median(0).values
+                scene_flow[k][mask] = translations[translations.norm(dim=-1).argmin()]
+    return replace(labels, scene_flow=scene_flow)

@@ -23,7 +23,7 @@ MASK_GAIN = 0.5
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sprite:
-    """An object that keeps its appearance. It is only translated and scaled."""
+    """A moving object, cut out of the first frame, that is pasted into later frames by translating and scaling it."""
 
     alpha: Float32[Tensor, "H W 1"]
     """The object's opacity in the first frame."""
@@ -37,11 +37,12 @@ class Sprite:
 
 
 def find(clip: AnnotatedClip, image: Float32[Tensor, "H W 3"]) -> list[Sprite]:
-    """The objects of the first frame, from the farthest to the nearest."""
+    """Cuts the moving objects out of the first frame `image`, and tracks them. Returns them from far to near."""
     assert clip.motion is not None
     dynamic = torch.from_numpy(clip.motion.dynamic[:1])
     cores = ~dilate(~dynamic, CORE_PX)
     alpha = _matte(image[None], cores, dilate(dynamic, MARGIN_PX))[0]
+
     sprites = [
         _follow(clip, core, alpha * dilate(core[None], CORE_PX + MARGIN_PX)[0, ..., None])
         for core in inbetween.objects(cores[0], torch.from_numpy(clip.motion.scene_flow[0]))
@@ -52,7 +53,10 @@ def find(clip: AnnotatedClip, image: Float32[Tensor, "H W 3"]) -> list[Sprite]:
 def _matte(
     image: Float32[Tensor, "1 H W 3"], inside: Bool[Tensor, "1 H W"], near: Bool[Tensor, "1 H W"]
 ) -> Float32[Tensor, "1 H W 1"]:
-    """The object's alpha matte. Between `inside` and the edge of `near`, a pixel is opaque if its color is nearer the object's."""
+    """Estimates an alpha matte from a trimap: `inside` is surely the object, and all outside `near` is background.
+
+    A pixel in between is the more opaque, the closer its color is to the object's.
+    """
     background = holes.fill(image, ~near)
     contrast = holes.fill(image, inside) - background
     share = ((image - background) * contrast).sum(-1) / (contrast.square().sum(-1) + MIN_CONTRAST**2)
@@ -60,9 +64,14 @@ def _matte(
 
 
 def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tensor, "H W 1"]) -> Sprite:
+    """Tracks an object's center and depth through the clip by optical flow, and corrects drift with the motion masks.
+
+    `core` is the object's eroded mask in the first frame, and `alpha` its matte.
+    """
     assert clip.flow is not None and clip.depth is not None and clip.motion is not None  # noqa: PT018
     flow, depth, dynamic = map(torch.from_numpy, (clip.flow.forward, clip.depth.z, clip.motion.dynamic))
     pixels = camera.pixel_centers(*core.shape, like=alpha)[core]
+
     centers = [pixels.mean(0)]
     z = [depth[0][core].median()]
     for t in range(1, len(depth)):

@@ -27,9 +27,14 @@ HALO_PX = 4
 
 
 def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> AnnotatedClip:
-    """The clip with the same labels, and with a video that begins with the image."""
+    """Sharpens a generated video by warping the input `image` into every frame, using the clip's own geometry.
+
+    The first frame becomes the image itself. The labels do not change.
+    """
     first = torch.from_numpy(image).float()
     video = torch.from_numpy(clip.rgb).float()
+
+    # Composite the moving objects from far to near.
     objects = torch.zeros_like(video)
     alpha = torch.zeros_like(video[..., :1])
     for sprite in sprites.find(clip, first):
@@ -37,6 +42,8 @@ def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Annotated
         color, cover = warp.sample(premultiplied, sprite.source_uv()).split((3, 1), dim=-1)
         objects = color + (1 - cover) * objects
         alpha = cover + (1 - cover) * alpha
+
+    # Inpaint the objects away, so that the background can be warped on its own.
     covered = alpha[..., 0] > 0.2
     plate = holes.fill(first[None], ~dilate(covered[:1], 2))[0]
     background = _background(clip, plate, holes.fill(video, ~dilate(covered, HALO_PX)))
@@ -47,12 +54,17 @@ def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Annotated
 def _background(
     clip: AnnotatedClip, plate: Float32[Tensor, "H W 3"], video: Float32[Tensor, "T H W 3"]
 ) -> Float32[Tensor, "T H W 3"]:
-    """The sharpened background. `plate` is the given image and `video` the generated one, both without dynamic objects."""
+    """Warps the input image into each frame by depth and cameras, and blends it in where the scene has not changed.
+
+    `plate` is the input image and `video` the generated video, both with their moving objects removed.
+    """
     assert clip.depth is not None and clip.cameras is not None  # noqa: PT018
     labels = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
     z, first_from_cam, intrinsics = (torch.from_numpy(label).float() for label in labels)
     uv = warp.targets(camera.rigid_flow(z, first_from_cam, intrinsics, intrinsics[:1].expand_as(intrinsics))[0])
     sharp, generated = warp.sample(torch.cat((plate, video[0]), dim=-1), uv).split(3, dim=-1)
+
+    # Trust the warp where it also maps the generated first frame onto the generated frame.
     difference = (video - generated).square().mean(-1)
     difference = F.avg_pool2d(difference, WINDOW_PX, 1, WINDOW_PX // 2, count_include_pad=False)
     weight = torch.exp(-difference / COLOR_TOLERANCE**2) * warp.in_bounds(uv, *clip.shape[1:])

@@ -30,7 +30,7 @@ from .detail import downscale_video
 
 @dataclass(frozen=True, kw_only=True)
 class Drift:
-    """How much a window disagrees with the one before on the frames that they share."""
+    """Measures how much two consecutive windows of a long generated video disagree on their overlapping frames."""
 
     color: float
     """Mean absolute difference of colors, in 0..1."""
@@ -58,27 +58,31 @@ def generate_long(
     sampler: Sampler,
     conditions: Requested = NOTHING,
 ) -> tuple[AnnotatedClip, list[Drift]]:
-    """A clip of `num_windows` windows of `frames`, neighbors sharing `overlap` frames (4N + 1), and the drift at each seam.
+    """Generates a long clip as `num_windows` overlapping windows, each of which continues the one before.
 
-    Each window has its own prompt; the last one holds for all that follow. So does the last value of a condition.
+    Each window has `frames` frames, and shares `overlap` (4N + 1) of them with the next. It has its own prompt; the
+    last prompt holds for all that follow, and so does the last value of a condition.
 
-    Raises InputError for sizes that are not the model's, and for overlaps that do not end at a latent frame.
+    Returns the joined clip, and the drift between each pair of neighboring windows. Raises InputError for sizes that
+    are not the model's, and for overlaps that do not end at a latent frame.
     """
     models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
         raise InputError(
             f"windows of {frames} frames overlap by {overlap}, but --overlap must be 1, 5, 9, ... and less than {frames}."
         )
-    first = sample.image(image, height, width).to(models.device)
+
+    first_frame = sample.image(image, height, width).to(models.device)
     clip = None
     drifts = []
-    fixed = None
+    overlap_latents = None
     for number in range(num_windows):
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
-        of_window = {name: cut_values(values, number, frames, overlap) for name, values in conditions.items()}
-        z0 = denoise(models, first, prompt, frames, window_sampler, fixed, of_window)
-        window = sampling.decode(models, z0, first, prompt, window_sampler)
+        window_conditions = {name: cut_values(values, number, frames, overlap) for name, values in conditions.items()}
+        z0 = denoise(models, first_frame, prompt, frames, window_sampler, overlap_latents, window_conditions)
+        window = sampling.decode(models, z0, first_frame, prompt, window_sampler)
+
         if clip is None:
             clip = window
         else:
@@ -87,11 +91,13 @@ def generate_long(
                 window = _recall(clip, window, overlap)
             clip = join(clip, window, overlap)
             drifts = [*drifts, drift]
-        shown = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
-        first = shown[0, 0]
+
+        overlap_rgb = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
+        first_frame = overlap_rgb[0, 0]
         # fewer frames fill no latent, and do not say what moves: the next window only begins with them
         if overlap > KEY_STRIDE * models.config.output_factor:
-            fixed = _encode_overlap(models, z0, shown)
+            overlap_latents = _encode_overlap(models, z0, overlap_rgb)
+
     assert clip is not None
     return replace(clip, caption=", then ".join(prompts), scores={**clip.scores, **_worst(drifts)}), drifts
 
@@ -102,7 +108,7 @@ def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np
 
 
 def _worst(drifts: list[Drift]) -> dict[str, float]:
-    """The largest value of each measure over all seams, as scores. The worst scale is the one furthest from 1."""
+    """Returns the largest drift of each kind between any two windows. The worst scale is the one furthest from 1."""
     if not drifts:
         return {}
     worst = {name: max(vars(drift)[name] for drift in drifts) for name in ("color", "depth", "position", "angle_deg")}
@@ -111,7 +117,7 @@ def _worst(drifts: list[Drift]) -> dict[str, float]:
 
 
 def count(frames: int, window: int, overlap: int) -> int:
-    """The number of windows that hold `frames`. Raises InputError, with the nearest length, unless the last is a latent frame."""
+    """Returns how many overlapping windows cover `frames`. Raises InputError unless `frames` is 4N + 1."""
     if frames < 1 + KEY_STRIDE or (frames - 1) % KEY_STRIDE:
         nearest = 1 + KEY_STRIDE * max(1, round((frames - 1) / KEY_STRIDE))
         raise InputError(f"A video cannot have {frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
@@ -119,82 +125,96 @@ def count(frames: int, window: int, overlap: int) -> int:
 
 
 def _encode_overlap(
-    models: Models, z0: Float[Tensor, "1 F Z h w"], shown: Float[Tensor, "1 M H W 3"]
+    models: Models, z0: Float[Tensor, "1 F Z h w"], overlap_rgb: Float[Tensor, "1 M H W 3"]
 ) -> Float[Tensor, "1 N Z h w"]:
-    """The latents of the frames that the next window shares with this one. Their RGB comes from the finished clip.
+    """Encodes the last frames of a generated window into the latents on which the next window is conditioned.
 
-    They are encoded again, because a latent depends on the frames before it.
+    RGB comes from the finished frames `overlap_rgb`, and geometry from the window's latents `z0`. These cannot simply
+    be sliced, because a latent depends on the frames before it.
     """
-    videos = [downscale_video(shown, models.config.output_factor)]
+    videos = [downscale_video(overlap_rgb, models.config.output_factor)]
     length = videos[0].shape[1]
     if dit.has_geometry(models.dit):
         geometry = latents.decode(models.vae, z0[:, :, models.base.channels :])
         videos.append(geometry[:, -length:].clamp(-1, 1))
-    whole = length - (length - 1) % KEY_STRIDE
-    return torch.cat([latents.encode(models.vae, video[:, :whole]).mean for video in videos], dim=2)
+
+    encodable_length = length - (length - 1) % KEY_STRIDE
+    return torch.cat([latents.encode(models.vae, video[:, :encodable_length]).mean for video in videos], dim=2)
 
 
 def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
-    """The later window, in the earlier one's world. Static regions outside its first frame get their earlier colors."""
-    assert after.cameras is not None and after.motion is not None  # noqa: PT018
-    cameras = [torch.tensor(one[None]).float() for one in (after.cameras.world_from_cam, after.cameras.intrinsics)]
+    """Repaints the static regions that come back into view in the clip `after` with their colors from `before`.
 
-    def seen_from(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
+    The model has not seen what lies outside the first frame of `after`, and would otherwise invent it anew. Both clips
+    must be in the same world frame, and share `overlap` frames.
+    """
+    assert after.cameras is not None and after.motion is not None  # noqa: PT018
+    cameras = [torch.tensor(array[None]).float() for array in (after.cameras.world_from_cam, after.cameras.intrinsics)]
+
+    def warp_frame(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
         """Warps frame t of a clip into each frame of the window: its colors, where it is in view, and where it is static."""
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
         static = torch.tensor(clip.motion.static(t) & clip.depth.valid[t])
         layer = splatting.splat(points[None], static[None], *cameras)
-        shown = warp.sample(
+        warped = warp.sample(
             torch.cat((torch.tensor(clip.rgb[t]), ~static[..., None]), -1).float(), layer.source_uv()[0]
         )
         inside = warp.in_bounds(layer.source_uv()[0], *clip.shape[1:])
-        is_static = inside & layer.is_covered()[0] & (shown[..., 3] == 0)
-        return shown[..., :3].round().byte(), inside, is_static
+        is_static = inside & layer.is_covered()[0] & (warped[..., 3] == 0)
+        return warped[..., :3].round().byte(), inside, is_static
 
-    _, in_view, _ = seen_from(after, 0)
+    _, in_view, _ = warp_frame(after, 0)
     rgb = torch.tensor(after.rgb)
-    known = in_view | torch.tensor(after.motion.dynamic)
+    is_final = in_view | torch.tensor(after.motion.dynamic)
     for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):
-        colors, _, is_static = seen_from(before, key)
-        rgb = torch.where((is_static & ~known)[..., None], colors, rgb)
-        known = known | is_static
+        colors, _, is_static = warp_frame(before, key)
+        rgb = torch.where((is_static & ~is_final)[..., None], colors, rgb)
+        is_final = is_final | is_static
     return replace(after, rgb=rgb.numpy())
 
 
 def _align(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> tuple[Drift, AnnotatedClip]:
-    """Brings the later window into the earlier one's world and unit, by the depth and the first camera of the overlap."""
+    """Aligns the clip `after` to the world frame and scale of `before`, whose last `overlap` frames it repeats.
+
+    The scale is the median depth ratio of these frames, and the pose comes from the first of them. Returns how much the
+    two clips disagree on the overlap, and the aligned clip.
+    """
     assert before.depth is not None and before.cameras is not None  # noqa: PT018
     assert after.depth is not None and after.cameras is not None  # noqa: PT018
+
     valid = before.depth.valid[-overlap:] & after.depth.valid[:overlap]
     log_ratio = np.log(before.depth.z[-overlap:][valid]) - np.log(after.depth.z[:overlap][valid])
     if not log_ratio.size:  # the overlap shows only sky
         log_ratio = np.zeros(1)
     scale = float(np.exp(np.median(log_ratio)))
-    unit = np.median(before.depth.z[before.depth.valid]) if before.depth.valid.any() else 1.0
+    median_depth = np.median(before.depth.z[before.depth.valid]) if before.depth.valid.any() else 1.0
     aligned = transform(after, before.cameras.world_from_cam[-overlap], scale)
     assert aligned.cameras is not None
+
     before_from_after = np.linalg.inv(before.cameras.world_from_cam[-1]) @ aligned.cameras.world_from_cam[overlap - 1]
     drift = Drift(
         color=float(np.abs(before.rgb[-overlap:].astype(float) - after.rgb[:overlap]).mean() / 255),
         depth=float(np.median(np.abs(log_ratio - np.median(log_ratio)))),
         scale=scale,
-        position=float(np.linalg.norm(before_from_after[:3, 3]) / unit),
+        position=float(np.linalg.norm(before_from_after[:3, 3]) / median_depth),
         angle_deg=float(metrics.angle_deg(torch.from_numpy(before_from_after[:3, :3]))),
     )
     return drift, aligned
 
 
 def transform(clip: AnnotatedClip, world_from_window: np.ndarray, scale: float) -> AnnotatedClip:
-    """The clip in another world frame, with all lengths multiplied by `scale`."""
+    """Applies a similarity transform to the clip's cameras, depth and scene flow: first `scale`, then the pose."""
     assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
     poses = clip.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= scale
+
     rotation = (world_from_window[:3, :3] * scale).astype(np.float32)
     scene_flow = {"scene_flow": clip.motion.scene_flow @ rotation.T}
     if clip.motion.key_scene_flow is not None:
         scene_flow["key_scene_flow"] = clip.motion.key_scene_flow @ rotation.T
+
     return clip.with_(
         depth=replace(clip.depth, z=clip.depth.z * np.float32(scale)),
         cameras=replace(clip.cameras, world_from_cam=world_from_window @ poses),
@@ -203,20 +223,30 @@ def transform(clip: AnnotatedClip, world_from_window: np.ndarray, scale: float) 
 
 
 def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
-    """Joins all of the earlier clip and the frames of the later that do not overlap. Arrays that the later lacks are dropped."""
-    pairs = len(after.rgb) - 1
+    """Concatenates two clips and their labels in time, skipping the first `overlap` frames of `after`.
+
+    Label arrays that `after` lacks are dropped.
+    """
+    num_pairs = len(after.rgb) - 1
     # the length of an array says whether it has an entry for each frame, each pair of frames, or each pair of latent frames
-    shared = {pairs + 1: overlap, pairs: overlap - 1, pairs // KEY_STRIDE: (overlap - 1) // KEY_STRIDE}
+    overlap_by_length = {
+        num_pairs + 1: overlap,
+        num_pairs: overlap - 1,
+        num_pairs // KEY_STRIDE: (overlap - 1) // KEY_STRIDE,
+    }
 
     def extend(old: np.ndarray, new: np.ndarray | None) -> np.ndarray | None:
-        return None if new is None else np.concatenate((old, new[shared[len(new)] :]))
+        return None if new is None else np.concatenate((old, new[overlap_by_length[len(new)] :]))
 
     joined: dict[str, Any] = {"rgb": extend(before.rgb, after.rgb)}
-    for slot in ("depth", "cameras", "flow", "key_flow", "motion"):
-        if (label := getattr(before, slot)) is not None:
+    for label_name in ("depth", "cameras", "flow", "key_flow", "motion"):
+        if (label := getattr(before, label_name)) is not None:
             arrays = {name: array for name, array in vars(label).items() if isinstance(array, np.ndarray)}
-            later = vars(getattr(after, slot))
-            joined[slot] = replace(label, **{name: extend(array, later[name]) for name, array in arrays.items()})
+            later_arrays = vars(getattr(after, label_name))
+            joined[label_name] = replace(
+                label, **{name: extend(array, later_arrays[name]) for name, array in arrays.items()}
+            )
+
     if before.overlay is not None or after.overlay is not None:
         old, new = (np.zeros(clip.shape, bool) if clip.overlay is None else clip.overlay for clip in (before, after))
         joined["overlay"] = extend(old, new)

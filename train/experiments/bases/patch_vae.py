@@ -52,16 +52,20 @@ class PatchVAE(ModelMixin, ConfigMixin):
 
     @torch.no_grad()
     def start_as_dct(self) -> None:
-        """Sets the weights of a new VAE so that its latents are the strongest cosine coefficients of each patch, as in JPEG.
+        """Initializes the VAE so that its latents are the strongest DCT coefficients of each patch, as in JPEG.
 
         From random weights, a VAE stays worse than a linear code for thousands of steps.
         """
         channels, width = self.to_latent.weight.shape[:2]
-        for into, out, frames in (self.first_in, self.first_out, 1), (self.later_in, self.later_out, GROUP):
+        for input_layer, output_layer, frames in (
+            (self.first_in, self.first_out, 1),
+            (self.later_in, self.later_out, GROUP),
+        ):
             basis, spread = (part[:width] for part in _cosines(frames))
             spread = spread.clamp_min(spread[channels])[:, None]  # weak coefficients are not amplified
-            into.weight.copy_(basis / spread)
-            out.weight.copy_((basis * spread).T)
+            input_layer.weight.copy_(basis / spread)
+            output_layer.weight.copy_((basis * spread).T)
+
         self.unit = BatchRenorm(channels, affine=False, momentum=0.05)
         self.to_latent.weight[..., 0, 0, 0] = torch.eye(channels, width)
         self.from_latent.weight.mul_(0.1)  # small, so that the other features of the decoder start to learn
@@ -71,7 +75,10 @@ class PatchVAE(ModelMixin, ConfigMixin):
                 bias.zero_()
 
     def encode(self, video: Float[Tensor, "B 3 T H W"]) -> AutoencoderKLOutput:
-        """The posterior of a video of 4 N + 1 frames. Each latent frame depends only on its own frames."""
+        """Encodes a video of 4N + 1 frames into a Gaussian posterior with a fixed variance.
+
+        Each latent frame depends only on its own video frames.
+        """
         first = self.first_in(_patches(video[:, :, :1], 1))
         later = self.later_in(_patches(video[:, :, 1:], GROUP))
         latent = self.to_latent(self.encoder(torch.cat((first, later), dim=1).movedim(-1, 1)))
@@ -89,21 +96,26 @@ class PatchVAE(ModelMixin, ConfigMixin):
 
 
 class BatchRenorm(nn.BatchNorm3d):
-    """Batch renormalization (Ioffe, 2017): training normalizes by the running statistics too, with the gradient of the batch's.
+    """Batch renormalization (Ioffe, 2017): normalizes by the running statistics even during training.
 
-    The statistics of a few videos would shift every latent by the colors of the others, which the decoder cannot undo.
+    Gradients still flow through the batch statistics. With plain batch norm on a few videos, every latent would be
+    shifted by the colors of the other videos, which the decoder cannot undo.
     """
 
     def forward(self, input: Float[Tensor, "B C F h w"]) -> Float[Tensor, "B C F h w"]:
+        """Normalizes each channel by its running mean and variance, which are first updated in training mode."""
         if not self.training:
             return super().forward(input)
+
         running_mean, running_var, count = map(self.get_buffer, ("running_mean", "running_var", "num_batches_tracked"))
         x = input.movedim(1, -1)
         var, mean = torch.var_mean(x.flatten(0, -2), dim=0, correction=0)
         with torch.no_grad():
-            share = (1 / count.add_(1)).clamp_min(self.momentum or 0).to(mean)
-            running_var.lerp_(var + (1 - share) * (mean - running_mean).square(), share)
-            running_mean.lerp_(mean, share)
+            update_rate = (1 / count.add_(1)).clamp_min(self.momentum or 0).to(mean)
+            running_var.lerp_(var + (1 - update_rate) * (mean - running_mean).square(), update_rate)
+            running_mean.lerp_(mean, update_rate)
+
+        # The batch statistics cancel in the value, and only contribute their gradient.
         std = (var + self.eps).sqrt()
         running_std = (running_var + self.eps).sqrt()
         return (((x - mean) / std * std.detach() + mean.detach() - running_mean) / running_std).movedim(-1, 1)
@@ -124,11 +136,15 @@ class Residual(nn.Module):
 
 
 def _cosines(frames: int) -> tuple[Float[Tensor, "P P"], Float[Tensor, " P"]]:
-    """The orthonormal cosine basis of a patch, and the usual standard deviation of each coefficient; the strongest first."""
+    """Returns the orthonormal DCT basis of a video patch, and the typical standard deviation of each coefficient.
+
+    Both are sorted by decreasing standard deviation.
+    """
     sides = 3, frames, SIDE, SIDE
     basis = reduce(
         torch.kron, (torch.tensor(dct(np.eye(side), axis=0, norm="ortho")).float().contiguous() for side in sides)
     )
+
     frequencies = torch.cartesian_prod(*(torch.arange(float(side)) for side in sides))
     by_color = torch.where(frequencies[:, 0] > 0, CHROMA_SPREAD, LUMA_SPREAD)
     spread = by_color * len(basis) ** 0.5 / (1 + FALLOFF * frequencies[:, 1:].norm(dim=1))
@@ -137,7 +153,7 @@ def _cosines(frames: int) -> tuple[Float[Tensor, "P P"], Float[Tensor, " P"]]:
 
 
 def _patches(video: Float[Tensor, "B 3 T H W"], frames: int) -> Float[Tensor, "B F h w P"]:
-    """The pixels of each patch as one vector."""
+    """Splits a video into patches of `frames` frames, and flattens each patch into a vector."""
     split = video.unflatten(4, (-1, SIDE)).unflatten(3, (-1, SIDE)).unflatten(2, (-1, frames))  # B 3 F t h y w x
     return split.permute(0, 2, 4, 6, 1, 3, 5, 7).flatten(4)
 

@@ -26,9 +26,10 @@ LEFT, RIGHT = (0.0, 0.25, 0.25), (0.25, 0.25, 0.0)
 
 @torch.no_grad()
 def start(vae: Any) -> Any:
-    """Sets the weights of an `AutoencoderKLCogVideoX` in place, and returns it.
+    """Sets the weights of an `AutoencoderKLCogVideoX` so that it encodes by average pooling, and needs no training.
 
-    It must have one norm group and at least (8, 8, 12, 26) channels, the last two different.
+    The VAE is changed in place and returned. It must have one norm group and at least (8, 8, 12, 26) channels, the last
+    two different.
     """
     for module in (vae.encoder, vae.decoder):
         for resnet in (part for part in module.modules() if type(part).__name__ == "CogVideoXResnetBlock3D"):
@@ -41,15 +42,17 @@ def start(vae: Any) -> Any:
 
 
 def _start_encoder(encoder: Any) -> None:
-    """Averages 2 x 2 pixels twice (the architecture averages time) and stores the quarters of each cell in channels of their own.
+    """Sets the VAE encoder's weights so that each of 12 latent channels is one color's mean over 4 x 4 pixels.
 
-    Then it doubles the signals, which the norm and the activation need, and undoes that.
+    A latent pixel covers 8 x 8 pixels, so it has four such quarters. The architecture itself averages over time.
     """
     _zero(encoder.conv_in.conv)
     for color in range(COLORS):
         encoder.conv_in.conv.weight[color, color, -1, 1, 1] = 1
-    halve, again, quarter = (block.downsamplers[0].conv for block in encoder.down_blocks[:3])
-    for conv in (halve, again):
+
+    # Two downsamplers average 2 x 2 pixels. The third moves each of its 2 x 2 inputs to a separate channel.
+    halve, halve_again, quarter = (block.downsamplers[0].conv for block in encoder.down_blocks[:3])
+    for conv in (halve, halve_again):
         _zero(conv)
         for color in range(COLORS):
             conv.weight[color, color, :2, :2] = 0.25
@@ -59,19 +62,26 @@ def _start_encoder(encoder: Any) -> None:
         row = signal // 2 % 2
         column = signal % 2
         quarter.weight[signal, color, row, column] = 1
+
+    # Cancel the last norm and activation: silu(x) - silu(-x) = x, and large constants fix the norm's divisor.
     doubled = encoder.down_blocks[3].resnets[0].conv_shortcut
     _double(doubled, SIGNALS)
-    constants = doubled.out_channels - 2 * SIGNALS
-    encoder.norm_out.weight.fill_(NORM_CONSTANT * (constants / doubled.out_channels) ** 0.5)
+    num_constants = doubled.out_channels - 2 * SIGNALS
+    encoder.norm_out.weight.fill_(NORM_CONSTANT * (num_constants / doubled.out_channels) ** 0.5)
     _undouble(encoder.conv_out.conv, SIGNALS, LATENT_GAIN)
     encoder.conv_out.conv.bias[len(encoder.conv_out.conv.bias) // 2 :] = LOG_VARIANCE
 
 
 def _start_decoder(decoder: Any) -> None:
-    """Puts the quarters back in their places, smoothed, and repeats them as blocks. Signals are doubled as in the encoder."""
+    """Sets the VAE decoder's weights so that it upsamples average-pooled latents back to an RGB video.
+
+    Each of 12 latent channels holds one color of one quarter of an 8 x 8 block of pixels.
+    """
     _zero(decoder.conv_in.conv)
     for signal in range(SIGNALS):
         decoder.conv_in.conv.weight[signal, signal, -1, 1, 1] = 1 / LATENT_GAIN
+
+    # The first upsampler puts the quarters back in their places, smoothed. The others only repeat pixels.
     place, spread, last = (block.upsamplers[0].conv for block in decoder.up_blocks[:3])
     _zero(place)
     for signal in range(SIGNALS):
@@ -81,9 +91,11 @@ def _start_decoder(decoder: Any) -> None:
         rows, columns = (torch.tensor(RIGHT if side else LEFT) for side in (row, column))
         place.weight[color, signal] = rows[:, None] * columns
     _copy(spread)
+
+    # Cancel the last norm and activation, as in the encoder.
     _double(last, COLORS)
-    constants = last.out_channels - 2 * COLORS
-    decoder.norm_out.norm_layer.weight.fill_(NORM_CONSTANT * (constants / last.out_channels) ** 0.5)
+    num_constants = last.out_channels - 2 * COLORS
+    decoder.norm_out.norm_layer.weight.fill_(NORM_CONSTANT * (num_constants / last.out_channels) ** 0.5)
     for conv, value in ((decoder.norm_out.conv_y.conv, 1.0), (decoder.norm_out.conv_b.conv, 0.0)):
         _zero(conv)
         conv.bias.fill_(value)
@@ -103,7 +115,10 @@ def _copy(conv: Any) -> None:
 
 
 def _double(conv: Any, signals: int) -> None:
-    """Outputs x and -x for each signal, then constants of alternating sign."""
+    """Sets a convolution to output x and -x for each of its first `signals` input channels.
+
+    The other output channels become large constants of alternating sign, which fix the divisor of the next norm.
+    """
     _zero(conv)
     for signal in range(signals):
         _center(conv)[2 * signal, signal] = 1
@@ -120,7 +135,7 @@ def _undouble(conv: Any, signals: int, gain: float) -> None:
 
 
 def _center(conv: Any) -> Tensor:
-    """The kernel's weights at the pixel itself and the current frame: out x in."""
+    """Returns a view of the kernel's weights for the center pixel of the current frame, of shape (out, in)."""
     weight = conv.weight
     if weight.ndim == 5:
         weight = weight[:, :, -1]

@@ -46,7 +46,10 @@ class RoomsTransformer(CogVideoXTransformer3DModel):
 
 
 class Rooms(CogVideoX):
-    """The model with random weights, or a trained one from a folder. `model.vae` can name a trained VAE for random weights."""
+    """A small CogVideoX-style base model for videos of synthetic rooms, which trains on a CPU.
+
+    It is created with random weights or loaded from a folder. A new model can take a trained VAE from `model.vae`.
+    """
 
     name: ClassVar[str] = "rooms"
     """The value of `model.base` for random weights."""
@@ -80,23 +83,24 @@ class Rooms(CogVideoX):
         return diffusion.velocity_of(noisy, clean, signal)
 
     def _prepare(self, transformer: Any, noisy: Noisy, signal: Float[Tensor, " B"]) -> Noisy:
-        """The transformer's input for noisy latents whose share of signal (alpha_bar) is `signal`."""
+        """Returns the transformer's input for noisy latents whose share of signal (alpha_bar) is `signal`."""
         return noisy
 
     def num_image_latent_frames(self, frames: int) -> int:
         return frames
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
-        """The latent of a video that repeats the image."""
+        """Encodes a video that repeats the image."""
         video = image[:, None].expand(-1, GROUP * (frames - 1) + 1, -1, -1, -1)
         return latents.encode(vae, video).mean
 
 
 class Rooms2(Rooms):
-    """`Rooms` with inputs from which it learns in fewer steps.
+    """The second version of the small base model for synthetic rooms, which learns in fewer steps.
 
-    Sines of each token's position are added to it. With rotary positions alone, all later latent frames of a repeated image look
-    the same. And the noisy latents are scaled to their best linear estimate of the clean ones, so pure noise is not shown at all.
+    It adds sinusoidal position embeddings, because with rotary ones alone, all later latent frames of a repeated image
+    look the same. It also scales the noisy latents to their best linear estimate of the clean ones, so that the
+    transformer never sees pure noise.
     """
 
     name = "rooms2"

@@ -60,9 +60,9 @@ class SmallCogVideoX(CogVideoX):
         return vae, new_transformer(CogVideoXTransformer3DModel, config, SHAPES[config.base])
 
 
-def new_transformer(kind: Any, config: ModelConfig, shape: dict[str, Any]) -> Any:
-    """A transformer with random weights, for image-to-video and the config's text encoder."""
-    return kind(
+def new_transformer(transformer_class: Any, config: ModelConfig, shape: dict[str, Any]) -> Any:
+    """Builds a randomly initialized CogVideoX image-to-video transformer that fits the config's text encoder."""
+    return transformer_class(
         in_channels=CogVideoX.channels + CogVideoX.image_channels,
         out_channels=CogVideoX.channels,
         text_embed_dim=config.text.width,

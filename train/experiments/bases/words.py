@@ -14,12 +14,16 @@ HEADS = 4
 
 
 def tokenizer(words: str, skipped: Sequence[str] = ()) -> Any:
-    """A tokenizer with a token for each word, whatever their case and punctuation; others are unknown or `skipped`."""
+    """Builds a word-level tokenizer for the space-separated vocabulary `words`.
+
+    It ignores case, punctuation and the `skipped` words. Any other word becomes `<unk>`.
+    """
     from tokenizers import Regex, Tokenizer, models, normalizers, pre_tokenizers
     from transformers import PreTrainedTokenizerFast
 
-    numbers = {word: number for number, word in enumerate(("<pad>", "<unk>", *words.split()))}
-    tokenizer = Tokenizer(models.WordLevel(numbers, unk_token="<unk>"))
+    vocabulary = {word: number for number, word in enumerate(("<pad>", "<unk>", *words.split()))}
+    tokenizer = Tokenizer(models.WordLevel(vocabulary, unk_token="<unk>"))
+
     ignored = [r"[^\p{L}\p{N}]", *(rf"\b{re.escape(word)}\b" for word in skipped)]
     blanks = [normalizers.Replace(Regex(pattern), " ") for pattern in ignored]
     tokenizer.normalizer = normalizers.Sequence([normalizers.NFKC(), normalizers.Lowercase(), *blanks])
@@ -29,7 +33,11 @@ def tokenizer(words: str, skipped: Sequence[str] = ()) -> Any:
 
 @torch.no_grad()
 def encoder(num_words: int, width: int) -> Any:
-    """The T5 for a tokenizer of `num_words` tokens."""
+    """Builds a one-layer T5 text encoder with hand-set weights, which needs no training.
+
+    Each word has a random embedding. Attention head h mixes in the word h + 1 places earlier, so that the output also
+    depends on the word's context.
+    """
     from transformers import T5Config, T5EncoderModel
 
     config = T5Config(
@@ -44,11 +52,13 @@ def encoder(num_words: int, width: int) -> Any:
     model: Any = T5EncoderModel(config)
     attention = model.encoder.block[0].layer[0].SelfAttention
     mlp = model.encoder.block[0].layer[1].DenseReluDense
+
     model.shared.weight.normal_()
     for layer in (attention.q, attention.k, mlp.wo):
         layer.weight.zero_()
     for layer in (attention.v, attention.o):
         torch.nn.init.orthogonal_(layer.weight)
+
     bias = attention.relative_attention_bias.weight.zero_()  # row n is for the word n places earlier, if n is small
     for head in range(HEADS):
         bias[head + 1, head] = 30.0

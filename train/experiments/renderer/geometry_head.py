@@ -28,7 +28,10 @@ SHADOW_THRESHOLD = 0.6
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Geometry:
-    """The generated world. Lengths are in units of the scene, in the coordinates of the first camera."""
+    """The predicted 3-D scene from which a video is rendered: the first frame's geometry, cameras and object motion.
+
+    Lengths are in units of the scene, in the coordinates of the first camera.
+    """
 
     depth: Float[Tensor, "B H W"]
     dynamic_logit: Float[Tensor, "B H W"]
@@ -42,7 +45,7 @@ class Geometry:
     """The displacement since the first frame of the object whose center lies in each latent cell."""
 
     def displacement(self, uv: Float[Tensor, "B ... 2"], frames: slice = slice(None)) -> Float[Tensor, "B P ... 3"]:
-        """How far these pixels of the first frame have moved in each frame, if they are dynamic."""
+        """Returns how far the first frame's pixels `uv` have moved in 3-D by each frame, if they are dynamic."""
         center = uv + warp.sample(self.center_offset, uv, mode="nearest")
         motion = self.motion[:, frames].movedim(1, -2).flatten(-2)
         sampled = warp.sample(motion, center * motion.shape[1] / self.depth.shape[1])
@@ -70,24 +73,35 @@ class GeometryHead(nn.Module):
     def forward(
         self, image: Float[Tensor, "B H W 3"], latent: Float[Tensor, "B F Z h w"], predicted: Predicted
     ) -> Geometry:
-        """The corrected geometry. `predicted` is the DPT's output at the size of the image."""
+        """Refines the DPT's depth, motion mask, cameras and object motion, using the first frame and the latents.
+
+        It also inpaints the background behind moving objects. `predicted` is the DPT's output at the image's size.
+        """
         patches = F.pixel_unshuffle(image.movedim(-1, 1), self.patch)
         fine, coarse = self.image_encoder(2 * patches, latent[:, :2].flatten(1, 2))
+
+        # Motion is read from each pair of consecutive latent frames, together with its time in -1..1.
         num_pairs = latent.shape[1] - 1
         times = torch.arange(num_pairs, device=latent.device) / max(num_pairs - 1, 1) * 2 - 1
         times = times.repeat(len(latent))[:, None, None, None].expand(-1, 1, *latent.shape[3:])
         pairs = (latent[:, frames].flatten(0, 1) for frames in (slice(-1), slice(1, None)))
-        by_pair = self.motion_encoder(coarse.repeat_interleave(num_pairs, 0), *pairs, times)
-        by_pair = by_pair.unflatten(0, (-1, num_pairs)).movedim(2, -1)
+        pair_features = self.motion_encoder(coarse.repeat_interleave(num_pairs, 0), *pairs, times)
+        pair_features = pair_features.unflatten(0, (-1, num_pairs)).movedim(2, -1)
+
         with torch.autocast(image.device.type, enabled=False):  # half precision would round depth to a percent
             fine = fine.float()
-            by_pair = F.layer_norm(by_pair.float(), by_pair.shape[-1:])
+            pair_features = F.layer_norm(pair_features.float(), pair_features.shape[-1:])
             log_depth, logit, u, v, gain = F.pixel_shuffle(self.dense_out(fine), self.patch).unbind(1)
-            own = _Estimates(log_depth / 4, 4 * logit, self._cameras(coarse.float(), by_pair), self._motion(by_pair))
-            log_depth, logit, cameras, motion = (
-                value + weight * of_dpt
-                for value, weight, of_dpt in zip(own, self.dpt_weight, _from_dpt(predicted, own.motion))
+            corrections = _Estimates(
+                log_depth / 4, 4 * logit, self._cameras(coarse.float(), pair_features), self._motion(pair_features)
             )
+            log_depth, logit, cameras, motion = (
+                value + weight * dpt_value
+                for value, weight, dpt_value in zip(
+                    corrections, self.dpt_weight, _from_dpt(predicted, corrections.motion)
+                )
+            )
+
             inpainted = F.interpolate(self.inpaint_out(fine), image.shape[1:3], mode="bilinear").movedim(1, -1)
             unshadowed = (image + 1) * (1 + gain[..., None] / 4) - 1
             background = torch.where(dilate(logit > -1)[..., None], inpainted, unshadowed)
@@ -101,7 +115,7 @@ class GeometryHead(nn.Module):
             )
 
     def _cameras(self, first: Float[Tensor, "B D h w"], by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T 9"]:
-        """The offsets from a camera at rest. All frames have the same intrinsics."""
+        """Predicts each frame's camera as an offset from a camera at rest. All frames have the same intrinsics."""
         steps = self.pose_out(by_pair.mean((2, 3))).unflatten(-1, (self.frames, 7)).flatten(1, 2)
         poses = _integrate(steps) / self.frames
         intrinsics = self.intrinsics_out(first.mean((2, 3)))[:, None].expand(-1, poses.shape[1], -1)
@@ -131,11 +145,16 @@ class _Estimates(NamedTuple):
 
 
 def _from_dpt(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
-    """The DPT's log depth, mask, cameras and motion in the head's form. Objects keep the velocity of their first step."""
+    """Converts the DPT's output to the first frame's log depth and mask logits, and per-frame cameras and motion.
+
+    The geometry head adds its corrections to these. Objects keep the velocity of their first step. `like` gives the
+    shape of the motion field.
+    """
     frames = torch.arange(like.shape[1], device=like.device)
     rest = pose.row(like, *pose.REST)
     cameras = outputs.between(predicted.camera) - rest
     cameras[:, 0, :7] = 0  # the first camera defines the world
+
     step = F.adaptive_avg_pool2d(predicted.scene_flow[:, 0].movedim(-1, 1), (like.shape[2], like.shape[3]))
     motion = step.movedim(1, -1)[:, None] * (frames / KEY_STRIDE)[:, None, None, None]
     return _Estimates(predicted.depth[:, 0].log(), predicted.dynamic_logit[:, 0], cameras, motion)

@@ -35,21 +35,25 @@ def weighted_losses(
     predicted: Predicted,
     batch: Batch,
 ) -> Losses:
-    """The losses by name, for generated latents `z` and what the VAE and the DPT make of them.
+    """Runs the renderer, and returns its weighted color, depth, mask, motion and track losses for each sample.
 
-    Only latent frames are rendered: they have all labels, and the other frames are no different.
+    `z` are generated latents, `decoded` is the VAE's video of them, and `predicted` the DPT's geometry. Only latent
+    frames (every fourth) are rendered, because they have all labels, and the other frames are no different.
     """
     video = unit(batch.rgb)
-    keys = slice(None, None, KEY_STRIDE)
-    geometry, rendered = renderer(video[:, 0], z, decoded, predicted, keys)
+    latent_frames = slice(None, None, KEY_STRIDE)
+    geometry, rendered = renderer(video[:, 0], z, decoded, predicted, latent_frames)
+
+    # The first frame is supervised twice: in the geometry head's output, and in the rendered frames.
     log_z = torch.cat((geometry.depth.log()[:, None], rendered.log_z), dim=1)
     logit = torch.cat((geometry.dynamic_logit[:, None], rendered.dynamic_logit), dim=1)
     depth = _first_twice(batch.key_depth)
     dynamic = _first_twice(batch.dynamic)
     mask_loss = F.binary_cross_entropy_with_logits(logit, dynamic.float(), reduction="none")
-    colors = torch.where(batch.overlay[..., None], video[:, keys], rendered.video)  # the overlay has no error
+    colors = torch.where(batch.overlay[..., None], video[:, latent_frames], rendered.video)  # the overlay has no error
+
     return {
-        "color": _color(colors, video[:, keys]) + _blur(colors, video[:, keys], _moving(batch)),
+        "color": _color(colors, video[:, latent_frames]) + _blur(colors, video[:, latent_frames], _moving(batch)),
         "depth": weighted_mean(
             (log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), _first_twice(batch.depth_weight)
         ),
@@ -78,14 +82,17 @@ def _color(rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 
 def _blur(
     rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 3"], dynamic: Bool[Tensor, "B P H W"]
 ) -> Float[Tensor, " B"]:
-    """Penalizes edges of dynamic objects that are weaker than the target's. Color errors alone would blur shifted stripes."""
+    """Penalizes moving objects whose edges are weaker in the rendered video than in the target.
 
-    def edges(video: Tensor) -> Tensor:
+    With a color loss alone, the renderer would blur textures whose position is slightly off.
+    """
+
+    def edge_strength(video: Tensor) -> Tensor:
         gradient = video.diff(dim=2)[:, :, :, 1:].abs() + video.diff(dim=3)[:, :, 1:].abs()
         return F.avg_pool2d(gradient.mean(-1), PATCH_PX)
 
-    share = F.avg_pool2d(dynamic[..., 1:, 1:].float(), PATCH_PX)
-    return 2 * (F.relu(edges(target) - edges(rendered)) * share).flatten(1).mean(1)
+    dynamic_share = F.avg_pool2d(dynamic[..., 1:, 1:].float(), PATCH_PX)
+    return 2 * (F.relu(edge_strength(target) - edge_strength(rendered)) * dynamic_share).flatten(1).mean(1)
 
 
 def _target_cameras(batch: Batch) -> Float[Tensor, "B T 9"]:
@@ -98,7 +105,10 @@ def _cameras(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 
 
 def _scene_flow(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
-    """The error of scene flow to the second latent frame. Tracks in the image say little about motion along the line of sight."""
+    """Computes the L1 error of the moving objects' scene flow from the first to the second latent frame.
+
+    It complements the loss on 2-D tracks, which say little about motion along the line of sight.
+    """
     uv = _grid(batch)
     error = geometry.displacement(uv, slice(KEY_STRIDE, KEY_STRIDE + 1))[:, 0] - _at(batch.scene_flow[:, 0], uv)
     across = _at(batch.across_weight[:, 0] * batch.dynamic[:, 0], uv)
@@ -108,7 +118,11 @@ def _scene_flow(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 
 
 def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
-    """The error in pixels of the tracks of the first frame's points: the mean of static ones plus the mean of dynamic ones."""
+    """Computes the pixel error of the 2-D tracks that the predicted geometry gives for a grid in the first frame.
+
+    Static points are compared with their reprojection by the labeled depth and cameras, and moving points with chained
+    optical flow. The loss is the sum of the two mean errors.
+    """
     uv = _grid(batch)
     size = batch.key_depth.shape[2:]
     dynamic = _at(_moving(batch)[:, 0], uv)
@@ -121,6 +135,7 @@ def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     predicted = project(geometry.depth, geometry.camera, geometry.displacement(uv) * dynamic[:, None, :, None])
     static = project(batch.key_depth[:, 0], _target_cameras(batch))
     static_weight = _at(batch.static_weight[:, 0] * batch.points_weight[:, 0], uv)[:, None]
+
     total = torch.zeros_like(batch.weight)
     for target, weight in ((static, static_weight), _chain_flow(batch, uv)):
         distance = ((predicted - target).square().sum(-1) + 0.01).sqrt()
@@ -129,7 +144,11 @@ def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 
 
 def _chain_flow(batch: Batch, uv: Float[Tensor, "B N 2"]) -> tuple[Float[Tensor, "B T N 2"], Bool[Tensor, "B T N"]]:
-    """Tracks of the dynamic points by optical flow, and whether each stays visible until the next latent frame."""
+    """Tracks the first frame's points `uv` through the clip by chaining optical flow.
+
+    Returns the tracks and their validity. Only points on moving objects are valid, and only as long as they stay
+    visible until the next latent frame.
+    """
     tracks = [uv]
     valid = [_at(_moving(batch)[:, 0], uv) & batch.has_flow[:, None]]
     for t, flow in enumerate(batch.flow.unbind(1)):
@@ -140,7 +159,10 @@ def _chain_flow(batch: Batch, uv: Float[Tensor, "B N 2"]) -> tuple[Float[Tensor,
 
 
 def _centers(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
-    """The error in pixels of the predicted centers of dynamic instances; 0 without instances."""
+    """Computes the L1 error of the predicted offsets from a moving object's pixels to its center, in pixels.
+
+    The loss is 0 for a clip without instance masks.
+    """
     uv = _grid(batch)
     ids = _at(batch.instances[:, 0], uv).long()
     index = (ids % MAX_INSTANCES)[..., None].expand_as(uv)
@@ -155,6 +177,6 @@ def _grid(batch: Batch) -> Float[Tensor, "B N 2"]:
 
 
 def _at(maps: Tensor, uv: Float[Tensor, "B N 2"]) -> Tensor:
-    """The values of the nearest pixels, in maps with or without channels."""
+    """Samples maps, with or without channels, at the pixels nearest to `uv`."""
     values = warp.sample(maps.float().reshape(*maps.shape[:3], -1), uv, mode="nearest")
     return values.reshape(*uv.shape[:2], *maps.shape[3:]).to(maps.dtype)

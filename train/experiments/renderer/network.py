@@ -67,15 +67,21 @@ class Renderer(nn.Module):
         predicted: Predicted,
         frames: slice = slice(None),
     ) -> tuple[Geometry, Rendered]:
-        """Renders these frames. `decoded` is the VAE's video of the latents, `predicted` the DPT's output. Colors are in -1..1.
+        """Predicts the scene's geometry, and renders the chosen `frames` by warping the first frame `image` with it.
 
-        Outside the first frame's view, depth and masks are blended with the DPT's by `GeometryHead.dpt_weight`.
+        `decoded` is the VAE's video of the latents, and `predicted` the DPT's output. Colors are in -1..1. Returns the
+        geometry and the rendered frames.
         """
         geometry = self.geometry_head(image, latent, predicted)
-        numbers = range(decoded.shape[1])[frames]
-        groups = (numbers[first : first + FRAMES_AT_ONCE] for first in range(0, len(numbers), FRAMES_AT_ONCE))
+
+        frame_numbers = range(decoded.shape[1])[frames]
+        groups = (
+            frame_numbers[first : first + FRAMES_AT_ONCE] for first in range(0, len(frame_numbers), FRAMES_AT_ONCE)
+        )
         parts = [self._render(image, geometry, decoded, slice(group.start, group.stop, group.step)) for group in groups]
         rendered = Rendered(**{name: torch.cat([vars(part)[name] for part in parts], 1) for name in vars(parts[0])})
+
+        # Outside the first frame's view, depth and masks are blended with those of the DPT.
         log_z, logit = (outputs.between(keys)[:, frames] for keys in (predicted.depth.log(), predicted.dynamic_logit))
         unseen = 1 - rendered.in_view
         dpt_weight = self.geometry_head.dpt_weight
@@ -88,12 +94,17 @@ class Renderer(nn.Module):
     def _render(
         self, image: Float[Tensor, "B H W 3"], geometry: Geometry, decoded: Float[Tensor, "B T H W 3"], frames: slice
     ) -> Rendered:
-        """Blends both layers of the first frame with the VAE's frames."""
+        """Renders color, depth and motion masks of some frames from the first frame `image`.
+
+        The background and the moving objects are warped separately, and composited over the VAE's frames `decoded`. A
+        U-Net then corrects the blend weights and the result.
+        """
         decoded = decoded[:, frames]
         size = image.shape[1:3]
         static, dynamic = _layers(geometry, frames)
         mask = geometry.dynamic_logit.detach().sigmoid()[..., None]
         shadow = (image - geometry.background).mean(-1, keepdim=True) * (1 - mask)  # it moves with the nearest object
+
         background, inpainted = _warp(static, geometry.background, mask)
         foreground, alpha, shadow = _warp(dynamic, image, mask, shadow)
         in_view = warp.in_bounds(static.source_uv(), *size)[..., None].float()
@@ -110,6 +121,7 @@ class Renderer(nn.Module):
         cues = static.coverage[..., None], 2 * static.log_z[..., None], 4 * in_front * alpha, 4 * dynamic.flow / size[1]
         residuals = self._residuals(composite(), foreground, decoded, alpha, inpainted, in_view, 4 * shadow, *cues)
         d_foreground, d_background, d_mask, d_log_z, d_color = residuals.split((1, 1, 1, 1, 3), dim=-1)
+
         dynamic_logit = (BLEND_SHARPNESS * (alpha - 0.5) + 4 * d_mask)[..., 0]
         return Rendered(
             video=composite(4 * d_foreground, 4 * d_background) + d_color / 4,
@@ -121,7 +133,7 @@ class Renderer(nn.Module):
         )
 
     def _residuals(self, *maps: Float[Tensor, "B P H W _"]) -> Float[Tensor, "B P H W 7"]:
-        """The U-Net's output for each frame."""
+        """Runs the U-Net on each frame of the concatenated maps."""
         patches = F.pixel_unshuffle(torch.cat(maps, dim=-1).flatten(0, 1).movedim(-1, 1), self.patch)
         residuals = F.pixel_shuffle(self.out(self.blend(patches)[0]), self.patch)
         return residuals.float().movedim(1, -1).unflatten(0, maps[0].shape[:2])
@@ -129,17 +141,21 @@ class Renderer(nn.Module):
 
 def _warp(layer: splatting.Layer, *maps: Float[Tensor, "B H W _"]) -> tuple[Float[Tensor, "B P H W _"], ...]:
     """Warps maps of the first frame into the other frames."""
-    return warp.sample(torch.cat(maps, dim=-1), layer.source_uv()).split([one.shape[-1] for one in maps], dim=-1)
+    return warp.sample(torch.cat(maps, dim=-1), layer.source_uv()).split([values.shape[-1] for values in maps], dim=-1)
 
 
 @torch.no_grad()
 def _layers(geometry: Geometry, frames: slice) -> tuple[splatting.Layer, splatting.Layer]:
-    """The static and the dynamic layer. Pixels at their boundary belong to neither, because their depth is a mix of both."""
+    """Splats the first frame's static background and its moving objects into `frames`, and returns the two layers.
+
+    Pixels at object boundaries belong to neither layer, because their depth is a mix of both.
+    """
     size = geometry.depth.shape[1:]
     dynamic = geometry.dynamic_logit > 0
     world_from_cam, intrinsics = pose.decode(geometry.camera, *size)
     uv = camera.pixel_centers(*size, like=geometry.depth).expand(len(dynamic), -1, -1, -1)
     p_first = camera.unproject(uv, geometry.depth, intrinsics[:, :1, None])[:, None]
+
     cameras = world_from_cam[:, frames], intrinsics[:, frames]
     return (
         splatting.splat(p_first, ~dilate(dynamic, 3), *cameras),

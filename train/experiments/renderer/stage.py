@@ -22,13 +22,17 @@ from .network import Renderer
 
 
 def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
-    """The renderer's losses on latents that the transformer generates, plus their error if the transformer is trained too."""
+    """Generates latents from each clip's first frame, and computes the renderer's losses against the true clip.
+
+    If `stage.latent_weight` is positive, the transformer is trained too, with an added loss on the latents.
+    """
     assert isinstance(models.renderer, Renderer)
     coarse = detail.downscale_video(unit(batch.rgb), models.config.detail)
     inputs = replace(conditioning.from_batch(models, batch, noise), first=coarse[:, 0])
     with torch.set_grad_enabled(stage.latent_weight > 0):
         z = _generate(models, inputs, coarse.shape[1], noise)
         decoded, predicted = detail.decode(models, z)
+
     terms = weighted_losses(stage, models.renderer, z, decoded, predicted, batch)
     if stage.latent_weight:
         terms["latent"] = stage.latent_weight * _latent_error(models, z, batch)
@@ -36,19 +40,26 @@ def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Loss
 
 
 def _generate(models: Models, inputs: conditioning.Inputs, frames: int, noise: Noise) -> Float[Tensor, "B F Z h w"]:
-    """Clean latents in one step from pure noise. More steps give nearly the same if image and caption determine the clip."""
-    first = inputs.first
+    """Generates clean latents from pure noise in a single denoising step.
+
+    More steps give nearly the same result if the image and the caption determine the clip.
+    """
+    first_frame = inputs.first
     num_latent = num_keys(frames)
-    cells = first.shape[1] // models.base.cell, first.shape[2] // models.base.cell
-    start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
+    latent_size = first_frame.shape[1] // models.base.cell, first_frame.shape[2] // models.base.cell
+    pure_noise = noise.normal("start", (num_latent, models.dit.config.out_channels, *latent_size), first_frame)
+
     image, context = conditioning.assemble(models, inputs, num_latent, noise, blur=False)
-    t = torch.full((len(first),), len(models.alpha_bar) - 1, device=first.device)
-    v = dit.predict(models.dit, start, image, context, t)
-    return diffusion.x0_of(start, v, sent(models.alpha_bar, first.device)[t])
+    t = torch.full((len(first_frame),), len(models.alpha_bar) - 1, device=first_frame.device)
+    v = dit.predict(models.dit, pure_noise, image, context, t)
+    return diffusion.x0_of(pure_noise, v, sent(models.alpha_bar, first_frame.device)[t])
 
 
 def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
-    """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
+    """Computes the squared error between the generated latents `z` and the VAE's encoding of the true clip.
+
+    The geometry channels count only if the clip has geometry labels.
+    """
 
     def error(generated: Tensor, video: Tensor, weight: Tensor | float = 1.0) -> Tensor:
         target = latents.encode(models.vae, detail.downscale_video(video, models.config.detail)).mean

@@ -30,20 +30,21 @@ class UNet(nn.Module):
     def forward(
         self, x: Float[Tensor, "N C H W"], *extra: Float[Tensor, "N E h w"]
     ) -> tuple[Float[Tensor, "N D H W"], Float[Tensor, "N G h w"]]:
-        """The feature maps of the finest level and of the coarsest."""
+        """Returns the U-Net's full-resolution features and its bottleneck features. `extra` joins at the bottleneck."""
         x = self.into(x.contiguous(memory_format=torch.channels_last))
-        levels = []
-        for left, down in zip(self.left, self.down):
-            levels.append(left(x))
-            x = down(levels[-1])
+        skips = []
+        for encoder_block, down in zip(self.left, self.down):
+            skips.append(encoder_block(x))
+            x = down(skips[-1])
+
         x = coarsest = self.bottom(x, *extra)
-        for up, right in zip(reversed(self.up), reversed(self.right)):
-            x = right(levels.pop() + F.pixel_shuffle(up(x), 2))
+        for up, decoder_block in zip(reversed(self.up), reversed(self.right)):
+            x = decoder_block(skips.pop() + F.pixel_shuffle(up(x), 2))
         return x, coarsest
 
 
 class Bottleneck(nn.Module):
-    """Concatenates maps and the position of each cell, then attends over all cells."""
+    """A U-Net bottleneck that concatenates feature maps with pixel coordinates, and applies global self-attention."""
 
     def __init__(self, channels: int, width: int, blocks: int) -> None:
         super().__init__()
