@@ -1,4 +1,4 @@
-"""Which recipe is taken where none is named: what a run began with, else what the machine can have."""
+"""`--recipe auto` keeps the recipe of an existing dataset, and otherwise uses the networks that are available."""
 
 import socket
 import threading
@@ -19,16 +19,16 @@ from worldreel.shared.errors import InputError, StorageError
 
 @pytest.fixture
 def network(monkeypatch, tmp_path):
-    """Of the light recipe, nowhere on this machine yet."""
+    """The depth network of the recipe `light`, whose weights are not on this machine yet."""
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
     return ANNOTATE["light"].depth.networks()[0]
 
 
-def test_without_weights_and_hub_it_is_embedded(network, tmp_path):
-    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+def test_auto_recipe_uses_no_networks_when_offline_without_weights(network, tmp_path):
+    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
-    assert why.startswith("Cannot use MoGe-2 S or ")
-    assert "depth only if their camera travels" in why
+    assert warning.startswith("Cannot use MoGe-2 S or ")
+    assert "depth only if their camera travels" in warning
 
 
 def use_hub(port, monkeypatch, scheme="http"):
@@ -40,7 +40,7 @@ def use_hub(port, monkeypatch, scheme="http"):
 
 @pytest.fixture
 def hub(network, monkeypatch, tmp_path):
-    """A hub that offers only the depth network of the light recipe."""
+    """A local stand-in for the Hugging Face Hub that offers only the depth network of the recipe `light`."""
     with hub_server.serve(tmp_path / "hub") as server:
         repository = server.folder / "models" / network.source
         repository.mkdir(parents=True)
@@ -49,35 +49,35 @@ def hub(network, monkeypatch, tmp_path):
         yield server
 
 
-def test_a_passing_fault_of_the_hub_does_not_change_the_recipe(hub, tmp_path):
+def test_auto_recipe_retries_after_temporary_hub_errors(hub, tmp_path):
     hub.faults = [429, 503]
     recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)
     assert recipe.depth == ANNOTATE["light"].depth
 
 
 @pytest.mark.parametrize("status", [429, 500, 503])
-def test_a_hub_that_stays_busy_stops_the_command(hub, status, tmp_path):
+def test_auto_recipe_raises_if_the_hub_stays_busy(hub, status, tmp_path):
     hub.faults = [status] * 3
     with pytest.raises(StorageError, match=f"MoGe-2 S: .* HTTP status {status} in 3 attempts"):
         recipes.choose_and_fetch(str(tmp_path / "out"))
 
 
 @pytest.mark.parametrize("status", [403, 404])
-def test_weights_that_are_not_offered_are_left_out(hub, status, tmp_path):
+def test_auto_recipe_skips_networks_whose_download_is_denied(hub, status, tmp_path):
     hub.faults = [status]
-    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
-    assert f"refused the download (HTTP status {status})" in why
+    assert f"refused the download (HTTP status {status})" in warning
 
 
-def test_a_missing_revision_stops_the_command(hub, network, tmp_path):
+def test_auto_recipe_raises_if_the_pinned_revision_is_missing(hub, network, tmp_path):
     hub.lacks_revisions = True
     with pytest.raises(InputError, match=f"at {network.revision}: the Hugging Face Hub has no such revision"):
         recipes.choose_and_fetch(str(tmp_path / "out"))
 
 
 @pytest.mark.slow
-def test_a_certificate_that_is_not_trusted_stops_the_command(network, monkeypatch, tmp_path):
+def test_auto_recipe_raises_on_an_untrusted_tls_certificate(network, monkeypatch, tmp_path):
     server = make_server("127.0.0.1", 0, lambda *_: [], ssl_context="adhoc")
     threading.Thread(target=server.handle_request, daemon=True).start()
     use_hub(server.port, monkeypatch, "https")
@@ -85,7 +85,7 @@ def test_a_certificate_that_is_not_trusted_stops_the_command(network, monkeypatc
         recipes.choose_and_fetch(str(tmp_path / "out"))
 
 
-def test_a_download_that_breaks_off_stops_the_command(hub, monkeypatch, tmp_path):
+def test_auto_recipe_raises_if_a_download_is_interrupted(hub, monkeypatch, tmp_path):
     def download(*_, **__):
         raise ConnectionError("the network is down")
 
@@ -94,7 +94,7 @@ def test_a_download_that_breaks_off_stops_the_command(hub, monkeypatch, tmp_path
         recipes.choose_and_fetch(str(tmp_path / "out"))
 
 
-def test_a_hub_that_stays_silent_stops_the_command(network, monkeypatch, tmp_path):
+def test_auto_recipe_raises_if_the_hub_times_out(network, monkeypatch, tmp_path):
     monkeypatch.setattr(weights, "_ANSWER_TIMEOUT_S", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         use_hub(silent.getsockname()[1], monkeypatch)
@@ -102,7 +102,7 @@ def test_a_hub_that_stays_silent_stops_the_command(network, monkeypatch, tmp_pat
             recipes.choose_and_fetch(str(tmp_path / "out"))
 
 
-def test_a_machine_that_cannot_connect_takes_embedded(network, monkeypatch, tmp_path):
+def test_auto_recipe_uses_no_networks_if_the_connection_is_refused(network, monkeypatch, tmp_path):
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
         use_hub(not_listening.getsockname()[1], monkeypatch)
@@ -115,71 +115,82 @@ def test_every_network_that_can_be_chosen_has_a_pinned_revision():
     assert all(network.revision for network in (*networks, ZOE_DEPTH))
 
 
-def test_weights_that_can_be_had_are_fetched_once(network, monkeypatch, tmp_path, capsys):
+def test_auto_recipe_downloads_weights_only_the_first_time(network, monkeypatch, tmp_path, capsys):
     def download(source, file, revision):
-        place = weights.folder() / source / file
-        place.parent.mkdir(parents=True)
-        place.write_bytes(b"weights")
-        return str(place)
+        weights_path = weights.folder() / source / file
+        weights_path.parent.mkdir(parents=True)
+        weights_path.write_bytes(b"weights")
+        return str(weights_path)
 
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
     monkeypatch.setattr("huggingface_hub.get_hf_file_metadata", lambda *_, **__: "there")
     monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
-    for said in ("MoGe-2 S (141 MB, licence MIT)", ""):
-        recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+
+    for expected_message in ("MoGe-2 S (141 MB, licence MIT)", ""):
+        recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
         assert recipe == ANNOTATE["light"]
-        assert not why
-        fetching = capsys.readouterr().err
-        assert said in fetching
-        assert bool(said) == bool(fetching)
+        assert not warning
+        stderr = capsys.readouterr().err
+        assert expected_message in stderr
+        assert bool(expected_message) == bool(stderr)
 
 
-def test_masks_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_path):
-    place = ANNOTATE["light"].motion.networks()[0].place
-    place.parent.mkdir(parents=True)
-    place.write_bytes(b"weights")
-    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+def test_auto_recipe_uses_the_segmenter_even_without_depth_weights(network, tmp_path):
+    weights_path = ANNOTATE["light"].motion.networks()[0].place
+    weights_path.parent.mkdir(parents=True)
+    weights_path.write_bytes(b"weights")
+
+    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+
     assert recipe == ANNOTATE["embedded"].changed(motion=ANNOTATE["light"].motion.changed(detector=None))
-    assert "Objects are found only by their motion" in why
+    assert "Objects are found only by their motion" in warning
 
 
-def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
+def test_auto_recipe_falls_back_to_zoe_depth_if_only_its_weights_are_available(network, tmp_path):
     ZOE_DEPTH.place.mkdir(parents=True)
     for name in ("config.json", "model.safetensors"):
         (ZOE_DEPTH.place / name).write_bytes(b"some")
-    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+
+    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+
     assert (recipe.depth.model, recipe.depth.terms()) == (ZOE_DEPTH.source, "MIT")
-    assert "ZoeDepth estimates the depth instead" in why
+    assert "ZoeDepth estimates the depth instead" in warning
 
 
-def test_a_run_resumes_with_what_it_began_with(network, tmp_path):
-    began_with = ANNOTATE["open"].changed(cut=ANNOTATE["open"].cut.changed(fps=12))
-    (tmp_path / "recipe.yaml").write_text(config.dump(began_with))
+def test_auto_recipe_reuses_the_saved_recipe_of_an_existing_dataset(network, tmp_path):
+    saved_recipe = ANNOTATE["open"].changed(cut=ANNOTATE["open"].cut.changed(fps=12))
+    (tmp_path / "recipe.yaml").write_text(config.dump(saved_recipe))
     recipe, _ = recipes.choose_and_fetch(str(tmp_path))
-    assert recipes.annotate_recipe(recipe, []) == began_with
+    assert recipes.annotate_recipe(recipe, []) == saved_recipe
 
 
-def test_open_uses_a_gpu_where_there_is_one(tmp_path, monkeypatch, capsys):
-    """Without one it runs on the CPU, and a run that began there stays there."""
+def test_gpu_recipe_stays_on_the_gpu_with_a_local_gpu_or_a_cluster(monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
     assert recipes.without_gpu("open") == []
+
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     assert recipes.without_gpu("open", on_cluster=True) == []
+
+
+def test_gpu_recipe_falls_back_to_the_cpu_and_stays_there_when_resumed_with_a_gpu(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     on_cpu = recipes.annotate_recipe("open", recipes.without_gpu("open"))
     assert {annotator.gpus for annotator in on_cpu.annotators} == {0}
     assert "no GPU" in capsys.readouterr().err
+
     (tmp_path / "recipe.yaml").write_text(config.dump(on_cpu))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
     assert recipes.annotate_recipe("open", recipes.without_gpu("open", str(tmp_path))) == on_cpu
 
 
 @pytest.mark.parametrize("name", ["embedded", "light", "open"])
-def test_labels_allow_commercial_use_and_those_of_unknown_weights_do_not(name):
+def test_commercial_filter_accepts_default_weights_and_rejects_custom_weights_without_a_licence(name):
     recipe = ANNOTATE[name]
     annotators = (recipe.flow, recipe.cameras, recipe.depth, recipe.motion)
-    wanted = Licences(commercial_ok=True)
-    assert not licences.refusal(wanted, "CC0-1.0", [one.terms() for one in annotators])
+    commercial = Licences(commercial_ok=True)
+
+    assert not licences.refusal(commercial, "CC0-1.0", [annotator.terms() for annotator in annotators])
     if name != "embedded":
-        mine = recipe.depth.changed(weights="me/mine")
-        assert "unknown of an annotator" in licences.refusal(wanted, "CC0-1.0", [mine.terms()])
-        assert not licences.refusal(wanted, "CC0-1.0", [mine.changed(weights_licence="Apache-2.0").terms()])
+        custom_depth = recipe.depth.changed(weights="me/mine")
+        assert "unknown of an annotator" in licences.refusal(commercial, "CC0-1.0", [custom_depth.terms()])
+        assert not licences.refusal(commercial, "CC0-1.0", [custom_depth.changed(weights_licence="Apache-2.0").terms()])

@@ -59,18 +59,20 @@ LICENCES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", recipes.ANNOTATE)
-def test_each_label_comes_from_the_recipes_own_annotator(name, tmp_path, monkeypatch):
+def test_built_in_recipe_records_the_expected_models_and_licences_for_its_labels(name, tmp_path, monkeypatch):
     video = tmp_path / "video.mp4"
     clip = scene.clip("follow", frames=6, height=128, width=128, focal=120.0)
     video.write_bytes(codecs.encode_rgb(clip.rgb, 24.0, crf=14))
-    places = {"python": fake_vipe.install(tmp_path / "vipe"), "folder": tmp_path / "weights"}
+    paths = {"python": fake_vipe.install(tmp_path / "vipe"), "folder": tmp_path / "weights"}
     has_caption = name in ("open", "paper")
-    places["captioner"] = has_caption and tiny_networks.captioner(tmp_path / "captioner")
-    options = [option.format(**places) for option in (*SHORT, *OPTIONS[name])]
-    tiny_networks.install(recipes.annotate_recipe(name, options), places["folder"], monkeypatch)
+    paths["captioner"] = has_caption and tiny_networks.captioner(tmp_path / "captioner")
+    options = [option.format(**paths) for option in (*SHORT, *OPTIONS[name])]
+    tiny_networks.install(recipes.annotate_recipe(name, options), paths["folder"], monkeypatch)
     arguments = (f"--recipe={name}", *(f"--set={option}" for option in options))
+
     worldreel("weights", "check", *arguments)
     worldreel("annotate", video, tmp_path / "out", "--inline", *arguments)
+
     (row,) = shards.read_index(tmp_path / "out" / "shards").to_pylist()
     sources = dict(row["annotators"])
     assert all(fnmatch(sources[label], pattern) for label, pattern in SOURCES[name].items()), sources
@@ -79,32 +81,33 @@ def test_each_label_comes_from_the_recipes_own_annotator(name, tmp_path, monkeyp
     assert set(row["annotator_licences"]) == LICENCES[name]
 
 
-def test_spatialvid_is_labeled_anew_if_the_cameras_are_vipes(tmp_path):
+def test_spatialvid_labels_are_ignored_by_default_if_the_recipe_runs_vipe(tmp_path):
     spatialvid.write(tmp_path)
     source = f"spatialvid:{tmp_path}"
     (entry,) = sources.entries(source)
 
-    def clip_of(name: str, *options: str):
+    def load_clip(name: str, *options: str):
         size = ("cut.frames=5", "cut.min_frames=5", "cut.fps=30", "cut.height=48", "cut.width=64")
         recipe = recipes.for_source(recipes.annotate_recipe(name, [*size, *options], source), source)
         clips = worker.clip_source("spatialvid", recipe)
         clips.cut(entry, str(tmp_path / "cut.json"), lambda span: True)
         return clips.load(str(tmp_path / "cut.json"), 0)
 
-    anew = clip_of("paper")
-    assert (anew.cameras, anew.depth, anew.motion) == (None, None, None)
-    assert anew.caption == "a box sways in a room"
-    assert clip_of("paper", "source.labels=true").cameras.source == clip_of("open").cameras.source == "spatialvid"
+    unlabeled = load_clip("paper")
+    assert (unlabeled.cameras, unlabeled.depth, unlabeled.motion) == (None, None, None)
+    assert unlabeled.caption == "a box sways in a room"
+    assert load_clip("paper", "source.labels=true").cameras.source == load_clip("open").cameras.source == "spatialvid"
 
 
-def test_vipes_instances_can_be_the_dynamic_mask():
+def test_semantic_masks_option_uses_vipe_instance_masks_as_the_motion_mask():
     plan = recipes.annotate_recipe("paper", ["cameras.semantic_masks=true"]).plan
     (stage,) = (stage for stage in plan.stages if "dynamic" in stage.provides)
     assert [source.kind for source in plan.sources(stage)] == ["vipe"]
+
     clip = scene.tiny("many_moving")
     ids = clip.motion.instances
-    found = stage.load()(clip.with_(instances=Instances(ids=ids, source="vipe")), Dis().load()).dynamic
-    assert (found.mask == (ids > 0)).all()
+    dynamic = stage.load()(clip.with_(instances=Instances(ids=ids, source="vipe")), Dis().load()).dynamic
+    assert (dynamic.mask == (ids > 0)).all()
 
 
 def test_generated_videos_are_compared_with_vipes_own_depth():

@@ -40,16 +40,17 @@ class Flat(Annotator):
 
 @pytest.fixture(scope="module")
 def place(tmp_path_factory):
-    """A folder with the installed package and a dataset."""
+    """A folder with the installed example plug-ins, a tiny depth network and a dataset of one clip."""
     place = tmp_path_factory.mktemp("extend")
-    facts = place / "site" / "my_reel-0.1.dist-info"  # what pip makes of the folder
-    facts.mkdir(parents=True)
+    dist_info = place / "site" / "my_reel-0.1.dist-info"  # what pip makes of the folder
+    dist_info.mkdir(parents=True)
     (place / "site" / "released.py").write_text(FLAT)
-    (facts / "METADATA").write_text("Metadata-Version: 2.1\nName: my-reel\nVersion: 0.1\n")
+    (dist_info / "METADATA").write_text("Metadata-Version: 2.1\nName: my-reel\nVersion: 0.1\n")
     groups = tomllib.loads((PLUGINS / "pyproject.toml").read_text())["project"]["entry-points"]
     groups["worldreel.depth"]["flat"] = "released:Flat"
     lines = [f"[{group}]\n" + "\n".join(f"{k} = {v}" for k, v in entries.items()) for group, entries in groups.items()]
-    (facts / "entry_points.txt").write_text("\n".join(lines))
+    (dist_info / "entry_points.txt").write_text("\n".join(lines))
+
     clip = scene.clip("lateral", frames=9, height=96, width=144, focal=120.0)
     (place / "scans").mkdir()
     cameras = {"world_from_cam": clip.cameras.world_from_cam, "intrinsics": clip.cameras.intrinsics}
@@ -61,7 +62,7 @@ def place(tmp_path_factory):
 
 
 def _save_network(folder):
-    """A tiny Depth Anything that sees everything at 5 meters."""
+    """Saves a tiny Depth Anything model that predicts 5 meters for every pixel."""
     from transformers import DepthAnythingConfig, DepthAnythingForDepthEstimation
 
     sizes = {"reassemble_hidden_size": 16, "reassemble_factors": [1, 0.5], "neck_hidden_sizes": [8, 8]}
@@ -73,28 +74,31 @@ def _save_network(folder):
 
 
 @pytest.mark.slow
-def test_the_page_is_true(place):
+def test_documented_plugin_commands_use_the_custom_dataset_depth_model_check_and_loss(place):
+    """Runs the commands of docs/extend.md at a tiny size, plus a plug-in that was written for an earlier release."""
     commands = re.findall(r"^worldreel (.*)$", PAGE.read_text(), re.MULTILINE)
     assert len(commands) == 4
     phases = "phases=[{stage: {kind: generator}, steps: 1}, {stage: {kind: decoder}, steps: 1}]"
-    short = {
+    speedups = {
         "annotate": ["--inline", "--set", "cut.height=96", "--set", "cut.width=144"],
         "curate": ["--set", "checks.rigid_flow=null"],  # an equal depth everywhere explains no flow
         "train": ["--set", phases, "--set", "batch=1", "--set", "preflight=false"],
     }
-    lines = [[name, *short.get(name, []), *rest] for name, *rest in map(shlex.split, commands)]
+    lines = [[name, *speedups.get(name, []), *rest] for name, *rest in map(shlex.split, commands)]
     lines[1].append("--set=depth.model=network")
     (dry_run,) = (example for example in manual.find_examples(PAGE) if example.output)
     lines.append(shlex.split(dry_run.command)[1:])
     flat = ["--set=depth.kind=flat", "--set=depth.distance_m=3", "--set=cut.frames=9"]
-    lines.append(["annotate", "my_scans:scans", "flat", *short["annotate"], *flat])
+    lines.append(["annotate", "my_scans:scans", "flat", *speedups["annotate"], *flat])
+
     code = "from worldreel.pipelines import cli\n"
     code += f"for line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
-    done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert manual.matches(dry_run.output, done.stdout), done.stdout
-    assert "CC-BY-4.0" in done.stdout
+    process = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
+
+    assert process.returncode == 0, process.stdout + process.stderr
+    assert manual.matches(dry_run.output, process.stdout), process.stdout
+    assert "CC-BY-4.0" in process.stdout
     (clip,) = read_clips(str(place / "out" / "shards"))
     assert "my_depth" in clip.depth.source
     assert clip.depth.valid.mean() > 0.8
@@ -123,7 +127,8 @@ cli.app(["generate", "whole", "new", "--list", "list.csv"], standalone_mode=Fals
 
 
 @pytest.mark.slow
-def test_a_condition_and_an_augmentation_train_resume_and_generate(place):
+def test_plugin_condition_and_augmentation_work_in_training_resuming_and_generation(place):
+    """A resumed run must give the weights of an uninterrupted one, and the condition must change the video."""
     options = [
         "phases=[{stage: {kind: generator}, steps: 3, learning_rate: 0.01}]",
         "sizes=[{frames: 9, height: 32, width: 48}]",
@@ -137,8 +142,10 @@ def test_a_condition_and_an_augmentation_train_resume_and_generate(place):
     (place / "list.csv").write_text(f"image,activity,name\n{image},0,calm\n{image},1,busy\n")
     code = f"from pathlib import Path\noptions = {options}\n{STOP_ONCE}"
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
-    done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+
+    process = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
+
+    assert process.returncode == 0, process.stdout + process.stderr
     weights = "model/transformer/diffusion_pytorch_model.safetensors"
     assert (place / "resumed" / weights).read_bytes() == (place / "whole" / weights).read_bytes()
     first, second = read_clips(place / "new")

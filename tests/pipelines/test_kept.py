@@ -1,4 +1,4 @@
-"""The law of "kept": every consumer of a selection gets the same frames and labels of a clip, or says that it cannot use it."""
+"""All readers of a curated dataset get the same frames and labels of a clip, or report that they cannot use it."""
 
 import json
 import shutil
@@ -46,23 +46,25 @@ KEPT = {"whole": (0, 32), "late": (8, 32), "early": (0, 24), "twice": (16, 32), 
 
 @pytest.fixture(scope="module")
 def truth(tmp_path_factory: pytest.TempPathFactory) -> AnnotatedClip:
-    """A clip with every label. It starts a few frames into its video."""
+    """A synthetic clip with every ground-truth label, which starts a few frames into its source video."""
     clip = scene.tiny("orbit", frames=FRAMES)
     path = tmp_path_factory.mktemp("source") / "room.mp4"
     path.write_bytes(codecs.encode_rgb(np.concatenate((clip.rgb[-SKIPPED:], clip.rgb)), clip.fps))
     probed = video.probe(str(path))
-    known = np.ones((FRAMES, 2), bool)
+    all_true = np.ones((FRAMES, 2), bool)
     seconds = tuple(probed.seconds[SKIPPED:].tolist())
     return clip.with_(
         source=str(path),
         frames=np.arange(FRAMES) + SKIPPED,
         source_map=replace(SourceMap.centered(SIZE, SIZE), first_pts=int(probed.pts[SKIPPED]), seconds=seconds),
-        tracks=Tracks(p_world=clip.pointmap()[:, 30, 30:32], visible=known, valid=known, source="exact"),
+        tracks=Tracks(p_world=clip.pointmap()[:, 30, 30:32], visible=all_true, valid=all_true, source="exact"),
     )
 
 
 @pytest.fixture(scope="module")
 def stored(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A dataset of copies of one clip, whose camera poses are corrupted in the frames of `WRONG_CAMERAS`."""
+
     def spoil(name: str) -> AnnotatedClip:
         poses = truth.cameras.world_from_cam.copy()
         poses[list(WRONG_CAMERAS[name]), :3, :3] @= Rotation.from_rotvec((0, 0.3, 0)).as_matrix()
@@ -87,10 +89,13 @@ def arrays(value: Any, name: str = "") -> Iterator[tuple[str, np.ndarray]]:
             yield from arrays(inner, f"{name}.{field}")
 
 
-def test_any_cut_has_all_labels_and_finds_its_frames_in_the_source(truth: AnnotatedClip) -> None:
+def test_cutting_a_clip_slices_all_labels_and_still_locates_its_frames_in_the_source_video(
+    truth: AnnotatedClip,
+) -> None:
     random = np.random.default_rng(0)
     source = load_frames(truth)
     whole = dict(arrays(truth))
+
     for _ in range(8):
         first, inner_first, inner_last, last = sorted(random.integers(0, FRAMES, 4).tolist())
         cut = truth.cut(first, last)
@@ -98,17 +103,23 @@ def test_any_cut_has_all_labels_and_finds_its_frames_in_the_source(truth: Annota
         for part, begin, end in ((cut, first, last), (inner, inner_first, inner_last)):
             assert np.array_equal(load_frames(part), source[begin : end + 1])
             assert part.source_map.seconds == truth.source_map.seconds[begin : end + 1]
+
+        # Labels of latent frames survive only if the cut starts at a latent frame.
         expected = {name: array for name, array in whole.items() if "key_" not in name or first % 4 == 0}
         assert dict(arrays(cut)).keys() == expected.keys()
         for name, array in arrays(cut):
             assert np.array_equal(array, whole[name][first // 4 if "key_" in name else first :][: len(array)]), name
+
     with pytest.raises(InputError, match="frames 8 to 33 were asked for"):
         truth.cut(8, FRAMES)
 
 
-def test_a_reader_gets_the_kept_frames_in_the_world_of_their_first_camera(out: str, truth: AnnotatedClip) -> None:
+def test_read_clips_trims_to_the_usable_frames_and_makes_their_first_camera_the_origin(
+    out: str, truth: AnnotatedClip
+) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
     assert clips.keys() == KEPT.keys()
+
     is_filtered = b"worldreel.pixels" in (parquet.read_schema(f"{out}/selection.parquet").metadata or {})
     for name, (first, last) in KEPT.items():
         clip = clips[name]
@@ -121,21 +132,26 @@ def test_a_reader_gets_the_kept_frames_in_the_world_of_their_first_camera(out: s
         assert np.allclose(clip.motion.scene_flow, expected.motion.scene_flow @ rotation, atol=5e-3)
         assert np.allclose(clip.tracks.p_world, expected.tracks.p_world @ rotation + translation, atol=5e-3)
         assert (clip.depth.valid.sum() < expected.depth.valid.sum()) == is_filtered
+
+    # Scene flow is rotated even if the cameras are not requested.
     for clip in worldreel.read_clips(out, kept=True, labels=["motion"]):
         assert np.array_equal(clip.motion.scene_flow, clips[clip.id].motion.scene_flow)
         assert (clip.cameras, clip.depth) == (None, None)
 
 
-def test_export_publish_and_the_list_of_clips_agree_with_the_reader(out: str, tmp_path: Path) -> None:
+def test_export_publish_and_clips_commands_give_the_same_curated_data_as_read_clips(out: str, tmp_path: Path) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
+
     exported = command("export", out, "--kept", "--format", "npz", "--workers", "1", "--to", tmp_path / "npz")
     assert "Left out 1 clip: not kept" in exported
     (sequence,) = json.loads((tmp_path / "npz/exported/middle.json").read_text())["sequences"]
     assert "clip middle was cut to frames 11 to 27 of the source" in sequence["notes"][0]
+
     assert "Left out 1 clip" in command("publish", out, tmp_path / "set", "--kept", "--codec", "plain")
     published = {clip.id: clip for clip in worldreel.read_clips(tmp_path / "set")}
     listed = {json.loads(line)["clip_id"] for line in command("clips", out, "--kept", "--json").splitlines()}
     assert listed == published.keys() == {path.stem for path in (tmp_path / "npz").glob("*.npz")} == clips.keys()
+
     for name, clip in clips.items():
         with np.load(tmp_path / "npz" / f"{name}.npz") as file:
             assert np.array_equal(file["video"], load_frames(clip))
@@ -146,15 +162,21 @@ def test_export_publish_and_the_list_of_clips_agree_with_the_reader(out: str, tm
             assert label == ".rgb" or np.allclose(array, copy, atol=1e-5), label
     lengths = {row["clip_id"]: row["num_frames"] for row in shards.read_index(tmp_path / "set").to_pylist()}
     assert lengths == {name: len(clip.rgb) for name, clip in clips.items()}
+
+    # The bad frames were not published, so curating again keeps every clip.
     select.curate(str(tmp_path / "set"), curate_recipe(ALL, ["duplicates=null"]))
     assert all(parquet.read_table(tmp_path / "set/selection.parquet")["keep"].to_pylist())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("frames", [9, 17, 25, 33])
-def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_short(out: str, frames: int) -> None:
+def test_training_loaders_sample_only_usable_frames_and_warn_about_clips_that_are_too_short(
+    out: str, frames: int
+) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
     usable = {name for name, clip in clips.items() if len(clip.rgb) >= frames}
+
+    # The two loaders of the Python API.
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         dataset = worldreel.ClipDataset(out, frames=None if frames == FRAMES else frames)
@@ -168,6 +190,7 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
         assert np.array_equal(item["scene_flow"], clip.motion.scene_flow)
         assert np.allclose(item["world_from_cam"], clip.cameras.world_from_cam, atol=1e-5)
 
+    # The loader of `worldreel train`.
     stream = Stream(out, sizes=[Size(frames=frames, height=SIZE[0], width=SIZE[1])])
     draws = [stream[position] for position in range(60)]
     assert {draw.clip_id for draw in draws} == usable
@@ -184,13 +207,16 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
     unused = clips.keys() - usable
     messages = [str(warning.message) for warning in caught]
     assert len(messages) == (2 if unused else 0)
-    for message in (*messages, stream.describe_partial()) if unused else ():
-        assert sum(name in message for name in unused) >= min(len(unused), 2)
+    if unused:
+        for message in (*messages, stream.describe_partial()):
+            assert sum(name in message for name in unused) >= min(len(unused), 2)
     assert all(f"of 6 kept clips, {len(unused)} have fewer than {frames} frames" in message for message in messages)
 
 
 @pytest.mark.slow
-def test_publish_takes_out_the_scene_flow_of_excluded_instances(truth: AnnotatedClip, tmp_path: Path) -> None:
+def test_publish_invalidates_the_scene_flow_of_objects_that_curation_excluded(
+    truth: AnnotatedClip, tmp_path: Path
+) -> None:
     assert truth.motion.dynamic.any()
     motion = replace(truth.motion, instances=truth.motion.dynamic.astype(np.int32), classes=("box",))
     out = shot.store([truth.with_(id="whole", motion=motion)], tmp_path / "out")
@@ -198,7 +224,9 @@ def test_publish_takes_out_the_scene_flow_of_excluded_instances(truth: Annotated
     table = parquet.read_table(out / "selection.parquet")
     rows = [row | {"keep": True, "weight": 1.0, "doubted_instances": [1]} for row in table.to_pylist()]
     parquet.write_table(table.from_pylist(rows, table.schema), out / "selection.parquet")
+
     command("publish", out, tmp_path / "set", "--kept")
+
     (kept,) = worldreel.read_clips(out, kept=True)
     (published,) = worldreel.read_clips(tmp_path / "set")
     assert kept.motion.scene_flow_valid.sum() < motion.scene_flow_valid.sum()
@@ -207,7 +235,7 @@ def test_publish_takes_out_the_scene_flow_of_excluded_instances(truth: Annotated
 
 @pytest.fixture(scope="module")
 def unseen(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A kept clip whose motion in depth is excluded as a whole, though no single instance is."""
+    """A curated dataset of one clip, in which the motion of all objects along the viewing ray counts as unreliable."""
     out = shot.store(
         [scene.tiny("orbit", frames=9).with_(scores={"unseen_share": 0.9})], tmp_path_factory.mktemp("unseen")
     )
@@ -215,33 +243,37 @@ def unseen(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return out
 
 
-def test_readers_without_weights_get_no_withheld_motion(unseen: Path, tmp_path: Path) -> None:
+def test_unreliable_scene_flow_is_marked_invalid_when_read_without_loss_weights(unseen: Path, tmp_path: Path) -> None:
     (stored,) = worldreel.read_clips(unseen)
     expected = stored.motion.scene_flow_valid & ~stored.motion.dynamic[:-1]
     assert expected.sum() < stored.motion.scene_flow_valid.sum()
+
     command("publish", unseen, tmp_path / "set", "--kept")
     for (clip,) in (worldreel.read_clips(unseen, kept=True), worldreel.read_clips(tmp_path / "set")):
         assert np.array_equal(clip.motion.scene_flow_valid, expected)
+
     item = worldreel.ClipDataset(str(unseen), labels=["scene_flow"])[0]
     assert np.array_equal(item["scene_flow_valid"][:8], expected)
 
 
-def test_withheld_motion_keeps_its_weight_across_the_ray(unseen: Path) -> None:
+def test_scene_flow_with_unreliable_depth_is_weighted_only_across_the_viewing_ray(unseen: Path) -> None:
     item = worldreel.ClipDataset(str(unseen), labels=["scene_flow", "dynamic"], weights=True)[0]
     moving = item["dynamic"][:8] & item["scene_flow_valid"][:8]
     assert item["across_weight"][:8][moving].min() == 1
     assert item["along_weight"][:8][moving].max() == 0
 
 
-def test_an_excluded_region_has_a_low_weight_or_no_valid_depth(tmp_path: Path) -> None:
+def test_low_confidence_depth_is_down_weighted_or_marked_invalid_if_read_without_weights(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=9)
-    window = np.broadcast_to(np.arange(SIZE[1]) < 16, clip.shape)
-    depth = replace(clip.depth, confidence=np.where(window, 0.125, 0.5).astype(np.float32))
+    is_uncertain = np.broadcast_to(np.arange(SIZE[1]) < 16, clip.shape)
+    depth = replace(clip.depth, confidence=np.where(is_uncertain, 0.125, 0.5).astype(np.float32))
     out = shot.store([clip.with_(depth=depth, scores={"depth_gap_frames": 1})], tmp_path / "out")
+
     select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
     command("publish", out, tmp_path / "set", "--kept")
+
     for (kept,) in (worldreel.read_clips(out, kept=True), worldreel.read_clips(tmp_path / "set")):
-        assert np.array_equal(kept.depth.valid, ~window)
-    assert np.array_equal(worldreel.ClipDataset(str(out), labels=["depth"])[0]["depth"] > 0, ~window)
+        assert np.array_equal(kept.depth.valid, ~is_uncertain)
+    assert np.array_equal(worldreel.ClipDataset(str(out), labels=["depth"])[0]["depth"] > 0, ~is_uncertain)
     weighted = worldreel.ClipDataset(str(out), labels=["depth"], weights=True)[0]
-    np.testing.assert_allclose(weighted["depth_weight"], np.where(window, 0.25, 1), atol=0.01)
+    np.testing.assert_allclose(weighted["depth_weight"], np.where(is_uncertain, 0.25, 1), atol=0.01)

@@ -1,4 +1,4 @@
-"""One order decides every option: what the user set, then the folder's value, then the base's, then the default."""
+"""The precedence of options: the user's value, the folder's saved value, the base model's value, the default."""
 
 import json
 import shutil
@@ -42,9 +42,10 @@ def with_model(way: str, folder: Path, **model: Any) -> TrainRecipe:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_default_that_is_set_holds_against_the_base(way: str, tmp_path: Path) -> None:
+def test_explicit_option_overrides_the_base_model_even_if_it_equals_the_default(way: str, tmp_path: Path) -> None:
     base = config.load(ModelConfig, Path(BASE, "model.yaml"))
     model = origin.inherit(with_model(way, tmp_path, base=BASE, sampling_steps=50, warp=False, upscale=1)).model
+
     assert (model.sampling_steps, model.warp, model.upscale) == (50, False, 1)
     assert (model.guidance, model.decoder, model.text) == (base.guidance, base.decoder, base.text)
     with pytest.raises(InputError, match="decoder does not match"):
@@ -52,21 +53,23 @@ def test_a_default_that_is_set_holds_against_the_base(way: str, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("name", ["decoder", "small"])
-def test_a_built_in_recipe_takes_the_decoder_of_its_base(name: str) -> None:
+def test_built_in_recipe_inherits_the_decoder_of_the_base_model(name: str) -> None:
     recipe = origin.inherit(recipes.train_recipe(name, [f"model.base={BASE}"]))
     assert recipe.model.decoder == config.load(ModelConfig, Path(BASE, "model.yaml")).decoder
 
 
-def test_a_built_in_recipe_keeps_what_it_exists_for() -> None:
+def test_renderer_recipe_keeps_its_renderer_options_despite_the_base_model() -> None:
     model = origin.inherit(recipes.train_recipe("rooms-renderer", [f"model.base={BASE}"])).model
     assert (model.renderer, model.detail, model.warp) == (True, 2, False)
 
 
-def test_a_printed_recipe_is_the_one_that_trains_and_takes_another_base(tmp_path: Path) -> None:
+def test_printed_training_config_loads_back_and_still_inherits_from_a_base_model(tmp_path: Path) -> None:
     path = tmp_path / "my.yaml"
     expected = origin.inherit(recipes.train_recipe("tiny", [f"model.base={BASE}"]))
+
     path.write_text(worldreel("config", "train", f"--set=model.base={BASE}"))
     assert origin.inherit(recipes.train_recipe(str(path), [])) == expected
+
     path.write_text(worldreel("config", "train"))
     model = origin.inherit(recipes.train_recipe(str(path), [f"model.base={BASE}"])).model
     assert (model.decoder, model.text, model.sampling_steps) == (expected.model.decoder, expected.model.text, 50)
@@ -82,40 +85,44 @@ def run(tmp_path: Path) -> str:
     return str(folder)
 
 
-def test_a_run_keeps_what_a_file_or_a_list_of_phases_leaves_out(run: str, tmp_path: Path) -> None:
+def test_resumed_run_keeps_saved_options_that_the_user_omits(run: str, tmp_path: Path) -> None:
     file = save(tmp_path / "my.yaml", {"phases": PHASES})
     for recipe in recipes.recipe_of_run(run, file, []), recipes.recipe_of_run(run, "tiny", [f"phases={PHASES}"]):
         assert (recipe.phases[0].stage.decoding.scene_flow.foreground, recipe.logging.every) == (9, 3)
     assert not recipes.recipe_of_run(run, file, []).allow_other_selection
 
 
-def test_a_default_that_is_set_holds_against_the_run(run: str, tmp_path: Path) -> None:
+def test_explicit_option_overrides_a_resumed_run_even_if_it_equals_the_default(run: str, tmp_path: Path) -> None:
     file = save(tmp_path / "my.yaml", {"phases": [*PHASES, *PHASES], "logging": {"every": 10}})
     recipe = recipes.recipe_of_run(run, file, [f"{FOREGROUND}=null"])
     assert (recipe.phases[0].stage.decoding.scene_flow.foreground, recipe.logging.every) == (None, 10)
     assert [phase.cooldown for phase in recipe.phases] == [0.5, 0]
+
+    # A phase of another kind inherits nothing from the saved phase.
     other = recipes.recipe_of_run(run, file, ["phases.0.stage.kind=joint"])
     assert other.phases[0].cooldown == 0
 
 
 @pytest.mark.slow
-def test_annotate_keeps_the_options_of_out_but_not_other_methods(annotated: Path, tmp_path: Path) -> None:
+def test_resumed_annotation_keeps_saved_options_and_rejects_conflicting_ones(annotated: Path, tmp_path: Path) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     command = "annotate", annotated / "videos", out, "--inline", "--recipe"
     assert "Labeled 2 clips" in worldreel(*command, save(tmp_path / "my.yaml", {"cut": {"frames": 9}}))
     assert "Labeled 2 clips" in worldreel(*command, "embedded")
+
     default = recipes.AnnotateRecipe().cut.frames
     assert "cut.frames: 9" in refusal(*command, save(tmp_path / "my.yaml", {"cut": {"frames": default}}))
     assert "another recipe (depth" in refusal(*command, "light")
 
 
-def test_an_out_that_began_with_masks_in_every_frame_keeps_them(annotated: Path, tmp_path: Path) -> None:
+def test_existing_dataset_keeps_its_saved_options_when_recipe_defaults_change(annotated: Path, tmp_path: Path) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
-    began = recipes.annotate_recipe("open", ["motion.every=null", "depth.frames_at_once=1"])
-    (out / "recipe.yaml").write_bytes(config.save(began))
-    today = recipes.annotate_recipe("open", [])
-    assert recipes.with_saved_options(today, str(out)).model_dump() == began.model_dump()
-    assert recipes.with_saved_options(today, str(tmp_path / "new")).motion.every == 4
+    saved_recipe = recipes.annotate_recipe("open", ["motion.every=null", "depth.frames_at_once=1"])
+    (out / "recipe.yaml").write_bytes(config.save(saved_recipe))
+    current_recipe = recipes.annotate_recipe("open", [])
+
+    assert recipes.with_saved_options(current_recipe, str(out)).model_dump() == saved_recipe.model_dump()
+    assert recipes.with_saved_options(current_recipe, str(tmp_path / "new")).motion.every == 4
 
 
 FOLLOWERS = {
@@ -129,59 +136,69 @@ FOLLOWERS = {
 
 @pytest.mark.parametrize("gate", FOLLOWERS)
 @pytest.mark.parametrize("flag", [0.9, 0.01, None])
-def test_a_flag_loosens_the_bound_that_took_its_effect_however_it_is_set(gate: str, flag: float | None) -> None:
+def test_loosening_a_flag_threshold_also_loosens_the_dependent_threshold(gate: str, flag: float | None) -> None:
+    """For example, raising `flag_above` raises the default `exclude_above`, whether by `--set`, a dict or Python."""
     check, score = gate.split(".")
     option = f"checks.{gate}.flag_above={json.dumps(flag)}"
-    ways = [
+    loaded_recipes = [
         recipes.curate_recipe("default", [option]),
         sweep_recipe("default", [f"curate.{option}"]).curate,
         config.load(CurateRecipe, {"checks": {check: {score: {"flag_above": flag}}}}),
         CurateRecipe(checks={check: {score: Thresholds(flag_above=flag)}}),
     ]
-    default, *found = (
-        recipe.model_dump()["checks"][check][score][FOLLOWERS[gate]] for recipe in (CurateRecipe(), *ways)
+
+    default, *thresholds = (
+        recipe.model_dump()["checks"][check][score][FOLLOWERS[gate]] for recipe in (CurateRecipe(), *loaded_recipes)
     )
-    assert found == [None if flag is None else max(flag, default)] * len(ways)
+    assert thresholds == [None if flag is None else max(flag, default)] * len(loaded_recipes)
 
 
 @pytest.mark.slow
-def test_curate_loosens_a_flag_and_keeps_an_exclusion_that_was_set(tmp_path: Path) -> None:
+def test_loosening_a_flag_threshold_restores_excluded_labels_unless_exclusion_was_set_explicitly(
+    tmp_path: Path,
+) -> None:
     annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
     out = write(tmp_path, [row("a", annotators=annotators, score_unseen_share=0.7, score_is_focal_weak=1.0)])
 
-    def has_scene_flow(*bounds: str) -> bool:
-        options = [f"--set=checks.unseen_motion.unseen_share.{bound}" for bound in bounds]
+    def has_scene_flow(*thresholds: str) -> bool:
+        options = [f"--set=checks.unseen_motion.unseen_share.{threshold}" for threshold in thresholds]
         worldreel("curate", out, "--set=report.previews=0", *options)
         return "scene_flow" in parquet.read_table(tmp_path / "selection.parquet")["trusted"][0].as_py()
 
     assert not has_scene_flow()
     assert has_scene_flow("flag_above=0.9")
     assert not has_scene_flow("flag_above=0.6")
+
+    # An explicit exclusion threshold holds, also in the next run.
     assert not has_scene_flow("exclude_above=0.3", "flag_above=0.9")
     assert not has_scene_flow("flag_above=0.95")
+
     loosened = "unseen_motion=null", "degenerate.is_focal_weak.flag_above=null"
     worldreel("curate", out, "--set=keep=pass", *(f"--set=checks.{option}" for option in loosened))
     assert selected(out)["a"]["keep"]
 
 
-def test_config_prints_the_effect_of_each_threshold(tmp_path: Path) -> None:
+def test_printed_curation_config_explains_each_threshold_and_loads_back(tmp_path: Path) -> None:
     options = ["checks.body_size.size_error.exclude_above=null", "checks.image.nsfw.fail_above=0.5"]
     text = worldreel("config", "curate", *(f"--set={option}" for option in options))
 
-    def above(score: str) -> str:
+    def comment_above(score: str) -> str:
         return text.partition(f"\n    {score}: ")[0].rpartition("]\n")[2]
 
-    assert "fail_above: excludes cameras, depth" in above("rigid_flow_px")
-    assert "fail_below: drops the clip" in above("rigid_flow_px")
-    assert "fail_below, fail_above: drops the clip" in above("dyn_ratio")
-    assert "exclude_above: keeps the clip, and excludes its low-confidence depth" in above("doubted_cover")
-    assert "note_above: reports the clip as flagged" in above("is_focal_weak")
+    assert "fail_above: excludes cameras, depth" in comment_above("rigid_flow_px")
+    assert "fail_below: drops the clip" in comment_above("rigid_flow_px")
+    assert "fail_below, fail_above: drops the clip" in comment_above("dyn_ratio")
+    assert "exclude_above: keeps the clip, and excludes its low-confidence depth" in comment_above("doubted_cover")
+    assert "note_above: reports the clip as flagged" in comment_above("is_focal_weak")
     assert "training samples it less often" not in worldreel("config", "curate", "--set=keep=pass")
+
     (tmp_path / "my.yaml").write_text(text)
     assert recipes.curate_recipe(str(tmp_path / "my.yaml"), []) == recipes.curate_recipe("default", options)
 
 
 @pytest.mark.parametrize(("options", "given"), [([], True), (["splits.given=auto"], "auto")])
-def test_another_recipe_keeps_how_a_folder_takes_given_splits(tmp_path: Path, options: list[str], given: Any) -> None:
+def test_switching_the_curation_recipe_keeps_the_saved_splits_option_unless_overridden(
+    tmp_path: Path, options: list[str], given: Any
+) -> None:
     save(tmp_path / "selection.yaml", {"splits": {"given": True}})
     assert decisions.resolve(str(tmp_path), "default", options, None).recipe.splits.given == given

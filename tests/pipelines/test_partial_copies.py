@@ -1,4 +1,4 @@
-"""A part of a dataset is a dataset: every consumer uses the tars that are there, and counts the absent ones at its start."""
+"""A partial copy of a dataset works: every reader uses the shards that exist, and warns about the missing ones."""
 
 import json
 import shutil
@@ -36,14 +36,17 @@ LEFT_OUT = {
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A curated folder with a record, and two shards of two and of three clips."""
+    """A complete curated dataset with two shards: `a` has two clips, and `b` has three."""
     folder = tmp_path_factory.mktemp("partial") / "whole"
     clip = scene.tiny("orbit")
     clip = clip.with_(scores=measure.scores(clip), licence="mit")
     with output.write(folder, kinds.CLIPS) as target:
         for name, count in (("a", 2), ("b", 3)):
             clips = [clip.with_(id=f"{name}{number}", source=f"{name}{number}.mp4") for number in range(count)]
-            items = [(one.id, shards.encode(one, shards.Store()), shards.index_row(one)) for one in clips]
+            items = [
+                (stored_clip.id, shards.encode(stored_clip, shards.Store()), shards.index_row(stored_clip))
+                for stored_clip in clips
+            ]
             target.commit({f"shards/{name}": shards.add_shard(target, name, items, name)})
     worldreel("curate", folder, *CURATE)
     return folder
@@ -66,7 +69,7 @@ def drawn(out: Path) -> set[str]:
 
 
 def consumers(out: Path) -> Iterator[set[str]]:
-    """Yields the IDs that each consumer of the selection gets."""
+    """Yields the clip IDs that each reader of a dataset gets: the API, `clips`, the trainer, `export` and `publish`."""
     yield {clip.id for clip in api.read_clips(out, kept=True, labels=[])}
     yield {item["id"] for item in api.ClipDataset(out, labels=["cameras"])}
     yield {item["id"] for item in api.stream_clips(out, labels=["cameras"])}
@@ -79,48 +82,56 @@ def consumers(out: Path) -> Iterator[set[str]]:
 
 
 @pytest.mark.parametrize("case", LEFT_OUT)
-def test_every_consumer_uses_what_is_there_and_counts_the_rest(
+def test_all_readers_use_the_remaining_shards_and_warn_about_missing_ones(
     whole: Path, case: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     out = copy(whole, tmp_path / "part", LEFT_OUT[case])
+
     for ids in consumers(out):
         assert ids == HERE
         assert "lacks 1 of 2 shards with 3 clips, such as b.tar" in caplog.text
         caplog.clear()
         absent._warn_once.cache_clear()
+
     assert {clip.id for clip in api.read_clips(out, labels=[])} == HERE
     assert "Kept 2 of 2" in worldreel("curate", out)
     assert drawn(out) == HERE
 
 
 @pytest.mark.parametrize("place", ["shards", "."])
-def test_one_published_tar_is_a_dataset(whole: Path, place: str, tmp_path: Path) -> None:
+def test_single_downloaded_shard_can_be_read_and_curated_without_its_index(
+    whole: Path, place: str, tmp_path: Path
+) -> None:
     worldreel("publish", whole, tmp_path / "published")
     tar = next((tmp_path / "published" / "shards").glob("*.tar"))
     expected = shards.read_index(tar)
     ids = set(expected["clip_id"].to_pylist())
     out = tmp_path / "download"
     (out / place).mkdir(parents=True)
+
     assert {clip.id for clip in api.read_clips(shutil.copy(tar, out / place))} == ids
     columns = ["split", "licence", "annotator_licences", "parts"]
     assert shards.read_index(out).select(columns) == expected.select(columns)
+
     worldreel("curate", out, *CURATE)
-    assert all(found == ids for found in consumers(out))
+    assert all(read_ids == ids for read_ids in consumers(out))
 
 
-def test_no_tar_is_no_success(whole: Path, tmp_path: Path) -> None:
+def test_readers_and_commands_fail_if_all_shards_are_missing(whole: Path, tmp_path: Path) -> None:
     out = copy(whole, tmp_path / "part", ["shards/*.tar"])
-    said = "lacks 2 of 2 shards with 5 clips"
+    message = "lacks 2 of 2 shards with 5 clips"
+
     for read in (api.read_clips, api.ClipDataset, api.stream_clips, drawn):
-        with pytest.raises(InputError, match=said):
+        with pytest.raises(InputError, match=message):
             read(out)
     for command in (["curate"], ["clips"], ["look", "--to", out / "l"], ["publish", out / "p"]):
-        assert said in refusal(command[0], out, *command[1:])
+        assert message in refusal(command[0], out, *command[1:])
+
     (tmp_path / "empty").mkdir()
     assert "holds no clips" in refusal("clips", tmp_path / "empty")
 
 
-def test_the_default_clip_of_look_is_there(whole: Path, tmp_path: Path) -> None:
+def test_viewer_chooses_its_default_clip_from_a_shard_that_exists(whole: Path, tmp_path: Path) -> None:
     from worldreel.pipelines.export.look import find_clip
 
     for gone in "ab":
@@ -128,12 +139,16 @@ def test_the_default_clip_of_look_is_there(whole: Path, tmp_path: Path) -> None:
         assert not find_clip(str(out), None)[1].id.startswith(gone)
 
 
-def test_an_absent_clip_is_not_taken_for_a_removed_one(whole: Path, tmp_path: Path) -> None:
+def test_missing_shard_does_not_delete_clips_that_were_already_exported_or_published(
+    whole: Path, tmp_path: Path
+) -> None:
     out = copy(whole, tmp_path / "part", [])
     export = ("export", out, "--format=realestate10k", "--size=stored", "--workers=1", "--to", tmp_path / "e")
     worldreel(*export)
     worldreel("publish", out, tmp_path / "p")
+
     delete(out, ["shards/b.*"])
+
     assert "a shard or its index is missing" in refusal(*export)
     assert len(list((tmp_path / "e" / "exported").iterdir())) == 5
     assert "would delete them" in refusal("publish", out, tmp_path / "p")
@@ -149,6 +164,6 @@ def test_status_counts_the_absent_clips(annotated: Path, tmp_path: Path) -> None
 def test_remove_keeps_a_tar_whose_index_is_absent(annotated: Path, tmp_path: Path) -> None:
     out = copy(annotated / "data", tmp_path / "part", ["shards/*.parquet"])
     tars = set(out.glob("shards/*.tar"))
-    said = refusal("remove", out, annotated / "videos" / "good.mp4", "--dry-run")
+    message = refusal("remove", out, annotated / "videos" / "good.mp4", "--dry-run")
     assert set(out.glob("shards/*.tar")) == tars
-    assert "fetch or restore" in said
+    assert "fetch or restore" in message

@@ -23,46 +23,48 @@ def test_a_saved_recipe_loads_back_equal(name, tmp_path):
     + [("curate", name) for name in recipes.CURATE]
     + [("train", name) for name in recipes.TRAIN],
 )
-def test_what_config_prints_is_the_recipe(command, name, tmp_path):
+def test_printed_config_loads_back_as_the_same_recipe(command, name, tmp_path):
+    loaders = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
+    load_recipe = loaders[command]
     path = tmp_path / "my.yaml"
+
     path.write_text(recipes.dump_recipe(command, name, []))
-    made = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}[
-        command
-    ]
-    recipe = made(name, [])
-    assert made(str(path), []) == (origin.inherit(recipe) if command == "train" else recipe)
+
+    recipe = load_recipe(name, [])
+    assert load_recipe(str(path), []) == (origin.inherit(recipe) if command == "train" else recipe)
 
 
-def test_every_option_says_what_it_means():
-    """Thresholds and sizes, none of whose fields say more than their names, are shown on one line."""
-    found: set[type] = set()
+def test_every_config_option_has_help_text():
+    """Classes without any documented field, such as thresholds and sizes, are exempt: they are shown on one line."""
+    config_classes: set[type] = set()
 
     def walk(annotation):
         for inner in typing.get_args(annotation):
             walk(inner)
-        if isinstance(annotation, type) and issubclass(annotation, config.Config) and annotation not in found:
-            found.add(annotation)
+        if isinstance(annotation, type) and issubclass(annotation, config.Config) and annotation not in config_classes:
+            config_classes.add(annotation)
             for field in annotation.model_fields.values():
                 walk(field.annotation)
 
     for recipe in (recipes.AnnotateRecipe, recipes.CurateRecipe, recipes.TrainRecipe):
         walk(recipe)
-    silent = []
-    for model in found:
+
+    undocumented = []
+    for model in config_classes:
         fields = {name: field for name, field in model.model_fields.items() if name != "kind"}
-        if told := config.meanings(model):
-            plain = (name for name, field in fields.items() if name not in told and "Config" not in _bases(field))
-            silent += [f"{model.__name__}.{name}" for name in plain]
-    assert silent == []
+        if help_texts := config.meanings(model):
+            plain = (name for name, field in fields.items() if name not in help_texts and "Config" not in _bases(field))
+            undocumented += [f"{model.__name__}.{name}" for name in plain]
+    assert undocumented == []
 
 
 def _bases(field):
     inner = (field.annotation, *typing.get_args(field.annotation))
-    return {base.__name__ for one in inner if isinstance(one, type) for base in one.__mro__}
+    return {base.__name__ for annotation in inner if isinstance(annotation, type) for base in annotation.__mro__}
 
 
 @pytest.mark.parametrize("part", ["flow", "cameras", "depth"])
-def test_every_kind_is_chosen_by_its_name(part):
+def test_every_labeling_method_can_be_selected_by_name(part):
     kinds = recipes.AnnotateRecipe.model_json_schema()["properties"][part]["discriminator"]["mapping"]
     for kind in kinds:
         command = [f"{part}.command=[python]"] if kind == "external" else []  # the one option without a default
@@ -74,7 +76,7 @@ def test_set_changes_options():
     assert (recipe.cut.frames, recipe.store.codec) == (25, "plain")
 
 
-def test_paper_labels_what_the_model_is_made_for():
+def test_paper_recipe_cuts_clips_to_the_size_of_cogvideox():
     cut = recipes.ANNOTATE["paper"].cut
     assert (cut.frames, cut.fps, cut.height, cut.width) == (49, 8, 480, 720)
 
@@ -90,6 +92,6 @@ def test_paper_labels_what_the_model_is_made_for():
         ("embedded", ["flow.kind=raft"], "dis"),
     ],
 )
-def test_a_typo_is_refused_with_its_path(name, overrides, words):
+def test_mistyped_recipe_or_option_raises_an_error_that_explains_it(name, overrides, words):
     with pytest.raises(InputError, match=words):
         recipes.annotate_recipe(name, overrides)

@@ -45,7 +45,7 @@ def _with_self_tests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (lambda flow: flow * np.nan, False),
     ],
 )
-def test_weak_flow_passes_and_wrong_conventions_do_not(change, is_right: bool) -> None:
+def test_flow_sanity_check_accepts_small_errors_and_rejects_wrong_sign_scale_or_axes(change, is_right: bool) -> None:
     class Changed:
         source = "changed"
 
@@ -69,46 +69,56 @@ def test_weak_flow_passes_and_wrong_conventions_do_not(change, is_right: bool) -
         (lambda z: 300 - np.indices(z.shape)[0], False, False),
     ],
 )
-def test_weak_depth_passes_and_wrong_conventions_do_not(change, inverse: bool, is_right: bool) -> None:
+def test_depth_sanity_check_accepts_noisy_depth_and_rejects_inverted_flat_or_mirrored_depth(
+    change, inverse: bool, is_right: bool
+) -> None:
     z = change(scene.render().z).astype(np.float32)[None]
     depth = RawDepth.of_frames(z, [0], 1, metric=False, inverse=inverse, source="changed")
     assert scores.DEPTH.accepts(scores.DEPTH.score(lambda clip, flow: clip.with_(raw_depth=depth))) == is_right
 
 
 @pytest.mark.slow
-def test_wrong_weights_stop_a_named_recipe_unless_self_tests_are_off(
+def test_network_with_random_weights_is_rejected_unless_self_tests_are_disabled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recipe = recipes.annotate_recipe("embedded", [SEA_RAFT])
     tiny_networks.install(recipe, tmp_path / "weights", monkeypatch)
+
     with pytest.raises(InputError, match=r"SEA-RAFT S: gives wrong answers .*the median error of its flow"):
         Labeler(recipe, 1)
     command = ("tools", "weights", "check", "--recipe=embedded", f"--set={SEA_RAFT}")
     assert "SEA-RAFT S: gives wrong answers" in refusal(*command)
+
     monkeypatch.setenv(verdicts.SKIP_VARIABLE, "1")
     Labeler(recipe, 1)
     worldreel(*command)
 
 
 @pytest.mark.slow
-def test_the_automatic_choice_takes_the_next_network_and_says_why(
+def test_auto_recipe_skips_networks_that_fail_their_self_test_and_caches_the_failures(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     light = recipes.ANNOTATE["light"]
     tiny_networks.install(light, tmp_path / "weights", monkeypatch)
-    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+
+    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == recipes.ANNOTATE["embedded"]
-    assert why.count("because it gives wrong answers about a synthetic scene on the CPU") == 2
-    assert "the weights are not on this machine" in why
+    assert warning.count("because it gives wrong answers about a synthetic scene on the CPU") == 2
+    assert "the weights are not on this machine" in warning
     assert not verdicts.run_self_test(verdicts.subjects(light.plan, light.motion)[-1]).is_right, "the detector"
+
     monkeypatch.setattr(scene, "render", None)  # the verdicts are remembered
-    assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, why)
-    assert recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False) == (recipe, why)
+    assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, warning)
+    assert recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False) == (recipe, warning)
+
+    # A cached failure expires with the version of worldreel.
     monkeypatch.setattr(verdicts, "version", lambda: "a later one")
     assert "MoGe-2 S" not in recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)[1]
 
 
-def test_a_self_test_holds_for_its_weights_and_its_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_self_test_result_is_cached_until_the_weights_or_the_device_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (file := tmp_path / "mine.safetensors").write_bytes(b"weights")
     loads = []
     monkeypatch.setattr(SeaRaft, "load", lambda self: loads.append(1) or Dis().load())
@@ -120,17 +130,23 @@ def test_a_self_test_holds_for_its_weights_and_its_device(tmp_path: Path, monkey
         return len(loads)
 
     assert [count_loads(), count_loads()] == [1, 1]
+
     file.write_bytes(b"other weights")
     assert count_loads() == 2
+
     monkeypatch.setattr(verdicts, "_device", lambda on_gpu: ["another"])
     assert [count_loads(), count_loads()] == [3, 3]
+
     monkeypatch.setenv("HOME", str(file))  # nothing can be written there
     assert [count_loads(), count_loads()] == [4, 5]
 
 
 def test_each_published_network_for_flow_depth_and_instances_has_a_self_test() -> None:
-    found = {name: [one.label for one in verdicts.subjects(r.plan, r.motion)] for name, r in recipes.ANNOTATE.items()}
-    assert found == {
+    labels_by_recipe = {
+        name: [network.label for network in verdicts.subjects(recipe.plan, recipe.motion)]
+        for name, recipe in recipes.ANNOTATE.items()
+    }
+    assert labels_by_recipe == {
         "embedded": [],
         "light": ["depth", "mask", "box"],
         "open": ["flow", "depth", "mask", "box"],
@@ -140,21 +156,23 @@ def test_each_published_network_for_flow_depth_and_instances_has_a_self_test() -
 
 @pytest.mark.release
 @pytest.mark.parametrize("label", ["depth", "mask", "box"])
-def test_published_weights_pass_and_shuffled_ones_do_not(
+def test_self_test_accepts_pretrained_weights_and_rejects_shuffled_ones(
     label: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It takes ZoeDepth, SAM and DETR from the user's cache of the hub."""
+    """Needs ZoeDepth, SAM and DETR in the user's Hugging Face cache."""
     monkeypatch.setattr(constants, "HF_HUB_CACHE", str(USERS_HUB))
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
 
     def subject_with(depth_model: object) -> verdicts.Subject:
         recipe = recipes.annotate_recipe("light", [f"depth={{kind: transformers, model: {depth_model}}}"])
-        return next(one for one in verdicts.subjects(recipe.plan, recipe.motion) if one.label == label)
+        return next(subject for subject in verdicts.subjects(recipe.plan, recipe.motion) if subject.label == label)
 
     (network,) = subject_with(ZOE_DEPTH.source).networks
     if (path := weights.find(network)) is None:
         pytest.skip(f"{network.name} is not on this machine")
     verdicts.require(subject_with(path))
+
+    # Copy the network, with the rows of each weight matrix shuffled.
     (path,) = weights.files_at(path)
     (folder := weights.folder() / network.source).mkdir(parents=True)
     for config in path.parent.glob("*.json"):
@@ -165,6 +183,7 @@ def test_published_weights_pass_and_shuffled_ones_do_not(
         if tensor.ndim > 1 and tensor.is_floating_point():
             state[name] = tensor[torch.from_numpy(random.permutation(len(tensor)))]
     save_file(state, folder / path.name, {"format": "pt"})
+
     verdict = verdicts.run_self_test(subject_with(folder))
     (folder / path.name).unlink()
     assert not verdict.is_right

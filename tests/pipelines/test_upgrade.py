@@ -15,7 +15,7 @@ BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
 """The last release that did not look for split screens within a video."""
 
 
-def test_a_folder_that_is_older_than_confirm_and_upright_keeps_both_off(tmp_path: Path) -> None:
+def test_old_dataset_keeps_cutting_options_off_that_were_added_later(tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text("cut: {transitions: null, edits: null}")
 
     cut = recipes.for_out(recipes.AnnotateRecipe(), str(tmp_path)).cut
@@ -24,7 +24,7 @@ def test_a_folder_that_is_older_than_confirm_and_upright_keeps_both_off(tmp_path
 
 
 @pytest.mark.parametrize("keep_rest", [False, True])
-def test_a_folder_that_is_older_than_whole_shots_keeps_its_way_of_cutting(keep_rest: bool, tmp_path: Path) -> None:
+def test_old_dataset_keeps_its_original_way_of_cutting_shots(keep_rest: bool, tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text(yaml.safe_dump({"cut": {"keep_rest": keep_rest}}))
 
     cut = recipes.for_out(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
@@ -32,7 +32,7 @@ def test_a_folder_that_is_older_than_whole_shots_keeps_its_way_of_cutting(keep_r
     assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, keep_rest)
 
 
-def test_a_recipe_file_that_is_older_than_whole_shots_keeps_its_way_of_cutting(tmp_path: Path) -> None:
+def test_old_recipe_file_keeps_its_original_way_of_cutting_shots(tmp_path: Path) -> None:
     (tmp_path / "my.yaml").write_text("cut: {frames: 33}")
 
     cut = recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["cut.fps=12"]).cut
@@ -41,7 +41,7 @@ def test_a_recipe_file_that_is_older_than_whole_shots_keeps_its_way_of_cutting(t
 
 
 @pytest.mark.slow
-def test_an_earlier_dataset_keeps_the_clips_that_a_new_one_would_skip(tmp_path: Path) -> None:
+def test_old_dataset_does_not_skip_split_screen_footage_unless_asked_to(tmp_path: Path) -> None:
     with tarfile.open(BEFORE_EDITS) as tar:
         tar.extractall(tmp_path, filter="data")
     earlier = tmp_path / "27e8fa2" / "out"
@@ -58,7 +58,7 @@ def test_an_earlier_dataset_keeps_the_clips_that_a_new_one_would_skip(tmp_path: 
     assert skips_split_screen(tmp_path / "new")
 
 
-def test_a_folder_that_is_older_than_imports_keeps_estimating_its_cameras(tmp_path: Path) -> None:
+def test_old_dataset_does_not_start_importing_label_files(tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text("cut: {frames: 49}")
 
     cut = recipes.for_out(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut

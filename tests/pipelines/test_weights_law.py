@@ -51,7 +51,10 @@ THIRD_BOUND = {"is_focal_weak": "note", **dict.fromkeys(("doubted_cover", "size_
 
 @cache
 def labels() -> AnnotatedClip:
-    """Random masks and confidences. No weight depends on whether the values agree with each other."""
+    """Builds a small clip with random masks and depth confidences, as it is read back from a shard.
+
+    Its labels need not be consistent, because no loss weight depends on that.
+    """
     rng = np.random.default_rng(0)
     shape = (FRAMES, SIDE, SIDE)
     ones = np.ones(shape, np.float32)
@@ -91,6 +94,7 @@ def labels() -> AnnotatedClip:
 
 
 def random_recipe(rng: random.Random, seed: int) -> dict[str, Any]:
+    """Returns curation options with random thresholds for the checks in `COSTS`, and with all other checks off."""
     checks = defaultdict[str, dict](dict)
     for gate in COSTS:
         check, score = gate.split(".")
@@ -111,6 +115,7 @@ def random_recipe(rng: random.Random, seed: int) -> dict[str, Any]:
 
 
 def random_scores(rng: random.Random) -> dict[str, float]:
+    """Returns random quality scores for a clip. Some also have values per frame range (`@`) or per instance (`#`)."""
     scores = {"dyn_ratio": rng.choice((0.01, 0.3)), "mask_detected": rng.random()}
     for score in (gate.split(".")[1] for gate in COSTS if rng.random() < 0.3):
         sign = -1 if score == "fb_ok_worst" else 1
@@ -125,6 +130,8 @@ def random_scores(rng: random.Random) -> dict[str, float]:
 
 @dataclass
 class Verdict:
+    """The expected result of curating a clip: its sampling weight, and which labels are excluded in which frames."""
+
     weight: float = 1.0
     failed: set[int] = field(default_factory=set)
     """The frame ranges in which a check fails."""
@@ -149,12 +156,15 @@ class Verdict:
 
 
 def judge(scores: dict[str, float], mark: str | None, recipe: dict[str, Any]) -> Verdict:
+    """Computes the verdict that the manual promises for a clip's scores and its manual review, `mark`."""
     verdict = Verdict()
     if mark in MARKS:
         verdict.fail(MARKS[mark], STRETCHES)
     if scores["dyn_ratio"] >= 0.02:
         scores = scores | {"large_size_error": scores.get("size_error", 0)}
-    for gate, costs in () if mark == "keep" else COSTS.items():
+
+    applied_checks = {} if mark == "keep" else COSTS  # a review of "keep" overrides all checks
+    for gate, costs in applied_checks.items():
         check, score = gate.split(".")
         for bound, limit in recipe["checks"][check][score].items():
             effect = "fail" if recipe["keep"] == "pass" else bound.split("_")[0]
@@ -177,7 +187,10 @@ def judge(scores: dict[str, float], mark: str | None, recipe: dict[str, Any]) ->
 
 
 def weigh(verdict: Verdict, frames: slice, *, soft: bool) -> dict[str, np.ndarray]:
-    """The weights of a window. Without `soft`, they are also the masks of the consumers that take no weights."""
+    """Computes the per-pixel loss weights that the manual promises for these frames of a clip.
+
+    Without `soft`, they are also the validity masks of the readers that take no weights.
+    """
     clip = labels()
     steps = slice(frames.start, frames.stop - 1)
     confidence = clip.depth.confidence
@@ -197,11 +210,12 @@ def weigh(verdict: Verdict, frames: slice, *, soft: bool) -> dict[str, np.ndarra
 
 
 def curate(out: Path, seed: int) -> tuple[dict[str, Verdict], bool]:
-    """Curates random clips. Returns the model's verdicts, and whether weights are soft."""
+    """Writes and curates clips with random scores. Returns the expected verdicts, and whether weights are soft."""
     rng = random.Random(seed)
     recipe = random_recipe(rng, seed)
     scores = {f"c{number}": random_scores(rng) for number in range(NUM_CLIPS)}
     marks = dict(zip(scores, [*MARKS, "keep", "keep", "keep"]))
+
     members = shards.encode(labels(), shards.Store())
     row = shards.index_row(labels(), dataset="video", work_key="key")
     items = [
@@ -213,6 +227,7 @@ def curate(out: Path, seed: int) -> tuple[dict[str, Verdict], bool]:
         for name in scores
     ]
     shards.write_shard(out / "shards", "a", items)
+
     select.curate(str(out), curate_recipe(recipe), marks=marks)
     return {name: judge(scores[name], marks.get(name), recipe) for name in scores}, recipe["pixels"]["soft_weights"]
 
@@ -226,10 +241,11 @@ def check_masks(clips: list[AnnotatedClip], verdicts: dict[str, Verdict]) -> Non
 
 
 def check_dataset(out: Path, verdicts: dict[str, Verdict], *, soft: bool) -> None:
+    """Asserts that `ClipDataset` gives the expected sampling weights and loss weights."""
     dataset = worldreel.ClipDataset(out, frames=9, weights=True)
     items = list(dataset)
-    drawn = {item["id"]: weight for item, weight in zip(items, dataset.weights)}
-    assert drawn == {name: verdict.weight for name, verdict in verdicts.items() if verdict.kept_frames()}
+    sampling_weights = {item["id"]: weight for item, weight in zip(items, dataset.weights)}
+    assert sampling_weights == {name: verdict.weight for name, verdict in verdicts.items() if verdict.kept_frames()}
     for item in items:
         first = verdicts[item["id"]].kept_frames().start
         for name, expected in weigh(verdicts[item["id"]], slice(first, first + 9), soft=soft).items():
@@ -237,12 +253,18 @@ def check_dataset(out: Path, verdicts: dict[str, Verdict], *, soft: bool) -> Non
 
 
 def check_trainer(out: Path, verdicts: dict[str, Verdict], *, soft: bool, partial_clips: bool) -> None:
+    """Asserts that the trainer samples each clip as often as expected, and gets the expected loss weights."""
     length = 17 if partial_clips else 9
     stream = Stream(out, sizes=[Size(frames=length, height=SIDE, width=SIDE)], partial_clips=partial_clips)
-    used = {name: one.weight for name, one in verdicts.items() if one.weight and (partial_clips or one.kept_frames())}
+    used = {
+        name: clip_verdict.weight
+        for name, clip_verdict in verdicts.items()
+        if clip_verdict.weight and (partial_clips or clip_verdict.kept_frames())
+    }
     epoch = [name for name, weight in used.items() for _ in range(round(weight / min(used.values())))]
     draws = [stream[position] for position in range(len(epoch))]
     assert sorted(draw.clip_id for draw in draws) == sorted(epoch)
+
     for draw in {draw.clip_id: draw for draw in draws}.values():
         verdict = verdicts[draw.clip_id]
         frames = slice(draw.start, draw.start + length)
@@ -256,7 +278,7 @@ def check_trainer(out: Path, verdicts: dict[str, Verdict], *, soft: bool, partia
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
-def test_every_consumer_gets_the_weights_of_the_manual(seed: int, tmp_path: Path) -> None:
+def test_all_readers_give_the_documented_loss_weights_for_random_scores(seed: int, tmp_path: Path) -> None:
     verdicts, soft = curate(tmp_path, seed)
     check_masks(list(worldreel.read_clips(tmp_path, kept=True)), verdicts)
     check_dataset(tmp_path, verdicts, soft=soft)
@@ -264,7 +286,7 @@ def test_every_consumer_gets_the_weights_of_the_manual(seed: int, tmp_path: Path
 
 
 @pytest.mark.slow
-def test_what_is_passed_on_has_the_masks_of_the_manual(tmp_path: Path) -> None:
+def test_published_clips_have_the_documented_validity_masks(tmp_path: Path) -> None:
     verdicts, _ = curate(tmp_path / "out", 1)
     command("publish", tmp_path / "out", tmp_path / "set", "--kept")
     check_masks(list(worldreel.read_clips(tmp_path / "set")), verdicts)

@@ -45,17 +45,21 @@ def test_importing_and_reading_load_no_torch(out: Path) -> None:
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True).stdout == "4 False\n"
 
 
-def test_only_some_labels_are_read(out: Path) -> None:
+def test_read_clips_loads_only_the_requested_labels(out: Path) -> None:
     clips = list(worldreel.read_clips(out, labels=["cameras"]))
+
     assert [clip.id for clip in clips] == [clip.id for clip in shards.read_clips(out)]
     assert all(clip.cameras is not None and clip.depth is None for clip in clips)
+
+
+def test_read_clips_rejects_an_unknown_label_or_a_missing_folder(out: Path) -> None:
     with pytest.raises(InputError, match="labels has 'poses'"):
         worldreel.read_clips(out, labels=["poses"])
     with pytest.raises(InputError, match="no such folder"):
         worldreel.read_clips(out / "missing")
 
 
-def test_the_confidence_of_depth_is_read_with_its_depth(tmp_path: Path) -> None:
+def test_requesting_depth_confidence_also_loads_the_depth(tmp_path: Path) -> None:
     clip = scene.tiny("orbit")
     depth = replace(clip.depth, confidence=np.full(clip.shape, 0.5, np.float32))
     folder = shot.store([clip.with_(depth=depth)], tmp_path / "out")
@@ -67,57 +71,69 @@ def test_the_confidence_of_depth_is_read_with_its_depth(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
+def test_label_function_gives_the_same_cameras_as_the_annotate_command(annotated: Path) -> None:
     with pytest.warns(UserWarning, match="0.08 s are left over after cutting 9-frame clips"):
         clips = worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=SMALL)
     for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
         assert clip.id == stored.id
         np.testing.assert_allclose(clip.cameras.world_from_cam, stored.cameras.world_from_cam, atol=1e-6)
+
+
+@pytest.mark.slow
+def test_label_function_rejects_a_video_that_is_too_short(annotated: Path) -> None:
     with pytest.raises(InputError, match=r"good.mp4: no clip can be cut from this video \(frames 0 to 19: too short"):
         worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=["cut.min_frames=33"])
 
 
 @pytest.mark.slow
-def test_an_array_is_one_clip() -> None:
+def test_label_function_labels_a_uint8_array_as_one_clip_and_rejects_floats() -> None:
     truth = scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
+
     (clip,) = worldreel.label(truth.rgb, fps=8.0, recipe="embedded")
+
     assert (clip.shape, clip.fps) == (truth.shape, 8.0)
     assert labeling.rotation_deg(clip.cameras.world_from_cam, truth.cameras.world_from_cam).max() < 1
     with pytest.raises(InputError, match="is float64 of shape"):
         worldreel.label(truth.rgb / 255)
 
 
-def test_ranks_share_the_kept_clips_in_batches(out: Path) -> None:
+def test_clip_dataset_with_a_distributed_sampler_yields_each_clip_once(out: Path) -> None:
     with pytest.warns(UserWarning, match="13 frames are shortened to 9"):
         dataset = worldreel.ClipDataset(out)
+
     seen = []
     for rank in (0, 1):  # the worker of rank 1 is forked from a process that has decoded video
         sampler = DistributedSampler(dataset, num_replicas=2, rank=rank)
         (batch,) = DataLoader(dataset, batch_size=2, sampler=sampler, num_workers=rank, timeout=120 * rank)
         assert (batch["rgb"].shape, batch["scene_flow"].shape) == ((2, 9, 48, 64, 3), (2, 8, 48, 64, 3))
         seen += batch["id"]
+
     assert sorted(seen) == sorted(clip.id for clip in worldreel.read_clips(out, kept=True))
 
 
-def test_resized_labels_agree_with_each_other(out: Path) -> None:
+def test_resized_depth_and_cameras_reproduce_the_resized_flow_of_static_pixels(out: Path) -> None:
     with (
         pytest.warns(match="enlarged"),
         pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"),
     ):
         (item,) = worldreel.ClipDataset(out, frames=13, size=(60, 128))
+
     poses = item["world_from_cam"]
     intrinsics = item["intrinsics"]
     flow, _ = camera.rigid_flow(
         item["depth"][:-1], camera.invert(poses[1:]) @ poses[:-1], intrinsics[:-1], intrinsics[1:]
     )
     assert torch.quantile((flow - item["flow"]).norm(dim=-1)[~item["dynamic"][:-1]], 0.8) < 0.05
+
+
+def test_clip_dataset_rejects_more_frames_than_any_clip_has(out: Path) -> None:
     with pytest.raises(InputError, match="has no clip that fits"):
         worldreel.ClipDataset(out, frames=17)
 
 
 @pytest.mark.filterwarnings("ignore:.*are shortened")
-def test_an_item_holds_the_chosen_labels(out: Path) -> None:
-    whole = worldreel.ClipDataset(out)[3]
+def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None:
+    full_item = worldreel.ClipDataset(out)[3]
     for labels, names in (
         (["rgb"], {"rgb"}),
         (["depth", "dynamic"], {"metric", "scale_source", "depth", "dynamic", "unknown"}),
@@ -125,12 +141,15 @@ def test_an_item_holds_the_chosen_labels(out: Path) -> None:
     ):
         item = worldreel.ClipDataset(out, labels=labels)[3]
         assert set(item) == {"id", "caption", "fps", *names}
-        assert all(np.array_equal(item[name], whole[name]) for name in item)
+        assert all(np.array_equal(item[name], full_item[name]) for name in item)
+
+
+def test_clip_dataset_rejects_a_string_in_place_of_a_list_of_labels(out: Path) -> None:
     with pytest.raises(InputError, match="labels is 'rgb', expected a list"):
         worldreel.ClipDataset(out, labels="rgb")
 
 
-def test_a_stream_deals_each_kept_clip_to_one_worker_of_one_rank(
+def test_stream_gives_each_clip_to_exactly_one_worker_of_one_rank(
     out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table = read_selection(out)
@@ -139,6 +158,7 @@ def test_a_stream_deals_each_kept_clip_to_one_worker_of_one_rank(
     kept = table.filter(table["keep"])["clip_id"].to_pylist() * 3
     options = {"frames": 9, "labels": ["cameras"]}
     assert [item["id"] for item in worldreel.stream_clips(tmp_path, **options)] == kept
+
     monkeypatch.setenv("WORLD_SIZE", "5")
     seen = []
     for rank in range(5):
@@ -148,13 +168,17 @@ def test_a_stream_deals_each_kept_clip_to_one_worker_of_one_rank(
         seen.append([item["id"] for item in loader])
     assert [len(ids) for ids in seen] == [3, 3, 2, 2, 2]
     assert sorted(clip_id for ids in seen for clip_id in ids) == sorted(kept)
+
+    # A new selection invalidates the division, so an existing stream must fail.
     write_selection(tmp_path, [table])
     with pytest.raises(InputError, match="was curated again"):
         next(iter(clips))
 
 
 @pytest.mark.filterwarnings("ignore:This DataLoader will create")
-def test_ranks_take_equal_steps_even_with_more_readers_than_clips(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_with_more_ranks_than_clips_works_only_with_a_fixed_epoch_length(
+    out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("WORLD_SIZE", "5")
     for rank in (0, 4):  # four clips are kept
         monkeypatch.setenv("RANK", str(rank))
@@ -166,7 +190,7 @@ def test_ranks_take_equal_steps_even_with_more_readers_than_clips(out: Path, mon
 
 @pytest.mark.slow
 @pytest.mark.parametrize("num_workers", [0, 1])
-def test_epochs_continue_and_shuffling_has_a_seed(out: Path, num_workers: int) -> None:
+def test_stream_continues_across_epochs_and_shuffles_reproducibly(out: Path, num_workers: int) -> None:
     def read(length: int, **options: object) -> list[str]:
         clips = worldreel.stream_clips(out, frames=9, labels=["cameras"], **options)
         loader = DataLoader(clips.with_epoch(length) if length else clips, batch_size=None, num_workers=num_workers)
@@ -174,10 +198,13 @@ def test_epochs_continue_and_shuffling_has_a_seed(out: Path, num_workers: int) -
 
     kept = [item["id"] for item in worldreel.ClipDataset(out, frames=9, labels=["cameras"])]
     assert read(3) == kept * 3
+
     shuffled = read(0, shuffle=True, seed=1)
     passes = [shuffled[first : first + 4] for first in (0, 4, 8)]
     assert all(sorted(ids) == sorted(kept) for ids in passes)
     assert passes[0] != passes[1] != passes[2]
+
+    # Without `seed`, the stream uses the seed of torch.
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(1)
         assert read(3, shuffle=True) == shuffled != read(0, shuffle=True, seed=2)
@@ -191,36 +218,40 @@ def test_a_dataset_works_after_a_change_of_directory(out: Path, monkeypatch: pyt
 
 
 @pytest.mark.slow
-def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) -> None:
+def test_loaders_return_a_mask_of_pixels_with_unknown_motion(tmp_path: Path) -> None:
+    """The mask is empty if the clip stores none, and covers everything if the clip has no motion labels."""
     clip = scene.tiny("orbit")
     unknown = ~clip.motion.dynamic & (np.arange(64) < 8)
     clips = [clip.with_(motion=replace(clip.motion, unknown=unknown)), scene.tiny("dolly")]
     folder = shot.store([*clips, scene.tiny("lateral").with_(motion=None)], tmp_path / "out")
     command.worldreel("curate", folder, *(f"--set=checks.{name}=null" for name in Checks.model_fields))
+
     for make in (worldreel.ClipDataset, worldreel.stream_clips):
-        found = {item["id"]: item["unknown"] for item in make(folder, labels=["dynamic"])}
-        assert np.array_equal(found.pop(clips[0].id), unknown)
-        assert not found.pop(clips[1].id).any()
-        assert [bool(mask.all()) for mask in found.values()] == [True]
+        masks_by_id = {item["id"]: item["unknown"] for item in make(folder, labels=["dynamic"])}
+        assert np.array_equal(masks_by_id.pop(clips[0].id), unknown)
+        assert not masks_by_id.pop(clips[1].id).any()
+        assert [bool(mask.all()) for mask in masks_by_id.values()] == [True]
 
 
 @pytest.mark.slow
-def test_a_selection_that_is_out_of_date_is_reported(annotated: Path, tmp_path: Path) -> None:
+def test_loaders_raise_if_clips_were_relabeled_after_curation(annotated: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(annotated / "data", tmp_path / "out")
     command.worldreel("curate", folder)
     dataset = worldreel.ClipDataset(folder)
     stream = worldreel.stream_clips(folder)
-    again = "--inline", "--redo", *command.SMALL, command.KNOWN_FOCAL
-    command.worldreel("annotate", annotated / "videos", folder, *again)
+
+    redo_options = "--inline", "--redo", *command.SMALL, command.KNOWN_FOCAL
+    command.worldreel("annotate", annotated / "videos", folder, *redo_options)
+
     for use in (lambda: dataset[0], lambda: list(stream), lambda: worldreel.ClipDataset(folder)):
         with pytest.raises(InputError, match=r"is out of date.*worldreel curate"):
             use()
 
 
-def test_enlarged_clips_are_counted(out: Path) -> None:
-    said = r"3 of 4 clips are enlarged \(from 48x64 to 64x64\).*cut.height=64 --set cut.width=64"
+def test_loaders_warn_how_many_clips_are_upscaled(out: Path) -> None:
+    message = r"3 of 4 clips are enlarged \(from 48x64 to 64x64\).*cut.height=64 --set cut.width=64"
     for make in (worldreel.ClipDataset, worldreel.stream_clips):
-        with pytest.warns(UserWarning, match=said):
+        with pytest.warns(UserWarning, match=message):
             make(out, frames=9, size=(64, 64))
         make(out, frames=9, size=(48, 48))  # a warning would be an error
 

@@ -19,9 +19,11 @@ RELEASES = sorted((Path(__file__).parents[2] / "released").glob("*.tar.xz"))
 
 
 def compare_readers(tar: Path, scale_source: str) -> None:
+    """Asserts that `webdataset` with `worldreel.decode` reads the same arrays from a shard as `read_clips`."""
     with tar.open("rb") as file:  # `WebDataset` would leave the file open
         members = tariterators.tar_file_expander([{"url": str(tar), "stream": file}])
         samples = list(map(autodecode.Decoder([decode]), tariterators.group_by_keys(members)))
+
     for sample, clip in zip(samples, worldreel.read_clips(tar), strict=True):
         metadata = sample.pop("json", None) or sample.pop("worldreel.txt")
         assert metadata["scale_source"] == clip.depth.scale_source == scale_source
@@ -34,15 +36,15 @@ def compare_readers(tar: Path, scale_source: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_annotated_and_generated_shards_of_every_release(release: Path, tmp_path: Path) -> None:
+def test_webdataset_decoder_matches_read_clips_on_shards_of_every_release(release: Path, tmp_path: Path) -> None:
     with tarfile.open(release) as archive:
-        archive.extractall(tmp_path, [one for one in archive if "/shards/" in one.name], filter="data")
+        archive.extractall(tmp_path, [member for member in archive if "/shards/" in member.name], filter="data")
     for folder in ("out", "generated"):
         compare_readers(min(tmp_path.glob(f"*/{folder}/shards/*.tar")), "arbitrary")
 
 
 @pytest.mark.parametrize("codec", ["compact", "plain"])
-def test_published_shards_of_both_codecs(codec: str, tmp_path: Path) -> None:
+def test_webdataset_decoder_matches_read_clips_on_published_shards(codec: str, tmp_path: Path) -> None:
     clip = scene.tiny("lateral")
     members = shards.encode(clip, shards.Store(codec=codec, pointmaps="dense"))
     shards.write_shard(tmp_path, "x", [(clip.id, members, shards.index_row(clip))], names=PUBLISHED_NAMES)

@@ -20,7 +20,7 @@ def find_blocks(language: str) -> str:
 
 
 @pytest.mark.slow
-def test_the_code_prints_what_the_page_shows(annotated: Path, tmp_path: Path) -> None:
+def test_python_examples_in_the_manual_print_their_documented_output(annotated: Path, tmp_path: Path) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     shutil.copy(annotated / "videos" / "good.mp4", tmp_path / "video.mp4")
     shutil.copy(manual.ROOT / "shared" / "read_member.py", tmp_path)
@@ -30,6 +30,6 @@ def test_the_code_prints_what_the_page_shows(annotated: Path, tmp_path: Path) ->
     code = find_blocks("python").replace('["cut.frames=25"]', repr(quick))
 
     offline = os.environ | {"HF_HUB_OFFLINE": "1", "HF_HOME": str(tmp_path / "cache")}
-    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=offline, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    assert manual.matches(find_blocks("text"), done.stdout), done.stdout
+    process = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=offline, capture_output=True, text=True)
+    assert process.returncode == 0, process.stderr
+    assert manual.matches(find_blocks("text"), process.stdout), process.stdout

@@ -25,11 +25,13 @@ CLIPS = {"train": range(8), "validation": range(8, 13)}
 
 @pytest.fixture(scope="module")
 def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A curated dataset of 13 clips, whose IDs are their numbers and whose splits are those of `CLIPS`."""
     folder = tmp_path_factory.mktemp("loops")
     clip = scene.tiny("orbit").with_(depth=None, flow=None, key_flow=None, motion=None, tracks=None)
     clips = [clip.with_(id=str(number)) for number in range(13)]
-    items = [(one.id, shards.encode(one, shards.Store()), shards.index_row(one)) for one in clips]
+    items = [(numbered.id, shards.encode(numbered, shards.Store()), shards.index_row(numbered)) for numbered in clips]
     shards.write_shard(folder / "shards", "a", items)
+
     rows = shards.read_index(folder).to_pylist()
     for split, numbers in CLIPS.items():
         for number in numbers:
@@ -39,31 +41,33 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.slow
-def test_each_clip_comes_once_an_epoch_and_all_ranks_take_equal_steps(out: Path, tmp_path: Path) -> None:
+def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerate_and_lightning(
+    out: Path, tmp_path: Path
+) -> None:
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2", "--rdzv-backend=c10d"]
     torchrun += ["--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
     program = [Path(__file__).with_name("two_ranks.py"), out, tmp_path]
-    done = subprocess.run(
+
+    process = subprocess.run(
         [*torchrun, *program], env=os.environ | {"GLOO_SOCKET_IFNAME": "lo"}, capture_output=True, text=True
     )
-    assert done.returncode == 0, done.stderr[-3000:]
-    first, second = (json.loads((tmp_path / f"{rank}.json").read_text()) for rank in (0, 1))
-    assert len(first["cases"]) == 33
-    for case, epochs in first["cases"].items():
+
+    assert process.returncode == 0, process.stderr[-3000:]
+    rank0, rank1 = (json.loads((tmp_path / f"{rank}.json").read_text()) for rank in (0, 1))
+    assert len(rank0["cases"]) == 33
+    for case, epochs in rank0["cases"].items():
         clips = CLIPS[case.split()[0]]
         step = 4 if "accelerate" in case else 2  # accelerate fills the last batch of every rank
-        for own, other in zip(epochs, second["cases"][case], strict=True):
-            assert set(own + other) == set(clips), case
-            assert len(own) == len(other), case
-            assert len(own + other) <= len(clips) + -len(clips) % step, case
-    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in done.stderr
-    assert "dispatch_batches=False" in first["text"]
+        for rank0_ids, rank1_ids in zip(epochs, rank1["cases"][case], strict=True):
+            assert set(rank0_ids + rank1_ids) == set(clips), case
+            assert len(rank0_ids) == len(rank1_ids), case
+            assert len(rank0_ids + rank1_ids) <= len(clips) + -len(clips) % step, case
+    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in process.stderr
+    assert "dispatch_batches=False" in rank0["text"]
 
 
 @pytest.mark.slow
-def test_a_spawned_worker_has_the_rank_of_the_process_that_starts_it(
-    out: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Lightning starts its ranks after the stream was made, and does not tell workers their rank."""
     clips = worldreel.stream_clips(out, split="train", labels=["cameras"])
     with monkeypatch.context() as in_rank:
@@ -71,6 +75,7 @@ def test_a_spawned_worker_has_the_rank_of_the_process_that_starts_it(
         in_rank.setenv("WORLD_SIZE", "2")
         sent = pickle.dumps(clips)
     assert ranks.find_role().num_ranks == 1
+
     monkeypatch.setattr(stream, "get_worker_info", object)
     assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]
 
@@ -102,20 +107,20 @@ def test_a_resumed_stream_gives_the_epochs_of_an_uninterrupted_one(out: Path, ex
         clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=3)
         clips = extend(clips.map(lambda item: item["id"]))
         loader = DataLoader(clips, None, num_workers=workers, multiprocessing_context="fork" if workers else None)
-        found = []
+        ids_by_epoch = []
         for epoch in epochs:
             if sets_epoch:
                 clips.set_epoch(epoch)
-            found.append(list(loader))
-        return found
+            ids_by_epoch.append(list(loader))
+        return ids_by_epoch
 
-    whole = read(range(4), sets_epoch=False)
-    assert whole[2] != whole[0]
-    assert read(range(2, 4), sets_epoch=True) == whole[2:]
+    uninterrupted = read(range(4), sets_epoch=False)
+    assert uninterrupted[2] != uninterrupted[0]
+    assert read(range(2, 4), sets_epoch=True) == uninterrupted[2:]
 
 
 @pytest.mark.slow
-def test_a_prepared_loader_resumes_and_goes_on_after_a_break(out: Path) -> None:
+def test_accelerate_loader_seeks_to_a_set_epoch_and_continues_after_an_unfinished_one(out: Path) -> None:
     def make() -> Any:
         return prepared(worldreel.stream_clips(out, labels=["cameras"]).with_epoch(4))
 
@@ -123,15 +128,18 @@ def test_a_prepared_loader_resumes_and_goes_on_after_a_break(out: Path) -> None:
     resumed.set_epoch(2)
     assert list(resumed) == [["8", "9"], ["10", "11"]]
     assert list(resumed) == [["12", "0"], ["1", "2"]]
+
+    # The epoch length of a batched stream counts batches.
     batches = worldreel.stream_clips(out, labels=["cameras"]).listed(2).with_epoch(2)
     batches.set_epoch(2)
     assert list(map(ids, batches)) == [["8", "9"], ["10", "11"]]
+
     interrupted = make()
     assert next(iter(interrupted)) != next(iter(interrupted))
 
 
 @pytest.mark.slow
-def test_ranks_that_shuffle_a_stream_again_give_each_clip_once(out: Path) -> None:
+def test_extra_shuffle_stage_under_accelerate_still_yields_each_clip_once_per_epoch(out: Path) -> None:
     streams = (worldreel.stream_clips(out, split="train", labels=["cameras"]).shuffle(8) for _ in range(2))
     loaders = [prepared(clips, rank, 2) for rank, clips in enumerate(streams)]
     epochs = [[clip for loader in loaders for batch in loader for clip in batch] for _ in range(3)]

@@ -25,7 +25,10 @@ def numbers(items: list[dict]) -> torch.Tensor:
 
 
 def train(loader: DataLoader) -> Epochs:
-    """Every step waits for the other rank, as the exchange of gradients does."""
+    """Simulates training, and returns the clip numbers of each epoch.
+
+    Every step waits for the other rank, as in DDP.
+    """
     epochs: Epochs = []
     for _ in range(EPOCHS):
         epochs.append([])
@@ -56,6 +59,7 @@ def accelerate_undispatched(dataset: object, **options: object) -> Epochs:
 
 
 def lightning(dataset: object, **options: object) -> Epochs:
+    """Trains a dummy model with Lightning's DDP, and returns the clip numbers that this rank saw in each epoch."""
     from lightning import LightningModule, Trainer
 
     epochs: Epochs = [[] for _ in range(EPOCHS)]
@@ -78,6 +82,8 @@ def lightning(dataset: object, **options: object) -> Epochs:
 
 
 def cases(out: str) -> Iterator[tuple[str, Callable[..., Epochs], object, dict]]:
+    """Yields (name, training loop, dataset, `DataLoader` options) for every combination that is tested."""
+
     def stream(split: str) -> object:
         return worldreel.stream_clips(out, split=split, labels=["cameras"], shuffle=True)
 
@@ -97,7 +103,7 @@ def cases(out: str) -> Iterator[tuple[str, Callable[..., Epochs], object, dict]]
 
 
 def refusal_of_text(out: str) -> str:
-    """Only the first rank reads, and it fails before its first message to the other."""
+    """Returns the error for items with text under Accelerate. Only rank 0 reads, and it fails before it sends."""
     loader = prepare(DataLoader(worldreel.stream_clips(out, labels=["cameras"])), None)
     try:
         return "" if torch.distributed.get_rank() else str(next(iter(loader)))
@@ -106,14 +112,17 @@ def refusal_of_text(out: str) -> str:
 
 
 def main(out: str, folder: str) -> None:
+    """Runs every training loop on this rank, and writes the clips that it saw to `folder`/RANK.json."""
     torch.distributed.init_process_group("gloo", timeout=timedelta(seconds=300))
     torch.manual_seed(torch.distributed.get_rank())
-    found = {}
+
+    epochs_by_case = {}
     for name, loop, dataset, options in cases(out):
-        found[name] = loop(dataset, **options)
+        epochs_by_case[name] = loop(dataset, **options)
         # a rank with too few steps fails here, because the other one sends something of another size
         torch.distributed.all_reduce(torch.ones(64))
-    report = {"cases": found, "text": refusal_of_text(out)}
+
+    report = {"cases": epochs_by_case, "text": refusal_of_text(out)}
     Path(folder, f"{os.environ['RANK']}.json").write_text(json.dumps(report))
     torch.distributed.barrier()
     torch.distributed.destroy_process_group()

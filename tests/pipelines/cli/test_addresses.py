@@ -1,6 +1,7 @@
-"""A property: every argument and every option of a recipe that names a path takes an address, or refuses it before any work.
+"""Every path argument and path option either supports a bucket URL, or rejects it before any work.
 
-An address counts as taken once the command turns to the bucket for it. The tests of each command show what it then does there.
+A URL counts as supported once the command tries to connect to the bucket. The tests of each command show what it then
+does there.
 """
 
 import contextlib
@@ -73,26 +74,25 @@ class Reached(BaseException):
     """The command has turned to the bucket."""
 
 
-def command_lines(group: Any, above: str = "") -> Iterator[str]:
-    """Each command once for each of its paths, with the address in that place."""
+def command_lines(group: Any, parent_name: str = "") -> Iterator[str]:
+    """Yields a command line for each path argument of each command, with an S3 URL as that argument."""
     for word, command in group.commands.items():
-        name = f"{above} {word}".strip()
+        name = f"{parent_name} {word}".strip()
         if command.hidden:  # the old name of another
             continue
         if hasattr(command, "commands"):
             yield from command_lines(command, name)
             continue
+
         words = COMMANDS.get(name, "").split()
-        positions = [number for number, each in enumerate(words) if not each.startswith("--")]
+        positions = [number for number, argument in enumerate(words) if not argument.startswith("--")]
         for number, parameter in enumerate(command.params):
             is_text = get_type_hints(command.callback)[parameter.name] in (str, str | None, list[str], list[str] | None)
             if not is_text or parameter.name in (*NO_PATHS.split(), *NOT_OPENED_HERE.get(name, ())):
                 continue
             if parameter.opts[0].startswith("--"):
                 others = words[:-1] if parameter.name == "table" else words  # it replaces the image
-                if (
-                    parameter.name == "camera"
-                ):  # without a run folder, the shipped model generates, which follows cameras
+                if parameter.name == "camera":  # omit the run folder, because the included model follows cameras
                     others = words[1:]
                 if parameter.name == "video_folder":  # it needs a list as the source
                     others = ["list.csv", *words[1:]]
@@ -109,6 +109,7 @@ assert f"train out {ADDRESS}" in LINES
 
 @pytest.fixture
 def project(annotated, trained, tmp_path, monkeypatch):
+    """Enters a directory with inputs for all commands, and makes any connection to S3 raise `Reached`."""
     shutil.copytree(trained / "data", tmp_path / "out")
     for name, target in {
         "videos": annotated / "videos",
@@ -129,15 +130,15 @@ def project(annotated, trained, tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.usefixtures("project")
 @pytest.mark.parametrize("line", [*LINES, *(line + ADDRESS for line in OPTIONS.values())])
-def test_an_address_is_taken_or_refused_at_once(line):
+def test_path_argument_either_supports_an_s3_url_or_rejects_it_before_writing(line):
     before = set(os.listdir())
     try:
-        said = refusal(*shlex.split(line))
+        message = refusal(*shlex.split(line))
     except Reached:
         assert not os.path.exists("s3:")
     else:
-        assert said.startswith(f"worldreel: {ADDRESS}: ")
-        assert "local" in said
+        assert message.startswith(f"worldreel: {ADDRESS}: ")
+        assert "local" in message
         assert set(os.listdir()) == before
 
 
@@ -150,13 +151,13 @@ def groups_of_options(base: type[Config] = Config) -> Iterator[type[Config]]:
             yield from groups_of_options(group)
 
 
-def test_every_other_path_of_a_recipe_refuses_an_address():
+def test_config_options_for_local_paths_reject_s3_urls():
     worldreel("config")  # it imports all recipes
     accepted = []
     for group in groups_of_options():
         for name, field in group.model_fields.items():
-            is_known = {name, f"{group.__name__}.{name}"} & {*OPTIONS, *TEXT_OPTIONS.split()}
-            if field.annotation in (str, str | None) and not is_known:
+            is_exempt = {name, f"{group.__name__}.{name}"} & {*OPTIONS, *TEXT_OPTIONS.split()}
+            if field.annotation in (str, str | None) and not is_exempt:
                 with contextlib.suppress(InputError):
                     path_options.check(group.model_construct(**{name: ADDRESS}))
                     accepted.append(f"{group.__name__}.{name}")
@@ -166,7 +167,7 @@ def test_every_other_path_of_a_recipe_refuses_an_address():
 @pytest.mark.parametrize(
     "line", ["train out new --set=reading.cache=", "annotate in new --recipe=light --set=depth.weights="]
 )
-def test_commands_check_their_recipes(line, tmp_path, monkeypatch):
+def test_commands_reject_an_s3_url_in_a_local_path_option_before_writing(line, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert f"{line.split('=')[-2]} must be on a disk" in refusal(*shlex.split(line + ADDRESS))
     assert not os.listdir()
@@ -175,7 +176,7 @@ def test_commands_check_their_recipes(line, tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.usefixtures("project")
 @pytest.mark.parametrize("spelling", ["file://{}/texts", "~/texts"])
-def test_other_spellings_of_a_local_path_lead_there(spelling, tmp_path, monkeypatch):
+def test_file_urls_and_tildes_are_expanded_to_local_paths(spelling, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     worldreel("tools", "cache-text", "out", spelling.format(tmp_path), "--recipe=tiny")
     assert any(tmp_path.glob("texts/**/*.safetensors"))

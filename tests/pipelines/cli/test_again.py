@@ -81,13 +81,14 @@ CHANGES: dict[str, tuple[Callable[[], object], str, bool]] = {
 
 
 def check_again(command: str, folder: str) -> None:
+    """Asserts that rerunning a command into its existing `folder` gives the same files as a run into a new folder."""
     shutil.rmtree("result9", ignore_errors=True)
     run(command, folder)
     run(command, "result9")
-    again = stored(folder)
-    anew = stored("result9")
-    assert again.keys() == anew.keys(), command
-    assert not [name for name in anew if again[name] != anew[name]], command
+    rerun_files = stored(folder)
+    fresh_files = stored("result9")
+    assert rerun_files.keys() == fresh_files.keys(), command
+    assert not [name for name in fresh_files if rerun_files[name] != fresh_files[name]], command
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def here(tmp_path: Path) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("here")
-def test_results_follow_the_clips(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rerun_matches_a_fresh_run_after_a_licence_and_a_video_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")
     check_history("licence", "video")
 
@@ -105,11 +106,15 @@ def test_results_follow_the_clips(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.release
 @pytest.mark.usefixtures("here")
 @pytest.mark.parametrize("change", CHANGES)
-def test_results_follow_the_clips_of_real_annotators(change: str) -> None:
+def test_rerun_matches_a_fresh_run_after_an_input_changes_with_real_annotators(change: str) -> None:
     check_history(change)
 
 
 def check_history(*history: str) -> None:
+    """Applies the named input changes in turn, and asserts after each that rerun commands match fresh runs.
+
+    Commands that need the selection must fail while it is out of date.
+    """
     film("a", "follow")
     film("b", "lateral")
     Path("list.csv").write_text("video,caption,licence\na.mp4,a street,CC-BY-4.0\nb.mp4,a room,MIT\n")
@@ -117,6 +122,7 @@ def check_history(*history: str) -> None:
     run(CURATE)
     for number, command in enumerate(CONSUMERS):
         run(command, f"result{number}")
+
     for name in history:
         change, options, is_outdated = CHANGES[name]
         before = living.contents(Path("out"))
@@ -136,6 +142,7 @@ def check_history(*history: str) -> None:
         if is_outdated:
             assert "worldreel curate" in refusal("clips", "out", "--kept")
             assert "worldreel curate" in refusal("train", "out", "run", *ONE_STEP_EACH)
+
         run(CURATE)
         run(CURATE, fresh)
         assert living.selected("out") == living.selected(fresh)
@@ -151,11 +158,11 @@ def generated(folder: str) -> dict[str, Any]:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("here")
-def test_results_follow_the_model(trained: Path) -> None:
-    """Generated clips accumulate: one that another model, image or prompt gives replaces none."""
+def test_generate_adds_a_new_clip_and_keeps_earlier_ones_when_model_image_or_prompt_change(trained: Path) -> None:
+    """Each added clip must equal the one that the same command generates into an empty folder."""
     shutil.copytree(trained / "run", "run")
     command = "generate run TO --image first.png --steps 1 --guidance 1"
-    known = dict[str, Any]()
+    expected_clips = dict[str, Any]()
     longer = [option.replace("joint}, steps: 1", "joint}, steps: 2") for option in ONE_STEP_EACH]
 
     def paint(gray: int) -> str:
@@ -172,9 +179,9 @@ def test_results_follow_the_model(trained: Path) -> None:
         """Another model of the same step, as after going back."""
         (path,) = Path("run/model/transformer").glob("*.safetensors")
         save_file({name: 0.9 * weight for name, weight in load_file(path).items()}, path, {"format": "pt"})
-        about = json.loads(Path("run/model/training.json").read_text())
-        about["checksums"][f"transformer/{path.name}"] = checksums.of_file(str(path))
-        Path("run/model/training.json").write_text(json.dumps(about))
+        metadata = json.loads(Path("run/model/training.json").read_text())
+        metadata["checksums"][f"transformer/{path.name}"] = checksums.of_file(str(path))
+        Path("run/model/training.json").write_text(json.dumps(metadata))
         return ""
 
     changes = lambda: paint(99), lambda: paint(30), train_on, replace_weights, lambda: "--seed 3 --prompt a"
@@ -182,6 +189,6 @@ def test_results_follow_the_model(trained: Path) -> None:
         options = change()
         run(f"{command} {options}", "made")
         run(f"{command} {options}", f"fresh{number}")
-        known |= generated(f"fresh{number}")
-        assert generated("made") == known
-        assert len(known) == number + 1
+        expected_clips |= generated(f"fresh{number}")
+        assert generated("made") == expected_clips
+        assert len(expected_clips) == number + 1

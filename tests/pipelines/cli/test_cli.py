@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def command(*arguments):
-    """A real process."""
+    """Runs the `worldreel` command line in a subprocess, and captures its output."""
     return subprocess.run(
         [sys.executable, "-m", "worldreel.pipelines.cli", *map(str, arguments)],
         cwd=ROOT,
@@ -28,7 +28,7 @@ def command(*arguments):
     )
 
 
-def test_the_whole_pipeline(trained, tmp_path):
+def test_annotate_curate_train_generate_and_evaluate_work_end_to_end(trained, tmp_path):
     data = trained / "data"
     run = tmp_path / "run"
     clips = list(read_clips(str(data)))
@@ -38,25 +38,28 @@ def test_the_whole_pipeline(trained, tmp_path):
     assert "labeled" in worldreel("status", data)
     if not any(pq.read_table(data / "selection.parquet")["keep"].to_pylist()):
         pytest.fail("not one clip of an easy scene was kept")
+
     shutil.copytree(trained / "run", run)
     assert "finished" in worldreel("train", data, run, *ONE_STEP_EACH)
+
     frame = first_frame(clips[0], tmp_path / "first.png")
     longer = "--frames", 13, "--overlap", 5  # two windows of nine
-    said = terminal_output(
+    output = terminal_output(
         "generate", run, tmp_path / "made", "--verbose", "--image", frame, "--steps", 2, "--guidance", 1, *longer
     )
-    assert "Windows 1 and 2 differ in their shared frames by: color" in said
-    made = next(read_clips(str(tmp_path / "made" / "shards")))
-    assert made.shape[0] == 13
-    assert made.depth is not None
-    assert made.scores["drift_color"] >= 0
-    assert np.isfinite(made.pointmap()).all()
-    judged = worldreel("evaluate", "model", tmp_path / "made" / "shards", KNOWN_FOCAL)
-    assert made.id in judged
-    assert "| dynamic | object dynamic |" in judged
+    assert "Windows 1 and 2 differ in their shared frames by: color" in output
+    generated = next(read_clips(str(tmp_path / "made" / "shards")))
+    assert generated.shape[0] == 13
+    assert generated.depth is not None
+    assert generated.scores["drift_color"] >= 0
+    assert np.isfinite(generated.pointmap()).all()
+
+    report = worldreel("evaluate", "model", tmp_path / "made" / "shards", KNOWN_FOCAL)
+    assert generated.id in report
+    assert "| dynamic | object dynamic |" in report
 
 
-def test_bad_files_are_rows_with_a_reason(annotated):
+def test_unreadable_videos_are_listed_in_the_index_with_a_reason(annotated):
     index = pq.read_table(next((annotated / "data" / "shards").glob("*.parquet"))).to_pylist()
     reasons = {Path(row["source"]).name: row["reason"] for row in index if row["status"] == "failed"}
     assert set(reasons) == {"truncated.mp4", "empty.mp4", "sound.mp4"}
@@ -64,7 +67,7 @@ def test_bad_files_are_rows_with_a_reason(annotated):
     assert "video" in reasons["sound.mp4"]
 
 
-def test_the_same_command_again_does_nothing_twice(annotated, tmp_path):
+def test_repeating_annotate_rewrites_no_shard(annotated, tmp_path):
     out = shutil.copytree(annotated / "data", tmp_path / "data")
     before = {path: path.stat().st_mtime_ns for path in (out / "shards").iterdir()}
     worldreel("annotate", annotated / "videos", out, "--inline", *SMALL)
@@ -72,31 +75,31 @@ def test_the_same_command_again_does_nothing_twice(annotated, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_killed_run_with_real_annotators_resumes_to_the_same_bytes(annotated, tmp_path):
-    """As it ships: a worker in a process of its own, every limit at its default."""
+def test_killed_annotation_resumes_to_byte_identical_shards(annotated, tmp_path):
+    """Uses the real annotators in a worker process, with every limit at its default."""
     arguments = ["annotate", str(annotated / "videos"), str(tmp_path / "out"), "--set=fleet.workers=1", *SMALL]
-    driver = subprocess.Popen(
+    scheduler = subprocess.Popen(
         [sys.executable, "-m", "worldreel.pipelines.cli", *arguments], cwd=ROOT, stderr=subprocess.DEVNULL
     )
     while not list(tmp_path.glob("out/artifacts/*/*.clip")):
-        assert driver.poll() is None
+        assert scheduler.poll() is None
         time.sleep(0.05)
-    driver.kill()
-    driver.wait()
+    scheduler.kill()
+    scheduler.wait()
+
     assert command(*arguments).returncode == 0
     for file in (annotated / "data" / "shards").iterdir():
         assert (tmp_path / "out" / "shards" / file.name).read_bytes() == file.read_bytes()
 
 
 @pytest.mark.slow
-def test_webdataset_alone_reads_the_shards(annotated):
-    """Another reader, in a process that cannot import ours."""
+def test_webdataset_reads_the_shards_without_worldreel(annotated):
     tar = next((annotated / "data" / "shards").glob("*.tar"))
     samples = f"webdataset.WebDataset({str(tar)!r}, shardshuffle=False)"
     code = f"import webdataset; print(*(sorted(sample) for sample in {samples}))"
-    done = subprocess.run([sys.executable, "-I", "-c", code], capture_output=True, text=True, check=True)
+    process = subprocess.run([sys.executable, "-I", "-c", code], capture_output=True, text=True, check=True)
     for member in ("rgb.mp4", "json", "cameras.npz"):
-        assert member in done.stdout
+        assert member in process.stdout
 
 
 @pytest.mark.parametrize(
@@ -118,7 +121,7 @@ def test_webdataset_alone_reads_the_shards(annotated):
         (("evaluate", "labels", "{tmp}/empty", "{tmp}/empty"), "empty"),
     ],
 )
-def test_a_refusal_is_one_sentence(arguments, words, annotated, tmp_path):
+def test_bad_input_gives_a_short_error_that_names_the_problem(arguments, words, annotated, tmp_path):
     (tmp_path / "empty").mkdir()
     videos.write_audio(tmp_path / "sound.mp4")
     shutil.copy(annotated / "videos" / "good.mp4", tmp_path / "good.mp4")
@@ -140,7 +143,7 @@ def test_a_refusal_is_one_sentence(arguments, words, annotated, tmp_path):
         ("anotate in out", "no such command 'anotate'"),
     ],
 )
-def test_a_wrong_command_line_gets_one_sentence(arguments, said, monkeypatch, capsys):
+def test_usage_error_exits_with_status_2_and_one_line(arguments, said, monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["worldreel", *arguments.split()])
     assert cli.run() == 2
     (line,) = capsys.readouterr().err.splitlines()
@@ -148,20 +151,20 @@ def test_a_wrong_command_line_gets_one_sentence(arguments, said, monkeypatch, ca
 
 
 @pytest.mark.slow
-def test_a_refused_command_ends_with_status_1_and_one_line(tmp_path):
+def test_bad_input_exits_with_status_1_without_a_traceback(tmp_path):
     for arguments in (("status", tmp_path), ("annotate", "/nowhere/at-all.mp4", tmp_path / "out")):
-        done = command(*arguments)
-        assert done.returncode == 1
-        assert done.stderr.splitlines()[-1].startswith("worldreel: /")
-        assert "Traceback" not in done.stderr
+        process = command(*arguments)
+        assert process.returncode == 1
+        assert process.stderr.splitlines()[-1].startswith("worldreel: /")
+        assert "Traceback" not in process.stderr
 
 
 def test_a_shard_from_a_newer_version_is_refused(annotated, tmp_path):
     shutil.copytree(annotated / "data" / "shards", tmp_path / "shards")
     for index in (tmp_path / "shards").glob("*.parquet"):
         table = pq.read_table(index)
-        facts = {**table.schema.metadata, b"worldreel.format": b"99"}
-        pq.write_table(table.replace_schema_metadata(facts), index)
+        metadata = {**table.schema.metadata, b"worldreel.format": b"99"}
+        pq.write_table(table.replace_schema_metadata(metadata), index)
     assert "99" in refusal("curate", tmp_path)
 
 

@@ -13,8 +13,9 @@ from worldreel.pipelines import recipes
 LOAD = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
 
 
-def test_each_line_of_the_short_form_is_a_setting_of_its_recipe_with_a_meaning():
+def test_config_summary_lists_valid_options_with_their_default_values_and_descriptions():
     _, *sections = worldreel("config").split("\n\n")
+
     count = 0
     for section in sections:
         command, recipe = re.match(r"(\w+), with the values of the recipe (\w+):", section).groups()
@@ -22,6 +23,7 @@ def test_each_line_of_the_short_form_is_a_setting_of_its_recipe_with_a_meaning()
         assert len(settings) == len(re.findall(r"^  \S", section, re.M))
         assert LOAD[command](recipe, settings) == LOAD[command](recipe, [])
         count += len(settings)
+
     assert len(sections) == len(LOAD)
     assert 15 <= count <= 25
 
@@ -32,7 +34,7 @@ def test_the_full_listing_needs_a_command():
 
 
 @pytest.mark.slow
-def test_a_terminal_that_knows_only_ascii_gets_the_same_recipe(tmp_path):
+def test_printed_config_preserves_non_ascii_values_on_an_ascii_terminal(tmp_path):
     command = [sys.executable, "-m", "worldreel.pipelines.cli", "config", "curate", "--set=keep_list=é.txt"]
     done = subprocess.run(command, env=os.environ | {"PYTHONIOENCODING": "ascii"}, capture_output=True, check=True)
     (tmp_path / "MY.YAML").write_text(done.stdout.decode("ascii"))

@@ -1,6 +1,6 @@
-"""A property: any command into any folder changes no file that is not its own.
+"""No command changes a file that it did not write, whichever folder it is pointed at.
 
-The tables here say whose a folder is. They know nothing of the record.
+The tables here say which command owns a folder, independently of worldreel's own records.
 """
 
 import contextlib
@@ -34,7 +34,7 @@ TRAIN = shlex.join(ONE_STEP_EACH)
 
 @dataclass(frozen=True)
 class Writer:
-    """A command that fills the folder TO."""
+    """A command line that writes an output folder, for which the word TO is the placeholder."""
 
     command: str
     reads: str | None = "out"
@@ -88,7 +88,7 @@ USER_FILES = (".git/HEAD", "notes.txt", "mine/photo.png", "shards/notes.txt", "r
 
 
 class World:
-    """A folder with the inputs of all commands, and with the results of each one."""
+    """A test directory with the inputs and an output folder of every command, in which commands can be run."""
 
     def __init__(self, root: Path, server: str) -> None:
         self.root = root
@@ -96,24 +96,27 @@ class World:
         self._clip = next(shards.read_clips(root / "out", ())).id
 
     def run(self, command: str, to: Path | str) -> tuple[bool, str]:
-        """Whether the command succeeds, and what it prints."""
+        """Runs a command with `to` in place of the word TO, and returns whether it succeeded and what it printed."""
         line = command.replace("CLIP", self._clip).replace("SERVER", self._server)
         words = [str(to) if word == "TO" else word for word in shlex.split(line)]
         with (
             contextlib.chdir(self.root),
             patch.object(sys, "argv", ["worldreel", *words]),
-            contextlib.redirect_stdout(said := io.StringIO()),
-            contextlib.redirect_stderr(said),
+            contextlib.redirect_stdout(printed := io.StringIO()),
+            contextlib.redirect_stderr(printed),
         ):
-            return cli.run() == 0, said.getvalue()
+            return cli.run() == 0, printed.getvalue()
 
     def refuses(self, command: str, to: Path, watched: Path | None = None) -> str:
-        """The sentence of a refusal that names the place and changes nothing."""
+        """Asserts that a command fails on the target `to` and changes no file. Returns the error, which names `to`.
+
+        `watched` is the folder that must not change, if that is not `to` itself.
+        """
         before = state(watched or to)
-        has_succeeded, said = self.run(command, to)
-        assert not has_succeeded, (to.name, said)
-        assert state(watched or to) == before, (to.name, said)
-        sentence = said.splitlines()[-1]
+        has_succeeded, printed = self.run(command, to)
+        assert not has_succeeded, (to.name, printed)
+        assert state(watched or to) == before, (to.name, printed)
+        sentence = printed.splitlines()[-1]
         assert sentence.startswith("worldreel: ")
         assert to.name in sentence
         return sentence
@@ -125,12 +128,13 @@ class World:
 
 
 def state(folder: Path) -> dict[str, tuple[int, int, int]]:
-    """What changes when a file is written, also with the same bytes. A folder may get a record and a lock.
+    """Returns the inode, size and modification time of each file, which reveal a rewrite even with the same bytes.
 
-    The journal of a dataset is left out, because it lists the copies that were made, for `remove`.
+    Bookkeeping files are left out: the folder's record and lock, and the journal, which lists the copies that were made
+    of a dataset.
     """
-    found = {str(path.relative_to(folder)): path.lstat() for path in folder.rglob("*") if not path.is_dir()}
-    kept = {name: stat for name, stat in found.items() if ".worldreel/" not in name and name != "journal.jsonl"}
+    stats = {str(path.relative_to(folder)): path.lstat() for path in folder.rglob("*") if not path.is_dir()}
+    kept = {name: stat for name, stat in stats.items() if ".worldreel/" not in name and name != "journal.jsonl"}
     return {name: (stat.st_ino, stat.st_size, stat.st_mtime_ns) for name, stat in kept.items()}
 
 
@@ -143,7 +147,7 @@ def put_user_files(folder: Path, names: tuple[str, ...] = USER_FILES) -> dict[st
 
 @pytest.fixture(scope="module")
 def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
-    """Each writer has filled a folder in which the user had files."""
+    """Runs every writing command into a folder that already holds user files, and checks that these stay unchanged."""
     root = tmp_path_factory.mktemp("world")
     for name, folder in (("out", trained / "data"), ("run", trained / "run")):
         shutil.copytree(folder, root / name)
@@ -153,28 +157,29 @@ def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFacto
     with tarfile.open(ROOT / "tests" / "released" / "2dfab80.tar.xz") as tar:
         tar.extractall(root, filter="data")
     save_embedder(root / "siglip")
+
     with chat_server() as server, patch("worldreel.train.run.monitoring.log.Log.draw"):
         world = World(root, shlex.join(f"--set={option}" for option in server.options))
         inputs = {name: state(root / name) for name in ("out", "run", "videos")}
         for name, writer in WRITERS.items():
-            mine = put_user_files(root / name)
+            user_files = put_user_files(root / name)
             if writer.slow_as is None:
-                has_succeeded, said = world.run(writer.command, name)
-                assert has_succeeded, said
+                has_succeeded, printed = world.run(writer.command, name)
+                assert has_succeeded, printed
             else:
                 with output.write(root / name, writer.slow_as) as target:
                     target.put("result", "", {"result.txt": b"result"})
-            assert mine.items() < state(root / name).items(), name
+            assert user_files.items() < state(root / name).items(), name
             assert {name: state(root / name) for name in inputs} == inputs, name
         yield world
 
 
-def test_the_tables_have_every_command() -> None:
+def test_every_cli_command_is_covered_by_the_overwrite_tests() -> None:
     def walk(command: Any, path: tuple[str, ...]) -> Iterator[str]:
         if not hasattr(command, "commands"):
             yield " ".join(path)
-        for name, each in getattr(command, "commands", {}).items():
-            yield from () if each.hidden else walk(each, (*path, name))  # a hidden one is a former name
+        for name, subcommand in getattr(command, "commands", {}).items():
+            yield from () if subcommand.hidden else walk(subcommand, (*path, name))  # a hidden one is a former name
 
     lines = [*(writer.command for writer in WRITERS.values()), *EDITORS, *FILE_WRITERS, *READERS, *WITHOUT_FOLDER]
     commands = set(walk(typer.main.get_command(cli.app), ()))
@@ -183,7 +188,7 @@ def test_the_tables_have_every_command() -> None:
 
 
 @pytest.mark.parametrize("name", WRITERS)
-def test_a_writer_refuses_other_folders_and_its_input(world: World, name: str) -> None:
+def test_command_refuses_to_write_into_its_input_or_into_the_output_of_another_command(world: World, name: str) -> None:
     writer = WRITERS[name]
     for folder, owner in world.folders():
         if owner != name:
@@ -194,18 +199,20 @@ def test_a_writer_refuses_other_folders_and_its_input(world: World, name: str) -
 
 
 @pytest.mark.parametrize("name", [name for name, writer in WRITERS.items() if writer.slow_as is None])
-def test_a_writer_keeps_the_users_files_in_its_own_folder(world: World, name: str, tmp_path: Path) -> None:
+def test_repeated_command_keeps_user_files_in_its_output_folder(world: World, name: str, tmp_path: Path) -> None:
     folder = shutil.copytree(world.root / name, tmp_path / "copy", symlinks=True)
-    mine = put_user_files(folder, ("later.txt", "shards/later.txt", "frames/later.png", *USER_FILES))
-    has_succeeded, said = world.run(WRITERS[name].command, folder)
-    assert has_succeeded, said
-    assert mine.items() < state(folder).items()
+    user_files = put_user_files(folder, ("later.txt", "shards/later.txt", "frames/later.png", *USER_FILES))
+    has_succeeded, printed = world.run(WRITERS[name].command, folder)
+    assert has_succeeded, printed
+    assert user_files.items() < state(folder).items()
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(99, marks=pytest.mark.release)])
 @pytest.mark.parametrize("name", [name for name, writer in WRITERS.items() if writer.slow_as is None])
-def test_a_writer_replaces_no_file_of_the_users(world: World, name: str, count: int, tmp_path: Path) -> None:
-    """The user has a file under a name that the command wants. Names with a hash, as those of shards, are worldreel's own."""
+def test_command_refuses_to_overwrite_a_user_file_that_has_the_name_of_an_output(
+    world: World, name: str, count: int, tmp_path: Path
+) -> None:
+    """Names with a hash, such as those of shards, are not tried, because only worldreel creates them."""
     written = sorted(state(world.root / name).keys() - set(USER_FILES), key=lambda path: (path.count("/"), path))
     by_folder = {path.partition("/")[0]: path for path in written if not re.search("^shards/|[0-9a-f]{16}", path)}
     for number, path in enumerate([*by_folder.values()][:count]):
@@ -215,43 +222,51 @@ def test_a_writer_replaces_no_file_of_the_users(world: World, name: str, count: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", EDITORS)
-def test_an_editor_changes_only_its_own_files(world: World, command: str, tmp_path: Path) -> None:
+def test_in_place_command_changes_only_its_own_files_and_rejects_unsuitable_folders(
+    world: World, command: str, tmp_path: Path
+) -> None:
     owners, patterns = EDITORS[command]
     put_user_files(tmp_path / "plain")
     for folder, owner in (*world.folders(), (tmp_path / "plain", "user")):
         if owner not in owners:
             world.refuses(command, folder)
             continue
+
         copy = shutil.copytree(folder, tmp_path / "copies" / folder.name)
-        mine = put_user_files(copy)
+        user_files = put_user_files(copy)
         before = state(copy)
-        _, said = world.run(command, copy)  # it may find nothing to keep or to remove
-        assert "Traceback" not in said
+        _, printed = world.run(command, copy)  # it may find nothing to keep or to remove
+
+        assert "Traceback" not in printed
         changed = {name for name, _ in before.items() ^ state(copy).items()}
-        assert not changed & mine.keys(), owner
-        assert not [name for name in changed if not any(fnmatch(name, each) for each in patterns.split())], owner
+        assert not changed & user_files.keys(), owner
+        assert not [name for name in changed if not any(fnmatch(name, pattern) for pattern in patterns.split())], owner
 
 
 @pytest.mark.parametrize("command", FILE_WRITERS)
-def test_an_option_that_names_a_file_replaces_none_of_the_users(world: World, command: str, tmp_path: Path) -> None:
+def test_output_file_option_refuses_to_overwrite_an_unrelated_file(world: World, command: str, tmp_path: Path) -> None:
     put_user_files(tmp_path, ("mine",))
     world.refuses(command, tmp_path / "mine", watched=tmp_path)
     world.refuses(command, world.root / "out" / "selection.parquet", watched=world.root / "out")
 
 
 @pytest.mark.parametrize(("writer", "name"), [("annotation", "recipe.yaml"), ("page", "selection.yaml")])
-def test_saved_options_with_a_typo_are_named(world: World, writer: str, name: str, tmp_path: Path) -> None:
+def test_malformed_saved_yaml_gives_an_error_that_names_the_file(
+    world: World, writer: str, name: str, tmp_path: Path
+) -> None:
     out = shutil.copytree(world.root / "out", tmp_path / "out")
     (out / name).write_text("cut: {frames: 9")
     command = WRITERS[writer].command.replace(" out ", f" {out} ")
-    has_succeeded, said = world.run(command, out if writer == "annotation" else tmp_path / "page")
+
+    has_succeeded, printed = world.run(command, out if writer == "annotation" else tmp_path / "page")
+
     assert not has_succeeded
-    assert f"worldreel: {out / name}: " in said
+    assert f"worldreel: {out / name}: " in printed
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", READERS)
-def test_a_reader_changes_nothing(world: World, command: str) -> None:
+def test_read_only_commands_change_no_files(world: World, command: str) -> None:
     for folder, _ in world.folders():
         before = state(folder)
         names = {*folder.rglob("*")}

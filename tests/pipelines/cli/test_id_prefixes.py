@@ -37,7 +37,7 @@ def test_an_ambiguous_prefix_is_refused_with_its_candidates(command: str) -> Non
     assert "room-1, room-10" in refusal(*command.split(), "room")
 
 
-def test_a_whole_id_wins_over_a_longer_id_that_it_begins() -> None:
+def test_exact_clip_id_wins_over_a_longer_id_with_that_prefix() -> None:
     assert find_row("out", "room-1")["clip_id"] == "room-1"
 
 

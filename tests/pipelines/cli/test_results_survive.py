@@ -47,7 +47,10 @@ from worldreel.shared import shards
 
 @dataclass(frozen=True)
 class Case:
-    """A command line. Lists of options and of file patterns are separated by spaces."""
+    """A command line under test, with the inputs to remove and the options to vary when it is repeated.
+
+    Lists of options and of file patterns are separated by spaces.
+    """
 
     line: str
     inputs: str
@@ -210,6 +213,7 @@ def vary_options(case: Case) -> Iterator[list[str]]:
     types = typing.get_type_hints(inspect.unwrap(command.callback))
     words = shlex.split(case.line)
     values = COMMON_VALUES | dict(case.values)
+
     for option in command.params:
         name = option.opts[0]
         if not name.startswith("--") or name in PLACEMENT or name in case.replacing.split():
@@ -217,6 +221,7 @@ def vary_options(case: Case) -> Iterator[list[str]]:
         without = [word for word in words if word.partition("=")[0] != name]
         if without != words and name not in COSTLY_DEFAULTS:
             yield without
+
         kinds = (types[option.name], *typing.get_args(types[option.name]))
         choices = [
             value for kind in kinds if typing.get_origin(kind) is typing.Literal for value in typing.get_args(kind)
@@ -232,7 +237,7 @@ def vary_options(case: Case) -> Iterator[list[str]]:
 
 
 def read_results(case: Case) -> set[tuple[str, ...]]:
-    """Everything of value below the working directory, in pieces that do not depend on how clips are packed into shards."""
+    """Reads all results below the working directory, in a form that does not depend on how clips are sharded."""
     results = set()
     for path in filter(Path.is_file, Path().rglob("*")):
         if not matches(path, f"{BOOKKEEPING} {case.reports}"):
@@ -245,7 +250,10 @@ def matches(path: Path, patterns: str) -> bool:
 
 
 def read_pieces(path: Path, removed: str = "") -> Iterator[tuple[str, ...]]:
-    """Yields the members, cells or entries of a file, or else its hash. Clips of the video `removed` are left out."""
+    """Yields a file's content as comparable tuples: one per tar member, table cell or JSON entry, or else one hash.
+
+    Clips of the video `removed` are left out.
+    """
     if path.suffix == ".tar":
         pieces = read_members(path, removed)
     elif path.suffix == ".parquet":
@@ -273,7 +281,7 @@ def read_cells(path: Path, removed: str) -> Iterator[tuple[str, str, str]]:
 
 
 def run(words: list[str]) -> tuple[int, str]:
-    """The exit status and the output of a command."""
+    """Runs a `worldreel` command in this process, and returns its exit status and its output."""
     with (
         patch.object(sys, "argv", ["worldreel", *words]),
         contextlib.redirect_stdout(printed := io.StringIO()),
@@ -288,7 +296,7 @@ def succeed(line: str) -> None:
 
 
 def write_inputs() -> None:
-    """Videos, images, camera paths, and the curated dataset `out`, in which one shot spans two shards."""
+    """Writes the test inputs: videos, images, camera paths, and a curated dataset with a shot that spans two shards."""
     living.put(Path("videos").absolute(), a=0, b=1)
     first, second, third = shot.clips(Path("shot.mp4").absolute())
     others = {
@@ -302,12 +310,14 @@ def write_inputs() -> None:
     living.correct_index(Path("out"), "a", {split: {"split": split} for split in others})
     living.correct_index(Path("out"), "b", {third.id: {"caption": "only the index has this caption"}})
     succeed("curate out --set=min_frames=5 --set=duplicates=null --set=report.previews=0")
+
     for name, clip in (("first", first), ("other", third)):
         cv2.imwrite(f"{name}.png", clip.rgb[0])
     for name, x in (("left", -0.1), ("right", 0.1)):
         poses = np.stack([np.eye(4)] * 2)
         poses[1, 0, 3] = x
         np.savez(name, poses=poses, intrinsics=[90.0, 90, 48, 32])
+
     Path("list.csv").write_text("name,image,prompt\nroom,first.png,a room\n")
     Path("other.csv").write_text("name,image,prompt\nhall,other.png,a hall\n")
     Path("a.txt").write_text("videos/a.mp4\n")
@@ -323,7 +333,7 @@ def restore(saved: Path) -> None:
 
 @contextlib.contextmanager
 def moved_away(patterns: str, away: Path) -> Iterator[None]:
-    """Afterwards, each file comes back unless the command has written a new one in its place."""
+    """Moves the matching files to `away` within the `with` block, and restores those that were not written anew."""
     paths = [path for pattern in patterns.split("+") for path in Path().glob(pattern)]
     assert paths, patterns
     away.mkdir()
@@ -339,7 +349,7 @@ def moved_away(patterns: str, away: Path) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """`work` is the working directory of all cases, and `inputs` is its first state."""
+    """A folder with `work`, the working directory of all tests, and `inputs`, a copy of its initial state."""
     root = tmp_path_factory.mktemp("survive")
     (root / "work").mkdir()
     with contextlib.chdir(root / "work"):
@@ -352,11 +362,12 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def case(
     request: pytest.FixtureRequest, root: Path, monkeypatch: pytest.MonkeyPatch, without_plots: None
 ) -> Iterator[Case]:
-    """A case whose inputs are in the working directory."""
+    """Resets the working directory, prepares the model, server or earlier results that a case needs, and yields it."""
     case = CASES[request.param]
     monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")
     monkeypatch.chdir(root / "work")
     restore(root / "inputs")
+
     if "run " in f"{case.first} {case.line}":
         succeed(TRAIN_MODEL)
     if "siglip" in case.line:
@@ -364,7 +375,7 @@ def case(
     with contextlib.ExitStack() as stack:
         if "SERVER" in case.line:
             options = stack.enter_context(chat_server()).options
-            case = replace(case, line=case.line.replace("SERVER", shlex.join(f"--set={each}" for each in options)))
+            case = replace(case, line=case.line.replace("SERVER", shlex.join(f"--set={option}" for option in options)))
             succeed(ANNOTATE)
         if case.first:
             succeed(case.first)
@@ -387,13 +398,14 @@ def test_every_command_and_option_has_a_case() -> None:
     ],
     indirect=True,
 )
-def test_a_repeated_command_loses_no_result(case: Case, tmp_path: Path) -> None:
+def test_repeating_a_command_with_other_options_or_missing_inputs_loses_no_result(case: Case, tmp_path: Path) -> None:
     if not case.first:
         succeed(case.line)
     if command_of(case) == "export":  # an update of worldreel can outdate all exports, without any change of the inputs
         outdate_exports()
     saved = shutil.copytree(".", tmp_path / "saved", symlinks=True)
     before = read_results(case)
+
     trials = [(words, "") for words in vary_options(case)]
     trials += [(shlex.split(case.line), patterns) for patterns in case.inputs.split()]
     losses = []
@@ -407,6 +419,7 @@ def test_a_repeated_command_loses_no_result(case: Case, tmp_path: Path) -> None:
             change = f"without {patterns}" if patterns else set(words) ^ set(shlex.split(case.line))
             losses.append(f"{change}: lost {len(lost)}, such as {lost[:4]}")
         restore(saved)
+
     assert not losses, "\n".join(losses)
 
 
@@ -478,7 +491,7 @@ def generate_another_video() -> None:
 
 @dataclass(frozen=True)
 class History:
-    """What happens to the inputs of a case between two runs of its command."""
+    """The input changes to apply between two runs of a command, and the result files that must then be up to date."""
 
     changes: tuple[Callable[[], None], ...]
     results: str = "to/*"
@@ -536,7 +549,9 @@ def read_current(history: History) -> set[tuple[str, ...]]:
     ],
     indirect=["case"],
 )
-def test_after_exit_code_0_the_results_equal_those_of_a_first_run(case: Case, history: History, tmp_path: Path) -> None:
+def test_successful_rerun_on_changed_inputs_gives_the_results_of_a_fresh_run(
+    case: Case, history: History, tmp_path: Path
+) -> None:
     without_results = shutil.copytree(".", tmp_path / "without_results", symlinks=True)
     succeed(case.line)
     with_results = shutil.copytree(".", tmp_path / "with_results", symlinks=True)

@@ -22,6 +22,8 @@ MODULES = {"curate": curation, "look": look}
 
 
 def terminate(command: str, folder: Path) -> None:
+    """Sends SIGTERM during a command, and asserts that the command stops and restores the signal handler."""
+
     def work(*_: Any, **__: Any) -> None:
         signal.raise_signal(signal.SIGTERM)
 
@@ -38,19 +40,20 @@ def test_sigterm_ends_a_command(command: str, tmp_path: Path) -> None:
 
 
 def lose_the_terminal(owner: Any, name: str, words: list[str], nohup: bool = False) -> None:
-    """Runs a command whose terminal closes when it calls this function."""
+    """Runs the command `words`, and closes its terminal with SIGHUP when it calls the function `name` of `owner`."""
     window, terminal = pty.openpty()
-    for descriptor in () if nohup else (1, 2):
-        os.dup2(terminal, descriptor)
+    if not nohup:
+        for descriptor in (1, 2):
+            os.dup2(terminal, descriptor)
     signal.signal(signal.SIGHUP, signal.SIG_IGN if nohup else signal.SIG_DFL)
     owner = MODULES.get(owner, owner)
-    plain = getattr(owner, name)
+    original = getattr(owner, name)
 
     def hang_up(*arguments: Any, **named: Any) -> Any:
-        setattr(owner, name, plain)
+        setattr(owner, name, original)
         os.close(window)
         signal.raise_signal(signal.SIGHUP)
-        return plain(*arguments, **named)
+        return original(*arguments, **named)
 
     setattr(owner, name, hang_up)
     sys.argv = ["worldreel", *words]
@@ -64,7 +67,7 @@ def test_a_lost_terminal_ends_a_command_except_under_nohup(trained: Path, nohup:
 
 
 @pytest.mark.slow
-def test_a_lost_terminal_saves_a_training(trained: Path, tmp_path: Path) -> None:
+def test_training_saves_a_checkpoint_on_sighup(trained: Path, tmp_path: Path) -> None:
     words = ["train", str(trained / "data"), str(tmp_path), *ONE_STEP_EACH, "--set=phases.0.steps=5"]
     forked.run(lose_the_terminal, Metrics, "after_backward", words, code=143)
     assert runs.saved_steps(tmp_path) == [1]

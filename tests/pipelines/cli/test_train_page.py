@@ -31,10 +31,13 @@ ONE_STEP = (
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_plots")
-def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_of_the_training_guide_run_at_a_tiny_size(
+    trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     shutil.copytree(trained / "data", "out")
     cv2.imwrite("first_frame.png", np.full((64, 96, 3), 99, np.uint8))
+
     for command, shown, _ in manual.find_examples(PAGE):
         if "weights fetch" in command:  # it downloads 21 GB; `export/test_hub` runs it on less
             continue
@@ -45,10 +48,11 @@ def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.M
         words = shlex.split(command)[1:]
         is_refused = "worldreel: " in (shown or "")
         worldreel(*words, *(ONE_STEP if words[0] == "train" else ()), code=int(is_refused))
+
     trained_runs = {path.parent.name for path in tmp_path.glob("*/model")}
     assert trained_runs == {"run", "large", "lean", "tuned", "fitted", "mixed"}
 
 
 @pytest.mark.parametrize("row", re.findall(r"^\| (`[\w.]+=.*?) \|", PAGE.read_text(), re.MULTILINE))
-def test_every_option_exists(row: str) -> None:
+def test_options_in_the_training_guide_exist(row: str) -> None:
     recipes.train_recipe("paper", re.findall(r"`(.+?)`", row))

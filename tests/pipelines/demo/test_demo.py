@@ -30,14 +30,18 @@ def test_a_missing_video_names_the_command_that_installs_it() -> None:
 
 def test_the_makefile_installs_the_packages_of_all_shots() -> None:
     makefile = (Path(__file__).parents[3] / "Makefile").read_text()
-    assert all(one.video.requirement in makefile for one in footage.SHOTS)
+    assert all(excerpt.video.requirement in makefile for excerpt in footage.SHOTS)
 
 
 @pytest.mark.slow
-def test_the_list_has_a_duplicate_and_goes_on_without_a_missing_video(tmp_path: Path, monkeypatch, caplog) -> None:
+def test_demo_video_list_includes_a_duplicate_and_skips_a_missing_video_with_a_warning(
+    tmp_path: Path, monkeypatch, caplog
+) -> None:
     missing = replace(footage.TRAVELING, video=replace(footage.CITY, requirement="not-installed==1"))
     monkeypatch.setattr(footage, "SHOTS", (footage.PEOPLE, missing))
+
     footage.write_list(tmp_path / "videos.csv")
+
     videos = [tmp_path / line.partition(",")[0] for line in (tmp_path / "videos.csv").read_text().splitlines()[1:]]
     assert [path.name for path in videos if path.is_file()] == ["demo.mp4", "reupload.mp4"]
     assert "pip install --no-deps not-installed==1" in caplog.text
@@ -45,11 +49,12 @@ def test_the_list_has_a_duplicate_and_goes_on_without_a_missing_video(tmp_path: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("turns", [False, True])
-def test_a_fixed_camera_is_a_baseline_only_if_the_real_camera_turns(tmp_path: Path, turns: bool) -> None:
+def test_demo_page_shows_the_static_camera_baseline_only_if_the_camera_rotates(tmp_path: Path, turns: bool) -> None:
     clip = scene.tiny("orbit")
     if not turns:
         clip = clip.with_(cameras=replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (len(clip.rgb), 1, 1))))
     shot.store([clip], tmp_path / "data")
+
     html = read(Page(root=tmp_path, has_depth_network=True, motion=motion.read_motion(tmp_path, clip.id)))
     assert ("a fixed" in html) == turns
 
@@ -65,12 +70,14 @@ def test_the_page_says_when_there_was_no_depth_network(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_page_links_each_clip(tmp_path: Path) -> None:
+def test_demo_page_links_to_each_clip_preview_and_escapes_captions(tmp_path: Path) -> None:
     clip = replace(scene.tiny(), caption="a <b>box</b>")
     data = str(shot.store([clip.with_(scores=measure.scores(clip))], tmp_path / "data"))
     curate(data, CurateRecipe())
     (card,) = cards = living.cards(data, CurateRecipe())
+
     html = read(Page(root=tmp_path, has_depth_network=True, cards=cards))
+
     link = f"data/report/clips/{card.preview}.html"
     assert link in html
     assert (tmp_path / link).is_file()
@@ -79,18 +86,20 @@ def test_the_page_links_each_clip(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_page_shows_the_shipped_decoder_beside_the_labels(tmp_path: Path) -> None:
+def test_demo_page_shows_the_predictions_and_error_of_the_included_decoder(tmp_path: Path) -> None:
     clip = scene.tiny()
     shot.store([clip], tmp_path / "data")
+
     errors = motion.read_motion(tmp_path, clip.id)
     html = read(Page(root=tmp_path, has_depth_network=True, motion=errors))
+
     assert f"scene flow error is {errors.scene_flow:.2f}" in html
     assert 'src="motion.png"' in html
     assert (tmp_path / "motion.png").is_file()
 
 
 @pytest.mark.slow
-def test_the_page_is_announced_while_annotate_still_works(
+def test_demo_prints_the_path_of_its_page_before_annotation_returns(
     annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_announced = threading.Event()
@@ -110,14 +119,16 @@ def test_the_page_is_announced_while_annotate_still_works(
     monkeypatch.setattr(recipes, "choose_and_fetch", lambda out: (recipe, ""))
     monkeypatch.setattr(footage, "write_list", lambda path: path.write_text(f"video\n{annotated}/videos/good.mp4\n"))
     monkeypatch.setattr(run, "annotate", annotate_and_wait)
+
     with contextlib.redirect_stdout(Terminal()):
         run._annotate(tmp_path, tmp_path / "log.txt")
+
     assert "look/index.html" in (tmp_path / "index.html").read_text()
     assert (tmp_path / "look" / "index.html").is_file()
 
 
 @pytest.mark.slow
-def test_a_training_that_fails_ends_the_demo_and_names_the_log(tmp_path: Path) -> None:
+def test_failed_demo_training_raises_an_error_that_points_to_the_log(tmp_path: Path) -> None:
     log = tmp_path / "log.txt"
     with training.prepared(tmp_path / "no-clips", tmp_path / "run", log) as trainer:
         trainer.begin()
@@ -126,7 +137,7 @@ def test_a_training_that_fails_ends_the_demo_and_names_the_log(tmp_path: Path) -
     assert "no-clips" in log.read_text()
 
 
-def test_a_demo_that_was_killed_before_its_selection_trains_nothing(
+def test_training_subprocess_does_not_train_if_the_demo_exits_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(""))
@@ -136,25 +147,30 @@ def test_a_demo_that_was_killed_before_its_selection_trains_nothing(
 
 @pytest.mark.slow
 @pytest.mark.skipif(CHROMIUM is None, reason="no Chromium on PATH")
-def test_an_open_page_fills_and_keeps_its_view(tmp_path: Path) -> None:
+def test_open_demo_page_shows_new_results_without_reloading_its_3d_viewer(tmp_path: Path) -> None:
     page = Page(root=tmp_path, has_depth_network=True)
     page.write()
     with Browser(tmp_path / "profile") as browser:
         browser.open(page.path.as_uri(), ready="document.querySelector('#training .waiting')")
         browser.run("window.view = document.querySelector('#labels iframe'); 0")
+
         page.training = Training(num_steps=123, outputs=(), has_predictions=True)
         page.write()
+
         browser.wait("document.querySelector('#training').textContent.includes('123 steps')")
         assert browser.run("view.isConnected")
         assert browser.errors == []
 
 
 @pytest.mark.slow
-def test_the_page_shows_one_image_along_two_paths(tmp_path: Path) -> None:
+def test_demo_videos_for_two_camera_paths_start_equal_and_end_different(tmp_path: Path) -> None:
     room.generate_room(tmp_path)
     Page(root=tmp_path, has_depth_network=True).write()
+
     assert 'src="paths.png"' in (tmp_path / "index.html").read_text()
     first, second = np.split(cv2.imread(str(tmp_path / "paths.png")).astype(float), 2)
-    given, last = (np.abs(first - second)[40:, columns].mean() for columns in (slice(192), slice(-192, None)))
-    assert given == 0
-    assert last > 10
+    start_difference, end_difference = (
+        np.abs(first - second)[40:, columns].mean() for columns in (slice(192), slice(-192, None))
+    )
+    assert start_difference == 0
+    assert end_difference > 10

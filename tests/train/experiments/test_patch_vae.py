@@ -13,31 +13,33 @@ from worldreel.train.models import world_model
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 
 
-def test_a_vae_that_starts_as_dct_reconstructs_before_any_training(tmp_path):
+def test_dct_initialized_vae_reconstructs_a_video_without_training(tmp_path):
     video = unit(torch.from_numpy(rooms.clip(0).rgb))[None]
     vae = world_model.build(DCT).vae
     vae.save_pretrained(tmp_path)
 
-    def error(one: PatchVAE) -> torch.Tensor:
-        return (latents.decode(one, latents.encode(one, video).mean) - video).square().mean()
+    def error(model: PatchVAE) -> torch.Tensor:
+        return (latents.decode(model, latents.encode(model, video).mean) - video).square().mean()
 
     assert error(vae) < 0.2 * error(PatchVAE().eval())
     assert error(PatchVAE.from_pretrained(tmp_path)) == error(vae)
 
 
-def test_ranks_without_weights_can_build_it():
+def test_dct_initialization_works_on_the_meta_device():
     with torch.device("meta"):
         vae = PatchVAE()
         vae.start_as_dct()
     assert all(value.is_meta for value in vae.state_dict().values())
 
 
-def test_a_latent_in_training_hardly_depends_on_the_other_videos_of_its_batch():
+def test_batch_renorm_normalizes_by_running_statistics_during_training():
     norm = BatchRenorm(2, affine=False, momentum=0.05)
     generator = torch.Generator().manual_seed(0)
     for _ in range(30):
         norm(3 + 2 * torch.randn(4, 2, 3, 8, 8, generator=generator))
     bright = 5 + torch.randn(4, 2, 3, 8, 8, generator=generator)
+
     in_training = norm(bright)
+
     assert 0.8 < in_training.mean() < 1.1  # the statistics of this batch would give 0
     torch.testing.assert_close(in_training, norm.eval()(bright))

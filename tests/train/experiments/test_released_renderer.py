@@ -27,19 +27,20 @@ RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
 
 
 def released_name(name: str) -> str:
-    found = (old + name.removeprefix(new) for old, new in upgrade._RENDERER_NAMES.items() if name.startswith(new))
-    return next(found, name)
+    old_names = (old + name.removeprefix(new) for old, new in upgrade._RENDERER_NAMES.items() if name.startswith(new))
+    return next(old_names, name)
 
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory) -> Path:
-    """The release's tiny model, with a renderer whose weights follow from their released names."""
+    """The folder of a tiny model from an earlier release, plus deterministic renderer weights under their old names."""
     folder = tmp_path_factory.mktemp("released")
     with tarfile.open(RELEASE) as tar:
         tar.extractall(folder, filter="data")
     model = folder / "4adf171" / "run" / "model"
     options = (model / "model.yaml").read_text()
     (model / "model.yaml").write_text(options.replace("painter: false\ndetail: 1", "painter: true\ndetail: 2"))
+
     shapes = {released_name(name): tuple(value.shape) for name, value in Renderer(32, 16, 8).state_dict().items()}
     weights = {name: torch.from_numpy(filling.value(name, shape, gain=0.5)) for name, shape in shapes.items()}
     (model / "painter").mkdir()
@@ -47,7 +48,7 @@ def model(tmp_path_factory) -> Path:
     return model
 
 
-def test_a_model_generates_what_it_did(model):
+def test_model_from_an_earlier_release_still_generates_the_same_clip(model):
     """The numbers are those that 4adf171 generates with this model."""
     image = scene.tiny("orbit").rgb[0]
     clip = generate(world_model.load(model), image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
@@ -57,28 +58,31 @@ def test_a_model_generates_what_it_did(model):
     )
 
 
-def test_a_renderer_continues_from_that_of_its_base(model):
+def test_finetuning_loads_the_renderer_weights_of_the_base_and_rejects_another_resolution(model):
     loaded = world_model.load(model)
     config = loaded.config.changed(base=str(model))
-    kept = loaded.renderer.state_dict()
+    base_state = loaded.renderer.state_dict()
+
     assert all(
-        torch.equal(value, kept[name]) for name, value in world_model.build(config).renderer.state_dict().items()
+        torch.equal(value, base_state[name]) for name, value in world_model.build(config).renderer.state_dict().items()
     )
     with pytest.raises(InputError, match=r"is not a renderer for model\.detail=1"):
         world_model.build(config.changed(detail=1))
 
 
-def test_a_checkpoint_is_restored(model, tmp_path):
+def test_checkpoint_with_old_renderer_parameter_names_is_restored(model, tmp_path):
     released = load_file(model / "painter" / world_model.WEIGHTS)
     tensors = {f"model/painter.{name}": value for name, value in released.items()}
     save_file(tensors, tmp_path / "rank-00000.safetensors", metadata={"rows": json.dumps(dict.fromkeys(tensors, 0))})
     checkpoints._write_state(tmp_path, {"ranks": 1})
     renderer = Renderer(32, 16, 8)
+
     Checkpoints.restore(tmp_path, {"renderer": renderer}, None, {})
+
     assert torch.equal(renderer.geometry_head.pose_out.weight, released["surveyor.path.weight"])
 
 
-def test_the_released_names_of_options_are_accepted():
+def test_old_names_of_renderer_options_are_accepted():
     stage = "{kind: painter, ways_weight: 0.5, outline_weight: 3}"
     recipe = recipes.train_recipe("tiny", ["model.painter=true", f"phases.2.stage={stage}"])
     assert recipe.model.renderer

@@ -23,7 +23,8 @@ def clean(models: world_model.Models, seed: int, t: int, size: tuple[int, int, i
 
 
 @pytest.mark.parametrize(("base", "sees_pure_noise"), [("rooms", True), ("rooms2", False)])
-def test_a_saved_model_keeps_its_version(base, sees_pure_noise, tmp_path):
+def test_small_base_model_keeps_its_variant_and_predictions_after_saving_and_loading(base, sees_pure_noise, tmp_path):
+    """The variants differ at the last timestep, where only `rooms` depends on the noise."""
     build(base).save(tmp_path)
     models = world_model.load(tmp_path)
     assert models.base is bases.of(models.dit) is bases.find(base)
@@ -33,6 +34,6 @@ def test_a_saved_model_keeps_its_version(base, sees_pure_noise, tmp_path):
 
 
 @pytest.mark.parametrize("size", [(3, 8, 12), (5, 4, 6)])
-def test_the_second_version_tells_the_frames_of_a_repeated_image_apart(size):
+def test_position_embeddings_distinguish_the_frames_of_a_repeated_image(size):
     predicted = clean(build("rooms2"), 0, 999, size)
     assert (predicted[:, 1] - predicted[:, 2]).std() > 0.1 * predicted.std()

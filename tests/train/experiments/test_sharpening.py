@@ -52,32 +52,36 @@ def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
 
 
 @pytest.mark.parametrize("key", range(4))
-def test_an_upscaled_clip_has_the_true_motion_also_between_the_latent_frames(upscaled, true, key):
+def test_interpolated_masks_and_scene_flow_of_an_upscaled_clip_match_the_ground_truth(upscaled, true, key):
     masks = [clip.motion.dynamic[4 * key] for clip in (upscaled, true)]
     moves = masks[0] & masks[1]
     scale = np.median(true.depth.z / upscaled.depth.z)
     assert moves.sum() > 0.75 * (masks[0] | masks[1]).sum()
-    found, expected = (clip.motion.key_scene_flow[key][moves] for clip in (upscaled, true))
-    assert np.median(np.linalg.norm(found * scale - expected, axis=-1)) < 0.1 * np.linalg.norm(expected, axis=-1).mean()
+
+    actual, expected = (clip.motion.key_scene_flow[key][moves] for clip in (upscaled, true))
+    assert (
+        np.median(np.linalg.norm(actual * scale - expected, axis=-1)) < 0.1 * np.linalg.norm(expected, axis=-1).mean()
+    )
     assert np.median(np.abs(upscaled.key_flow.forward[key] - true.key_flow.forward[key])) < 0.2
 
 
 @pytest.mark.slow
-def test_scene_flow_can_follow_a_bounce():
+def test_following_optical_flow_lowers_the_scene_flow_error_of_a_bouncing_object():
     room = next(n for n in range(99) if "bounces to" in rooms.build(n, frames=2, height=16, width=16)[2])
     true = rooms.clip(room, frames=17, height=2 * examples.HEIGHT, width=2 * examples.WIDTH)
     straight, bent = (score(upscale(room, true, follow_flow=flag), true, None).scene_flow for flag in (False, True))
     assert bent < 0.6 * straight
 
 
-def test_objects_that_touch_are_told_apart_by_their_direction():
+def test_touching_objects_are_split_only_if_they_move_in_different_directions():
     mask = torch.zeros(20, 40, dtype=torch.bool)
     scene_flow = torch.zeros(20, 40, 3)
     mask[5:15, 5:35] = True
     scene_flow[..., 0] = torch.linspace(0.5, 1, 40)
-    assert [int(one.sum()) for one in inbetween.objects(mask, scene_flow)] == [300]
+    assert [int(part.sum()) for part in inbetween.objects(mask, scene_flow)] == [300]
+
     scene_flow[:, 25:] = torch.tensor([0.0, 0, 1])
-    assert sorted(int(one.sum()) for one in inbetween.objects(mask, scene_flow)) == [100, 200]
+    assert sorted(int(part.sum()) for part in inbetween.objects(mask, scene_flow)) == [100, 200]
 
 
 def test_warping_sharpens_the_video_and_keeps_the_labels(upscaled, true):
@@ -88,10 +92,13 @@ def test_warping_sharpens_the_video_and_keeps_the_labels(upscaled, true):
 
 
 @pytest.mark.slow
-def test_a_model_upscales_and_warps_at_twice_its_frame_rate(true):
+def test_upscaling_model_doubles_the_frame_rate_and_starts_with_the_input_image(true):
     models = examples.built(warp=True, upscale=2)
     clip = generate(models, true.rgb[0], "a room", frames=17, height=96, width=128, steps=1, guidance=1.0)
     assert (clip.shape, clip.fps) == ((17, 96, 128), 16)
     assert np.array_equal(clip.rgb[0], true.rgb[0])
+
+
+def test_warping_requires_the_geometry_latent():
     with pytest.raises(ValidationError, match="warp and upscale need geometry_latent=true"):
         ModelConfig(warp=True, geometry_latent=False)

@@ -1,4 +1,4 @@
-"""Windows continue one another: pieces of a ground-truth clip join into that clip, and a seam that does not fit is measured."""
+"""Long videos are generated in overlapping windows, which are aligned, compared and joined."""
 
 from dataclasses import replace
 from unittest.mock import patch
@@ -16,7 +16,7 @@ from worldreel.train.inputs.camera.condition import Camera
 
 
 def _part(first: int, last: int):
-    """Frames of a true clip as a window of its own: its world is its own first camera."""
+    """Cuts the frames `first` to `last` (exclusive) from a ground-truth clip, with their first camera as the origin."""
     clip = scene.tiny("many_moving", frames=25)
     pairs = slice(first, last - 1)
     keys = slice(first // 4, (last - 1) // 4)
@@ -44,13 +44,15 @@ def _part(first: int, last: int):
     )
 
 
-def test_true_windows_join_into_the_true_clip():
+def test_aligning_and_joining_two_overlapping_windows_recovers_the_original_clip():
     clip = scene.tiny("many_moving", frames=25)
     before = _part(0, 17)
     after = _part(12, 25)
     small = windows.transform(after, np.eye(4), 0.25)
+
     drift, aligned = windows._align(before, small, 5)
     whole = windows.join(before, aligned, 5)
+
     assert drift.scale == pytest.approx(4, rel=1e-5)
     assert max(drift.color, drift.depth, drift.position, drift.angle_deg) < 1e-4
     assert np.array_equal(whole.rgb, clip.rgb)
@@ -60,11 +62,13 @@ def test_true_windows_join_into_the_true_clip():
     assert np.allclose(whole.motion.key_scene_flow, clip.motion.key_scene_flow, atol=1e-5)
 
 
-def test_a_seam_that_does_not_fit_is_measured():
+def test_drift_measures_color_and_camera_mismatches_between_overlapping_windows():
     before = _part(0, 17)
     after = _part(12, 25)
+
     dimmed = replace(after, rgb=after.rgb // 2)
     assert windows._align(before, dimmed, 5)[0].color > 0.1
+
     poses = after.cameras.world_from_cam.copy()
     poses[1:, :3, 3] += 0.5
     jumped = after.with_(cameras=replace(after.cameras, world_from_cam=poses))
@@ -72,7 +76,7 @@ def test_a_seam_that_does_not_fit_is_measured():
 
 
 @pytest.mark.slow
-def test_windows_follow_each_other():
+def test_long_generation_joins_overlapping_windows_and_reports_their_drift():
     whole, drifts = windows.generate_long(
         examples.built(),
         scene.tiny("orbit").rgb[0],
@@ -84,6 +88,7 @@ def test_windows_follow_each_other():
         width=64,
         sampler=Sampler(steps=2, guidance=1.0, seed=1),
     )
+
     assert whole.shape == (17, 48, 64)
     assert whole.motion.key_scene_flow.shape == (4, 48, 64, 3)
     assert len(drifts) == 2
@@ -92,7 +97,7 @@ def test_windows_follow_each_other():
     assert whole.scores["drift_scale"] > 0
 
 
-def test_what_left_the_view_is_remembered():
+def test_static_regions_get_their_earlier_colors_when_the_camera_returns():
     before = _part(0, 13)
     back = replace(  # the camera goes the same way back
         before,
@@ -101,25 +106,30 @@ def test_what_left_the_view_is_remembered():
         cameras=replace(before.cameras, world_from_cam=before.cameras.world_from_cam[::-1].copy()),
         motion=replace(before.motion, dynamic=before.motion.dynamic[::-1].copy()),
     )
-    shown = windows._recall(before, back, 1).rgb
-    known = shown.any(-1)
-    assert not known[0].any()
-    assert known[-1].mean() > 0.02
-    assert not known[back.motion.dynamic].any()
-    assert np.median(np.abs(shown.astype(int) - before.rgb[::-1])[known]) < 12
+
+    restored = windows._recall(before, back, 1).rgb
+
+    is_restored = restored.any(-1)
+    assert not is_restored[0].any()
+    assert is_restored[-1].mean() > 0.02
+    assert not is_restored[back.motion.dynamic].any()
+    assert np.median(np.abs(restored.astype(int) - before.rgb[::-1])[is_restored]) < 12
 
 
-def test_a_length_is_so_many_windows():
+def test_window_count_covers_the_video_and_rejects_invalid_lengths():
     assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
     with pytest.raises(InputError, match=r"expected 4N \+ 1, the nearest is 97"):
         windows.count(96, 49, 9)
+
+
+def test_shortening_a_clip_also_cuts_its_flow_and_scene_flow():
     short = windows.shorten(_part(0, 17), 13)
     true = _part(0, 13)
     assert np.array_equal(short.flow.backward, true.flow.backward)
     assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
 
 
-def test_overlaps_fill_latent_frames():
+def test_long_generation_rejects_an_overlap_that_is_not_4n_plus_1_frames():
     with pytest.raises(InputError, match="overlap by 4"):
         windows.generate_long(
             examples.built(),
@@ -134,32 +144,36 @@ def test_overlaps_fill_latent_frames():
         )
 
 
-def test_overlay_and_depth_confidence_are_cut_and_joined_with_the_frames():
+def test_shortening_and_joining_clips_handle_optional_overlay_masks_and_depth_confidence():
     plain = _part(0, 17)
     overlay = np.random.default_rng(0).random(plain.shape) < 0.1
     clip = plain.with_(overlay=overlay, depth=replace(plain.depth, confidence=overlay.astype(np.float32)))
+
     short = windows.shorten(clip, 9)
     assert np.array_equal(short.overlay, overlay[:9])
     assert np.array_equal(short.depth.confidence, overlay[:9])
+
+    # The second clip lacks both: its overlay counts as empty, and the confidence is dropped.
     joined = windows.join(clip, _part(12, 25), 5)
     assert np.array_equal(joined.overlay, np.concatenate((overlay, np.zeros_like(overlay[:8]))))
     assert joined.depth.confidence is None
 
 
 @pytest.mark.slow
-def test_each_window_continues_the_camera_path():
+def test_long_generation_conditions_each_window_on_its_part_of_the_camera_path():
     poses = np.tile(np.eye(4), (17, 1, 1))
     poses[8:, 0, 3] = np.linspace(0, 0.1, 9)  # the camera rests during the first window
     path = np.concatenate((poses.reshape(17, 16), np.tile((1, 2, 0.5, 0.5), (17, 1))), axis=1)
     models = examples.built(conditions=Conditions(camera={}))
-    shown = []
+    translations = []
 
     def note_translations(self, values, *cells, maps=Camera.maps):
-        shown.append(values[0, :, 3].tolist())
+        translations.append(values[0, :, 3].tolist())
         return maps(self, values, *cells)
 
     options = {"frames": 9, "height": 16, "width": 32, "sampler": Sampler(steps=1, guidance=1.0)}
     image = np.zeros((16, 32, 3), np.uint8)
     with patch.object(Camera, "maps", note_translations):
         windows.generate_long(models, image, [""], num_windows=2, overlap=1, conditions={"camera": path}, **options)
-    np.testing.assert_allclose(shown, [[0, 0, 0], [0, 0.05, 0.1]], atol=1e-6)
+
+    np.testing.assert_allclose(translations, [[0, 0, 0], [0, 0.05, 0.1]], atol=1e-6)

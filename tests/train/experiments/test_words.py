@@ -14,7 +14,7 @@ def _embedded(caption: str) -> torch.Tensor:
     return words.encoder(len(tokenizer), 64).eval()(tokens)[0][0].detach()
 
 
-def test_a_word_depends_on_those_before_it():
+def test_word_embedding_depends_on_the_preceding_words():
     caption = _embedded("a ball rolls to the right, the camera pans right")
     ball = caption[5]
     camera = caption[9]
