@@ -18,7 +18,10 @@ CENTER = 0.5
 
 
 def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[Tensor, "H W 2"]:
-    """(u, v) of every pixel's center, from (0.5, 0.5) on, with dtype and device of `like` (None: float64 on the CPU)."""
+    """Returns the coordinates (u, v) of every pixel's center. The top left pixel is at (0.5, 0.5).
+
+    The grid has the dtype and device of `like`. By default, it is float64 on the CPU.
+    """
     dtype = like.dtype if like is not None else torch.float64
     device = like.device if like is not None else None
     v, u = torch.meshgrid(
@@ -32,9 +35,10 @@ def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[
 def project(
     p_cam: Float[Array, "*#batch 3"], intrinsics: Float[Array, "*#batch 4"], near: float | None = None
 ) -> Float[Array, "*batch 2"]:
-    """Pixel coordinates of camera-frame points. Points with z below `near` are projected as if they were at `near`.
+    """Projects camera-frame points to pixel coordinates, with pinhole intrinsics (fx, fy, cx, cy).
 
-    Without `near`, the caller must mask the points behind the camera.
+    Points with z below `near` are projected as if they were at `near`. Without `near`, the caller must mask the points
+    behind the camera.
     """
     z = p_cam[..., 2:] if near is None else p_cam[..., 2:].clip(min=near)
     return p_cam[..., :2] * intrinsics[..., :2] / z + intrinsics[..., 2:]
@@ -46,13 +50,16 @@ def projected_motion(
     intrinsics: Float[Array, "*#batch 4"],
     near: float,
 ) -> Float[Array, "*batch 2"]:
-    """The Jacobian of `project` times a motion of the points, without building the Jacobian."""
+    """Converts a small 3-D motion of camera-frame points to their motion in pixels, to first order.
+
+    This is the Jacobian of `project` times `motion`, computed without building the Jacobian.
+    """
     z = p_cam[..., 2:].clip(min=near)
     return (motion[..., :2] - p_cam[..., :2] * (motion[..., 2:] / z)) * intrinsics[..., :2] / z
 
 
 def rays(uv: Float[Array, "*#batch 2"], intrinsics: Float[Array, "*#batch 4"]) -> Float[Array, "*batch 3"]:
-    """Camera-frame directions through these pixel coordinates, with z = 1."""
+    """Returns the camera-frame ray through each pixel coordinate, scaled to z = 1."""
     xy = (uv - intrinsics[..., 2:]) / intrinsics[..., :2]
     return _library(xy).concatenate((xy, _library(xy).ones_like(xy[..., :1])), -1)
 
@@ -60,14 +67,14 @@ def rays(uv: Float[Array, "*#batch 2"], intrinsics: Float[Array, "*#batch 4"]) -
 def unproject(
     uv: Float[Array, "*#batch 2"], z: Float[Array, "*#batch"], intrinsics: Float[Array, "*#batch 4"]
 ) -> Float[Array, "*batch 3"]:
-    """Camera-frame points at depth z along the optical axis (not along the ray)."""
+    """Lifts pixels to camera-frame points. The depth `z` is measured along the optical axis, not along the ray."""
     return rays(uv, intrinsics) * z[..., None]
 
 
 def resized(
     intrinsics: Float[np.ndarray, "*batch 4"], size: tuple[int, ...], new_size: tuple[int, ...]
 ) -> Float[np.ndarray, "*batch 4"]:
-    """The intrinsics of frames that were resized from one height and width to another."""
+    """Scales intrinsics for frames that were resized from `size` to `new_size`, both (height, width)."""
     return intrinsics * np.tile((new_size[1] / size[1], new_size[0] / size[0]), 2)
 
 
@@ -76,7 +83,11 @@ def plane_homographies(
     source: Float[np.ndarray, "*#batch 4"],
     target: Float[np.ndarray, "*#batch 4"],
 ) -> Float[np.ndarray, "*batch 2 3 3"]:
-    """(A, B): A + d B takes the pixels of the plane z = 1 / d from the camera with the intrinsics `source` to `target`."""
+    """Computes the homographies of a plane sweep between two cameras, as two stacked matrices A and B.
+
+    For the fronto-parallel plane at inverse depth d, the homography A + d B maps source pixels to target pixels.
+    `source` and `target` are the intrinsics of the two cameras.
+    """
     motions = np.stack((target_from_source[..., :3, :3], target_from_source[..., :3, 3:] * (0, 0, 1)), -3)
     return _matrix(target)[..., None, :, :] @ motions @ np.linalg.inv(_matrix(source))[..., None, :, :]
 
@@ -90,6 +101,7 @@ def _matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*ba
 def transform(
     target_from_source: Float[Array, "*#batch 4 4"], p_source: Float[Array, "*#batch 3"]
 ) -> Float[Array, "*batch 3"]:
+    """Applies rigid 4x4 transforms to 3-D points."""
     rotation = target_from_source[..., :3, :3]
     translation = target_from_source[..., :3, 3]
     if rotation.ndim == 2:  # one product for all points is many times faster
@@ -98,7 +110,7 @@ def transform(
 
 
 def invert(target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
-    """source_from_target of a rigid transform."""
+    """Inverts rigid 4x4 transforms."""
     rotation = target_from_source[..., :3, :3].swapaxes(-1, -2)
     join = _library(target_from_source).concatenate
     top = join((rotation, -rotation @ target_from_source[..., :3, 3:]), -1)
@@ -112,10 +124,12 @@ def _library(array: np.ndarray | Tensor) -> Any:
 def pointmap(
     z: Float[Tensor, "T H W"], world_from_cam: Float[Tensor, "T 4 4"], intrinsics: Float[Tensor, "T 4"]
 ) -> Float[Tensor, "T H W 3"]:
-    """World-frame points of every pixel: z R K⁻¹ (u, v, 1) + t. Each ray is the sum of a term of its column and one of its row."""
+    """Unprojects depth maps to the world position of every pixel: z R K⁻¹ (u, v, 1) + t."""
     uv = pixel_centers(z.shape[1], z.shape[2], like=z)
     fx, fy, cx, cy = intrinsics[..., None].unbind(1)
     x, y = (uv[0, :, 0] - cx) / fx, (uv[:, 0, 1] - cy) / fy
+
+    # A rotated ray is the sum of a term of its column and a term of its row, which saves a product per pixel.
     rotation = world_from_cam[:, :3, :3, None]
     translation = world_from_cam[:, :3, 3, None, None]
     column, row = rotation[:, :, 0] * x[:, None], rotation[:, :, 1] * y[:, None] + rotation[:, :, 2]
@@ -129,19 +143,26 @@ def rigid_flow(
     intrinsics: Float[Tensor, "P 4"],
     next_intrinsics: Float[Tensor, "P 4"],
 ) -> tuple[Float[Tensor, "P H W 2"], Float[Tensor, "P H W"]]:
-    """The flow that a static world would have, in pixels, and z of each point in the next camera (<= 0: behind it)."""
+    """Computes the optical flow that the camera's motion alone would cause in a static scene.
+
+    Returns the flow in pixels, and each point's depth in the next camera, which is <= 0 for points behind that camera.
+    """
     uv = pixel_centers(z.shape[1], z.shape[2], like=z)
     p_next = transform(next_from_this[:, None, None], unproject(uv, z, intrinsics[:, None, None]))
     return project(p_next, next_intrinsics[:, None, None]) - uv, p_next[..., 2]
 
 
 def world_from_cam(cam_from_world: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
-    """Poses with proper rotations, in the frame of the first camera, whose pose is exactly the identity."""
+    """Converts world-to-camera matrices to camera-to-world poses relative to the first camera.
+
+    The rotations are made orthonormal, and the first pose is exactly the identity.
+    """
     u, _, vt = np.linalg.svd(cam_from_world[:, :3, :3])
     poses = np.tile(np.eye(4), (len(cam_from_world), 1, 1))
     poses[:, :3, :3] = u @ vt
     poses[:, :3, 3] = cam_from_world[:, :3, 3]
-    out = poses[0] @ np.linalg.inv(poses)
-    out[:, 3] = (0, 0, 0, 1)
-    out[0] = np.eye(4)
-    return out
+
+    relative_poses = poses[0] @ np.linalg.inv(poses)
+    relative_poses[:, 3] = (0, 0, 0, 1)
+    relative_poses[0] = np.eye(4)
+    return relative_poses

@@ -37,7 +37,7 @@ class Scaled(ShortRepr):
         metric: bool
         source: str
     _meters_from: ScaleSource | None = field(default=None, repr=False)
-    """What the rest of the clip says about the origin of the meters. It is not stored."""
+    """The scale source that follows from the clip's scores and its other labels. It is not stored."""
 
     @property
     def scale_source(self) -> ScaleSource:
@@ -90,7 +90,7 @@ class Depth(Scaled):
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class RawDepth(Depth):
-    """Depth before it is aligned with the cameras. It is not stored."""
+    """Estimated depth maps that are not aligned with the cameras yet. They are not stored in shards."""
 
     from_network: bool = True
     frames: Sequence[int] | None = None
@@ -109,9 +109,9 @@ class RawDepth(Depth):
         cls, z: Float32[np.ndarray, "K H W"], frames: Sequence[int], num_frames: int, **facts: Any
     ) -> "RawDepth":
         """Creates raw depth from the depth maps of some frames of a clip; 0 is invalid."""
-        of_all = np.zeros((num_frames, *z.shape[1:]), np.float32)
-        of_all[list(frames)] = z
-        return cls(z=of_all, valid=of_all > 0, frames=frames, **facts)
+        full_z = np.zeros((num_frames, *z.shape[1:]), np.float32)
+        full_z[list(frames)] = z
+        return cls(z=full_z, valid=full_z > 0, frames=frames, **facts)
 
     def plain(self) -> Depth:
         """Returns a `Depth` without the fields that only the alignment reads."""
@@ -120,7 +120,10 @@ class RawDepth(Depth):
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Instances(ShortRepr):
-    """Objects that can move, before it is known which of them do. They are stored as part of `Motion`."""
+    """The instance masks of objects that can move, before it is known which of them do.
+
+    They are stored as part of `Motion`.
+    """
 
     ids: Int32[np.ndarray, "T H W"]
     """The instance ID of each pixel; 0 is background."""
@@ -184,9 +187,11 @@ class Cameras(Scaled):
         _check_finite("cameras", self.world_from_cam)
         _check_finite("intrinsics", self.intrinsics)
         rotation = self.world_from_cam[:, :3, :3]
-        off = np.abs(rotation @ rotation.transpose(0, 2, 1) - np.eye(3)).max(initial=0)
-        if off > 1e-4 or (np.linalg.det(rotation) < 0).any():
-            raise ValueError(f"cameras from {self.source} hold no rotation: R Rᵀ is {off:.2g} away from the identity")
+        deviation = np.abs(rotation @ rotation.transpose(0, 2, 1) - np.eye(3)).max(initial=0)
+        if deviation > 1e-4 or (np.linalg.det(rotation) < 0).any():
+            raise ValueError(
+                f"cameras from {self.source} hold no rotation: R Rᵀ is {deviation:.2g} away from the identity"
+            )
         if np.abs(self.world_from_cam[:, 3] - (0, 0, 0, 1)).max(initial=0) > 0:
             raise ValueError(f"cameras from {self.source}: the last row of a pose is not (0, 0, 0, 1)")
 
@@ -271,13 +276,13 @@ class Tracks(ShortRepr):
     def __post_init__(self) -> None:
         _check_finite("tracks", self.p_world)
         if not self.p_world.shape[:2] == self.visible.shape == self.valid.shape:
-            found = f"visible is {self.visible.shape}, valid is {self.valid.shape}, p_world is {self.p_world.shape}"
-            raise ValueError(f"tracks from {self.source}: {found}")
+            shapes = f"visible is {self.visible.shape}, valid is {self.valid.shape}, p_world is {self.p_world.shape}"
+            raise ValueError(f"tracks from {self.source}: {shapes}")
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Clip(ShortRepr):
-    """Frames of one shot at one rate and size, and their source."""
+    """A short sequence of frames from one shot, at a fixed rate and size, with a reference to its source video."""
 
     id: str
     """The clip's ID, as `worldreel clips` prints it. It is a hash of the source and the frame numbers."""
@@ -358,12 +363,13 @@ class AnnotatedClip(Clip):
                 raise ValueError(f"{self.id}: {name} is {array.shape}, but the frames require {expected}")
 
     def _expected_shapes(self) -> Iterator[tuple[str, np.ndarray | None, tuple[int, ...]]]:
-        """Name, array and expected shape of every label."""
+        """Yields (name, array, expected shape) for each label array, so that it can be checked against the frames."""
         t, h, w = self.shape
         steps = t - 1
-        keys = (t - 1) // KEY_STRIDE
+        key_steps = (t - 1) // KEY_STRIDE
         yield "frame numbers", self.frames, (t,)
         yield "overlay", self.overlay, (t, h, w)
+
         if (depth := self.depth) is not None:
             yield "depth", depth.z, (t, h, w)
             yield "depth confidence", depth.confidence, (t, h, w)
@@ -377,17 +383,19 @@ class AnnotatedClip(Clip):
         if (cameras := self.cameras) is not None:
             yield "cameras", cameras.world_from_cam, (t, 4, 4)
             yield "intrinsics", cameras.intrinsics, (t, 4)
-        for name, flow, pairs in (("flow", self.flow, steps), ("key flow", self.key_flow, keys)):
+
+        for name, flow, pairs in (("flow", self.flow, steps), ("key flow", self.key_flow, key_steps)):
             if flow is not None:
                 yield name, flow.forward, (pairs, h, w, 2)
                 yield f"backward {name}", flow.backward, (pairs, h, w, 2)
                 yield f"uncertainty of {name}", flow.uncertainty, (pairs, h, w)
+
         if (motion := self.motion) is not None:
             yield "dynamic", motion.dynamic, (t, h, w)
             yield "scene flow", motion.scene_flow, (steps, h, w, 3)
             yield "scene_flow_valid", motion.scene_flow_valid, (steps, h, w)
-            yield "key scene flow", motion.key_scene_flow, (keys, h, w, 3)
-            yield "key_scene_flow_valid", motion.key_scene_flow_valid, (keys, h, w)
+            yield "key scene flow", motion.key_scene_flow, (key_steps, h, w, 3)
+            yield "key_scene_flow_valid", motion.key_scene_flow_valid, (key_steps, h, w)
             yield "sky", motion.sky, (t, h, w)
             yield "unknown", motion.unknown, (t, h, w)
             yield "instances", motion.instances, (t, h, w)
@@ -414,8 +422,8 @@ class AnnotatedClip(Clip):
 
     def with_scale_source(self, source: ScaleSource) -> "AnnotatedClip":
         """Returns a copy of the clip whose metric labels report this `scale_source`. No length is changed."""
-        labels = {slot: label for slot, label in vars(self).items() if isinstance(label, Scaled)}
-        return replace(self, **{slot: label.with_scale_source(source) for slot, label in labels.items()})
+        labels = {name: label for name, label in vars(self).items() if isinstance(label, Scaled)}
+        return replace(self, **{name: label.with_scale_source(source) for name, label in labels.items()})
 
     def cut(self, first: int, last: int) -> "AnnotatedClip":
         """Returns the frames `first` to `last`, both included, as a clip with labels.
@@ -427,22 +435,25 @@ class AnnotatedClip(Clip):
             raise InputError(f"{self.id}: frames {first} to {last} were asked for, expected 0 to {len(self.rgb) - 1}")
         if last - first + 1 == len(self.rgb):
             return self
+
+        # A label has one entry per frame, per pair of consecutive frames, or per step of four frames.
         frames = slice(first, last + 1)
         steps = slice(first, last)
-        keys = None if first % KEY_STRIDE else slice(first // KEY_STRIDE, last // KEY_STRIDE)
-        of_motion: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
-        of_motion |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), keys)
-        of_frames = ("depth", "points", "cameras", "tracks", "instances")
+        key_steps = None if first % KEY_STRIDE else slice(first // KEY_STRIDE, last // KEY_STRIDE)
+        motion_slices: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
+        motion_slices |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), key_steps)
+        per_frame_labels = ("depth", "points", "cameras", "tracks", "instances")
+
         return replace(
             self,
             rgb=self.rgb[frames],
             frames=self.frames[frames],
             overlay=None if self.overlay is None else self.overlay[frames],
             source_map=self.source_map and self.source_map.cut(frames, int(self.frames[0])),
-            **{slot: _slice_arrays(getattr(self, slot), frames) for slot in of_frames},
+            **{name: _slice_arrays(getattr(self, name), frames) for name in per_frame_labels},
             flow=_slice_arrays(self.flow, steps),
-            key_flow=keys and _slice_arrays(self.key_flow, keys),
-            motion=_slice_arrays(self.motion, frames, **of_motion),
+            key_flow=key_steps and _slice_arrays(self.key_flow, key_steps),
+            motion=_slice_arrays(self.motion, frames, **motion_slices),
             raw_depth=None,
             scores={},
         )
@@ -454,6 +465,7 @@ class AnnotatedClip(Clip):
         """
         if self.cameras is None or (self.points is None and self.depth is None):
             raise InputError(f"{self.id}: a pointmap requires cameras, and depth or points")
+
         import torch  # imported late: reading an index needs no torch
 
         from . import camera
@@ -471,15 +483,23 @@ class AnnotatedClip(Clip):
         return np.where(valid[..., None], p_world.float().numpy(), np.float32(0))
 
 
-def _slice_arrays(label: Any, which: slice, **others: slice | None) -> Any:
-    """A copy of the label with each array sliced by `which`. `others` has the slices that differ; None removes the array."""
+def _slice_arrays(label: Any, default_slice: slice, **field_slices: slice | None) -> Any:
+    """Returns a copy of a label in which every array is sliced along the time axis.
+
+    `field_slices` overrides the slice of single fields. A field whose slice is None is set to None.
+    """
     if label is None:
         return None
-    slices = {name: others.get(name, which) for name, value in vars(label).items() if isinstance(value, np.ndarray)}
-    return replace(label, **{name: part and getattr(label, name)[part] for name, part in slices.items()})
+    arrays = {}
+    for name, value in vars(label).items():
+        if isinstance(value, np.ndarray):
+            time_slice = field_slices.get(name, default_slice)
+            arrays[name] = None if time_slice is None else value[time_slice]
+    return replace(label, **arrays)
 
 
 def _check_finite(name: str, array: np.ndarray | None) -> None:
+    """Raises ValueError if the array holds NaN or infinity."""
     if array is None:
         return
     if not any(array.strides):  # one number stands for a label that was not read

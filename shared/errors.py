@@ -33,16 +33,18 @@ def report_unread(message: str) -> None:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """True if an error says that the input is bad, and False for a bug.
+    """Tells whether an exception reports bad input rather than a bug.
 
-    worldreel refuses with `InputError`. A plug-in may refuse with any ValueError, as the manual of earlier releases said.
+    worldreel reports bad input with `InputError`. Any ValueError whose traceback passes through a plug-in counts too,
+    because the manual of earlier releases told plug-ins to raise one.
     """
     if isinstance(error, InputError):
         return True
     if not isinstance(error, ValueError):
         return False
+
     installed = entry_points()
     groups = (group for group in installed.groups if group.startswith("worldreel."))
-    packages = {entry.module.partition(".")[0] for group in groups for entry in installed.select(group=group)}
-    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
-    return any(module.partition(".")[0] in packages for module in modules)
+    plugin_packages = {entry.module.partition(".")[0] for group in groups for entry in installed.select(group=group)}
+    traceback_modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any(module.partition(".")[0] in plugin_packages for module in traceback_modules)

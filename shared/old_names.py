@@ -1,4 +1,4 @@
-"""Passes the names of earlier releases on to today's: options of recipes, and columns of indexes."""
+"""Translates the recipe options and index columns of earlier releases to their current names."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
@@ -25,25 +25,30 @@ def below(group: str, old_options: OldOptions) -> OldOptions:
 
 
 def replace_old(recipe: dict[str, Any], old_options: OldOptions) -> str:
-    """Replaces the old options of a recipe. Returns what to write instead, in words; empty if there was none."""
+    """Replaces the deprecated options of a recipe with their current equivalents, in place.
+
+    Returns a message that tells the user what to write instead, or "" if the recipe has no deprecated option.
+    """
     import yaml
 
     renamed = []
     without_effect = []
     for old, new in old_options.items():
-        path, _, value = old.partition("=")
+        path, _, required_value = old.partition("=")
         for group, indexes in list(_groups(recipe, path.split(".")[:-1])):
             name = path.rpartition(".")[2]
-            if name not in group or (value and group[name] != yaml.safe_load(value)):
+            if name not in group or (required_value and group[name] != yaml.safe_load(required_value)):
                 continue
-            found = group.pop(name)
+
+            old_value = group.pop(name)
             for assignment in new.split():
-                to, equals, text = assignment.partition("=")
-                _set(recipe, _fill(to, indexes), yaml.safe_load(text) if equals else found)
+                new_path, equals, text = assignment.partition("=")
+                _set(recipe, _fill(new_path, indexes), yaml.safe_load(text) if equals else old_value)
             if new:
                 renamed.append(f"{_fill(old, indexes)} is now {_fill(new, indexes)}")
             else:
                 without_effect.append(_fill(old, indexes))
+
     unused = [f"without effect since: {', '.join(without_effect)}"] if without_effect else []
     return "; ".join([*renamed, *unused])
 
@@ -51,13 +56,17 @@ def replace_old(recipe: dict[str, Any], old_options: OldOptions) -> str:
 def _groups(
     node: Any, path: list[str], indexes: tuple[str, ...] = ()
 ) -> Iterator[tuple[dict[str, Any], tuple[str, ...]]]:
-    """The mappings at a path, each with the indexes that stand for its `*`."""
+    """Finds the dictionaries at a path in a nested config. A `*` in the path matches every entry of a list.
+
+    Yields each dictionary together with the list indexes that the wildcards matched.
+    """
     if not path:
         if isinstance(node, dict):
             yield node, indexes
     elif path[0] == "*":
-        for index, entry in enumerate(node if isinstance(node, list) else ()):
-            yield from _groups(entry, path[1:], (*indexes, str(index)))
+        if isinstance(node, list):
+            for index, entry in enumerate(node):
+                yield from _groups(entry, path[1:], (*indexes, str(index)))
     elif isinstance(node, dict):
         yield from _groups(node.get(path[0]), path[1:], indexes)
 
@@ -77,20 +86,25 @@ def _set(recipe: dict[str, Any], path: str, value: Any) -> None:
 
 
 def former_names(columns: Collection[str]) -> list[str]:
-    """The names that some of these columns have in an older index."""
+    """Returns the old names of those columns that have been renamed."""
     return [old for old, new in _FORMER_COLUMNS.items() if new in columns]
 
 
 def with_both_names(table: "Table", index: "Schema") -> "Table":
-    """The table with each renamed column under its former and its present name. A dataset may have rows of both kinds."""
+    """Returns a table in which every renamed column is present under both its old and its current name.
+
+    A dataset may mix rows of old and new releases, so the two columns are merged. `index` gives the column types.
+    """
     import pyarrow as pa
     import pyarrow.compute as pc
 
     for old, new in _FORMER_COLUMNS.items():
-        there = [table[name].combine_chunks() for name in (new, old) if name in table.column_names]
-        for name in (new, old) if there else ():
-            kind = index.field(name).type if name in index.names else pa.float32()
-            values = pc.coalesce(*(column.view(kind) for column in there))  # pyright: ignore[reportAttributeAccessIssue]
-            place = table.schema.get_field_index(name)
-            table = table.append_column(name, values) if place < 0 else table.set_column(place, name, values)
+        columns = [table[name].combine_chunks() for name in (new, old) if name in table.column_names]
+        if not columns:
+            continue
+        for name in (new, old):
+            dtype = index.field(name).type if name in index.names else pa.float32()
+            values = pc.coalesce(*(column.view(dtype) for column in columns))  # pyright: ignore[reportAttributeAccessIssue]
+            position = table.schema.get_field_index(name)
+            table = table.append_column(name, values) if position < 0 else table.set_column(position, name, values)
     return table

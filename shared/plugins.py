@@ -28,7 +28,7 @@ _entry_points = cache(entry_points)
 
 @cache
 def load_installed(group: str) -> dict[str, type[Config]]:
-    """The classes that installed packages register under `worldreel.GROUP`, by name."""
+    """Imports the plug-in classes of the entry point group `worldreel.GROUP`, and returns them by name."""
     classes = {}
     for entry in _entry_points().select(group=f"worldreel.{group}"):
         package = entry.dist.name if entry.dist else entry.value
@@ -47,9 +47,10 @@ def load_installed(group: str) -> dict[str, type[Config]]:
 
 
 class Kinds:
-    """`Annotated[A | B, Kinds("depth")]` is a union of A, B and the installed classes of the group, discriminated by `kind`.
+    """A pydantic annotation that lets a config field choose a built-in class or a plug-in by its `kind`.
 
-    `Annotated[Base, Kinds("depth", A, B)]` is the same union, for classes that are not known to the type checker.
+    `Annotated[A | B, Kinds("depth")]` is a discriminated union of A, B and all installed depth plug-ins.
+    `Annotated[Base, Kinds("depth", A, B)]` is the same union, for classes that the type checker does not know.
     """
 
     def __init__(self, group: str, *ours: type[Config]) -> None:
@@ -57,8 +58,10 @@ class Kinds:
         self.ours = ours
 
     def members(self, source: Any) -> tuple[Any, ...]:
-        ours = (_rename(one) if self._is_shadowed(one) else one for one in self.ours or get_args(source))
-        return (*ours, *load_installed(self.group).values())
+        """Returns the classes of the union: the built-in ones, followed by the plug-ins."""
+        declared = self.ours or get_args(source)
+        built_in = (_rename(model) if self._is_shadowed(model) else model for model in declared)
+        return (*built_in, *load_installed(self.group).values())
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
         union = Annotated[Union[(*self.members(source),)], Field(discriminator="kind")]
@@ -70,7 +73,7 @@ class Kinds:
         return model not in plugins and _is_built_in(model) and _kind_of(model) in map(_kind_of, plugins)
 
     def _rename_if_shadowed(self, value: Any) -> Any:
-        """Lets the built-in recipes keep their own methods."""
+        """Keeps an instance of a built-in class valid when a plug-in has taken its `kind`."""
         if isinstance(value, Config) and self._is_shadowed(type(value)):
             return _make_renamed(type(value), dict(value))
         return value
@@ -102,40 +105,44 @@ def _derive(model: M, fields: dict[str, Any]) -> M:
 
 
 def kinds(choice: Any) -> tuple[Any, ...]:
-    """All classes of an `Annotated[A | B, Kinds(...)]`."""
+    """Returns all classes that an `Annotated[A | B, Kinds(...)]` accepts, including plug-ins."""
     union, group = get_args(choice)
     return group.members(union)
 
 
 def defined_in(package: str, base: type[Config]) -> list[type[Config]]:
-    """The classes in the files of a package that derive directly from `base`.
+    """Finds the direct subclasses of `base` that the modules of a package define.
 
-    Files that do not name it as a base are not imported: many load torch, which takes seconds.
+    Only files whose text names `base` as a base class are imported, because many others load torch, which takes
+    seconds.
     """
     classes = []
     for path in sorted(Path(import_module(package).__path__[0]).glob("*.py")):
         if f"({base.__name__}):" in path.read_text(encoding="utf-8"):
             module = import_module(f"{package}.{path.stem}")
-            own = (value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__)
-            classes += [value for value in own if isinstance(value, type) and base in value.__bases__]
+            defined = (value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__)
+            classes += [value for value in defined if isinstance(value, type) and base in value.__bases__]
     return classes
 
 
 def with_installed(
     group: str, switched_on: bool, ours: Mapping[str, type[Config]] = MappingProxyType({})
 ) -> Callable[[M], M]:
-    """A class decorator that adds an optional field for each class in `ours` and each installed class of the group.
+    """Returns a class decorator that gives a config class one optional field for each installed plug-in.
 
-    With `switched_on`, the fields default to an instance instead of None.
+    Args:
+        group: The entry point group of the plug-ins, such as `checks` or `losses`.
+        switched_on: Whether the new fields default to an instance of their class instead of None.
+        ours: Built-in classes that get a field too, by field name.
     """
 
     def extend(model: M) -> M:
         fields: dict[str, Any] = {}
-        for name, added in {**ours, **load_installed(group)}.items():
-            default = added() if switched_on else None
-            annotation = added | None
+        for name, field_class in {**ours, **load_installed(group)}.items():
+            default = field_class() if switched_on else None
+            annotation = field_class | None
             if name in model.model_fields:
-                annotation = Annotated[annotation, BeforeValidator(partial(_drop_replaced, added))]
+                annotation = Annotated[annotation, BeforeValidator(partial(_drop_replaced, field_class))]
             fields[name] = annotation, default
         return _derive(model, fields)
 

@@ -39,7 +39,7 @@ def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:
 
 
 def scores_for(source: ScaleSource) -> dict[str, float]:
-    """Returns the scores with which an imported clip keeps the scale source that its file states."""
+    """Encodes the origin of an imported clip's metric scale as scores, from which `source_of_meters` recovers it."""
     if source == "arbitrary":
         return {}
     scores = {"is_scale_guessed": float(source == "network")}
@@ -59,7 +59,13 @@ def source_of_row(row: Mapping[str, Any]) -> ScaleSource:
 def source_of_meters(
     annotators: Mapping[str, str], scores: Mapping[str, float], *, from_network: bool = False
 ) -> ScaleSource:
-    """Returns the scale source of a clip that is marked as metric. `annotators` maps each label to what made it."""
+    """Decides whether a clip's metric scale was measured, checked against object sizes, or guessed by a network.
+
+    Args:
+        annotators: The name of the method or dataset that provided each label, such as `depth` and `cameras`.
+        scores: The clip's quality scores, some of which record how the scale was obtained.
+        from_network: Whether the depth is known to be a network's estimate.
+    """
     # A clip that fails the test of sizes is not marked as metric.
     if "depth_size_ratio" in scores or "is_scale_checked" in scores:
         return "checked"

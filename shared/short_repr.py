@@ -12,7 +12,10 @@ _SHORTENER.maxstring = 60
 
 
 class ShortRepr:
-    """A base class for dataclasses that hold arrays. Declare each subclass with `repr=False`, so that it inherits this."""
+    """A base class that makes a dataclass print the dtype and shape of its arrays instead of their values.
+
+    Declare each subclass with `repr=False`, so that it inherits this `__repr__`.
+    """
 
     def __repr__(self) -> str:
         plain_fields = []
@@ -36,6 +39,7 @@ def _is_empty(value: Any) -> bool:
 
 
 def _summarize(value: Any) -> str:
+    """Formats a value briefly for a repr, for example an array as `float32[49, 480, 720]`."""
     if isinstance(value, np.ndarray):
         return f"{value.dtype}{list(value.shape)}"
     if isinstance(value, Mapping):

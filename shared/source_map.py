@@ -1,4 +1,4 @@
-"""The mapping from a clip's pixels to those of its source video, and the clip's frames read again from there at any size."""
+"""Maps a clip's pixels to those of its source video, and reads the clip's frames from there at any size."""
 
 import math
 from collections.abc import Callable, Mapping
@@ -24,7 +24,10 @@ _MIN_UNDISTORTED_SHARE = 0.25
 
 @dataclass(frozen=True, kw_only=True)
 class SourceMap:
-    """The `window` of the source that a clip's frames show, at any size. Coordinates are upright source pixels, corner origin."""
+    """Records how a clip's frames were cropped, resized and undistorted from its source video.
+
+    Coordinates are pixels of the upright source frame, whose top left corner is (0, 0).
+    """
 
     source_size: Size
     crop: Box
@@ -48,10 +51,15 @@ class SourceMap:
 
     @classmethod
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":
-        """The crop (None: the whole frame) with square pixels, resized to cover `size` and cut at the center."""
+        """Creates the mapping that resizes a source frame to cover `size` and then center-crops it.
+
+        Non-square pixels are made square. With `crop`, only that box of the source frame is used.
+        """
         left, top, right, bottom = crop = crop or (0, 0, source_size[1], source_size[0])
         resized = covering_size((bottom - top, (right - left) * pixel_aspect), size)
         resize = Resize((bottom - top, right - left), resized, size)
+
+        # Express the center crop in source pixels.
         step_x = (right - left) / resized[1]
         step_y = (bottom - top) / resized[0]
         corner = left + resize.corner[1] * step_x, top + resize.corner[0] * step_y
@@ -64,27 +72,31 @@ class SourceMap:
         return cls(**fields)
 
     def to_json(self) -> dict[str, Any]:
-        """The map as JSON. A whole clip is stored without `first_frame`, so that its bytes are those of earlier releases."""
+        """Returns the fields for JSON. An unset `first_frame` is omitted, to keep the bytes of earlier releases."""
         return {name: value for name, value in vars(self).items() if name != "first_frame" or value is not None}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":
-        """The map of some frames of a clip that starts at `first_frame` of the source."""
+        """Returns the mapping for a frame range of the clip, whose own start in the source is `first_frame`."""
         first_frame = first_frame if self.first_frame is None else self.first_frame
         return replace(self, first_frame=first_frame, seconds=self.seconds and self.seconds[frames])
 
     def undistorted(self, model: distortions.Model, coefficients: tuple[float, ...], size: Size) -> "SourceMap":
-        """The map of the widest pinhole view of this shape, centered on the optical axis, that has no pixel outside of the crop.
+        """Finds the widest undistorted pinhole view that has no empty borders, and returns the mapping to it.
 
-        Raises InputError if that view shows too little of the source.
+        The view has the aspect ratio of `size`, is centered on the optical axis, and stays inside the crop of the
+        source frame. Raises InputError if it would show too little of the source.
         """
         assert self.intrinsics is not None
         fx, fy, cx, cy = self.intrinsics
         left, top, right, bottom = self.crop
         grid = np.stack(np.meshgrid(np.linspace(0, size[1], 33), np.linspace(0, size[0], 33)), -1)
-        for half in math.tan(math.radians(MAX_FOV_DEG / 2)) * 0.99 ** np.arange(400):
-            x, y = float(half * size[1] / max(size)), float(half * size[0] / max(size))
+
+        # Narrow the view in steps of 1 % until a grid of its pixels lands inside the crop.
+        for tan_half_fov in math.tan(math.radians(MAX_FOV_DEG / 2)) * 0.99 ** np.arange(400):
+            x, y = float(tan_half_fov * size[1] / max(size)), float(tan_half_fov * size[0] / max(size))
             window = cx - x * fx, cy - y * fy, 2 * x * fx, 2 * y * fy
             view = replace(self, window=window, distortion_model=model, distortion=coefficients)
+
             uv = view.to_source(grid, size)
             across = np.diff(uv, axis=1)[:-1]
             down = np.diff(uv, axis=0)[:, :-1]
@@ -93,13 +105,14 @@ class SourceMap:
                 if areas.sum() >= _MIN_UNDISTORTED_SHARE * (right - left) * (bottom - top):
                     return view
                 break
+
         raise InputError(
             f"undistorted frames would show less than {_MIN_UNDISTORTED_SHARE:.0%} of the video; "
             "check its intrinsics and distortion"
         )
 
     def to_source(self, uv: Float64[np.ndarray, "*batch 2"], size: Size) -> Float64[np.ndarray, "*batch 2"]:
-        """Source pixel coordinates of pixel coordinates in the clip's frames of this size."""
+        """Converts pixel coordinates in a clip frame of `size` to pixel coordinates in the source video."""
         uv = uv / size[::-1] * self.window[2:] + self.window[:2]
         if self.intrinsics is None or self.distortion_model is None:
             return uv
@@ -108,7 +121,7 @@ class SourceMap:
         return distortions.distort((uv - center) / focal, self.distortion_model, self.distortion) * focal + center
 
     def from_source(self, uv: Float64[np.ndarray, "*batch 2"], size: Size) -> Float64[np.ndarray, "*batch 2"]:
-        """The inverse of `to_source`."""
+        """Converts pixel coordinates in the source video to pixel coordinates in a clip frame of `size`."""
         if self.intrinsics is not None and self.distortion_model is not None:
             focal = self.intrinsics[:2]
             center = self.intrinsics[2:]
@@ -116,7 +129,10 @@ class SourceMap:
         return (uv - self.window[:2]) / self.window[2:] * size[::-1]
 
     def intrinsics_of_fov(self, horizontal_fov_deg: float) -> tuple[float, float, float, float]:
-        """The source's intrinsics, once undistorted, if its crop spans this angle. Bars are no part of the angle."""
+        """Converts a horizontal field of view to the intrinsics (fx, fy, cx, cy) of the undistorted source frame.
+
+        The angle spans only the crop, so black bars do not count.
+        """
         left, top, right, bottom = self.crop
         half_width = (right - left) / 2
         if self.is_estimated and self.intrinsics is not None:  # an equidistant fisheye
@@ -125,13 +141,17 @@ class SourceMap:
         fx = half_width / math.tan(math.radians(horizontal_fov_deg / 2))
         return fx, fx * self.pixel_aspect, (left + right) / 2, (top + bottom) / 2
 
-    def clip_intrinsics(self, of_source: tuple[float, float, float, float], size: Size) -> Float64[np.ndarray, " 4"]:
-        """fx, fy, cx, cy of the clip's frames of this size, from those of the source."""
+    def clip_intrinsics(
+        self, source_intrinsics: tuple[float, float, float, float], size: Size
+    ) -> Float64[np.ndarray, " 4"]:
+        """Converts the source video's intrinsics (fx, fy, cx, cy) to those of a clip frame of `size`."""
         left, top, width, height = self.window
-        return (np.array(of_source, np.float64) - (0, 0, left, top)) * np.tile((size[1] / width, size[0] / height), 2)
+        return (np.array(source_intrinsics, np.float64) - (0, 0, left, top)) * np.tile(
+            (size[1] / width, size[0] / height), 2
+        )
 
     def resampler(self, size: Size) -> videos.Fit:
-        """A function that turns a source frame into the clip's frame of this size."""
+        """Returns a function that crops, resizes and undistorts a source frame into a clip frame of `size`."""
         import cv2
 
         left, top, right, bottom = self.crop
@@ -139,11 +159,13 @@ class SourceMap:
         width = max(round((right - left) * size[1] / self.window[2]), 1)
         height = max(round((bottom - top) * size[0] / self.window[3]), 1)
         shrinks = width <= right - left and height <= bottom - top
+
+        # Locate each output pixel in the resized crop. If all are shifted by whole pixels, a slice is enough.
         centers = np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5
-        at = (self.to_source(centers, size) - (left, top)) * (width / (right - left), height / (bottom - top))
-        x, y = np.round(at[0, 0] - 0.5).astype(int).tolist()
-        is_slice = np.abs(at - centers - (x, y)).max() < 1e-6
-        at_x, at_y = (np.ascontiguousarray(at[..., axis] - 0.5, np.float32) for axis in (0, 1))
+        sample_uv = (self.to_source(centers, size) - (left, top)) * (width / (right - left), height / (bottom - top))
+        x, y = np.round(sample_uv[0, 0] - 0.5).astype(int).tolist()
+        is_slice = np.abs(sample_uv - centers - (x, y)).max() < 1e-6
+        map_x, map_y = (np.ascontiguousarray(sample_uv[..., axis] - 0.5, np.float32) for axis in (0, 1))
 
         def resample(rgb: np.ndarray) -> np.ndarray:
             rgb = rgb[top:bottom, left:right]
@@ -151,7 +173,7 @@ class SourceMap:
                 rgb = cv2.resize(rgb, (width, height), interpolation=cv2.INTER_AREA if shrinks else cv2.INTER_CUBIC)
             if is_slice:
                 return np.ascontiguousarray(rgb[y : y + size[0], x : x + size[1]])
-            return cv2.remap(rgb, at_x, at_y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
+            return cv2.remap(rgb, map_x, map_y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
 
         return resample
 
@@ -172,7 +194,7 @@ class SourceMap:
 
 @runtime_checkable
 class CutFromVideo(Protocol):
-    """The fields of a `Clip` that say where its frames are."""
+    """The attributes of a clip that are needed to read its frames again from the source video."""
 
     @property
     def id(self) -> str: ...
@@ -189,10 +211,10 @@ class CutFromVideo(Protocol):
 def load_frames(
     clip: CutFromVideo, size: Size | None = None, *, probe: Callable[[str], videos.Video] = videos.probe
 ) -> UInt8[np.ndarray, "T H W 3"]:
-    """The clip's frames, read again from its source video at this height and width; None: at the source's resolution.
+    """Reads a clip's frames again from its source video, at `size` (height, width) or else at full resolution.
 
-    They show exactly what `clip.rgb` shows, cropped and undistorted alike, so labels only need resizing and intrinsics scaling.
-    Raises InputError if the source is gone, is another video now, or is a scene of a dataset.
+    The frames are cropped and undistorted exactly like `clip.rgb`, so labels only need resizing, and intrinsics only
+    need scaling. Raises InputError if the source is gone, has changed, or is a scene of a dataset.
     """
     mapping = clip.source_map
     if mapping is None and videos.is_frame_folder(clip.source):
@@ -202,6 +224,8 @@ def load_frames(
     video = probe(clip.source)
     if mapping is None:  # earlier releases stored no map, and cropped only at the center
         mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
+
+    # The timestamp of the clip's first frame shows whether the frame numbers still mean the same frames.
     first = int(clip.frames[0]) if mapping.first_frame is None else mapping.first_frame
     has_times = mapping.first_pts is not None and not video.is_folder  # earlier releases gave all folders even times
     if has_times and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
@@ -213,5 +237,6 @@ def load_frames(
                 f"{clip.source}: this video has changed since clip {clip.id} was cut from it. Restore the original "
                 "file."
             )
+
     video = replace(video, height=mapping.source_size[0], width=mapping.source_size[1])
     return videos.read(video, clip.frames, mapping.resampler(size or mapping.full_size))

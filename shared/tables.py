@@ -1,7 +1,8 @@
-"""Tables that people write, however a program saved them: CSV, TSV, JSON Lines, JSON, Parquet, lists of names, lines of numbers.
+"""Reads the tables that users provide: CSV, TSV, JSON Lines, JSON, Parquet, lists of names and lines of numbers.
 
-A table gives the same rows in UTF-8, UTF-16 and Windows-1252, with commas, semicolons or tabs between its cells, and with titles,
-empty rows and empty columns around them. What can be read in two ways is refused, with the file, the line and what to do.
+A table gives the same rows in UTF-8, UTF-16 and Windows-1252, with commas, semicolons or tabs between its cells, and
+with titles, empty rows and empty columns around them. Ambiguous input raises an error that names the file, the line and
+what to do.
 """
 
 import ast
@@ -63,7 +64,7 @@ _LIST_TOKEN = re.compile(r"""'(?:[^'\\]|\\[\\'"nrtxuU])*'|"(?:[^"\\]|\\[\\'"nrtx
 
 @dataclass(frozen=True, kw_only=True)
 class Row:
-    """The cells of a row that hold a value, by the names of their columns as the file writes them."""
+    """One row of a table. `cells` maps column names, as the file spells them, to values, and omits empty cells."""
 
     where: str
     """File and line, for messages."""
@@ -91,12 +92,18 @@ class BadRow:
 
 
 class Table:
-    """Iterates over the rows of a file, or of a folder of Parquet parts. Only one is in memory, except of a single JSON list."""
+    """Iterates over the rows of a CSV, TSV, JSON or Parquet file, or of a folder of Parquet files.
+
+    The rows are streamed, except those of a JSON list, which is loaded at once.
+    """
 
     def __init__(self, uri: str, is_known: Callable[[str], bool], expected: str, holding: str = "") -> None:
-        """`is_known` tells whether a name is one of the columns that the caller reads, by which the header is found.
+        """Prepares to read a table, without opening it yet.
 
-        `expected` describes them in the message if there is no such column. Rows without the text `holding` are left out.
+        Args:
+            is_known: Tells whether the caller reads a column of this name. The header is found by these names.
+            expected: Describes those columns, for the error message if the table has none of them.
+            holding: Lines of a CSV or TSV file that do not contain this text are skipped.
         """
         self.uri = uri
         self._is_known = is_known
@@ -112,36 +119,40 @@ class Table:
             yield row
 
     def with_bad_rows(self) -> Iterator[Row | BadRow]:
-        """Iterates over all rows, and continues after a bad one. Raises InputError if the file is no such table."""
+        """Detects the file's format and iterates over its rows, giving a `BadRow` for each malformed one.
+
+        Raises InputError if the file as a whole is not a table of the expected kind.
+        """
         if files.is_folder(self.uri):
             return self._rows_of_parts()
         if self.uri.lower().endswith(".parquet"):
             return self._parquet_rows(self.uri, {})
         if self.uri.lower().endswith(".json") and _begins_with_bracket(self.uri):  # its only line may be very long
             return self._json_list_rows()
+
+        # The first line tells a JSON list, JSON Lines and CSV apart.
         rest = lines(self.uri, keeps_zero_bytes=True)
         head = list(itertools.islice(rest, _TITLE_LINES))
-        start = next((line.strip() for line in head if line.strip()), "")
-        if start.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(start)):
+        first_line = next((line.strip() for line in head if line.strip()), "")
+        if first_line.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(first_line)):
             return self._json_list_rows()
-        if start.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
+        if first_line.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
             return self._json_lines(itertools.chain(head, rest))
         return self._text_rows(head, rest)
 
     def is_plain_text(self) -> bool:
-        """Whether the file is neither Parquet nor JSON by its name."""
-        return not self.uri.lower().endswith((".parquet", ".json", ".jsonl", ".ndjson")) and not files.is_folder(
-            self.uri
-        )
+        """Tells whether the table is a file whose suffix is neither that of Parquet nor that of JSON."""
+        is_structured = self.uri.lower().endswith((".parquet", ".json", ".jsonl", ".ndjson"))
+        return not is_structured and not files.is_folder(self.uri)
 
     def has_header(self) -> bool:
-        """Whether one of the first lines names known columns, and is no path: a list of names has no header."""
+        """Tells whether the file has a header with known columns, unlike a plain list of paths."""
         head = list(itertools.islice(lines(self.uri), _TITLE_LINES))
-        known, _, above = self._find_header(head)
-        return known > 0 and "/" not in head[above]
+        num_known, _, header_index = self._find_header(head)
+        return num_known > 0 and "/" not in head[header_index]
 
     def _is_json_row(self, line: str) -> bool:
-        """Whether a line is a whole row. An object of whole columns, which pandas writes by default, is none."""
+        """Tells whether a line is a JSON object for one row, rather than for whole columns as pandas writes them."""
         try:
             item = parse_json(line, self.uri)
         except InputError:
@@ -149,12 +160,17 @@ class Table:
         return isinstance(item, dict) and not all(isinstance(value, dict | list) for value in item.values())
 
     def _text_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row | BadRow]:
-        num_known, separator, above = self._find_header(head)
+        """Yields the rows below the header of a CSV or TSV file, with a `BadRow` for each malformed one.
+
+        `head` holds the first lines, which are searched for the header, and `rest` yields the remaining lines.
+        """
+        num_known, separator, header_index = self._find_header(head)
         if not num_known:
             first = next((f"its first line is {_shorten(line)}" for line in head if line.strip()), "is empty")
             raise InputError(f"{self.uri}: {first}, expected {self._expected}")
-        body = (line for line in itertools.chain(head[above + 1 :], rest) if self._holding in line)
-        parsed = self._parse(itertools.chain([head[above]], body), separator, above)
+
+        body = (line for line in itertools.chain(head[header_index + 1 :], rest) if self._holding in line)
+        parsed = self._parse(itertools.chain([head[header_index]], body), separator, header_index)
         where, columns, problem = next(parsed)
         if problem:
             raise InputError(f"{where}: {problem}")
@@ -165,16 +181,20 @@ class Table:
                 problem = _ZERO_BYTE
                 cells = [cell.strip("\0") for cell in cells]
             elif not problem and any(cells[len(columns) :]):
-                found = f"{len(cells)} cells, but {len(columns)} columns"
-                problem = f"has {found}; put texts that hold a {separator!r} into quotes"
+                counts = f"{len(cells)} cells, but {len(columns)} columns"
+                problem = f"has {counts}; put texts that hold a {separator!r} into quotes"
             values = {name: cell for name, cell in zip(columns, cells) if name and cell not in _NO_VALUE}
             if problem:
                 yield BadRow(where=where, problem=problem, fragments=cells)
             elif values and cells != columns:  # files that were joined repeat the header
                 yield _make_row(where, values, decimal_comma=separator == ";")
 
-    def _parse(self, text: Iterator[str], separator: str, above: int) -> Iterator[tuple[str, list[str], str]]:
-        """Yields each row's location, its cells, and its problem if it has one. `above` lines were skipped before."""
+    def _parse(self, text: Iterator[str], separator: str, num_skipped: int) -> Iterator[tuple[str, list[str], str]]:
+        """Splits CSV lines into cells, and continues after a syntax error such as an unclosed quote.
+
+        Yields (location for messages, cells, error description or "") for each row. `num_skipped` is the number of
+        lines of the file that come before `text`.
+        """
         row_lines: list[str] = []
         lines_to_repeat = deque[str]()
 
@@ -186,7 +206,7 @@ class Table:
         def locate(line_number: int) -> str:
             return f"{self.uri}, row of {self._holding}" if self._holding else f"{self.uri}, line {line_number}"
 
-        line_number = above
+        line_number = num_skipped
         while True:
             try:
                 for cells in csv.reader(read_lines(), delimiter=separator, skipinitialspace=True, strict=True):
@@ -204,26 +224,30 @@ class Table:
                 row_lines.clear()
 
     def _find_header(self, head: list[str]) -> tuple[int, str, int]:
-        """The line with most known columns: their number, their separator, and the number of lines above."""
+        """Finds the header and the separator of a CSV file, by looking for the line with the most known column names.
+
+        Returns the number of known columns, the separator, and the index of the header line.
+        """
         best = 0, ",", 0
-        for above, line in enumerate(head):
+        for index, line in enumerate(head):
             for separator in _SEPARATORS:
                 cells = next(csv.reader([line[:_HEADER_LENGTH]], delimiter=separator, skipinitialspace=True), [])
-                known = sum(self._is_known(cell.strip()) for cell in cells)
-                if known > best[0]:
-                    best = known, separator, above
+                num_known = sum(self._is_known(cell.strip()) for cell in cells)
+                if num_known > best[0]:
+                    best = num_known, separator, index
         return best
 
     def _add_columns(self, where: str, names: list[str]) -> None:
-        twice = next((name for i, name in enumerate(names) if self._is_known(name) and name in names[:i]), None)
-        if twice is not None:
-            raise InputError(f"{where}: names the column {twice} twice; remove one")
+        for index, name in enumerate(names):
+            if self._is_known(name) and name in names[:index]:
+                raise InputError(f"{where}: names the column {name} twice; remove one")
         self.columns |= {name: self._is_known(name) for name in names}
 
     def _json_list_rows(self) -> Iterator[Row | BadRow]:
         return filter(None, itertools.starmap(self._json_row, _json_list(self.uri)))
 
     def _json_lines(self, text: Iterator[str]) -> Iterator[Row | BadRow]:
+        """Yields the non-empty rows of a JSON Lines file, with a `BadRow` for each malformed line."""
         for number, line in enumerate(text, 1):
             where = f"{self.uri}, line {number}"
             try:
@@ -246,7 +270,10 @@ class Table:
         return _make_row(where, values) if values else None
 
     def _rows_of_parts(self) -> Iterator[Row | BadRow]:
-        """Reads a folder as pandas, Spark and DuckDB write it. Subfolders such as `split=train` hold the value of a column."""
+        """Yields the rows of all Parquet files in a folder, as pandas, Spark and DuckDB write it.
+
+        A partition folder such as `split=train` adds that column and value to its rows.
+        """
         folder = files.absolute(self.uri)
         parts = list(files.list_files(folder, (".parquet",)))
         if not parts:
@@ -256,6 +283,10 @@ class Table:
             yield from self._parquet_rows(part, {unquote(name): unquote(value) for name, value in pairs})
 
     def _parquet_rows(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row | BadRow]:
+        """Yields the rows of a Parquet file, reading only the columns that the caller asked for.
+
+        `partition` holds the values that folder names such as `split=train` add to every row.
+        """
         import pyarrow as pa
         import pyarrow.parquet as pq
 
@@ -266,8 +297,9 @@ class Table:
                 raise InputError(f"{uri}: not a Parquet file ({_shorten(str(error))})") from None
             self._add_columns(uri, list(partition))
             self._add_columns(uri, table.schema_arrow.names)
-            known = [name for name in table.schema_arrow.names if self.columns[name]]
-            batches = table.iter_batches(batch_size=4096, columns=known)
+
+            known_columns = [name for name in table.schema_arrow.names if self.columns[name]]
+            batches = table.iter_batches(batch_size=4096, columns=known_columns)
             for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
                 where = f"{uri}, row {number}"
                 values = {name: value for name, value in {**partition, **row}.items() if has_value(value)}
@@ -275,9 +307,10 @@ class Table:
 
 
 def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
-    """Rows of a table by the given names of columns: `metric_scale` finds `Metric Scale`. Others keep the names in the file.
+    """Yields the rows of a table file, matching its header to `columns` regardless of case and punctuation.
 
-    With `holding`, only rows that hold this text are parsed.
+    For example, the cells of `Metric Scale` are returned as `metric_scale`. Other columns keep the names in the file.
+    With `holding`, only the CSV lines that contain this text are parsed.
     """
     names = {column_name(name): name for name in columns}
     table = Table(uri, lambda name: column_name(name) in names, f"the columns {', '.join(columns)}", holding)
@@ -286,9 +319,10 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
 
 
 def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
-    """The lines of a text, one at a time, with their ends. Raises InputError for a file that is not text.
+    """Yields the lines of a text file with their line endings, and detects the file's encoding.
 
-    With `keeps_zero_bytes`, the caller deals with zero bytes after the first line.
+    Raises InputError if the file is not text. With `keeps_zero_bytes`, zero bytes after the first line are passed on to
+    the caller instead.
     """
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
@@ -297,6 +331,7 @@ def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
                 f"{uri}: the file formats of spreadsheet programs are not supported; save the sheet as CSV, and pass "
                 "that file instead"
             )
+
         encoding = _unicode_encoding(start)
         # Latin-1 keeps every byte as it is, so that line ends are found before the encoding of a line is known
         text = io.TextIOWrapper(stream, encoding or "latin-1", newline="")
@@ -317,7 +352,7 @@ def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
 
 
 def names(uri: str) -> Iterator[tuple[str, str]]:
-    """File and line, and text, of every line that is neither empty nor a comment (#). Quotes around a name are removed."""
+    """Yields (location, name) for each line of a list of names. Empty lines, # comments and quotes are dropped."""
     for number, line in enumerate(lines(uri), 1):
         text = line.strip()
         if text and not text.startswith("#"):
@@ -325,9 +360,10 @@ def names(uri: str) -> Iterator[tuple[str, str]]:
 
 
 def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64[np.ndarray, "N C"]:
-    """Rows of numbers, separated by blanks, commas or semicolons. Comments (#) and a header above them are left out.
+    """Reads a matrix from a text file whose numbers are separated by spaces, commas or semicolons.
 
-    `is_header` tells which lines above the numbers belong to the header. By default, it is those that begin with a word.
+    Comments (#) and header lines are skipped. `is_header` tells which lines above the numbers belong to the header. By
+    default, it is those that begin with a word.
     """
     is_header = is_header or begins_with_word
     rows: list[list[float]] = []
@@ -336,6 +372,7 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
         text = strip_number_line(line)
         if not text or (not rows and is_header(text)):
             continue
+
         words = _split_numbers(text)
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
@@ -344,6 +381,7 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
         if rows and len(row) != len(rows[0]):
             raise InputError(f"{where}: has {len(row)} numbers, expected {len(rows[0])} as above")
         rows.append(row)
+
     if not rows:
         raise InputError(f"{uri}: expected lines of numbers, found none")
     return np.array(rows, np.float64)
@@ -362,7 +400,7 @@ def begins_with_word(line: str) -> bool:
 
 
 def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
-    """A whole text. Raises InputError if it is not text, or larger than `max_bytes`."""
+    """Reads a whole text file. Raises InputError if it is not text, or is larger than `max_bytes`."""
     if (size := files.size(uri)) > max_bytes:
         raise InputError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
     return decode_file(files.read_bytes(uri), uri)
@@ -378,12 +416,11 @@ def decode_file(data: bytes, uri: str) -> str:
 
 
 def read_json(uri: str) -> Any:
-    """The content of a JSON file."""
     return parse_json(read_text(uri), uri)
 
 
 def parse_json(content: str, where: str) -> Any:
-    """Raises InputError if the text is not JSON, or nested too deeply."""
+    """Parses JSON. Invalid or too deeply nested text raises an InputError that begins with the location `where`."""
     try:
         return json.loads(content)
     except json.JSONDecodeError as error:
@@ -406,11 +443,15 @@ def marks_no_value(cell: Any) -> bool:
 
 
 def parse_list(cell: Any) -> list[Any] | None:
-    """The items of a cell that holds a list, even one that JSON, Python or NumPy wrote as text. None for other cells."""
+    """Parses a table cell as a list, and returns None if it holds something else.
+
+    The list may be text as JSON, Python or NumPy print it, such as `[1, 2]`, `('a', 'b')` or `[1. 2.]`.
+    """
     if not isinstance(cell, str):
         return cell if isinstance(cell, list) else None
     if cell[:1] + cell[-1:] not in ("[]", "()"):
         return None
+
     tokens = ("None" if token in _NO_VALUE else token for token in _LIST_TOKEN.findall(cell))
     with_commas = "".join(token if token in "[(" else f"{token}," for token in tokens)  # NumPy writes no commas
     with contextlib.suppress(ValueError, RecursionError):
@@ -422,12 +463,15 @@ def parse_list(cell: Any) -> list[Any] | None:
 
 
 def column_name(name: str) -> str:
-    """Lower case, letters and digits only: `Metric Scale` and `metric_scale` are the same column."""
+    """Reduces a column name to lowercase letters and digits, so that `Metric Scale` equals `metric_scale`."""
     return "".join(letter for letter in name.lower() if letter.isalnum())
 
 
 def parse_number(text: str, decimal_comma: bool = False) -> float:
-    """A number with a decimal point or comma. `1,234` has two meanings, unless commas are known to separate decimals."""
+    """Parses a number that has a decimal point or a decimal comma.
+
+    `1,234` is ambiguous and raises InputError, unless `decimal_comma` says that commas mark decimals.
+    """
     text = _without_thousands_separators(unicodedata.normalize("NFKC", text).replace("−", "-"))
     if "," not in text:
         return float(text)
@@ -441,7 +485,7 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
 
 
 def _without_thousands_separators(text: str) -> str:
-    """Removes separators that cannot be decimal marks, as in `1,300.5` and `1 300`."""
+    """Removes the thousands separators from a number if they cannot be decimal marks, as in `1,300.5` and `1 300`."""
     grouped = _GROUPED_NUMBER.fullmatch(text)
     if grouped is None:
         return text
@@ -451,14 +495,16 @@ def _without_thousands_separators(text: str) -> str:
 
 
 def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
-    """Numbers that blanks, commas or semicolons separate. With `decimal_comma`, a lone `0,1` is one number."""
-    is_one = decimal_comma and re.fullmatch(r"[-+]?\d+,\d+", text)
-    words = [text] if is_one else _split_numbers(text) if text else []
+    """Parses numbers separated by spaces, commas or semicolons. With `decimal_comma`, a lone `0,1` is one number."""
+    if not text:
+        return []
+    is_single_number = decimal_comma and re.fullmatch(r"[-+]?\d+,\d+", text)
+    words = [text] if is_single_number else _split_numbers(text)
     return [parse_number(word, decimal_comma=True) for word in words]
 
 
 def _split_numbers(line: str) -> list[str]:
-    """Commas separate numbers, unless something else does and they stand within the numbers."""
+    """Splits a line at spaces and semicolons, or at commas if it has neither. This preserves decimal commas."""
     words = re.split(r"\s*;\s*|,?\s+", line.rstrip(",; \t"))
     return words if len(words) > 1 else words[0].split(",")
 
@@ -492,7 +538,7 @@ def _describe_csv_error(error: csv.Error, num_lines: int) -> str:
 
 
 def _unicode_encoding(start: bytes) -> str | None:
-    """The encoding that the first bytes of a file show; None: each line has to show it."""
+    """Detects UTF-16 or a UTF-8 byte order mark in the first bytes of a file. Returns None for other files."""
     for mark, encoding in _UNICODE_MARKS.items():
         if start.startswith(mark):
             return encoding
@@ -501,7 +547,10 @@ def _unicode_encoding(start: bytes) -> str | None:
 
 
 def decode(data: bytes, where: str) -> str:
-    """Text in UTF-8, else in Windows-1252, in which older spreadsheets save. Other bytes raise InputError."""
+    """Decodes text as UTF-8, or else as Windows-1252, which older spreadsheet programs write.
+
+    Raises InputError for binary data, and for text that seems to have another encoding.
+    """
     if b"\0" in data:
         raise InputError(f"{where}: {_ZERO_BYTE}")
     try:
@@ -516,16 +565,17 @@ def decode(data: bytes, where: str) -> str:
 
 
 def _make_row(where: str, cells: dict[str, Any], decimal_comma: bool = False) -> Row | BadRow:
+    """Creates a table row from its cells, or a `BadRow` if a cell exceeds the length limit."""
     for name, value in cells.items():
         if isinstance(value, str) and len(value) > MAX_CELL:
-            found = f"a text of {len(value):,} characters"
-            problem = f"column {name} holds {found}, expected {MAX_CELL:,} characters at most"
+            description = f"a text of {len(value):,} characters"
+            problem = f"column {name} holds {description}, expected {MAX_CELL:,} characters at most"
             return BadRow(where=where, problem=problem, fragments=list(map(str, cells.values())))
     return Row(where=where, cells=cells, decimal_comma=decimal_comma)
 
 
 def _reason(error: Exception) -> str:
-    """The end of a sentence about a value that is not a number."""
+    """Returns the clause of an error message that says why a value could not be parsed as a number."""
     if isinstance(error, OverflowError):
         return "which is too large"
     message = str(error)

@@ -1,4 +1,4 @@
-"""The version of worldreel. Every commit is one, so that `pip install -U` from a git address never keeps an older one."""
+"""Derives worldreel's version from git. Each commit has its own, so `pip install -U` never keeps an older one."""
 
 import subprocess
 from contextlib import suppress
@@ -9,7 +9,7 @@ from pathlib import Path
 
 @cache
 def version() -> str:
-    """`0.2.COMMITS+gHASH`: of the checkout that this file is in, else that of the installation, which was built from one."""
+    """Returns worldreel's version, `0.2.COMMITS+gHASH`, from git in a checkout, or else from the package metadata."""
     root = Path(__file__).resolve().parents[1]
     if (root / ".git").exists():
         with suppress(OSError, subprocess.CalledProcessError):

@@ -45,41 +45,44 @@ class Config(BaseModel):
         return value
 
     def changed(self: R, **updates: Any) -> R:
-        """A validated copy, in which the updates count as set too (pydantic's own `model_copy` does not validate)."""
+        """Returns a copy with these options changed and marked as set. Unlike `model_copy`, it validates them."""
         copy = type(self).model_validate(dict(self) | updates)
         copy.model_fields_set.difference_update(dict(self).keys() - self.model_fields_set - updates.keys())
         return copy
 
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
-        """The options of this group that change along with one that `--set` names, unless it names them too."""
+        """Returns the other options of this group that `--set path=value` changes, unless the user sets them too."""
         return {}
 
     def describe_effects(self, path: str) -> list[str]:
-        """Further lines of help for the option of this recipe that has the path."""
+        """Returns further lines of help for the option at `path`."""
         return []
 
     def defaults_of(self, mark: Tuning) -> dict[str, Any]:
-        """The options that have this mark, with their default values."""
+        """Returns the default value of each option that is annotated with `mark`."""
         return {name: field.default for name, field in type(self).model_fields.items() if mark in field.metadata}
 
 
 def differences(before: Any, now: Any, path: str = "") -> dict[str, tuple[Any, Any]]:
-    """Every option that differs between two recipes, as plain mappings and lists: its path, the value before and the value now."""
+    """Compares two nested configs, and returns {dotted path: (value before, value now)} for each changed option.
+
+    Both configs consist of plain dictionaries and lists.
+    """
     if isinstance(before, dict) and isinstance(now, dict):
         pairs = {name: (before.get(name), now.get(name)) for name in before | now}
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         pairs = {str(index): pair for index, pair in enumerate(zip(before, now))}
     else:
         return {} if before == now else {path: (before, now)}
-    return {
-        option: pair
-        for name, (old, new) in pairs.items()
-        for option, pair in differences(old, new, f"{path}.{name}".lstrip(".")).items()
-    }
+
+    changes = {}
+    for name, (old, new) in pairs.items():
+        changes |= differences(old, new, f"{path}.{name}".lstrip("."))
+    return changes
 
 
 def without_secrets(options: Any) -> Any:
-    """Plain mappings and lists of options as they may be stored: every address in them is public."""
+    """Returns a copy of nested options whose URLs have no passwords or tokens, so that it is safe to store."""
     if isinstance(options, dict):
         return {name: without_secrets(value) for name, value in options.items()}
     if isinstance(options, list):
@@ -88,6 +91,6 @@ def without_secrets(options: Any) -> Any:
 
 
 def digest(value: Any, size: int = 16) -> str:
-    """A hexadecimal hash of a value that JSON can express."""
+    """Hashes a JSON-serializable value to `size` bytes, and returns them in hexadecimal."""
     text = json.dumps(value, sort_keys=True)
     return hashlib.blake2b(text.encode(), digest_size=size).hexdigest()

@@ -22,12 +22,15 @@ _TYPE_NAMES = {
 
 
 def dump_with_help(recipe: Config) -> str:
-    """The recipe as YAML, with a comment above each option: its meaning, allowed values and default."""
+    """Formats a recipe as YAML, with a comment above each option: its meaning, allowed values and default."""
     return "\n".join(_help_lines(recipe, type(recipe).model_json_schema(), "", recipe, "")) + "\n"
 
 
 def summarize(recipe: Any, path: str) -> str:
-    """An option as `--set` takes it, and beside it its meaning; for a `kind`, the methods to choose from."""
+    """Formats one config option for a help screen, as `path=value` followed by its description.
+
+    For a `kind` option, which selects a method, the description lists the available methods.
+    """
     *groups, name = path.split(".")
     owner = reduce(lambda part, key: part[int(key)] if key.isdecimal() else getattr(part, key), groups, recipe)
     if name == "kind":
@@ -35,66 +38,83 @@ def summarize(recipe: Any, path: str) -> str:
         meaning = f"The method: {' or '.join(choice['discriminator']['mapping'])}."
     else:
         meaning = " ".join(meanings(type(owner))[name].split()).replace("None", "null")
+
     setting = f"  {path}={to_inline_yaml(getattr(owner, name))}"
     return textwrap.fill(f"{setting:<34}  {meaning}", 120, subsequent_indent=" " * 36)
 
 
 @cache
 def meanings(model: type[Config]) -> dict[str, str]:
-    """Returns the docstring below each option. Pydantic could collect them too, but would slow down every import."""
-    found: dict[str, str] = {}
-    for part in reversed([part for part in model.__mro__ if issubclass(part, Config)]):
+    """Returns the docstring of each field of a config class, by parsing the source of the class and its bases.
+
+    Pydantic could collect them too, but that would slow down every import.
+    """
+    docstrings: dict[str, str] = {}
+    for cls in reversed([cls for cls in model.__mro__ if issubclass(cls, Config)]):
         try:
-            source = inspect.getsource(part)
+            source = inspect.getsource(cls)
         except OSError:  # a class that `with_installed` made; its base has the docstrings
             continue
+
         (definition,) = ast.parse(textwrap.dedent(source)).body
         assert isinstance(definition, ast.ClassDef)
-        for option, below in pairwise(definition.body):
-            match option, below:
+        for option, next_statement in pairwise(definition.body):
+            match option, next_statement:
                 case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
-                    found[name] = inspect.cleandoc(text)
-    return {name: found[name] for name in model.model_fields if name in found}
+                    docstrings[name] = inspect.cleandoc(text)
+    return {name: docstrings[name] for name in model.model_fields if name in docstrings}
 
 
 def _help_lines(
-    recipe: Config, schema: dict[str, Any], indent: str, whole: Config, prefix: str, kinds: str = ""
+    group: Config, schema: dict[str, Any], indent: str, recipe: Config, prefix: str, kinds: str = ""
 ) -> Iterator[str]:
-    """Yields the commented YAML lines of the group that has the path `prefix` in the `whole` recipe.
+    """Yields the YAML lines of a group of options and its subgroups, with a help comment above each option.
 
-    `kinds` names the alternatives to the group's own `kind`.
+    Args:
+        schema: The JSON schema of `group`.
+        recipe: The top-level config, in which `group` has the dotted path `prefix`.
+        kinds: The allowed values of the group's `kind` option, in words.
     """
-    groups = schema.get("$defs", {})
-    descriptions = meanings(type(recipe))
-    for name, field in type(recipe).model_fields.items():
-        value = getattr(recipe, name)
+    definitions = schema.get("$defs", {})
+    descriptions = meanings(type(group))
+    for name, field in type(group).model_fields.items():
+        value = getattr(group, name)
         option = schema["properties"][name]
-        listed = isinstance(value, tuple) and any(_is_group(entry) for entry in value)
-        below: tuple[Any, ...] = value if listed else (value,)
-        meaning = descriptions.get(name) or (type(value).__doc__ if _is_group(value) else "") or ""
-        if not _is_group(below[0]):
-            allowed = kinds if name == "kind" and kinds else describe_values(option, groups)
+        is_group_list = isinstance(value, tuple) and any(_is_group(entry) for entry in value)
+        entries: tuple[Any, ...] = value if is_group_list else (value,)
+        is_inline = not _is_group(entries[0])
+
+        # The comment has the option's description, and for an inline value also its range and its default.
+        meaning = descriptions.get(name, "")
+        if not meaning and _is_group(value):
+            meaning = type(value).__doc__ or ""
+        if is_inline:
+            allowed = kinds if name == "kind" and kinds else describe_values(option, definitions)
             default = field.get_default(call_default_factory=True)
             shown_default = "" if field.is_required() or name == "kind" else f"; default {to_inline_yaml(default)}"
             meaning = f"{meaning} [{allowed}{shown_default}]".strip()
         yield from (f"{indent}# {line}" for line in textwrap.wrap(meaning.replace("None", "null"), 120 - len(indent)))
-        yield from (f"{indent}#   {line}" for line in whole.describe_effects(prefix + name))
-        if not _is_group(below[0]):
+        yield from (f"{indent}#   {line}" for line in recipe.describe_effects(prefix + name))
+
+        if is_inline:
             yield f"{indent}{name}: {to_inline_yaml(value, allow_unicode=terminal.can_print(to_inline_yaml(value)))}"
             continue
+
         yield f"{indent}{name}:"
-        for entry in below:
-            deeper = indent + "  " * (1 + listed)
-            yield from [f"{indent}  -"] if listed else []
-            others = " or ".join(option.get("discriminator", {}).get("mapping", {}))
-            yield from _help_lines(entry, type(entry).model_json_schema(), deeper, whole, f"{prefix}{name}.", others)
-    for name, value in (recipe.model_extra or {}).items():
-        yield from (f"{indent}#   {line}" for line in whole.describe_effects(prefix + name))
+        deeper = indent + "  " * (1 + is_group_list)
+        choices = " or ".join(option.get("discriminator", {}).get("mapping", {}))
+        for entry in entries:
+            if is_group_list:
+                yield f"{indent}  -"
+            yield from _help_lines(entry, type(entry).model_json_schema(), deeper, recipe, f"{prefix}{name}.", choices)
+
+    for name, value in (group.model_extra or {}).items():
+        yield from (f"{indent}#   {line}" for line in recipe.describe_effects(prefix + name))
         yield f"{indent}{name}: {to_inline_yaml(value)}"
 
 
 def _is_group(value: Any) -> bool:
-    """Whether a value takes several lines. Groups without any docstring or subgroup are written on one line."""
+    """Tells whether a value is printed as a YAML block. A config without docstrings or subgroups takes one line."""
     if not isinstance(value, Config) or value.fits_one_line:
         return False
     return any(
@@ -103,7 +123,10 @@ def _is_group(value: Any) -> bool:
 
 
 def describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
-    """The values that a JSON schema allows, in words: `0 to 9`, `above 0 or null`, `{min, max}`."""
+    """Describes the values that a JSON schema allows, such as `0 to 9`, `above 0 or null` or `{min, max}`.
+
+    `groups` holds the definitions to which a `$ref` in the schema may point.
+    """
     if "anyOf" in schema:
         return " or ".join(dict.fromkeys(describe_values(choice, groups) for choice in schema["anyOf"]))
     if "$ref" in schema:
@@ -114,6 +137,7 @@ def describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
         return " or ".join(map(str, schema.get("enum") or [schema["const"]]))
     if schema.get("type") == "array" and "items" in schema:
         return f"list of {describe_values(schema['items'], groups)}"
+
     minimum = schema.get("minimum")
     maximum = schema.get("maximum")
     if minimum is not None and maximum is not None:

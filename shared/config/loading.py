@@ -22,65 +22,82 @@ log = logging.getLogger(__name__)
 def load(
     model: type[R], base: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
 ) -> R:
-    """Makes a validated recipe from a model, a YAML file or a mapping, with `path.to.option=value` overrides.
+    """Loads a config, applies command-line overrides to it, and validates the result.
 
-    A part of the path may be an index into a list: `phases.1.steps=500`. The index after the last appends an entry. If an
-    override changes a `kind`, the other options take the defaults of the new kind.
-    Options of earlier releases are replaced by today's; `advise` logs what to write instead.
-    The recipe knows which options the base and the overrides have set; see `order`.
+    Options of earlier releases are replaced by the current ones. The result remembers which options were set
+    explicitly; see `precedence`.
 
-    Raises InputError, one sentence that names the option, what was found and what was expected.
+    Args:
+        model: The config class.
+        base: An instance of that class, the path of a YAML file, or a dictionary.
+        overrides: Assignments such as `phases.1.steps=500`. A number in the path is a list index, and the index
+            after the last appends an entry. Changing a `kind` resets its group to the new kind's defaults.
+        advise: Whether to log what to write instead of the options of earlier releases.
+
+    Raises:
+        InputError: If an option is invalid. The message names it, its value, and what was expected.
     """
     name, text, tree = _read_tree(base)
-    chosen = precedence.chosen(base if isinstance(base, Config) else tree)
+    set_paths = precedence.chosen(base if isinstance(base, Config) else tree)
+
+    # Options that an override implies come first, so that explicit overrides win.
     if overrides:
         with suppress(ValidationError):  # an override may add what is missing
-            before = _validate(model, name, tree, chosen, advise)
+            before = _validate(model, name, tree, set_paths, advise)
             tree = before.model_dump(mode="json")  # so that `depth.window=8` finds the default kind of `depth`
             for override in overrides:
                 for implied in _find_implied(before, override):
                     _set_option(tree, implied)
+
     for number, override in enumerate(overrides):
         _set_option(tree, override)
         path, value = _parse_override(override)
-        chosen = _also_chosen(chosen, path, value)
+        set_paths = _also_chosen(set_paths, path, value)
         if path.endswith(".kind"):  # that removed the options of the old kind: set again those that came before
             for earlier in overrides[:number]:
                 if earlier.startswith(path.removesuffix("kind")) and not earlier.startswith(path):
                     _set_option(tree, earlier)
+
     try:
-        return precedence.with_chosen(_validate(model, name, tree, chosen, advise), chosen)
+        return precedence.with_chosen(_validate(model, name, tree, set_paths, advise), set_paths)
     except ValidationError as error:
         hint = next(filter(None, map(yaml_text.describe_odd_space, (text, *overrides))), "")
         raise InputError(f"{name}: {explain(model, tree, error)}{hint}") from None
 
 
-def _validate(model: type[R], name: str, tree: dict[str, Any], chosen: set[str], advise: bool) -> R:
-    """Validates the options. If they are invalid as they are, those of earlier releases are replaced in `tree` and `chosen`."""
+def _validate(model: type[R], name: str, tree: dict[str, Any], set_paths: set[str], advise: bool) -> R:
+    """Validates a dictionary of options. If that fails, it upgrades deprecated options and tries again.
+
+    An upgrade changes `tree` in place, and adds the new names to `set_paths`, the paths of the explicitly set options.
+    """
     try:
         return model.model_validate(tree)
     except ValidationError:
-        given = deepcopy(tree)
+        original_tree = deepcopy(tree)
         advice = replace_old(tree, model.old_options)
         if not advice:
             raise
-    for path, (_, value) in differences(given, tree).items():
-        chosen.update(_also_chosen(set(), path, value))
+
+    for path, (_, value) in differences(original_tree, tree).items():
+        set_paths.update(_also_chosen(set(), path, value))
     if advise:
         log.warning("%s: this recipe has options of an earlier release: %s", name, advice)
     return model.model_validate(tree)
 
 
-def _also_chosen(chosen: set[str], path: str, value: Any) -> set[str]:
-    """The paths that count as set once this option has been given this value."""
+def _also_chosen(set_paths: set[str], path: str, value: Any) -> set[str]:
+    """Returns the paths of all explicitly set options after the assignment `path=value`."""
     parts = path.split(".")
-    above = {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
-    beside = {other for other in chosen if not other.startswith(f"{path}.")}
-    return beside | above | precedence.chosen(value, f"{path}.")
+    ancestors = {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
+    unaffected = {other for other in set_paths if not other.startswith(f"{path}.")}
+    return unaffected | ancestors | precedence.chosen(value, f"{path}.")
 
 
 def _find_implied(recipe: Config, override: str) -> Iterator[str]:
-    """The overrides that the groups along an override's path derive from it."""
+    """Yields the further `path=value` overrides that follow from one override.
+
+    Each config group along the override's path may change dependent options in its `implied_by` method.
+    """
     path, value = _parse_override(override)
     parts = path.split(".")
     group: Any = recipe
@@ -93,11 +110,15 @@ def _find_implied(recipe: Config, override: str) -> Iterator[str]:
 
 
 def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
-    """A name for messages, the text of a file, and the options as plain mappings and lists."""
+    """Converts a config object, a dictionary or a YAML file to nested dictionaries and lists.
+
+    Returns a name for error messages, the text of the file ("" if there is none), and the options.
+    """
     if isinstance(base, Config):
         return "recipe", "", base.model_dump(mode="json")
     if isinstance(base, dict):
         return "recipe", "", yaml_text.copy(base)
+
     text = yaml_text.read_text(str(base))
     tree = parse_yaml(text, str(base))
     if not isinstance(tree, dict):
@@ -114,6 +135,7 @@ def _parse_override(override: str) -> tuple[str, Any]:
 
 
 def _set_option(tree: dict[str, Any], override: str) -> None:
+    """Applies one `path.to.option=value` override to nested options in place, and creates missing groups."""
     path, value = _parse_override(override)
     *parents, last = path.split(".")
     node: dict[str, Any] | list[Any] = tree
@@ -125,6 +147,8 @@ def _set_option(tree: dict[str, Any], override: str) -> None:
         if not isinstance(child, dict | list):
             raise InputError(f"--set {override}: {'.'.join(parents[:depth])} is a value, not a group of options")
         node = child
+
+    # Another `kind` selects another method, to which the old options do not apply.
     if last == "kind" and isinstance(node, dict) and node.get("kind") != value:
         node.clear()
     if isinstance(node, list) and last == str(len(node)):
@@ -133,7 +157,7 @@ def _set_option(tree: dict[str, Any], override: str) -> None:
 
 
 def _key(node: dict[str, Any] | list[Any], name: str, override: str) -> Any:
-    """The name in a mapping, or the index into a list."""
+    """Converts one part of an override's dotted path to a dictionary key, or to a valid list index."""
     if isinstance(node, dict):
         return name
     if not name.isdecimal() or int(name) >= len(node):

@@ -1,7 +1,8 @@
-"""The order that decides every option: what the user set, then what the folder began with, then the base's value, then the default.
+"""Decides which value of an option wins: the user's, the output folder's, the base model's, or the default.
 
-A recipe knows which of its options were set, by `--set`, in a file or in Python: they are its `model_fields_set`, at every level.
-So a value holds even if it equals the default. `fill` gives the other options the values of a folder or of a base.
+A recipe knows which of its options were set explicitly, by `--set`, in a file or in Python: they are its
+`model_fields_set`, at every level. So an explicit value wins even if it equals the default. `fill` gives the other
+options the values of an existing folder or of a base model.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -19,7 +20,10 @@ MAX_NAMED = 6
 
 
 def chosen(options: Any, prefix: str = "") -> set[str]:
-    """The paths of all options and groups that were set in a recipe, or that plain mappings and lists name."""
+    """Returns the dotted paths of all options and groups that were set explicitly, rather than left at their default.
+
+    In plain dictionaries and lists, every entry counts as set.
+    """
     paths = set()
     for name, value in _entries(options):
         if not isinstance(options, Config) or name in options.model_fields_set:
@@ -29,19 +33,20 @@ def chosen(options: Any, prefix: str = "") -> set[str]:
 
 
 def with_chosen(recipe: R, paths: Collection[str]) -> R:
-    """An equal recipe in which exactly the options with these paths count as set."""
+    """Returns a copy of a recipe in which exactly the options at `paths` count as explicitly set."""
     return _mark(recipe, paths, "")
 
 
 def as_defaults(recipe: R) -> R:
-    """An equal recipe in which no option counts as set, as befits a built-in one."""
+    """Returns a copy of a recipe in which no option counts as explicitly set. Built-in recipes use this."""
     return with_chosen(recipe, ())
 
 
 def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
-    """The recipe with these values for the options that were not set. They still do not count as set.
+    """Returns a copy of a config in which the options that the user did not set take their value from `values`.
 
-    A mapping may name some options of a group only. Raises InputError if the values contradict those that were set.
+    The filled options still do not count as set. `values` may name only some options of a group. Raises InputError if
+    they contradict the user's options.
     """
     tree = to_jsonable_python(_fill_group(recipe, dict(values)))
     try:
@@ -52,8 +57,12 @@ def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
 
 
 def describe_kept(folder: str, recipe: Config, filled: Config) -> str:
-    """A sentence that names the options which `fill` took from a folder; empty if they changed nothing."""
-    kept = differences(*(without_secrets(each.model_dump(mode="json")) for each in (recipe, filled)))
+    """Returns a message that lists the options which an existing output folder keeps from its stored config.
+
+    `recipe` is the requested config, and `filled` is that config with the folder's values filled in. The message is
+    empty if they are equal.
+    """
+    kept = differences(*(without_secrets(config.model_dump(mode="json")) for config in (recipe, filled)))
     settings = [f"{path}={to_inline_yaml(value)}" for path, (_, value) in kept.items()]
     if not settings:
         return ""
@@ -70,6 +79,7 @@ def _entries(options: Any) -> Iterable[tuple[Any, Any]]:
 
 
 def _mark(options: Any, paths: Collection[str], prefix: str) -> Any:
+    """Copies a nested config so that, at every level, only the options in `paths` are in `model_fields_set`."""
     if type(options) is tuple:
         return tuple(_mark(entry, paths, f"{prefix}{index}.") for index, entry in enumerate(options))
     if not isinstance(options, Config):
@@ -80,6 +90,7 @@ def _mark(options: Any, paths: Collection[str], prefix: str) -> Any:
 
 
 def _fill_group(group: Config, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a config group as a dictionary, with `values` in place of the options that the user did not set."""
     filled = dict(group)
     for name in filled.keys() & values.keys():
         if isinstance(filled[name], Config) and isinstance(values[name], dict):
@@ -91,13 +102,16 @@ def _fill_group(group: Config, values: Mapping[str, Any]) -> dict[str, Any]:
     return filled
 
 
-def _fill_below(value: Any, other: Any) -> Any:
-    """A value that was set. If it is a group or a list of groups, options within it may not be."""
-    if isinstance(value, Config) and type(value) is type(other):
-        return _fill_group(value, dict(other))
-    if isinstance(value, tuple) and isinstance(other, tuple):
+def _fill_below(value: Any, fallback: Any) -> Any:
+    """Fills the unset options inside a config group, or a list of groups, with the values from `fallback`.
+
+    Any other value, and a group whose type differs from that of `fallback`, is returned unchanged.
+    """
+    if isinstance(value, Config) and type(value) is type(fallback):
+        return _fill_group(value, dict(fallback))
+    if isinstance(value, tuple) and isinstance(fallback, tuple):
         entries = list(value)
-        for index, (entry, counterpart) in enumerate(zip(value, other)):
+        for index, (entry, counterpart) in enumerate(zip(value, fallback)):
             if list(_kinds(entry)) == list(_kinds(counterpart)):  # a phase takes nothing from that of another stage
                 entries[index] = _fill_below(entry, counterpart)
         return entries

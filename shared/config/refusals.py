@@ -9,15 +9,22 @@ from .base import Config
 
 
 def explain(model: type[Config], tree: dict[str, Any], error: ValidationError) -> str:
+    """Turns the first error of a failed config validation into one sentence that names the option.
+
+    For an unknown option, it suggests a similar name. `tree` holds the options that were validated against `model`.
+    """
     first = error.errors()[0]
     path = _option_path(tree, first["loc"]) or "the recipe"
     if first["type"] == "extra_forbidden":
-        near = _find_similar(path, [option for option in _list_options(model.model_json_schema()) if option != path])
-        return f"unknown option {path}" + (f", did you mean {near}?" if near else "")
+        suggestion = _find_similar(
+            path, [option for option in _list_options(model.model_json_schema()) if option != path]
+        )
+        return f"unknown option {path}" + (f", did you mean {suggestion}?" if suggestion else "")
     if first["type"] == "union_tag_not_found":
         return f"{path}: expected a `kind` that selects the method"
-    found = first.get("input")
-    shown = f", found {repr(found)[:100]}" if not isinstance(found, dict | BaseModel) else ""
+
+    value = first.get("input")
+    shown = f", found {repr(value)[:100]}" if not isinstance(value, dict | BaseModel) else ""
     more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
     if first["type"] == "value_error":  # the message of a model's own validator
         sentence = str(first.get("ctx", {}).get("error"))
@@ -26,7 +33,7 @@ def explain(model: type[Config], tree: dict[str, Any], error: ValidationError) -
 
 
 def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
-    """The path as people write it, without the `kind` that pydantic adds to it for a union."""
+    """Converts the location of a pydantic error to a dotted path, without the tags that pydantic adds for unions."""
     names: list[str] = []
     node = tree
     for part in loc:
@@ -44,15 +51,15 @@ def _find_similar(path: str, options: list[str]) -> str | None:
     would suggest `decoder` for `device`.
     """
     name = path.rpartition(".")[2]
-    similar = {}
+    candidates = {}
     for option in options:
         other = option.rpartition(".")[2]
         words = set(name.split("_"))
         other_words = set(other.split("_"))
         similarity = _similarity(name, other)
         if similarity >= 0.75 or words <= other_words or other_words <= words:
-            similar[option] = similarity, _similarity(path, option)
-    return max(similar, key=lambda option: similar[option], default=None)
+            candidates[option] = similarity, _similarity(path, option)
+    return max(candidates, key=lambda option: candidates[option], default=None)
 
 
 def _similarity(name: str, other: str) -> float:
@@ -60,21 +67,24 @@ def _similarity(name: str, other: str) -> float:
 
 
 def _list_options(schema: dict[str, Any]) -> list[str]:
-    """The paths of all options, such as `checks.image.luminance`. Options in lists are named without an index."""
-    groups = schema.get("$defs", {})
-    found = dict[str, None]()
+    """Lists the dotted paths of all options in a JSON schema, such as `checks.image.luminance`.
 
-    def walk(node: Any, path: str, above: tuple[str, ...]) -> None:
+    Options inside lists are named without an index.
+    """
+    groups = schema.get("$defs", {})
+    paths = dict[str, None]()
+
+    def walk(node: Any, path: str, ancestors: tuple[str, ...]) -> None:
         if not isinstance(node, dict):
             return
         name = node.get("$ref", "").rpartition("/")[2]
-        if name and name not in above:
-            walk(groups[name], path, (*above, name))
+        if name and name not in ancestors:
+            walk(groups[name], path, (*ancestors, name))
         for other in (*node.get("anyOf", ()), *node.get("oneOf", ()), node.get("items"), *node.get("prefixItems", ())):
-            walk(other, path, above)
-        for option, below in node.get("properties", {}).items():
-            found[f"{path}{option}"] = None
-            walk(below, f"{path}{option}.", above)
+            walk(other, path, ancestors)
+        for option, child in node.get("properties", {}).items():
+            paths[f"{path}{option}"] = None
+            walk(child, f"{path}{option}.", ancestors)
 
     walk(schema, "", ())
-    return list(found)
+    return list(paths)

@@ -30,7 +30,7 @@ def is_file_name(name: str) -> bool:
 
 
 def read_yaml(uri: str) -> Any:
-    """The content of a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
+    """Reads a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
     return parse_yaml(read_text(uri), uri)
 
 
@@ -41,7 +41,10 @@ def read_text(uri: str) -> str:
 
 
 def parse_yaml(text: str, where: str) -> Any:
-    """Raises InputError, one sentence, if the text is not YAML, nested too deeply, or too large once its aliases are filled in."""
+    """Parses the YAML text of a config, within limits on its depth and size.
+
+    Invalid text raises an InputError of one sentence, which begins with the location `where`.
+    """
     too_deep = f"{where}: is nested deeper than {MAX_DEPTH} levels, the most that a recipe may have"
     try:
         tree = yaml.load(text, Loader=_LOADER)
@@ -55,6 +58,8 @@ def parse_yaml(text: str, where: str) -> Any:
         location = f" in line {mark.line + 1}" if mark is not None else ""
         hint = _describe_tab(text, mark.line if mark is not None else 0) or describe_odd_space(text)
         raise InputError(f"{where}: not YAML ({problem}{location}){hint}") from None
+
+    # Aliases can make a short text expand without bound, so the limits apply to the parsed tree.
     nodes = [(tree, 0)]
     count = 0
     while nodes:
@@ -64,22 +69,26 @@ def parse_yaml(text: str, where: str) -> Any:
             raise InputError(too_deep)
         if count > MAX_VALUES:
             raise InputError(f"{where}: holds more than {MAX_VALUES:,} values, the most that a recipe may have")
-        children = node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
-        nodes += [(child, depth + 1) for child in children]
+        if isinstance(node, dict | list):
+            children = node.values() if isinstance(node, dict) else node
+            nodes += [(child, depth + 1) for child in children]
     return tree
 
 
 def _describe_tab(text: str, index: int) -> str:
-    """A clause for a refusal that names a tab in the line of this index; empty if it has none."""
+    """Returns a hint for an error message if the line at `index` contains a tab, and otherwise ""."""
     lines = text.splitlines()[index : index + 1]
     return f"; line {index + 1} has a tab, expected spaces" if any("\t" in line for line in lines) else ""
 
 
 def describe_odd_space(text: str) -> str:
-    """A clause for a refusal that names the first invisible character where YAML expects a space; empty if there is none."""
+    """Returns a hint for an error message if YAML text has an unusual Unicode space, and otherwise "".
+
+    Text that was pasted from a web page may have a no-break space, for example, where YAML expects a plain one.
+    """
     for number, line in enumerate(text.splitlines(), 1):
-        if found := _ODD_SPACE.search(re.split(r"(?:^| )#", line)[0].rstrip(" ")):
-            character = found[1] or found[2]
+        if match := _ODD_SPACE.search(re.split(r"(?:^| )#", line)[0].rstrip(" ")):
+            character = match[1] or match[2]
             name = f"{unicodedata.name(character).lower()} (U+{ord(character):04X})"
             place = f"line {number}" if "\n" in text else "what was given"
             return f"; {place} has an invisible character, the {name}: replace it by a plain space"
@@ -92,7 +101,7 @@ def copy(tree: dict[str, Any]) -> dict[str, Any]:
 
 
 def dump(recipe: Config) -> str:
-    """YAML that `load` turns back into an equal recipe."""
+    """Formats a recipe as YAML, which `load` turns back into an equal recipe."""
     return yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False, allow_unicode=True)
 
 

@@ -84,7 +84,10 @@ _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP
 
 
 def resolve(uri: Uri) -> "tuple[FileSystem, str]":
-    """Returns the file system and the path in it. Raises InputError for schemes other than file, s3 and gs."""
+    """Returns the pyarrow file system of a URI, and the path within it.
+
+    Raises InputError for schemes other than file, s3 and gs.
+    """
     scheme, path = split(uri)
     if is_web(uri):
         raise InputError(
@@ -101,7 +104,10 @@ def is_web(uri: Uri) -> bool:
 
 
 def split(uri: Uri) -> tuple[str, str]:
-    """Returns the scheme (file, s3, gs, http, https) and the path. Local paths are made absolute; `~` is the home folder."""
+    """Splits a URI into its scheme (file, s3, gs, http or https) and its path.
+
+    Local paths are made absolute, and `~` is expanded.
+    """
     text = os.fspath(uri)
     scheme, colon, rest = text.partition("://")
     if not colon:
@@ -110,6 +116,7 @@ def split(uri: Uri) -> tuple[str, str]:
         return "file", unquote(urlsplit(text).path)
     if is_web(text):
         return scheme, rest
+
     if scheme not in ("s3", "gs"):
         raise InputError(
             f"{url_secrets.public(text)}: expected a local path, file://, s3:// or gs://, or https:// for a video"
@@ -120,9 +127,10 @@ def split(uri: Uri) -> tuple[str, str]:
 
 
 def stamp(size: int, changed_ns: int) -> str:
-    """The stamp of a file; see `shared.files.stamps`.
+    """Combines a file's size and time of change into a string that is compared later to detect changes.
 
-    If times are stored in whole seconds, a new file can change again and keep its time. So its stamp equals no later one.
+    If storage keeps times in whole seconds, a file that was just written can change again and keep its time. Its stamp
+    then includes the current time, so that it equals no later stamp.
     """
     now_ns = time.time_ns()
     may_change_unseen = changed_ns % 10**9 == 0 and abs(now_ns - changed_ns) < _COARSE_NS
@@ -130,12 +138,15 @@ def stamp(size: int, changed_ns: int) -> str:
 
 
 def stamp_of_object(info: "FileInfo") -> str:
-    """The stamp of an object, in whole seconds: a listing has milliseconds, but the answer for one object has not."""
+    """Returns the stamp of a bucket's object in whole seconds, because only listings report milliseconds."""
     return stamp(info.size, (info.mtime_ns or 0) // 10**9 * 10**9)
 
 
 def settings(scheme: str) -> Settings:
-    """The environment variables on which a connection depends."""
+    """Reads the environment variables that configure S3 or Google Cloud Storage, starting with the endpoint.
+
+    The result also serves as the cache key of the connection.
+    """
     environment = os.environ.get
     if scheme == "s3":
         endpoint = environment("AWS_ENDPOINT_URL_S3") or environment("AWS_ENDPOINT_URL")
@@ -151,11 +162,16 @@ def settings(scheme: str) -> Settings:
 
 @functools.lru_cache(maxsize=16)
 def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
-    """A connection pool. Each process (`pid`) needs its own, because pools do not survive a fork."""
+    """Creates and caches the pyarrow file system for local files, S3 or Google Cloud Storage.
+
+    `settings` holds the values of the storage's environment variables. `pid` is only a cache key: each process needs
+    its own connection pool, because pools do not survive a fork.
+    """
     from pyarrow import fs  # imported late: it takes 0.2 s, which commands without files do not need
 
     if scheme == "file":
         return fs.LocalFileSystem()
+
     server = settings[0] or ""
     endpoint = urlsplit(server if "://" in server else f"http://{server}")
     if scheme == "gs":
@@ -166,6 +182,7 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
         if server:
             emulator = {"anonymous": True, "scheme": endpoint.scheme, "endpoint_override": endpoint.netloc}
         return cast("FileSystem", GoogleStorage(retry_time_limit=timeout, **emulator))
+
     options: dict[str, Any] = {
         "allow_delayed_open": True,  # small objects in one request
         "retry_strategy": fs.AwsDefaultS3RetryStrategy(max_attempts=2),  # `retry` repeats whole operations
@@ -186,7 +203,10 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
 
 
 class _S3:
-    """Sends each call to the region of its bucket. pyarrow's file system has one region, and follows no redirect."""
+    """An S3 file system that sends each call to the region of its bucket.
+
+    pyarrow's own file system has a single region, and follows no redirect.
+    """
 
     def __init__(self, options: dict[str, Any]) -> None:
         from pyarrow import fs
@@ -202,7 +222,10 @@ class _S3:
         return getattr(self._in_region(self._regions[bucket]), method)(target, *arguments, **named)
 
     def get_file_info(self, target: Any) -> Any:
-        """As in pyarrow. A key that is limited to `folder/*` may not ask for the folder itself, so that is listed."""
+        """Returns pyarrow's information about a path, also for credentials that may only access `folder/*`.
+
+        Such credentials cannot send a HEAD request for the folder itself, so the folder is listed instead.
+        """
         from pyarrow import fs
 
         try:
@@ -222,7 +245,10 @@ class _S3:
         return self._call("get_file_info", fs.FileSelector(path, allow_not_found=True))
 
     def _may_be_denied_file(self, path: str) -> bool:
-        """False only if the key's rights begin below this path. A file that is denied must never look absent."""
+        """Tells whether a path whose HEAD request was denied may be an existing file, which must not look absent.
+
+        It returns False only if the credentials can read below the path, as they can for a folder.
+        """
         self._call("get_file_info", f"{path}/any")  # raises if the key may read nothing there
         try:
             return any(info.path == path and info.is_file for info in self.list(path.rpartition("/")[0]))
@@ -234,17 +260,21 @@ class _S3:
         try:
             self.get_file_info(bucket)
         except OSError as error:
-            if found := re.search(r"bucket is located in '([\w-]+)'", str(error)):
-                self._regions[bucket] = found[1]
+            if match := re.search(r"bucket is located in '([\w-]+)'", str(error)):
+                self._regions[bucket] = match[1]
 
 
 def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
-    """Calls `action`, and retries transient errors with exponential back-off. `verb` (read, write, ...) is for the message."""
+    """Runs a storage operation, and retries transient errors with exponential back-off.
+
+    A lasting OSError is raised as `NotFound` or `StorageError`. `verb`, such as "read", is used in the message.
+    """
     scheme, path = split(uri)
     server = (path.partition("/")[0],) if is_web(uri) else settings(scheme)
     began = time.monotonic()
     wait = FIRST_WAIT_SECONDS
     has_warned = False
+
     with explain_errors(uri, verb):
         while True:
             try:
@@ -254,6 +284,7 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
             except OSError as error:
                 if scheme == "s3" and _REDIRECT_WORDS.search(str(error)):
                     cast(_S3, resolve(uri)[0]).find_region(path.partition("/")[0])
+
                 waited = time.monotonic() - began
                 patience = _patience(server, error)
                 if waited >= patience or (waited >= BRIEF_SECONDS and _is_hurried()):
@@ -261,13 +292,17 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
                 if waited > BRIEF_SECONDS and not has_warned:
                     has_warned = True
                     log.warning(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min")
+
             _sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
             wait = min(2 * wait, MAX_WAIT_SECONDS)
 
 
 @contextlib.contextmanager
 def waiting_for_access() -> Iterator[None]:
-    """Within it, a bucket that denies access is retried like a busy one. Use it once the key is known to work."""
+    """Makes "access denied" errors of buckets count as transient within the block, so that they are retried.
+
+    Use it once the credentials are known to work.
+    """
     os.environ[_WAITS_FOR_ACCESS] = "1"
     try:
         yield
@@ -277,7 +312,11 @@ def waiting_for_access() -> Iterator[None]:
 
 @contextlib.contextmanager
 def hurried_by(stop: threading.Event) -> Iterator[None]:
-    """Within it, retries last only `BRIEF_SECONDS` once `stop` is set. A cluster kills a job soon after it asks it to end."""
+    """Cuts storage retries short once `stop` is set, in this process and in the children that the block starts.
+
+    A cluster kills a job soon after asking it to end, so retries then last only `BRIEF_SECONDS`. The children learn of
+    the request through a temporary file.
+    """
     has_ended = threading.Event()
 
     def watch(file: IO[bytes]) -> None:
@@ -308,7 +347,8 @@ def _is_hurried() -> bool:
 def _sleep(seconds: float) -> None:
     """Sleeps between two attempts, but only briefly once the process is asked to end."""
     while seconds > 0:
-        time.sleep(nap := min(seconds, _POLL_SECONDS) if _HURRY_FILE in os.environ else seconds)
+        nap = min(seconds, _POLL_SECONDS) if _HURRY_FILE in os.environ else seconds
+        time.sleep(nap)
         seconds = 0.0 if _is_hurried() else seconds - nap
 
 
@@ -316,11 +356,13 @@ def _patience(server: Settings, error: OSError) -> float:
     """Returns for how many seconds an operation that fails with this error is retried."""
     if isinstance(error, FileNotFoundError):
         return 0.0
+
     refusals = (_DENIED_WORDS, _EXPIRED_WORDS, _REFUSED_HEAD)
     if server and _WAITS_FOR_ACCESS in os.environ and any(words.search(str(error)) for words in refusals):
         return patience_seconds
     if isinstance(error, PermissionError):
         return 0.0
+
     if server and _BUSY_WORDS.search(str(error)):
         return patience_seconds
     if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)) or _REDIRECT_WORDS.search(str(error)):
@@ -330,24 +372,31 @@ def _patience(server: Settings, error: OSError) -> float:
 
 @contextlib.contextmanager
 def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
-    """Turns an OSError into one sentence: `NotFound`, or `StorageError` for everything else."""
-    before = heartbeat.signs[heartbeat.WAITS]
+    """Converts an OSError in the block to a `NotFound` or a `StorageError` with a one-sentence message.
+
+    Meanwhile, the process's heartbeat reports that it is waiting for storage.
+    """
+    was_waiting = heartbeat.signs[heartbeat.WAITS]
     heartbeat.signs[heartbeat.WAITS] = 1
     try:
         yield
     except OSError as error:
         raise explain(uri, verb, error) from None
     finally:
-        heartbeat.signs[heartbeat.WAITS] = before
+        heartbeat.signs[heartbeat.WAITS] = was_waiting
 
 
 def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
-    """The error to raise instead of an OSError."""
+    """Converts an OSError to a `NotFound` if the file is missing, and otherwise to a `StorageError`.
+
+    The message names the URI without its secrets and says what went wrong. `verb` is the operation, such as "read".
+    """
     name = url_secrets.public(os.fspath(uri))
     text = " ".join(url_secrets.redact(str(error)).split())
     if split(uri)[0] == "s3" and (fault := _find_fault_of_key(name, text)):
         key = "the key in AWS_ACCESS_KEY_ID" if os.environ.get("AWS_ACCESS_KEY_ID") else "this machine's AWS key"
         return StorageError(f"{name}: cannot {verb} it, because {key} {fault}; get a new key")
+
     is_missing = isinstance(error, FileNotFoundError) or (
         _MISSING_WORDS.search(text) and not _DENIED_WORDS.search(text)
     )
@@ -357,23 +406,27 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
         return NotFound(f"{name}: no such file or folder")
     if isinstance(error, FileNotFoundError | NotADirectoryError | IsADirectoryError) and verb != "write":
         return NotFound(f"{name}: no such file or folder")
+
     if isinstance(error, PermissionError) or error.errno == errno.EROFS or _DENIED_WORDS.search(text):
         return StorageError(f"{name}: no permission to {verb} it (check permissions or credentials)")
     reason = error.strerror if error.errno and error.strerror and len(error.strerror) < 80 else text
     return StorageError(f"{name}: cannot {verb} it: {reason}")
 
 
-def _find_fault_of_key(uri: str, answer: str) -> str | None:
-    """What an answer of S3 says against the key itself. After a refused HEAD request, a listing gives the reason."""
-    if _REFUSED_HEAD.search(answer):
+def _find_fault_of_key(uri: str, error_text: str) -> str | None:
+    """Returns a phrase such as "has expired" if an S3 error blames the access key itself, and otherwise None.
+
+    The response to a HEAD request has no body, so a listing is requested to learn the reason.
+    """
+    if _REFUSED_HEAD.search(error_text):
         filesystem, path = resolve(uri)
         try:
             cast(_S3, filesystem).list(path)
         except OSError as error:
-            answer = str(error)
-    if _EXPIRED_WORDS.search(answer):
+            error_text = str(error)
+    if _EXPIRED_WORDS.search(error_text):
         return "has expired"
-    return "has expired or is unknown to the store" if _UNKNOWN_KEY_WORDS.search(answer) else None
+    return "has expired or is unknown to the store" if _UNKNOWN_KEY_WORDS.search(error_text) else None
 
 
 def _has_no_bucket(uri: str) -> bool:

@@ -7,7 +7,7 @@ from pyarrow import NativeFile, fs
 
 
 class GoogleStorage:
-    """Behaves like `pyarrow.fs.GcsFileSystem`, except in the two methods in which pyarrow hides a failed request."""
+    """Wraps `pyarrow.fs.GcsFileSystem` so that it raises an OSError where pyarrow would hide a failed request."""
 
     def __init__(self, **options: Any) -> None:
         self._filesystem = fs.GcsFileSystem(**options)

@@ -26,28 +26,41 @@ _WILDCARD_OR_LETTER = re.compile(r"\*\*/|\*\*|\[!?[^\]/]+\]|.", re.DOTALL)
 
 
 def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
-    """URIs of the files below a folder, sorted; of a file itself; or of all files that match a pattern with * ? [ ] **.
+    """Yields the URIs of all files below a folder in sorted order, on a disk or in a bucket.
 
-    Suffixes (`.mp4`) match in upper and lower case. Names that begin with a dot are skipped. Local files are returned as paths.
-    Folders are listed when they are reached, so memory holds the names of one folder at each depth and never the whole tree. (On s3
-    a name takes 0.7 kB, because pyarrow lists a folder at once. On gs pyarrow lists the whole tree at once.)
+    `uri` may also be a single file, or a glob pattern with `*`, `?`, `[ ]` and `**`. `suffixes`, such as `.mp4`, match
+    in any case. Names that begin with a dot are skipped, and local files are returned as paths.
+
+    Folders are listed when they are reached, so memory holds the names of only one folder at each depth (0.7 kB per
+    name on S3). On Google Cloud Storage, pyarrow lists the whole tree at once.
     """
-    return (found for found, _ in list_stamped(uri, suffixes))
+    return (file_uri for file_uri, _ in list_stamped(uri, suffixes))
 
 
 def list_stamped(
     uri: Uri, suffixes: Collection[str] = (), choose: Choose | None = None, on_skip: OnSkip = lambda uri, reason: None
 ) -> Iterator[tuple[str, str]]:
-    """Like `list_files`, with the stamp of each file if the listing gives it for free, and otherwise ""; see `stamps`."""
+    """Yields (URI, stamp) for each file below a folder, for each match of a glob pattern, or for a single file.
+
+    A stamp holds a file's size and modification time, for detecting changes. It is "" unless the listing gives it for
+    free.
+
+    Args:
+        suffixes: If given, only files with one of these suffixes are listed.
+        choose: Gets each folder and the names in it, and returns the names to visit.
+        on_skip: Is called with the URI and the reason for each hidden or unusable entry.
+    """
     if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
         if _has_suffix(urlsplit(os.fspath(uri)).path, suffixes):
             yield os.fspath(uri), ""
         return
+
     path = split(uri)[1]
     text = path if os.fspath(uri).startswith(("file://", "~")) else os.fspath(uri).rstrip("/") or "/"
     if _WILDCARDS.search(text) and not exists(text):
         yield from _match(text, suffixes, choose, on_skip)
         return
+
     info = stat(text)
     if info.type.name == "NotFound":
         refuse_broken_link(text)
@@ -60,18 +73,18 @@ def list_stamped(
 
 
 def list_folder(uri: Uri) -> list[str]:
-    """Sorted names in one folder. Names of folders end in a slash, hidden ones are skipped."""
+    """Returns the sorted names in one folder, without hidden ones. Names of subfolders end in a slash."""
     return list(list_stamps(uri))
 
 
 def list_stamps(uri: Uri) -> dict[str, str]:
-    """The names of `list_folder`. Each file in a bucket has its stamp, and everything else ""."""
+    """Maps each name of `list_folder` to its stamp. Folders and regular local files have the stamp ""."""
     stamps = _list_names(os.fspath(uri).rstrip("/") or "/")
     return {name: stamp for name, stamp in stamps.items() if stamp != _SPECIAL and not _HIDDEN.search(name)}
 
 
 def sizes(folder: Uri) -> dict[str, int]:
-    """Bytes of each file in one folder, by name; empty if there is no such folder. Hidden files are skipped."""
+    """Returns the size in bytes of each non-hidden file in one folder, by name. A missing folder has no files."""
     from pyarrow import fs
 
     filesystem, path = resolve(folder)
@@ -81,20 +94,27 @@ def sizes(folder: Uri) -> dict[str, int]:
 
 
 def list_tree(folder: str) -> dict[str, str]:
-    """The stamps of all files below a folder, by path. On gs, pyarrow misses folders that are not objects themselves."""
-    found = _list_remote(folder, recursive=True)
-    return {name: stamp for name, stamp in found if stamp and name and not name.endswith("/")}
+    """Returns the stamps of all files below a folder of a bucket, by relative path, from one recursive listing.
+
+    On Google Cloud Storage, a flat listing would miss the folders that are not objects themselves.
+    """
+    entries = _list_remote(folder, recursive=True)
+    return {name: stamp for name, stamp in entries if stamp and name and not name.endswith("/")}
 
 
 def _walk(folder: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip) -> Iterator[tuple[str, str]]:
-    """The files below a folder with their stamps, in the order of their paths."""
+    """Walks a folder recursively, and yields each file's URI and stamp (size and time, if known), sorted by path.
+
+    `choose` filters the names in each folder. Hidden files, special files and symlink loops are reported to `on_skip`.
+    """
     list_names = _list_google_tree(folder).__getitem__ if split(folder)[0] == "gs" else _list_names
 
     def walk(folder: str, ancestors: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-        real = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
-        if real in ancestors:
+        real_path = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
+        if real_path in ancestors:
             on_skip(folder, "a link back to a folder above it")
             return
+
         stamps = list_names(folder)
         for name in sorted(choose(folder, stamps) if choose else stamps):
             uri = f"{folder.rstrip('/')}/{name}"
@@ -103,7 +123,7 @@ def _walk(folder: str, suffixes: Collection[str], choose: Choose | None, on_skip
             elif stamps[name] == _SPECIAL:
                 on_skip(uri, "a pipe, socket or device, expected a file")
             elif name.endswith("/"):
-                yield from walk(uri[:-1], (*ancestors, real))
+                yield from walk(uri[:-1], (*ancestors, real_path))
             elif _has_suffix(name, suffixes):
                 yield uri, stamps[name]
 
@@ -111,7 +131,10 @@ def _walk(folder: str, suffixes: Collection[str], choose: Choose | None, on_skip
 
 
 def _list_names(folder: str) -> dict[str, str]:
-    """Stamps by name, sorted. Names of folders end in a slash, so that files are listed in the order of their whole paths."""
+    """Lists one folder on a disk or in a bucket, as a sorted mapping from name to stamp (size and time, or "").
+
+    Names of subfolders end in a slash, so that a recursive walk visits files in the order of their whole paths.
+    """
     if split(folder)[0] == "gs":
         stamps = _list_google_tree(folder)[folder]
     elif is_remote(folder):
@@ -125,20 +148,29 @@ def _list_names(folder: str) -> dict[str, str]:
 def _name_and_stamp(entry: "os.DirEntry[str]") -> tuple[str, str]:
     if entry.is_symlink() and has_no_target(entry.path):
         return entry.name, NO_TARGET
-    return (f"{entry.name}/", "") if entry.is_dir() else (entry.name, "" if entry.is_file() else _SPECIAL)
+    if entry.is_dir():
+        return f"{entry.name}/", ""
+    return entry.name, "" if entry.is_file() else _SPECIAL
 
 
 def _list_s3(folder: str) -> dict[str, str]:
-    """Stamps by name. Keys with an empty name between two slashes are among them as "/file", to be refused by name when they are
-    opened: pyarrow lists them only with the whole tree, and otherwise the folder itself in their place."""
+    """Lists one S3 folder, as a mapping from name to stamp (size and time, or "" for a subfolder).
+
+    A key with a double slash, `folder//file`, is included as "/file", so that opening it gives an error that names it.
+    """
     stamps = {name if stamp else f"{name}/": stamp for name, stamp in _list_remote(folder, recursive=False)}
+
+    # In place of such keys, a flat listing shows the folder itself. Only a recursive one has their names.
     if stamps.pop("/", None) is not None:
         stamps |= {name: stamp for name, stamp in _list_remote(folder, recursive=True) if stamp and name[:1] == "/"}
     return stamps
 
 
 def _list_google_tree(root: str) -> dict[str, dict[str, str]]:
-    """What `_list_names` gives for a folder and for each one below it, from one listing."""
+    """Lists a Google Cloud Storage folder recursively in one call, and groups the entries by their parent folder.
+
+    Returns {folder URI: {name: stamp}}. A file's stamp is its size and time. A subfolder's name ends in a slash.
+    """
     tree: dict[str, dict[str, str]] = defaultdict(dict)
     for path, stamp in list_tree(root).items():
         *parents, name = re.split(r"(?<=[^/])/", path)
@@ -151,41 +183,47 @@ def _list_google_tree(root: str) -> dict[str, dict[str, str]]:
 
 
 def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
-    """Paths relative to a folder of a bucket ("" for the folder itself), and their stamps ("" for folders)."""
+    """Lists a folder of a bucket, and yields each entry's relative path and its stamp (size and time).
+
+    Folders have the stamp "", and the listed folder itself has the path "".
+    """
     from pyarrow import fs
 
     filesystem, path = resolve(folder)
     selector = fs.FileSelector(path, recursive=recursive)
-    remembered = None if recursive else memo.listing(folder)
-    for info in remembered or retry(folder, "list", lambda: filesystem.get_file_info(selector)):
+    cached_listing = None if recursive else memo.listing(folder)
+    for info in cached_listing or retry(folder, "list", lambda: filesystem.get_file_info(selector)):
         yield info.path[len(path) + 1 :], "" if info.type == fs.FileType.Directory else stamp_of_object(info)
 
 
 def _match(
     pattern: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip
 ) -> Iterator[tuple[str, str]]:
+    """Yields the URI and the stamp (size and time, if known) of each file that matches a glob pattern."""
+    # The walk starts at the deepest folder whose path has no wildcard.
     parts = pattern.split("/")
-    fixed = next(i for i, part in enumerate(parts) if _WILDCARDS.search(part))
-    base = "/".join(parts[:fixed]) or ("/" if fixed else ".")
+    num_fixed = next(i for i, part in enumerate(parts) if _WILDCARDS.search(part))
+    base = "/".join(parts[:num_fixed]) or ("/" if num_fixed else ".")
     if not exists(base):
         raise NotFound(f"{pattern}: no such folder as {base}")
-    prefix = len(base.rstrip("/")) + 1
-    regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[fixed:])), re.DOTALL)
-    enters_folders = fixed < len(parts) - 1
+
+    base_length = len(base.rstrip("/")) + 1
+    regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[num_fixed:])), re.DOTALL)
+    enters_folders = num_fixed < len(parts) - 1
 
     def skip_if_matching(uri: str, reason: str) -> None:
-        if regex.fullmatch(uri[prefix:]):
+        if regex.fullmatch(uri[base_length:]):
             on_skip(uri, reason)
 
     for uri, stamp in _walk(base, (), choose, skip_if_matching):
-        if regex.fullmatch(uri[prefix:]) and _has_suffix(uri, suffixes):
-            yield uri if fixed or uri.startswith("./~") else uri.removeprefix("./"), stamp
+        if regex.fullmatch(uri[base_length:]) and _has_suffix(uri, suffixes):
+            yield uri if num_fixed or uri.startswith("./~") else uri.removeprefix("./"), stamp
         elif stamp == NO_TARGET and enters_folders:
             on_skip(uri, "a link without a target, which may be a folder on a disk that is not mounted")
 
 
 def _to_regex(match: re.Match[str]) -> str:
-    """`**` matches any number of folders; other wildcards match within one name."""
+    """Translates one token of a glob pattern to a regular expression. Only `**` matches across folders."""
     part = match[0]
     if part[0] == "[" and part[1:]:
         letters = part[1:-1].replace("\\", r"\\").replace("^", r"\^")

@@ -1,6 +1,6 @@
-"""This machine's copies of files in buckets, for libraries that need a disk. The bucket has the originals, so a copy may be lost.
+"""Caches files of buckets on this machine, for libraries that need a disk.
 
-A path on a disk is its own copy: for it, these functions transfer nothing.
+The bucket has the originals, so a copy may be lost. A local path is its own copy, for which nothing is transferred.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from .paths import AnyPath, BucketPath
 
 
 def cache_folder() -> Path:
-    """The user's cache. It is not in the shared temporary folder, where other users could plant files."""
+    """Creates and returns the user's cache folder. In the shared temporary folder, others could plant files."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "worldreel"
     with files.explain_errors(cache, "write"):
         cache.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -28,7 +28,7 @@ def cache_folder() -> Path:
 
 
 def place(path: AnyPath) -> Path:
-    """Where the copy of a file or folder is kept."""
+    """Returns the path in the local cache for a file or folder of a bucket. A local path is returned as it is."""
     if isinstance(path, Path):
         return path
     scheme, key = files.split(path)
@@ -39,7 +39,10 @@ def place(path: AnyPath) -> Path:
 
 
 def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
-    """Updates the copies of the files that match, and returns their folder. In a pattern, `*` matches slashes too."""
+    """Mirrors the files of a bucket's folder that match `patterns` into the local cache, and returns the local folder.
+
+    Only changed files are downloaded, and copies of deleted files are removed. In a pattern, `*` matches slashes too.
+    """
     copy = place(folder)
     if isinstance(folder, BucketPath):
         names = set(_list(folder, patterns))
@@ -51,7 +54,7 @@ def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
 
 
 def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
-    """Uploads the copies that match and differ from the bucket's files."""
+    """Uploads the cached files of a bucket's folder that match `patterns` and differ from those in the bucket."""
     if isinstance(folder, BucketPath):
         for name in _list(place(folder), patterns):
             _update(_upload, str(folder / name))
@@ -66,7 +69,7 @@ def alone(folder: AnyPath) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _open_stamps(copy: Path) -> Iterator[TextIO]:
-    """The locked file that describes the last transfer of a copy."""
+    """Opens and locks the small file that records the state of a cached file after its last download or upload."""
     path = cache_folder() / "buckets" / "stamps" / _hash(str(copy))
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a+") as stamps, system.locked(stamps.fileno()):
@@ -75,12 +78,12 @@ def _open_stamps(copy: Path) -> Iterator[TextIO]:
 
 
 def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
-    """The names of the files that match. Only subfolders that a pattern names are listed."""
+    """Yields the relative paths of the files that match a glob pattern, skipping subfolders that cannot match."""
 
     def choose(parent: str, names: Collection[str]) -> Collection[str]:
         if parent != str(folder):
             return names
-        return [name for name in names if any(fnmatchcase(name.rstrip("/"), each.split("/")[0]) for each in patterns)]
+        return [name for name in names if any(fnmatchcase(name.rstrip("/"), glob.split("/")[0]) for glob in patterns)]
 
     with contextlib.suppress(NotFound):
         for uri, _ in files.list_stamped(folder, choose=choose):
@@ -90,7 +93,10 @@ def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
 
 
 def _update(transfer: Callable[[str, Path], str], uri: str) -> None:
-    """Calls `transfer` unless the file and its copy are as the last transfer left them. The ranks of a machine take turns."""
+    """Downloads or uploads a file with `transfer`, unless it and its local copy are unchanged since the last time.
+
+    A file lock makes the ranks of one machine take turns.
+    """
     copy = place(BucketPath(uri))
     with files.explain_errors(copy, "write"), _open_stamps(copy) as stamps:
         with contextlib.suppress(NotFound, FileNotFoundError):
@@ -102,6 +108,7 @@ def _update(transfer: Callable[[str, Path], str], uri: str) -> None:
 
 
 def _download(uri: str, copy: Path) -> str:
+    """Downloads a file atomically to `copy`, and returns a signature of both files for detecting later changes."""
     identity = files.identity(uri)
     files.sweep(copy.parent)
     with files.open_input(uri) as file:
@@ -118,8 +125,8 @@ def _upload(uri: str, copy: Path) -> str:
 
 
 def _stamp(path: Path) -> str:
-    facts = path.stat()
-    return f"{facts.st_size} {facts.st_mtime_ns}"
+    status = path.stat()
+    return f"{status.st_size} {status.st_mtime_ns}"
 
 
 def _hash(text: str) -> str:

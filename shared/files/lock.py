@@ -35,9 +35,10 @@ _OBJECT_BYTES = 1000
 
 
 class Lock:
-    """A context manager that holds the lock of `folder`, whose files are in `place`.
+    """A context manager that gives one process exclusive write access to a folder on a disk or in a bucket.
 
-    Entering raises InputError, one sentence, if another process holds it.
+    It uses `flock` where that works, and heartbeat files elsewhere. The lock files are kept in `place`, by default the
+    folder itself. Entering raises InputError if another process holds the lock.
     """
 
     def __init__(self, folder: files.Uri, place: str = "") -> None:
@@ -61,7 +62,10 @@ class Lock:
 
 
 def is_locked(place: files.Uri) -> bool:
-    """Whether a process holds the lock. A heartbeat of another machine counts while it is recent."""
+    """Tells whether any process holds the lock whose files are in the folder `place`.
+
+    A process on another machine counts while its heartbeat is recent.
+    """
     if not files.is_remote(place):
         try:
             with open(files.join(place, "lock")) as file:
@@ -73,11 +77,17 @@ def is_locked(place: files.Uri) -> bool:
 
 
 def _is_alive(uri: str) -> bool:
-    """Whether the writer of a heartbeat seems alive. It compares two clocks, so no lock is ever taken on its word."""
-    if (holder := _read(uri)) is None:
+    """Estimates, without waiting, whether the process that writes a heartbeat file is still running.
+
+    For another machine this compares two clocks, so it must never decide that a lock can be taken over.
+    """
+    holder = _read(uri)
+    if holder is None:
         return False
-    runs = _is_running(holder)
-    return not stamps.is_older(stamps.read(uri), time.time() - 2 * STALE_SECONDS) if runs is None else runs
+    is_running = _is_running(holder)
+    if is_running is not None:
+        return is_running
+    return not stamps.is_older(stamps.read(uri), time.time() - 2 * STALE_SECONDS)
 
 
 def _refusal(folder: str, holder: dict[str, Any]) -> InputError:
@@ -88,12 +98,17 @@ def _refusal(folder: str, holder: dict[str, Any]) -> InputError:
 
 
 class _DiskLock:
+    """Locks a folder with `flock` on a lock file. The kernel releases the lock if the process dies."""
+
     def __init__(self, folder: str, place: str) -> None:
         self._folder = folder
         self._path = files.join(files.split(place)[1], "lock")
 
     def acquire(self) -> bool:
-        """Takes the lock. Returns False if the file system has no `flock`."""
+        """Takes the `flock` without waiting, and writes this process's identity into the lock file.
+
+        Returns False if the file system has no `flock`. Raises InputError if another process holds the lock.
+        """
         with files.explain_errors(self._folder, "write"):
             os.makedirs(os.path.dirname(self._path), exist_ok=True)
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
@@ -107,6 +122,7 @@ class _DiskLock:
             except OSError:
                 self.release()
                 return False
+
             if not os.fstat(self._file).st_nlink:  # its last holder has deleted the file since it was opened
                 self._close()
                 return self.acquire()
@@ -143,6 +159,8 @@ if hasattr(os, "register_at_fork"):  # Windows does not fork
 
 
 class _HeartbeatLock:
+    """Locks a folder without `flock`, for example in a bucket. Each writer keeps rewriting a file of its own."""
+
     def __init__(self, folder: str, place: str) -> None:
         self._folder = folder
         self._place = place
@@ -156,9 +174,13 @@ class _HeartbeatLock:
         self._writing = threading.Lock()
 
     def acquire(self) -> None:
-        """Succeeds if no other writer is alive. If two start at the same moment, each tries once more after a random time."""
+        """Takes the lock by writing a heartbeat file, and raises InputError if another writer's heartbeat is alive.
+
+        If two writers start at the same moment, each withdraws and tries once more after a random delay.
+        """
         self._send_heartbeat()
         threading.Thread(target=self._send_heartbeats, name="heartbeat", daemon=True).start()
+
         try:
             for last_try in (False, True):
                 others = (uri for uri in _list_locks(self._place) if uri != self._uri)
@@ -169,6 +191,7 @@ class _HeartbeatLock:
                     return
                 if last_try or rival["holds"]:
                     raise _refusal(self._folder, rival)
+
                 with self._writing:
                     files.remove(self._uri)
                     time.sleep(random.uniform(0.5, 3.0))
@@ -178,6 +201,7 @@ class _HeartbeatLock:
             raise
 
     def check(self) -> None:
+        """Raises InputError if our heartbeat is overdue and another writer has taken over the lock meanwhile."""
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
                 raise InputError(
@@ -191,14 +215,17 @@ class _HeartbeatLock:
             files.remove(self._uri)
 
     def _wait_for_heartbeat(self, uri: str) -> dict[str, Any] | None:
-        """The latest content of another writer's object. If the writer is dead, removes the object and returns None."""
-        first = holder = _read(uri)
+        """Watches another writer's heartbeat file until it is clear whether that writer is alive.
+
+        Returns the file's latest content if it is. Otherwise, it removes the stale file and returns None.
+        """
+        first_seen = holder = _read(uri)
         since = time.monotonic()
         while holder is not None:
-            runs = _is_running(holder)
-            if runs or (runs is None and holder != first):
+            is_running = _is_running(holder)
+            if is_running or (is_running is None and holder != first_seen):
                 return holder
-            if runs is False or time.monotonic() - since > STALE_SECONDS:
+            if is_running is False or time.monotonic() - since > STALE_SECONDS:
                 files.remove(uri)
                 return None
             time.sleep(_POLL_SECONDS)
@@ -242,5 +269,8 @@ def _is_running(holder: dict[str, Any]) -> bool | None:
 
 
 def _identify(pid: int) -> dict[str, str]:
-    """Identifies a process, even if its id is used again: its machine (and container) and start time, "" if it has ended."""
+    """Returns a process's machine (or container) and its start time, which is "" if the process has ended.
+
+    Together they identify the process even if its ID is reused.
+    """
     return {"machine": system.machine_id(), "began": system.start_time(pid)}

@@ -1,7 +1,8 @@
-"""Saves requests to a bucket at the start of a command, which asks the same of its folder many times.
+"""Caches listings and small files of a bucket at the start of a command, which repeats many requests.
 
-Within `remembered`, one listing answers which files exist, and small files are read once. Writes of this process are noticed, and
-those of others are not. So the command must only report, or lock the folder and call `stop` before its workers start.
+Within `remembered`, one listing answers which files exist, and small files are read once. Writes of this process
+invalidate the cache, but those of others do not. So the command must only report, or lock the folder and call `stop`
+before its workers start.
 """
 
 import contextlib
@@ -26,10 +27,14 @@ _lock = threading.RLock()
 
 @contextlib.contextmanager
 def remembered(folder: str, *subfolders: str) -> Iterator[None]:
-    """Remembers what is directly in these folders. It does so only on S3: on Google's storage, a listing misses folders."""
+    """Caches the listings and small files of an S3 folder and of the named subfolders during the block.
+
+    It does nothing for other storage. On Google Cloud Storage, a listing would miss folders.
+    """
     if not folder.startswith("s3://"):
         yield
         return
+
     folder = folder.rstrip("/")
     added = {folder, *(f"{folder}/{name}" for name in subfolders)} - _folders
     _folders.update(added)
@@ -37,8 +42,8 @@ def remembered(folder: str, *subfolders: str) -> Iterator[None]:
         yield
     finally:
         _folders.difference_update(added)
-        for each in added:
-            forget(each)
+        for added_folder in added:
+            forget(added_folder)
 
 
 def stop() -> None:
@@ -47,17 +52,17 @@ def stop() -> None:
 
 
 def forget(uri: Uri = "") -> None:
-    """Forgets what a change of this file or folder may have outdated; by default everything."""
+    """Invalidates the cached listings and contents that a change to `uri` may affect; by default, all of them."""
     changed = os.fspath(uri).rstrip("/")
     with _lock:
-        for known in (_listings, _contents):
-            for name in list(known):
+        for cache in (_listings, _contents):
+            for name in list(cache):
                 if name.startswith(changed) or changed.startswith(f"{name}/"):
-                    del known[name]
+                    del cache[name]
 
 
 def listing(folder: Uri) -> "list[FileInfo] | None":
-    """What is directly in a folder; None if it is not remembered."""
+    """Returns the cached listing of a folder, fetched on first use. Returns None if caching is off for the folder."""
     from pyarrow import fs
 
     folder = os.fspath(folder).rstrip("/")
@@ -74,7 +79,7 @@ def listing(folder: Uri) -> "list[FileInfo] | None":
 
 
 def stat(uri: Uri) -> "FileInfo | None":
-    """The information on a file or folder; None if the bucket must be asked."""
+    """Looks up a file or folder in the cached listings. Returns None if they do not cover it."""
     from pyarrow import fs
 
     parent, _, name = os.fspath(uri).rstrip("/").rpartition("/")
@@ -87,7 +92,10 @@ def stat(uri: Uri) -> "FileInfo | None":
 
 
 def content(uri: Uri, read: Callable[[], bytes]) -> bytes | None:
-    """The bytes of a file, for which it calls `read` once; None if the file is not remembered."""
+    """Returns a file's bytes from the in-memory cache, and calls `read` to fetch them on first use.
+
+    Returns None if caching is off for the file's folder, or if the file is missing or does not fit into the cache.
+    """
     uri = os.fspath(uri)
     if uri.rpartition("/")[0] not in _folders:
         return None

@@ -15,19 +15,26 @@ _NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 
 
 def is_mounted(folder: files.Uri) -> bool:
-    """Whether a path is on a FUSE file system other than a local disk. There, `flock` succeeds but reaches no other machine."""
+    """Tells whether a path is on a FUSE mount other than a local disk, such as a mounted bucket.
+
+    On such a mount, `flock` succeeds but does not reach other machines.
+    """
     if files.is_remote(folder):
         return False
     path = Path(files.split(folder)[1]).resolve()
     types = {Path(mount.mountpoint): mount.fstype for mount in psutil.disk_partitions(all=True)}
-    found = next((types[each] for each in (path, *path.parents) if each in types), "")
-    return "fuse" in found and found not in ("fuseblk", "fuse.fuse-overlayfs")
+    fstype = next((types[parent] for parent in (path, *path.parents) if parent in types), "")
+    return "fuse" in fstype and fstype not in ("fuseblk", "fuse.fuse-overlayfs")
 
 
 def check(folder: str, *, like_a_disk: bool) -> None:
-    """Raises InputError if a folder is on a mount that cannot rename files. `like_a_disk`: nor rename folders, or append."""
+    """Raises InputError if a folder is on a FUSE mount that lacks file operations which the command needs.
+
+    The mount must be able to rename files. With `like_a_disk`, it must also append to files and rename folders.
+    """
     if not is_mounted(folder):
         return
+
     with files.explain_errors(folder, "write"):
         existing = next(path for path in (Path(folder), *Path(folder).parents) if path.exists())
         probe = Path(tempfile.mkdtemp(prefix=".worldreel-check-", dir=existing))
@@ -42,10 +49,14 @@ def check(folder: str, *, like_a_disk: bool) -> None:
 
 
 def _find_lacking(folder: Path, *, like_a_disk: bool) -> str:
-    """Tries each operation in a new folder, and names the first that fails."""
+    """Tries file operations in a new folder, and returns the name of the first that fails, or "" if all work.
+
+    It renames a file. With `like_a_disk`, it also appends to a file and renames the folder.
+    """
     folder.mkdir()
     (folder / "old").write_bytes(b"old")
     (folder / "new").write_bytes(b"new")
+
     operation = "rename files"
     try:
         os.replace(folder / "new", folder / "old")

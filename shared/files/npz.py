@@ -117,6 +117,7 @@ class NpzFile:
         return self._members[name].CRC
 
     def _read_ranges(self, name: str, offsets: list[int], length: int) -> Iterator[bytes]:
+        """Yields `length` bytes at each offset of an uncompressed array, by seeking directly in the zip file."""
         stream = self._archive.fp
         assert stream is not None
         stream.seek(self._members[name].header_offset)
@@ -127,6 +128,7 @@ class NpzFile:
             yield stream.read(length)
 
     def _read_in_order(self, name: str, offsets: list[int], length: int) -> Iterator[bytes]:
+        """Yields `length` bytes at each offset of an array, by reading through its zip member from the start."""
         with self._open(name) as member:
             for offset in offsets:
                 if offset < member.tell():

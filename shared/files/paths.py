@@ -13,7 +13,7 @@ from . import url_secrets
 
 @dataclass(frozen=True, order=True)
 class BucketPath:
-    """An address with the reading methods of `pathlib.Path`. To write it, pass it to the functions of `shared.files`."""
+    """A path in a bucket, with the reading methods of `pathlib.Path`. To write to it, use `shared.files`."""
 
     uri: str
 
@@ -49,7 +49,7 @@ class BucketPath:
         return self.read_bytes().decode()
 
     def glob(self, pattern: str) -> "Iterator[BucketPath]":
-        """The files and folders that match a pattern without `**`. Hidden ones are skipped."""
+        """Yields the non-hidden files and folders that match a relative glob pattern. `**` is not supported."""
         first, _, rest = pattern.partition("/")
         try:
             names = files.list_folder(self)
@@ -68,7 +68,7 @@ AnyPath = Path | BucketPath
 
 
 def of(uri: files.Uri) -> AnyPath:
-    """The path on a disk or in a bucket. Raises InputError for any other address."""
+    """Converts a URI to a `Path` or a `BucketPath`. Raises InputError if it is neither local nor in a bucket."""
     text = os.fspath(uri)
     if not files.is_remote(text):
         return Path(expand(text))
@@ -91,7 +91,7 @@ def reads_as_home(text: str) -> bool:
 
 
 def canonical(uri: files.Uri) -> str:
-    """The one spelling of a place: absolute and without links. An address loses its secrets, which may be renewed."""
+    """Normalizes a URI for comparisons. A path becomes absolute and link-free, and a URL loses its secrets."""
     absolute = files.absolute(os.fspath(uri))
     return absolute.rstrip("/") if files.is_remote(absolute) else os.path.realpath(absolute)
 

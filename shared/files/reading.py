@@ -25,7 +25,7 @@ OPEN_HANDLES = 128
 
 
 def exists(uri: Uri) -> bool:
-    """Whether there is a file or folder."""
+    """Tells whether a file or folder exists on a disk, in a bucket or at a URL."""
     if is_web(uri):
         with contextlib.suppress(NotFound):
             return size(uri) >= 0
@@ -48,7 +48,10 @@ def size(uri: Uri) -> int:
 
 
 def identity(uri: Uri) -> str:
-    """Returns a fingerprint of the content: the size, plus the ETag in a bucket. A copy to another folder or machine keeps it."""
+    """Returns a cheap fingerprint of a file's content: its size, plus its ETag in a bucket.
+
+    Copying the file to another folder or machine does not change the fingerprint.
+    """
     if not is_remote(uri) or is_web(uri):
         return str(size(uri))
     handle = _open_remote(uri)
@@ -69,16 +72,15 @@ def open_input(uri: Uri) -> io.BufferedReader:
 
 
 def read_bytes(uri: Uri) -> bytes:
-    """The whole file."""
     with explain_errors(uri, "read"), open_input(uri) as file:
         return file.read()
 
 
 def read_range(uri: Uri, offset: int, length: int) -> bytes:
-    """Bytes [offset, offset + length), through a handle that stays open. Safe to call from several threads.
+    """Reads exactly `length` bytes at `offset` of a file, through a cached handle. It is thread-safe.
 
-    Use it for files that are written once: if another process replaces an object in a bucket, the handle keeps the old size. Raises
-    InputError if the file is shorter: it is truncated, or the offsets are those of another file.
+    Use it for files that are written once: if another process replaces an object in a bucket, the handle keeps the old
+    size. Raises InputError if the file is too short, because it is truncated or the offsets are those of another file.
     """
     data = read_up_to(uri, offset, length)
     if len(data) != length:
@@ -95,8 +97,8 @@ def read_up_to(uri: Uri, offset: int, length: int) -> bytes:
 
 def stat(uri: Uri) -> "FileInfo":
     """Returns file information. For a file within a tar, it is that of the tar."""
-    within = MEMBER.fullmatch(os.fspath(uri))
-    filesystem, path = resolve(within["tar"] if within else uri)
+    member = MEMBER.fullmatch(os.fspath(uri))
+    filesystem, path = resolve(member["tar"] if member else uri)
     return memo.stat(uri) or retry(uri, "read", lambda: filesystem.get_file_info(path))
 
 
@@ -107,7 +109,7 @@ def refuse_broken_link(path: str) -> None:
 
 
 def has_no_target(link: str) -> bool:
-    """True also for links that form a loop. A target that may not be read is trouble with storage instead."""
+    """Tells whether a symlink is dangling or forms a loop. A target that may not be read still counts as existing."""
     try:
         os.stat(link)
     except OSError as error:
@@ -116,13 +118,13 @@ def has_no_target(link: str) -> bool:
 
 
 def forget(uri: Uri) -> None:
-    """Drops what this process knows of a file or folder that it has changed."""
+    """Invalidates the cached handles and listings after this process has changed a file or folder."""
     _remote_handle.cache_clear()
     memo.forget(uri)
 
 
 class _Member:
-    """A file within a tar, with the methods of an open file of pyarrow."""
+    """Gives random access to one file inside a tar, through the `size` and `read_at` methods of a pyarrow file."""
 
     def __init__(self, tar: str, offset: int, size: int) -> None:
         self._tar = tar
@@ -137,11 +139,11 @@ class _Member:
 
 
 class _Ranges(io.RawIOBase):
-    """A file in a bucket or in a tar as a seekable stream."""
+    """A seekable stream that reads a remote file, or a file inside a tar, by byte ranges."""
 
     def __init__(self, uri: Uri) -> None:
-        within = MEMBER.fullmatch(os.fspath(uri))
-        handle = _Member(within["tar"], int(within["offset"]), int(within["size"])) if within else _open_remote(uri)
+        member = MEMBER.fullmatch(os.fspath(uri))
+        handle = _Member(member["tar"], int(member["offset"]), int(member["size"])) if member else _open_remote(uri)
         self._uri = uri
         self._handle = handle
         self._position = 0
@@ -167,6 +169,7 @@ class _Ranges(io.RawIOBase):
         return data
 
     def readinto(self, buffer: Any) -> int:
+        """Fills `buffer` from the read-ahead buffer, whose size doubles as long as the reads are sequential."""
         start = self._position - self._ahead_from
         if not 0 <= start < len(self._ahead):
             ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
@@ -174,6 +177,7 @@ class _Ranges(io.RawIOBase):
             self._ahead = self._read(length)
             self._ahead_from = self._position
             start = 0
+
         data = self._ahead[start : start + len(buffer)]
         buffer[: len(data)] = data
         self._position += len(data)
@@ -184,16 +188,18 @@ class _Ranges(io.RawIOBase):
 
 
 def _read_at(uri: Uri, offset: int, length: int) -> bytes:
+    """Reads up to `length` bytes at `offset` of a local or remote file, through a cached handle."""
     scheme, path = split(uri)
     if is_web(uri):
         return _read_part(uri, _open_remote(uri), offset, length)
     if scheme != "file":
         return _read_part(uri, _remote_handle(scheme, path, os.getpid(), settings(scheme)), offset, length)
-    facts = os.stat(path)
-    return _local_handle(path, facts.st_ino, facts.st_mtime_ns, facts.st_size).read_at(length, offset)
+    status = os.stat(path)
+    return _local_handle(path, status.st_ino, status.st_mtime_ns, status.st_size).read_at(length, offset)
 
 
 def _read_part(uri: Uri, handle: Any, offset: int, length: int) -> bytes:
+    """Reads `length` bytes at `offset` of an open remote file or tar member, or fewer if it ends before."""
     length = min(length, handle.size() - offset)
     if length <= 0:  # some servers refuse an empty range
         return b""
@@ -208,6 +214,7 @@ def _read_part(uri: Uri, handle: Any, offset: int, length: int) -> bytes:
 
 
 def _open_remote(uri: Uri) -> Any:
+    """Opens a URL or an object of a bucket, and returns a handle for range reads."""
     if is_web(uri):
         from . import web  # imported late: few commands need an HTTP client
 
@@ -227,7 +234,10 @@ def _local_handle(path: str, inode: int, mtime_ns: int, length: int) -> "_LocalF
 
 
 class _LocalFile:
-    """An open file. It is closed when nobody uses it any more, so dropping it from the cache does not interrupt a read."""
+    """An open local file for reads at given offsets.
+
+    It is closed when it is garbage-collected, so evicting it from the handle cache does not interrupt a read.
+    """
 
     def __init__(self, path: str) -> None:
         self._descriptor = system.open_to_read(path)

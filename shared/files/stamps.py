@@ -26,32 +26,47 @@ _LISTINGS_KEPT = 8
 
 
 class Reader:
-    """Reads stamps with few requests. It keeps its last listings, so use a new one to see later changes."""
+    """Fetches the stamps of many files with few requests. A stamp (size and time or ETag) reveals changes to a file.
+
+    The reader caches its last folder listings, so use a new one to see later changes.
+    """
 
     def __init__(self) -> None:
         self._list = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_or_nothing)
 
     def read(self, uris: Sequence[str]) -> list[str]:
-        """The stamp of each file, or of each folder with the files directly in it."""
-        in_buckets = Counter(uri.rpartition("/")[0] for uri in uris if uri.startswith(("s3://", "gs://")))
-        found: dict[str, str] = {}
-        for uri in sorted(uris) if in_buckets else ():
-            folder, _, name = uri.rpartition("/")
-            if in_buckets[folder] >= _WORTH_A_LISTING and name in self._list(folder):
-                found[uri] = self._list(folder)[name]
-        remote = list({uri for uri in uris if "://" in uri} - set(found))
+        """Returns a stamp (size and time or ETag) for each URI. That of a folder covers the files directly in it."""
+        stamps: dict[str, str] = {}
+
+        # For many files of one folder in a bucket, a listing is cheaper than a request for each.
+        files_per_folder = Counter(uri.rpartition("/")[0] for uri in uris if uri.startswith(("s3://", "gs://")))
+        if files_per_folder:
+            for uri in sorted(uris):
+                folder, _, name = uri.rpartition("/")
+                if files_per_folder[folder] >= _WORTH_A_LISTING and name in self._list(folder):
+                    stamps[uri] = self._list(folder)[name]
+
+        remaining_remote = list({uri for uri in uris if "://" in uri} - set(stamps))
         with ThreadPoolExecutor(_REQUESTS) as requests:
-            found |= zip(remote, requests.map(read, remote))
-        return [found.get(uri) or read(uri) for uri in uris]
+            stamps |= zip(remaining_remote, requests.map(read, remaining_remote))
+        return [stamps.get(uri) or read(uri) for uri in uris]
 
 
 def read(uri: str, ask: Callable[[str], str] | None = None) -> str:
-    """The stamp of one file or folder, or `ABSENT` or `UNREACHABLE`. `ask` replaces the usual way to find it."""
-    ask = ask or (_ask_server if files.is_web(uri) else _ask_bucket if "://" in uri else _ask_disk)
+    """Returns the stamp of a file or folder: its size and its time or ETag, as a string for detecting changes.
+
+    Instead of raising, it returns `ABSENT` or `UNREACHABLE`. A file inside a tar has its own size and the tar's time.
+    `ask` replaces the function that queries the storage.
+    """
+    if ask is None:
+        ask_remote = _ask_server if files.is_web(uri) else _ask_bucket
+        ask = ask_remote if "://" in uri else _ask_disk
+
     try:
-        if (within := files.split_member(uri)) is None:
+        member = files.split_member(uri)
+        if member is None:
             return ask(uri)
-        tar, size = within
+        tar, size = member
         return f"{size} {ask(tar).partition(' ')[2]}"
     except (NotFound, FileNotFoundError, NotADirectoryError) as error:
         status = getattr(error.__context__, "code", None)
@@ -61,7 +76,7 @@ def read(uri: str, ask: Callable[[str], str] | None = None) -> str:
 
 
 def size(stamp: str) -> int | None:
-    """The bytes of the file; None if the stamp does not say."""
+    """Returns the file size that a stamp holds, or None if it holds none."""
     first = stamp.partition(" ")[0]
     return int(first) if first.isdecimal() else None
 
@@ -73,16 +88,22 @@ def is_older(stamp: str, seconds: float) -> bool:
 
 
 def _ask_disk(path: str) -> str:
-    """The stamp of a local path. It uses ctime, because `cp -p` and `rsync -t` restore the modification time."""
-    facts = os.stat(path)
-    if not stat.S_ISDIR(facts.st_mode):
-        return buckets.stamp(facts.st_size, facts.st_ctime_ns)
+    """Returns the size and the time of change of a local file, or of the files directly in a folder, as a string.
+
+    It uses ctime, because `cp -p` and `rsync -t` restore the modification time.
+    """
+    status = os.stat(path)
+    if not stat.S_ISDIR(status.st_mode):
+        return buckets.stamp(status.st_size, status.st_ctime_ns)
     with os.scandir(path) as entries:
-        within = [entry.stat() for entry in entries if entry.is_file() and not entry.name.startswith(".")]
-    return buckets.stamp(sum(each.st_size for each in within), max(each.st_ctime_ns for each in (facts, *within)))
+        children = [entry.stat() for entry in entries if entry.is_file() and not entry.name.startswith(".")]
+    total_size = sum(child.st_size for child in children)
+    changed_ns = max(entry.st_ctime_ns for entry in (status, *children))
+    return buckets.stamp(total_size, changed_ns)
 
 
 def _ask_bucket(uri: str) -> str:
+    """Returns the size and the time of change of an object, or of the objects directly in a folder, as a string."""
     filesystem, path = files.resolve(uri)
     info = buckets.retry(uri, "read", lambda: filesystem.get_file_info(path))
     if info.type.name == "NotFound":
@@ -93,18 +114,22 @@ def _ask_bucket(uri: str) -> str:
 
 
 def combine(stamps: Iterable[str]) -> str:
-    """One stamp for several files on a disk or in a bucket: their total size, and the last change."""
-    within = [stamp.split() for stamp in stamps if size(stamp) is not None]
-    changed_ns = max((int(words[1]) for words in within), default=0)
-    return buckets.stamp(sum(int(words[0]) for words in within), changed_ns)
+    """Merges the stamps of several files on a disk or in a bucket into their total size and their latest change."""
+    split_stamps = [stamp.split() for stamp in stamps if size(stamp) is not None]
+    changed_ns = max((int(words[1]) for words in split_stamps), default=0)
+    return buckets.stamp(sum(int(words[0]) for words in split_stamps), changed_ns)
 
 
 def _ask_server(uri: str) -> str:
-    """The stamp of a URL, by one GET of one byte: a signed URL refuses HEAD. It never retries, so a busy server stalls nothing."""
+    """Returns the size and the ETag or modification time of the file at a URL, as a string for detecting changes.
+
+    It requests one byte with GET, because a signed URL refuses HEAD. It never retries, so a busy server stalls nothing.
+    """
     from . import web  # imported late: few commands need an HTTP client
 
     with web.request(url_secrets.signed(uri), "bytes=0-0") as response:
         headers = response.headers
+
     total = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "unknown")
     if etag := headers.get("ETag"):
         return f"{total} etag:{etag}"
@@ -115,7 +140,7 @@ def _ask_server(uri: str) -> str:
 
 
 def _list_or_nothing(folder: str) -> dict[str, str]:
-    """The stamps in a folder; empty if listing fails, because a bucket may let its objects be read but not listed."""
+    """Lists the stamps in a folder, or none if that fails. A bucket may allow reading but deny listing."""
     try:
         return files.list_stamps(folder)
     except (InputError, StorageError):

@@ -20,7 +20,7 @@ _TEMPORARY = re.compile(r"^\..+\.tmp-(?P<host>[^-]+)-(?P<pid>\d+)-\d+$")
 
 
 def name_for(name: str) -> str:
-    """The name under which this thread writes a file until it is whole."""
+    """Returns the temporary name under which this thread writes a file until it is complete."""
     return f".{name}.tmp-{_host()}-{os.getpid()}-{threading.get_ident()}"
 
 
@@ -37,7 +37,7 @@ def sweep(folder: Uri) -> int:
 
 
 def scratch_folder() -> "tempfile.TemporaryDirectory[str]":
-    """A temporary folder on this machine. If its process is killed while it uses it, `sweep_scratch` removes it."""
+    """Creates a local temporary folder, which `sweep_scratch` can remove if this process is killed."""
     return tempfile.TemporaryDirectory(prefix=scratch_prefix(os.getpid()))
 
 
@@ -56,6 +56,7 @@ def scratch_prefix(pid: int) -> str:
 
 
 def _is_abandoned(entry: "os.DirEntry[str]") -> bool:
+    """Tells whether an entry is a temporary file whose writer has died, or has not touched it for `STALE_SECONDS`."""
     match = _TEMPORARY.match(entry.name)
     if match is None:
         return False

@@ -1,4 +1,4 @@
-"""What can be said of a URI without asking storage: where it leads, and how it is spelled."""
+"""Builds, splits and classifies URIs without accessing storage."""
 
 import os
 import re
@@ -16,14 +16,14 @@ def is_remote(uri: Uri) -> bool:
 
 
 def member(tar: str, name: str, offset: int, size: int) -> str:
-    """The URI of a file within a tar, which `open_input` opens: `a.tar/clip.mp4#512+20480`."""
+    """Builds the URI of a file inside a tar, which `open_input` can open: `a.tar/clip.mp4#512+20480`."""
     return f"{tar}/{name}#{offset}+{size}"
 
 
 def split_member(uri: str) -> tuple[str, int] | None:
-    """The tar and the size of a file within a tar; None for other files."""
-    within = MEMBER.fullmatch(uri) if "#" in uri else None
-    return None if within is None else (within["tar"], int(within["size"]))
+    """Returns the tar's URI and the file's size for a file inside a tar, and None for other files."""
+    match = MEMBER.fullmatch(uri) if "#" in uri else None
+    return None if match is None else (match["tar"], int(match["size"]))
 
 
 def has_path(uri: Uri) -> bool:
@@ -39,7 +39,7 @@ def join(folder: Uri, *names: str) -> str:
 
 
 def absolute(uri: str) -> str:
-    """Returns an absolute local path without `file://`. An address loses its secrets, and can still be read: see `addresses`."""
+    """Makes a local path absolute. A URL loses its secrets, but can still be read; see `url_secrets`."""
     if uri.startswith("file://"):
         uri = unquote(urlsplit(uri).path)
     return url_secrets.remember(uri) if "://" in uri else split(uri)[1]

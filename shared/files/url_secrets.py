@@ -1,7 +1,7 @@
-"""Keeps the secrets of an address apart from it. Its login and its parameters are secret, unless they are known to be harmless.
+"""Keeps secrets out of stored URLs. A login and all query parameters are secret, unless known to be harmless.
 
-Everything that worldreel stores or prints has the public address. The process remembers the signed one, and uses it only for
-requests.
+Everything that worldreel stores or prints has the public URL. The process remembers the signed one, and uses it only
+for requests.
 """
 
 import hashlib
@@ -37,7 +37,11 @@ _signed: dict[str, str] = {}
 
 
 def public(uri: str) -> str:
-    """The URI without a login, with its harmless parameters, and with a digest in place of the unknown ones."""
+    """Removes the login and any signature or token from a URL, so that it is safe to store and print.
+
+    Query parameters that are known to be harmless stay. Unknown ones are replaced by their hash, so that the URLs of
+    different videos remain different.
+    """
     if "://" not in uri or not re.search("[@?#]", uri):
         return uri
     login, address = split_login(uri, if_ambiguous=True)
@@ -45,37 +49,41 @@ def public(uri: str) -> str:
         return uri
     if address.startswith(("s3://", "gs://", "file://")):  # there, a question mark is part of the name
         return address
+
     parameters = _without_signature((parts["query"] or "").split("&"))
     fragment = parts["fragment"]
-    kept = [each for each in parameters if _HARMLESS.fullmatch(unquote(each))]
+    kept = [parameter for parameter in parameters if _HARMLESS.fullmatch(unquote(parameter))]
     unknown = sorted(set(parameters) - {"", *kept})
     if not re.fullmatch(r"(#\d+\+\d+)?", fragment):  # the place of a file within a tar
         unknown = [*unknown, fragment]
         fragment = ""
     if login != split_login(uri)[0]:  # it may be a part of the path
         unknown.append(login)
+
     if unknown:
         kept.append(f"{DIGEST}={hashlib.blake2b(ascii(unknown).encode(), digest_size=8).hexdigest()}")
     return f"{parts['start']}{'?' if kept else ''}{'&'.join(kept)}{fragment}"
 
 
 def split_login(uri: str, *, if_ambiguous: bool = False) -> tuple[str, str]:
-    """The `user:password` of an address, which is empty if there is none, and the address without it.
+    """Splits a URL into its `user:password` ("" if it has none) and the URL without it.
 
-    People paste passwords with `/`, `?` or `#` in them. Most such addresses have no valid host, so the login goes on to a later
-    `@`. Some also read as a host and a path, such as `me:12/34@host/a.mp4`: they have a login only `if_ambiguous`.
+    People paste passwords that contain `/`, `?` or `#`. Most such URLs then have no valid host, so the login extends to
+    a later `@`. Some can also be read as a host and a path, such as `me:12/34@host/a.mp4`. These count as having a
+    login only with `if_ambiguous`.
     """
     scheme, _, rest = uri.partition("://")
     authority = re.split("[/?#]", rest, maxsplit=1)[0]
-    end = authority.rfind("@")
-    host = authority[end + 1 :]
+    login_end = authority.rfind("@")
+    host = authority[login_end + 1 :]
+
     before_query = re.split(r"\?[\w.-]+=", rest, maxsplit=1)[0]
     if ":" in authority and not re.fullmatch(_PLAIN_HOST if if_ambiguous else _HOST, host):
         any_host = [] if re.fullmatch(_HOST, host) else [f"@{_HOST}(/|$)"]
         for pattern in (*any_host, f"@{_PLAIN_HOST}/"):  # a plain host wins
             if later := re.compile(pattern).search(before_query, len(authority)):
-                end = later.start()
-    return (rest[:end], f"{scheme}://{rest[end + 1 :]}") if end >= 0 else ("", uri)
+                login_end = later.start()
+    return (rest[:login_end], f"{scheme}://{rest[login_end + 1 :]}") if login_end >= 0 else ("", uri)
 
 
 def remember(uri: str) -> str:
@@ -86,17 +94,17 @@ def remember(uri: str) -> str:
 
 
 def signed(uri: str) -> str:
-    """The address to request for a public one."""
+    """Returns the remembered URL with its secrets for a public URL, or else the URL itself."""
     return _signed.get(uri, uri)
 
 
 def redact(text: str) -> str:
-    """The text with every address in it made public."""
+    """Removes the secrets from every URL in a text."""
     text = re.sub(r" \(nonnumeric port: .*\)", "", text)  # earlier releases quoted a password here
-    return re.sub(r"\b\w+://\S*[^\s:,;.)'\"]", lambda found: public(found[0]), text)
+    return re.sub(r"\b\w+://\S*[^\s:,;.)'\"]", lambda match: public(match[0]), text)
 
 
 def _without_signature(parameters: list[str]) -> list[str]:
     names = [unquote(parameter.partition("=")[0]).lower() for parameter in parameters]
     signing = [_SIGNING, *(_WITH_SIGNATURE[name] for name in names if name in _WITH_SIGNATURE)]
-    return [each for each, name in zip(parameters, names) if not any(kind.fullmatch(name) for kind in signing)]
+    return [param for param, name in zip(parameters, names) if not any(pattern.fullmatch(name) for pattern in signing)]

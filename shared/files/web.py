@@ -55,6 +55,7 @@ class File:
         return self._size
 
     def read_at(self, length: int, offset: int) -> bytes:
+        """Reads `length` bytes at `offset` with HTTP range requests, or from the downloaded copy if there is one."""
         if self._copy is not None:
             return system.read_at(self._copy.fileno(), length, offset)
         try:
@@ -67,15 +68,17 @@ class File:
         return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
 
     def _read_range(self, target: str, length: int, offset: int) -> bytes:
+        """Sends one HTTP range request to the URL `target`. Raises OSError if the file's size has changed."""
         with request(self._address, f"bytes={offset}-{offset + length - 1}", target) as response:
-            stated = response.headers.get("Content-Range", "")
-            if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
+            content_range = response.headers.get("Content-Range", "")
+            if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", content_range):
                 open_file.cache_clear()
                 raise OSError("the file has changed on the server while it was read")
             self._target = response.url
             return response.read()
 
     def _download(self, response: http.client.HTTPResponse) -> None:
+        """Saves the whole response to a temporary file, for a server that cannot serve byte ranges."""
         self._copy = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as this object
         weakref.finalize(self, self._copy.close)
         while chunk := response.read(_CHUNK_BYTES):
@@ -94,7 +97,7 @@ def open_file(address: str) -> File:
 
 
 def parse_retry_after(header: str) -> float:
-    """The seconds that a `Retry-After` header asks for, as a number or as a date; 0 if it is neither."""
+    """Converts a `Retry-After` header, which is a number or a date, to the seconds to wait; 0 if it is invalid."""
     if header.strip().isdecimal():
         return float(header)
     try:
@@ -111,24 +114,34 @@ def _check_pause(host: str) -> None:
 
 
 class _Login(urllib.request.BaseHandler):
-    """Sends the login of an address to its own server, and to no other that a redirect leads to."""
+    """Adds HTTP basic authentication to the requests for one server, but not to redirects to other servers."""
 
     def __init__(self, login: str, server: str) -> None:
         self._login = login if ":" in login else f"{login}:"
         self._server = server
 
-    def http_request(self, asked: urllib.request.Request) -> urllib.request.Request:
-        if f"{asked.full_url}/".startswith(f"{self._server}/"):
+    def http_request(self, outgoing: urllib.request.Request) -> urllib.request.Request:
+        if f"{outgoing.full_url}/".startswith(f"{self._server}/"):
             encoded = base64.b64encode(unquote_to_bytes(self._login)).decode()
-            asked.add_unredirected_header("Authorization", f"Basic {encoded}")
-        return asked
+            outgoing.add_unredirected_header("Authorization", f"Basic {encoded}")
+        return outgoing
 
     https_request = http_request
 
 
 @contextlib.contextmanager
 def request(address: str, byte_range: str | None, target: str = "") -> Iterator[http.client.HTTPResponse]:
-    """Requests an address, or the `target` to which it has redirected before. Errors name the public address."""
+    """Sends an HTTP GET request, and yields the response. Error messages never contain the URL's secrets.
+
+    Args:
+        address: The URL, which may include a login.
+        byte_range: The value of the `Range` header, or None for the whole file.
+        target: The URL to which `address` has redirected before. If given, it is requested instead.
+
+    Raises:
+        NotFound: If this URL is invalid, gone or forbidden.
+        OSError: If the server is unavailable, so that the request may be retried.
+    """
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
     name = url_secrets.public(address)
     login, address = url_secrets.split_login(address)
@@ -137,10 +150,11 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
     send = urllib.request.build_opener(_Login(login, server)).open if login else urllib.request.urlopen
     host = target.split("/")[2]
     _check_pause(host)
+
     try:
-        asked = urllib.request.Request(quote(target, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
+        outgoing = urllib.request.Request(quote(target, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
         try:
-            response = send(asked, timeout=_TIMEOUT_SECONDS)
+            response = send(outgoing, timeout=_TIMEOUT_SECONDS)
         except urllib.error.HTTPError as error:
             if error.code != 416 or not byte_range:  # the range is beyond the end
                 raise

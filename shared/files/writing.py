@@ -58,10 +58,13 @@ def move(uri: Uri, to: Uri) -> None:
     """Moves a file within a disk or a bucket, and replaces `to` atomically. After a kill it may be in both places."""
     if not is_remote(uri):
         with explain_errors(to, "write"):
-            os.makedirs(folder := os.path.dirname(split(to)[1]), exist_ok=True)
+            folder = os.path.dirname(split(to)[1])
+            os.makedirs(folder, exist_ok=True)
             os.replace(split(uri)[1], split(to)[1])
             _sync(folder)
         return
+
+    # A bucket cannot rename, so the object is copied and then deleted.
     if size(uri) < _MAX_COPY_BYTES:
         filesystem, path = resolve(uri)
         retry(to, "write", lambda: filesystem.copy_file(path, resolve(to)[1]))
@@ -73,7 +76,7 @@ def move(uri: Uri, to: Uri) -> None:
 
 
 def sync(uri: Uri) -> None:
-    """Waits until a local file that a library has written is on the disk, and its name too."""
+    """Flushes a local file that a library has written to the disk, together with its folder entry."""
     if not is_remote(uri):
         with explain_errors(uri, "write"):
             _sync(split(uri)[1])
@@ -81,12 +84,12 @@ def sync(uri: Uri) -> None:
 
 
 def remove_empty(folder: Uri, *, up_to: Uri) -> None:
-    """Removes a local folder if it is empty, and then those above it that are below `up_to`."""
+    """Removes a local folder if it is empty, and then its empty parents, stopping before `up_to`."""
     if not is_remote(folder):
         path = Path(split(folder)[1])
         with contextlib.suppress(OSError):
-            for each in itertools.takewhile(Path(up_to).__ne__, (path, *path.parents)):
-                each.rmdir()
+            for candidate in itertools.takewhile(Path(up_to).__ne__, (path, *path.parents)):
+                candidate.rmdir()
 
 
 def remove(uri: Uri) -> None:
@@ -128,7 +131,10 @@ def remove_folder_if_empty(uri: Uri) -> None:
 
 
 def check_writable(folder: Uri) -> None:
-    """Writes, reads and removes a small file. Raises InputError or StorageError with the reason if that fails."""
+    """Checks that a folder is writable by writing, reading and removing a small file.
+
+    Raises InputError or StorageError with the reason if that fails.
+    """
     probe = join(folder, f"worldreel-write-check-{socket.gethostname()}-{os.getpid()}")
     content = os.urandom(64)
     try:
@@ -145,21 +151,23 @@ def check_writable(folder: Uri) -> None:
 
 
 def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None:
+    """Writes a local file atomically, by syncing a temporary file and renaming it."""
     folder, name = os.path.split(path)
     os.makedirs(folder, exist_ok=True)
-    partial = os.path.join(folder, temporary.name_for(name))
+    temporary_path = os.path.join(folder, temporary.name_for(name))
+
     try:
-        with open(partial, "wb") as file:
+        with open(temporary_path, "wb") as file:
             if callable(content):
                 content(file)
             else:
                 file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        os.replace(partial, path)
+        os.replace(temporary_path, path)
     except BaseException:
         with contextlib.suppress(OSError):
-            os.unlink(partial)
+            os.unlink(temporary_path)
         raise
     _sync(folder)
 
@@ -173,6 +181,7 @@ def _sync(path: str) -> None:
 
 
 def _write_remote(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
+    """Writes an object to a bucket. If `content` is a function, it first writes to a local temporary file."""
     if callable(content):
         with tempfile.NamedTemporaryFile(prefix=temporary.scratch_prefix(os.getpid())) as file:
             with explain_errors(file.name, "write"):
@@ -184,6 +193,7 @@ def _write_remote(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None
 
 
 def _send(uri: Uri, content: Any) -> None:
+    """Makes one attempt to upload a buffer to a bucket, in chunks that limit the memory in use."""
     filesystem, path = resolve(uri)
 
     def write() -> None:

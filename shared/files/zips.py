@@ -23,7 +23,7 @@ _SIGNS_OF_DAMAGE = (
 
 
 class _Stream(io.BufferedReader):
-    """A file whose failed reads raise StorageError, because `zipfile` would take an OSError for a damaged file."""
+    """A buffered reader that raises StorageError if a read fails. `zipfile` would mistake an OSError for damage."""
 
     def __init__(self, uri: str) -> None:
         super().__init__(open_input(uri).detach(), _BUFFER_BYTES)

@@ -3,7 +3,7 @@
 Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic step, and
 then deletes what they supersede. A file that worldreel did not write is never replaced or deleted.
 
-    with output.write(folder, kinds.EXPORT, inputs=[out]) as target:
+    with output.write(folder, kinds.EXPORT, inputs=[dataset_folder]) as target:
         if not target.is_up_to_date(key, fingerprint):
             target.put(key, fingerprint, {"a.mp4": video})
 """

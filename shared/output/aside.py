@@ -1,4 +1,4 @@
-"""Names for what is set aside: a file or folder that is in the way, and that no commit has replaced."""
+"""Chooses a new name for a file or folder that is in the way and must not be deleted."""
 
 from itertools import count
 
@@ -6,9 +6,9 @@ from ..files.paths import AnyPath
 
 
 def free_name(path: AnyPath, suffix: str = "aside") -> AnyPath:
-    """The first of PATH.SUFFIX, PATH.SUFFIX-2, ... that does not exist. It is beside `path`, and so on the same disk."""
-    place = path.parent / f"{path.name}.{suffix}"
+    """Returns the first unused path among PATH.SUFFIX, PATH.SUFFIX-2, and so on. It is on the same disk as `path`."""
+    candidate = path.parent / f"{path.name}.{suffix}"
     numbers = count(2)
-    while place.exists():
-        place = path.parent / f"{path.name}.{suffix}-{next(numbers)}"
-    return place
+    while candidate.exists():
+        candidate = path.parent / f"{path.name}.{suffix}-{next(numbers)}"
+    return candidate

@@ -21,6 +21,7 @@ def of_file(uri: str) -> str:
 
 
 def _read(file: io.BufferedIOBase) -> str:
+    """Computes the checksum of an open file. For a large file, only its size and its two ends are hashed."""
     size = file.seek(0, os.SEEK_END)
     file.seek(0)
     digest = hashlib.blake2b(digest_size=8)

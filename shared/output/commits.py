@@ -26,24 +26,37 @@ _RESULTS_PER_COMMIT = 400
 
 
 class Output:
-    """A locked folder. One process writes through it; workers write only reserved, staged and committed files."""
+    """Writes to a locked output folder in atomic commits, and never replaces or deletes a user's file.
+
+    The folder's record is a commit log that lists its results. A result is a group of files that are replaced together,
+    such as a shard and its index. Only one process uses this class; its workers write only reserved, staged and
+    committed files.
+    """
 
     def __init__(self, state: FolderRecord, lock: Lock, working: Collection[str]) -> None:
+        """Loads or creates the folder's record, and cleans up after a command that was killed.
+
+        `working` names the files and folders that the command changes in place, such as a log.
+        """
         self.folder = state.folder
         self.lock = lock
         self._record = state
         self._listings = Listings(self.folder)
         self._superseded: list[str] = []
         self._is_claimed_now = not state.load()
+
+        # A folder of an earlier release has no record, but its files are worldreel's all the same.
         self._is_inherited = not state.working and kinds.has_mark(self.folder, state.kind)
-        new = sorted(set(working) - state.working)
-        self.check_names(() if self._is_inherited else filter(self._has_content, new))
+        new_working = sorted(set(working) - state.working)
+        if not self._is_inherited:
+            self.check_names(filter(self._has_content, new_working))
+
         if self._is_claimed_now:
-            state.apply(Commit(results=self._inherit() if self._is_inherited else {}, working=new))
+            state.apply(Commit(results=self._inherit() if self._is_inherited else {}, working=new_working))
             state.save()
         self._tidy()
-        if new and not self._is_claimed_now:
-            state.append(Commit(working=new))
+        if new_working and not self._is_claimed_now:
+            state.append(Commit(working=new_working))
 
     @property
     def results(self) -> Mapping[str, RecordEntry]:
@@ -64,7 +77,10 @@ class Output:
         return all(files.exists(self.uri(name)) for name in unlisted)
 
     def set_aside_superseded(self, parent: str) -> list[str]:
-        """Renames the files in a subfolder that were deleted here and have come back, and returns their new URIs."""
+        """Renames the files in the subfolder `parent` that worldreel had deleted, but that have reappeared.
+
+        That can happen when a backup is restored. Returns the new URIs, which have the suffix `.aside`.
+        """
         moved = []
         for name in self._listings.read(parent):
             if name not in self._record.uses and self._record.checksum(name) is not None:
@@ -74,17 +90,15 @@ class Output:
         return moved
 
     def check_names(self, names: Iterable[str]) -> None:
-        """Raises InputError if one of these files exists, and worldreel did not write it or somebody has changed it since."""
-        foreign = [name for name in names if not self._is_ours(name)]
-        for name, exists in zip(foreign, files.for_each(files.exists, list(map(self.uri, foreign)))):
+        """Raises InputError if writing to one of these paths would overwrite a file that the user created or edited."""
+        foreign_names = [name for name in names if not self._is_ours(name)]
+        uris = [self.uri(name) for name in foreign_names]
+        for name, exists in zip(foreign_names, files.for_each(files.exists, uris)):
             if exists:
-                how = (
-                    "was changed after worldreel wrote it"
-                    if name in self._record.uses
-                    else "was not written by worldreel"
-                )
+                was_ours = name in self._record.uses
+                reason = "was changed after worldreel wrote it" if was_ours else "was not written by worldreel"
                 raise InputError(
-                    f"{self.uri(name)}: {how}, and would be replaced; move it away, or choose another folder"
+                    f"{self.uri(name)}: {reason}, and would be replaced; move it away, or choose another folder"
                 )
 
     def has_written(self, name: str, content: bytes) -> bool:
@@ -92,22 +106,26 @@ class Output:
         return self._record.checksum(name) == checksums.of_bytes(content)
 
     def reserve(self, names: Collection[str]) -> None:
-        """Announces large files that are written directly under their names. Those that no commit takes are deleted in the end."""
+        """Announces large files that will be written directly under their final names. Uncommitted ones get deleted."""
         self.check_names(names)
         self._append(Commit(reserved=[*names]))
 
     def staging(self) -> str:
-        """The URI of a new folder for files that a commit moves into place. What is left there is deleted in the end."""
+        """Returns a new staging URI for files that a commit will move into place. Leftovers are deleted in the end."""
         return files.join(self._record.place, _STAGED, uuid.uuid4().hex)
 
     def stage(self, content: Content) -> str:
-        """Writes the content for a later commit, so that it need not be kept in memory."""
+        """Writes a file's content to the staging folder, so that it need not stay in memory until it is committed.
+
+        Returns the staged file's URI. Content that is already a staged file is not copied.
+        """
         if isinstance(content, StagedFile):
             return content.uri
         if isinstance(content, str):
             files.sync(content)
             return content
-        files.write_whole(uri := self.staging(), content)
+        uri = self.staging()
+        files.write_whole(uri, content)
         return uri
 
     def put(
@@ -121,18 +139,24 @@ class Output:
         self.commit(dict.fromkeys(self.results.keys() - set(keys)))
 
     def commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content] = _NOTHING) -> None:
-        """Sets or drops (None) results, and gives files new contents, all in one atomic step. Then deletes superseded files.
+        """Updates the output folder in one atomic step, and then deletes the files that are no longer needed.
 
-        Each file of a result is in `contents`, is reserved and written, or belongs to the folder already. A working file may be in
-        `contents` too. Raises InputError, and changes nothing, if a file of the user's would be replaced.
+        Args:
+            results: The groups of files to add or replace, such as shards, by key. None removes a group. Each file
+                must be in `contents`, be reserved and written, or belong to the folder already.
+            contents: The new content of files, by relative path. Files that are changed in place may be among them.
+
+        Raises:
+            InputError: If a user's file would be replaced. Nothing is changed then.
         """
         if self.begin_commit(results, contents):
             self.finish_commit()
 
     def begin_commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]) -> bool:
-        """Makes the atomic step of `commit`, and returns whether anything has changed.
+        """Stages the new files and appends the change to the folder's commit log, which is the atomic half of a commit.
 
-        Workers may then call `move_into_place` for the staged files. Call `finish_commit` afterwards.
+        Returns False if nothing has changed. Otherwise, workers may now call `move_into_place` for the staged files,
+        and the caller must then call `finish_commit`.
         """
         results = {key: result for key, result in results.items() if self.results.get(key) != result}
         if not results and not contents:
@@ -140,11 +164,12 @@ class Output:
 
         self.check_names(name for name, content in contents.items() if not self._was_checked(name, content))
         written = self._write_in_place(results, contents)
-        staged = {name: self.stage(each) for name, each in contents.items() if name not in written}
+        staged = {name: self.stage(content) for name, content in contents.items() if name not in written}
         moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
-        sums = self._checksums(contents, written | staged)
+        new_checksums = self._checksums(contents, written | staged)
+
         superseded = [name for key in results for name in self.results.get(key, RecordEntry()).files]
-        self._append(Commit(results=results, moves=moves, checksums=sums))
+        self._append(Commit(results=results, moves=moves, checksums=new_checksums))
         self._superseded += superseded
         return True
 
@@ -157,7 +182,7 @@ class Output:
         self._delete(superseded)
 
     def snapshot_if_due(self) -> None:
-        """Lets a long command fold its commits into the snapshot, so that readers need few requests."""
+        """Compacts the commit log into a snapshot once it has grown long, so that readers need few requests."""
         num_commits = self._record.version - self._record.snapshot_version
         if num_commits >= max(_MIN_COMMITS, len(self.results) / _RESULTS_PER_COMMIT):
             self.lock.check()
@@ -165,7 +190,11 @@ class Output:
             self._record.save()
 
     def close(self, *, is_refused: bool = False) -> None:
-        """Deletes what no result has, and writes the snapshot. A refused command that has written nothing gives the folder back."""
+        """Deletes uncommitted and superseded files, and compacts the folder's commit log into a snapshot.
+
+        `is_refused` says that the command failed on bad input. If it has written nothing, a log that it has just
+        created is removed, so that the folder is left as it was.
+        """
         self.lock.check()
         is_untouched = self._is_inherited or not any(map(self._has_content, self._record.working))
         self._tidy()
@@ -179,45 +208,55 @@ class Output:
     def _write_in_place(
         self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]
     ) -> dict[str, str]:
-        """Writes the streamed files that replace nothing under their own names, because a move in a bucket is a copy.
+        """Uploads new files straight to their final names in a bucket, where moving a staged file would copy it.
 
-        Returns their URIs by name.
+        This applies only to content that a function writes, and only if it replaces no existing file. Returns the URIs
+        of the written files by name.
         """
         if not files.is_remote(self.folder):
             return {}
-        of_results = {name for result in results.values() if result for name in result.files}
-        streamed = {name: each for name, each in contents.items() if callable(each) and name in of_results}
-        new = [name for name in streamed if not self._record.uses[name] and not files.exists(self.uri(name))]
-        if new:
-            self._append(Commit(reserved=new))
-        for name in new:
+
+        result_files = {name for result in results.values() if result for name in result.files}
+        streamed = {name: content for name, content in contents.items() if callable(content) and name in result_files}
+        new_names = [name for name in streamed if not self._record.uses[name] and not files.exists(self.uri(name))]
+
+        # Reserved files are cleaned up if the process dies before the commit.
+        if new_names:
+            self._append(Commit(reserved=new_names))
+        for name in new_names:
             files.write_whole(self.uri(name), streamed[name])
-        return {name: self.uri(name) for name in new}
+        return {name: self.uri(name) for name in new_names}
 
     def _checksums(self, contents: Mapping[str, Content], uris: Mapping[str, str]) -> dict[str, str]:
-        """The checksums of the files that people may edit. `uris` says where each content was written."""
-        found = {}
+        """Computes the checksums of newly written files, by which a user's later edits are detected.
+
+        Shards and files that are changed in place get none. `uris` says where each content was written.
+        """
+        by_name = {}
         to_read = {}
         for name, content in contents.items():
             if self._is_working(name) or name.endswith(record.SHARD_SUFFIXES):
                 continue
             if isinstance(content, bytes):
-                found[name] = checksums.of_bytes(content)
+                by_name[name] = checksums.of_bytes(content)
             elif isinstance(content, StagedFile):
-                found[name] = content.checksum
+                by_name[name] = content.checksum
             else:
                 to_read[name] = uris[name]
-        return found | dict(zip(to_read, files.for_each(checksums.of_file, to_read.values())))
+        return by_name | dict(zip(to_read, files.for_each(checksums.of_file, to_read.values())))
 
     def _has_content(self, name: str) -> bool:
-        """False also for an empty folder, such as a link to a larger disk that the user has prepared."""
+        """Tells whether a file or a non-empty folder exists. An empty one may be the user's link to a larger disk."""
         uri = self.uri(name)
         if not files.is_remote(uri) and os.path.isdir(uri):
             return any(entry != "lost+found" for entry in os.listdir(uri))
         return files.exists(uri)
 
     def _inherit(self) -> dict[str, RecordEntry]:
-        """The results that an earlier release left in the folder: each file under its name, and a shard without suffix."""
+        """Builds commit log entries for the files of a folder that was written before worldreel kept such a log.
+
+        Each file gets an entry under its name, except that a shard's tar and index share one under their stem.
+        """
         kind = self._record.kind
         names = (name for pattern in kind.inherits.split() for name in kinds.find(self.folder, pattern))
         results = {name: RecordEntry(files=[name]) for name in names}
@@ -232,35 +271,43 @@ class Output:
         self._record.append(commit)
 
     def _move(self) -> None:
+        """Moves the staged files of the last commit to their final paths, unless they are there already."""
+
         def move(uri: str) -> None:
-            if (staged := self._record.uri(uri.removeprefix(f"{self.folder}/"))) != uri:
-                move_into_place(staged, uri)
+            current_uri = self._record.uri(uri.removeprefix(f"{self.folder}/"))
+            if current_uri != uri:
+                move_into_place(current_uri, uri)
 
         files.for_each(move, [self.uri(name) for name in self._record.moves])
         self._record.moves = {}
 
     def _delete(self, names: Iterable[str]) -> None:
-        """Deletes those of these files that no result has. Indexes go first, so that none is left without its tar."""
+        """Deletes the named files if the commit log no longer references them and the user has not edited them."""
         unused = {name for name in names if not self._record.uses[name]}
         names_by_uri = {self.uri(name): name for name in unused}
         are_ours = files.for_each(lambda uri: self._is_ours(names_by_uri[uri]), names_by_uri)
-        ours = set(compress(names_by_uri.values(), are_ours))
-        indexes = {name for name in ours if name.endswith(".parquet")}
-        for group in (indexes, ours - indexes):
+        deletable = set(compress(names_by_uri.values(), are_ours))
+
+        # Indexes go first, so that none is left without its tar.
+        indexes = {name for name in deletable if name.endswith(".parquet")}
+        for group in (indexes, deletable - indexes):
             files.for_each(files.remove, [self.uri(name) for name in sorted(group)])
         for parent in {os.path.dirname(name) for name in unused}:
             files.remove_empty(self.uri(parent), up_to=self.folder)
+
         for name in unused:
             self._listings.mark_removed(name)
             self._record.forget(name)
 
     def _tidy(self) -> None:
-        """Finishes the last commit, which may have been killed, and deletes what was written for commits that never came."""
+        """Completes an interrupted commit, deletes uncommitted and superseded files, and compacts the commit log."""
         self._move()
+
         unused = [name for name, count in self._record.uses.items() if not count]
         for parent in {os.path.dirname(name) for name in unused}:
             files.sweep(self.uri(parent))
         self._delete(unused)
+
         if self._record.version != self._record.snapshot_version:
             self._record.save()
         files.remove_folder(files.join(self._record.place, _STAGED))
@@ -270,6 +317,7 @@ class Output:
         return any(f"{name}/".startswith(f"{working}/") for working in self._record.working)
 
     def _is_ours(self, name: str) -> bool:
+        """Tells whether worldreel may replace or delete a file, because it wrote it and nobody has edited it since."""
         checksum = self._record.checksum(name)
         if not checksum:
             return checksum is not None or self._is_working(name)
@@ -280,5 +328,5 @@ class Output:
 
 
 def staged_files(staging: str) -> dict[str, str]:
-    """The contents for a commit of everything that was written below a folder of `Output.staging`."""
+    """Maps the relative path of each file in a staging folder to its URI, as `Output.commit` takes them."""
     return {uri.removeprefix(f"{staging}/"): uri for uri in files.list_files(staging)}

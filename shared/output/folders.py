@@ -32,14 +32,23 @@ _OWN_SUBFOLDERS = (
 def write(
     folder: files.Uri, kind: Kind, *, working: Collection[str] = (), inputs: Iterable[files.Uri] = ()
 ) -> Iterator[Output]:
-    """Locks a folder and lets a command change it. A command that is refused before its first commit leaves no trace.
+    """Locks an output folder, and yields the `Output` through which a command commits its files.
 
-    `working` names the files and folders that the command changes in place, such as a log. `inputs` are the folders that it reads.
-    Raises InputError if the folder is of another kind, is an input, is locked, or has a file of the user's under a working name.
+    A command that fails on bad input before its first commit leaves no trace.
+
+    Args:
+        kind: What the command writes, such as a dataset, a training run or an export.
+        working: The files and folders that the command changes in place, such as a log.
+        inputs: The folders that the command reads.
+
+    Raises:
+        InputError: If the folder holds another kind of output, is an input, is locked, or has a user's file under one
+            of the `working` names.
     """
     folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     check(folder, kind, inputs=inputs)
     mounts.check(folder, like_a_disk=kind is kinds.TRAINING)
+
     is_new = not files.exists(folder)
     try:
         with Lock(folder, record.place(folder, kind)) as lock:
@@ -56,26 +65,38 @@ def write(
 
 
 def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) -> None:
-    """Raises InputError if `write` would refuse the folder for its kind. It writes nothing, so a command can ask early."""
+    """Raises InputError if a folder cannot take this kind of output, such as a dataset or a training run.
+
+    The folder must not be a file or one of the command's `inputs`, hold another kind of output, or be a part of another
+    output. Nothing is written, so a command can check this early.
+    """
     folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     files.resolve(folder)  # refuses an address that cannot be written
     parent, _, name = paths.canonical(folder).rpartition("/")
-    if any(paths.canonical(each) == paths.canonical(folder) for each in inputs):
+    if any(paths.canonical(input_folder) == paths.canonical(folder) for input_folder in inputs):
         raise InputError(f"{folder}: is also the input of this command, expected another folder to write to")
     if files.exists(folder) and not files.is_folder(folder):
         raise InputError(f"{folder}: is a file, expected a folder")
-    found = kind_of(folder)
-    if found is not None and found not in (kinds.WITH_CLIPS if kind is kinds.CURATION else (kind,)):
+
+    existing_kind = kind_of(folder)
+    allowed_kinds = kinds.WITH_CLIPS if kind is kinds.CURATION else (kind,)
+    if existing_kind is not None and existing_kind not in allowed_kinds:
         expected = "clips" if kind is kinds.CURATION else f"{kind.title} or a new folder"
-        raise InputError(f"{folder}: holds {found.title}, expected {expected}; choose another folder")
-    if name in _OWN_SUBFOLDERS and parent.strip("/") and (outer := kind_of(parent)) and found is not kind:
-        raise InputError(f"{folder}: is a part of {parent}, which holds {outer.title}; choose another folder")
+        raise InputError(f"{folder}: holds {existing_kind.title}, expected {expected}; choose another folder")
+
+    if name in _OWN_SUBFOLDERS and parent.strip("/"):
+        parent_kind = kind_of(parent)
+        if parent_kind and existing_kind is not kind:
+            raise InputError(f"{folder}: is a part of {parent}, which holds {parent_kind.title}; choose another folder")
 
 
 def read(folder: files.Uri) -> FolderRecord | None:
-    """The record of a folder, if it has one."""
+    """Loads the record that lists an output folder's current files. Returns None if the folder has none."""
     kind = kinds.recorded_kind(os.fspath(folder))
-    return found if kind is not None and (found := FolderRecord(os.fspath(folder), kind)).load() else None
+    if kind is None:
+        return None
+    state = FolderRecord(os.fspath(folder), kind)
+    return state if state.load() else None
 
 
 def is_busy(folder: files.Uri, kind: Kind) -> bool:
@@ -84,7 +105,7 @@ def is_busy(folder: files.Uri, kind: Kind) -> bool:
 
 
 def is_settled(folder: files.Uri) -> bool:
-    """False while the files of a change are written or moved: a library that knows no record would read half of them."""
+    """Tells whether an output folder has no half-finished change, so that other libraries can read it safely."""
     state = read(folder)
     if state is None:
         return True
@@ -92,18 +113,18 @@ def is_settled(folder: files.Uri) -> bool:
 
 
 def check_file(uri: str, beginning: bytes) -> None:
-    """For an option that names one file: raises InputError if a file is there that this command did not write.
+    """Raises InputError if an output file would overwrite something other than an earlier output of this command.
 
-    A single file has no record, so the command's own are known by their first bytes, which match the pattern `beginning`.
+    The command's own files are recognized by their first bytes, which match the regular expression `beginning`. Empty
+    files and pipes are accepted too.
     """
     files.resolve(uri)  # refuses an address that cannot be written
     if files.is_folder(uri):
         raise InputError(f"{uri}: is a folder, expected the name of a file")
     is_pipe = not files.is_remote(uri) and not os.path.isfile(files.split(uri)[1])
-    if (
-        not is_pipe
-        and files.exists(uri)
-        and (first := files.read_up_to(uri, 0, 4096))
-        and not re.match(beginning, first)
-    ):
+    if is_pipe or not files.exists(uri):
+        return
+
+    first_bytes = files.read_up_to(uri, 0, 4096)
+    if first_bytes and not re.match(beginning, first_bytes):
         raise InputError(f"{uri}: exists and was not written by this command; move it away, or choose another name")

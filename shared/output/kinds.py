@@ -15,13 +15,13 @@ SNAPSHOT = "record.json"
 
 @dataclass(frozen=True)
 class Kind:
-    """What a folder holds."""
+    """A type of output folder, such as a dataset, a training run or an export, and how to recognize one."""
 
     name: str
     """The kind's name, which is also that of its record's folder in `.worldreel`."""
     title: str
     marks: tuple[str, ...] = ()
-    """A folder without a record is of this kind if it has all files of one mark. A mark is patterns, separated by spaces."""
+    """Sets of file patterns, separated by spaces. A folder without a record is of this kind if one set matches."""
     inherits: str = ""
     """Patterns of the results that an earlier release wrote into such a folder. An index stands for its tar too."""
 
@@ -75,7 +75,7 @@ WITH_CLIPS = (ANNOTATION, PUBLICATION, GENERATION, REPAIR, ROOMS, CLIPS)
 
 
 def kind_of(folder: files.Uri) -> Kind | None:
-    """What a folder holds, by its record or else by the files of earlier releases; None if it is not worldreel's."""
+    """Returns which kind of output a folder holds, such as a dataset or a run; None if it is not worldreel's."""
     folder = os.fspath(folder)
     with memo.remembered(folder):
         if not files.is_folder(folder):
@@ -84,9 +84,15 @@ def kind_of(folder: files.Uri) -> Kind | None:
 
 
 def recorded_kind(folder: str) -> Kind | None:
-    names = files.list_folder(place) if files.is_folder(place := files.join(folder, FOLDER)) else ()
-    recorded = (kind for kind in ALL if f"{kind.name}/" in names)
-    return next((kind for kind in recorded if files.exists(files.join(place, kind.name, SNAPSHOT))), None)
+    """Returns the kind of output for which a folder has a snapshot in `.worldreel/`, or None if it has none."""
+    records_folder = files.join(folder, FOLDER)
+    if not files.is_folder(records_folder):
+        return None
+    names = files.list_folder(records_folder)
+    for kind in ALL:
+        if f"{kind.name}/" in names and files.exists(files.join(records_folder, kind.name, SNAPSHOT)):
+            return kind
+    return None
 
 
 def has_mark(folder: str, kind: Kind) -> bool:
@@ -104,11 +110,12 @@ def holds_model(folder: str) -> bool:
 
 
 def find(folder: str, pattern: str) -> Iterator[str]:
-    """The names below a folder that match a pattern. Only its last part may have wildcards."""
-    parent, slash, last = pattern.rpartition("/")
-    if "*" not in last:
-        yield from [pattern] if files.exists(files.join(folder, pattern)) else []
+    """Yields the relative paths in a folder that match a glob pattern. Only its last part may have wildcards."""
+    parent, slash, name_pattern = pattern.rpartition("/")
+    if "*" not in name_pattern:
+        if files.exists(files.join(folder, pattern)):
+            yield pattern
     elif files.is_folder(files.join(folder, parent)):
-        yield from (
-            parent + slash + name for name in files.sizes(files.join(folder, parent)) if fnmatchcase(name, last)
-        )
+        for name in files.sizes(files.join(folder, parent)):
+            if fnmatchcase(name, name_pattern):
+                yield parent + slash + name

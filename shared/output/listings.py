@@ -12,7 +12,10 @@ _NUM_LOCKS = 256
 
 
 class Listings:
-    """Lists each subfolder once, and keeps only hashes of the names. Several threads may use it at once."""
+    """A thread-safe cache that tells whether files exist below a folder.
+
+    It lists each subfolder once, and keeps only hashes of the names to save memory.
+    """
 
     def __init__(self, folder: str) -> None:
         self._folder = folder

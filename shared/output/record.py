@@ -29,7 +29,7 @@ _RESULTS_PER_PART = 1000
 
 
 class PackedFacts(Mapping[str, Any]):
-    """The facts of a result as JSON text, which takes a fraction of the memory. Every access parses the text."""
+    """A read-only mapping of metadata that is kept as JSON text to save memory. Every access parses the text."""
 
     __slots__ = ("_text",)
 
@@ -51,7 +51,7 @@ class PackedFacts(Mapping[str, Any]):
 
 @dataclass(frozen=True, kw_only=True)
 class RecordEntry:
-    """Files that are made and replaced together, such as a tar and its index."""
+    """One result of a command: a group of output files that are replaced together, such as a tar and its index."""
 
     fingerprint: str = ""
     """A hash of everything that decides the result's bytes; empty for a result of an earlier release."""
@@ -65,7 +65,10 @@ class RecordEntry:
 
 @dataclass(kw_only=True)
 class Commit:
-    """One atomic change. A snapshot is the commit that makes the whole record from nothing."""
+    """One atomic change to an output folder, as it is stored in the folder's commit log.
+
+    A snapshot of the log has the same form: it is the commit that creates the whole state from nothing.
+    """
 
     results: Mapping[str, RecordEntry | None] = field(default_factory=dict)
     """The results that the commit sets, by their keys; None drops a result."""
@@ -81,7 +84,7 @@ class Commit:
 
 
 class FolderRecord:
-    """The state of one folder after all its commits."""
+    """The commit log of an output folder, and the resulting state: which files are current, and their checksums."""
 
     def __init__(self, folder: str, kind: Kind) -> None:
         self.folder = folder
@@ -98,24 +101,32 @@ class FolderRecord:
         self.version = self.snapshot_version = 0
 
     def load(self) -> bool:
-        """Reads the record. False if the folder has none of this kind."""
-        last = max(self._list_commits(), default=0)  # first, because a writer deletes commits after their snapshot
-        if not files.exists(uri := files.join(self.place, SNAPSHOT)):
+        """Reads the snapshot of the folder's commit log and replays the later commits.
+
+        Returns False if there is none.
+        """
+        last_version = max(
+            self._list_commits(), default=0
+        )  # first, because a writer deletes commits after their snapshot
+        snapshot_uri = files.join(self.place, SNAPSHOT)
+        if not files.exists(snapshot_uri):
             return False
-        version, snapshot_parts = _read(uri, self.kind)
+        version, snapshot_parts = _read(snapshot_uri, self.kind)
 
         def read_commit(commit_uri: str) -> Commit:
             commit_version, (commit,) = _read(commit_uri, self.kind)
-            if commit_version < last:  # its files are in place, so a move matters only if it drops a checksum
+            if commit_version < last_version:  # its files are in place, so a move matters only if it drops a checksum
                 commit.moves = {name: path for name, path in commit.moves.items() if name not in commit.checksums}
             return commit
 
         try:
-            commits = files.for_each(read_commit, [self._commit_uri(each) for each in range(version + 1, last + 1)])
+            commits = files.for_each(
+                read_commit, [self._commit_uri(number) for number in range(version + 1, last_version + 1)]
+            )
         except NotFound:
-            if _read(uri, self.kind)[0] == version:
+            if _read(snapshot_uri, self.kind)[0] == version:
                 raise
-            return self.load()
+            return self.load()  # a writer has compacted the commits into a new snapshot meanwhile
         self.snapshot_version = version
         self.version = version + len(commits)
         for commit in (*snapshot_parts, *commits):
@@ -129,7 +140,10 @@ class FolderRecord:
         self.apply(commit)
 
     def save(self) -> None:
-        """Writes the snapshot, and deletes the commits that it holds. All moves must be done."""
+        """Compacts the commit log: writes the whole state as a snapshot, and deletes the single commits.
+
+        All staged files must have been moved into place before.
+        """
         if len(self.uses) > _MAX_UNDIVIDED_FILES:
             files.write_whole(files.join(self.place, SNAPSHOT), self._write_snapshot_in_parts)
         else:
@@ -138,10 +152,10 @@ class FolderRecord:
             snapshot.checksums = dict(sorted(self.checksums.items()))
             files.write_whole(files.join(self.place, SNAPSHOT), _encode(snapshot, self.version))
         self.snapshot_version = self.version
-        files.for_each(files.remove, [self._commit_uri(each) for each in self._list_commits()])
+        files.for_each(files.remove, [self._commit_uri(version) for version in self._list_commits()])
 
     def apply(self, commit: Commit) -> None:
-        """Applies a commit to the state in memory, without writing it."""
+        """Applies a commit to the in-memory list of the folder's files, their reference counts and their checksums."""
         for key, result in commit.results.items():
             self.uses.subtract(self.results.pop(key, RecordEntry()).files)
             if result is not None:
@@ -149,6 +163,7 @@ class FolderRecord:
                 self.uses.update(result.files)
         self.uses.update(dict.fromkeys(commit.reserved, 0))
         self.working.update(commit.working)
+
         for name in commit.moves:
             self.checksums.pop(name, None)
         self.checksums |= commit.checksums
@@ -163,13 +178,16 @@ class FolderRecord:
             self._deleted[of_bytes(os.fsencode(name))] = checksum
 
     def checksum(self, name: str) -> str | None:
-        """The checksum of a file that worldreel wrote, even if it has deleted it since; empty if it has none. None for others."""
+        """Returns the recorded checksum of a file that worldreel wrote, even if it has deleted the file since.
+
+        It is "" for a file that was written without a checksum, and None for a file that is not known.
+        """
         if name in self.uses or name in self.checksums:
             return self.checksums.get(name, "")
         return self._deleted.get(of_bytes(os.fsencode(name)))
 
     def uri(self, name: str) -> str:
-        """Where the committed content of a file is. It is still staged if its writer was killed before the move."""
+        """Returns the URI of a file's committed content, which is still staged if its writer died before the move."""
         if name in self.moves and files.exists(staged := files.join(self.place, self.moves[name])):
             return staged
         return files.join(self.folder, name)
@@ -183,10 +201,12 @@ class FolderRecord:
         )
 
     def _write_snapshot_in_parts(self, file: BinaryIO) -> None:
+        """Streams a large snapshot of the commit log as JSON Lines, so that its whole text is never in memory."""
         keys = sorted(self.results)
         starts = range(0, len(keys), _RESULTS_PER_PART)
         header = {"version": self.version, "parts": len(starts) + 1}
         file.write(json.dumps(header).encode() + b"\n")
+
         for start in starts:
             results = {key: self.results[key] for key in keys[start : start + _RESULTS_PER_PART]}
             names = (name for result in results.values() for name in result.files)
@@ -203,12 +223,12 @@ class FolderRecord:
 
 
 def place(folder: str, kind: Kind) -> str:
-    """The folder of the record, the lock and the staged files."""
+    """Returns the hidden subfolder that holds an output folder's record, its lock and its staged files."""
     return files.join(folder, FOLDER, kind.name)
 
 
 def _encode(commit: Commit, version: int) -> bytes:
-    content = {"format": _FORMAT, "version": version, **{name: each for name, each in vars(commit).items() if each}}
+    content = {"format": _FORMAT, "version": version, **{name: value for name, value in vars(commit).items() if value}}
     return json.dumps(content, default=_to_dict).encode()
 
 
@@ -217,7 +237,11 @@ def _to_dict(value: Any) -> dict[str, Any]:
 
 
 def _read(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
-    """Reads a commit or a snapshot. Returns its version and its parts."""
+    """Reads one file of a folder's commit log, and returns its version and the commits in it.
+
+    Only a large snapshot has more than one. A file that was replaced during the read is read again, and a damaged one
+    raises InputError.
+    """
     first_line = b""
     try:
         with files.explain_errors(uri, "read"), files.open_input(uri) as file:
@@ -244,9 +268,14 @@ def _read(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
 
 
 def _decode(data: bytes, uri: str, kind: Kind) -> tuple[int, Commit]:
+    """Parses the JSON of one commit, and returns its version and the commit.
+
+    Raises InputError if the format is too new, or if a path in it leads out of the output folder.
+    """
     content = json.loads(data)
-    if (found := content.pop("format")) > _FORMAT:
-        raise InputError(f"{uri}: has format version {found}, expected at most {_FORMAT}; update worldreel")
+    file_format = content.pop("format")
+    if file_format > _FORMAT:
+        raise InputError(f"{uri}: has format version {file_format}, expected at most {_FORMAT}; update worldreel")
     version = content.pop("version")
 
     fields_by_key = content.pop("results", {})

@@ -20,7 +20,10 @@ class StagedFile(NamedTuple):
 
 
 def stage_file(path: Path, uri: str, *, destination: str) -> StagedFile:
-    """Copies a local file to `uri`, for a commit that moves it to `destination`."""
+    """Copies a local file to the staging location `uri`, from where a later commit moves it to `destination`.
+
+    It also computes the checksums of the new file and of the one that it would replace, so that the commit need not.
+    """
     with open(path, "rb") as file:
         files.write_whole(uri, functools.partial(shutil.copyfileobj, file))
 

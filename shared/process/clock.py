@@ -17,7 +17,7 @@ _networks = _Networks()
 
 @contextmanager
 def in_network() -> Iterator[None]:
-    """Counts the CPU time of this block as that of a network or flow model. Nested blocks count once."""
+    """Adds the CPU time of the block to this thread's total for model inference. Nested blocks count once."""
     before = _networks.cpu
     began = time.process_time()
     try:
@@ -27,7 +27,10 @@ def in_network() -> Iterator[None]:
 
 
 class Clock:
-    """Wall and CPU seconds by stage. `network_cpu` is the part of `cpu` that was spent inside `in_network`."""
+    """A stopwatch that records the wall time and the CPU time of consecutive stages, in seconds.
+
+    `network_cpu` is the part of `cpu` that was spent on model inference, inside `in_network` blocks.
+    """
 
     def __init__(self) -> None:
         self.wall: dict[str, float] = {}

@@ -1,4 +1,4 @@
-"""Which device the networks run on, and why not on the GPU if this machine has one."""
+"""Chooses the device for the networks, and diagnoses a GPU that torch cannot use."""
 
 import logging
 import os
@@ -34,7 +34,7 @@ class Card(NamedTuple):
     capability: float = _MIN_DEFAULT_CAPABILITY
 
     def install_command(self) -> str:
-        """The command that installs a build of torch for this card and its driver."""
+        """Returns the pip command that installs a build of torch for this GPU and its driver."""
         command = "pip install --force-reinstall torch"
         if (self.driver or 0) >= _MIN_DRIVER[13] and self.capability >= _MIN_DEFAULT_CAPABILITY:
             return command
@@ -43,14 +43,14 @@ class Card(NamedTuple):
 
 
 def default() -> "torch.device":
-    """This rank's GPU if torch can use one, and otherwise the CPU."""
+    """Returns this rank's GPU if torch can use one, and otherwise the CPU."""
     import torch
 
     return torch.device("cuda", int(os.environ.get("LOCAL_RANK", 0))) if _is_usable() else torch.device("cpu")
 
 
 def announce(*, is_large: bool) -> "torch.device":
-    """Returns `default()`, and names it on standard error. Every command that runs a network calls this first.
+    """Chooses the torch device, logs its name and returns it. Every command that runs a network calls this first.
 
     Raises InputError if a large job would run on the CPU only because torch cannot use this machine's GPU.
     """
@@ -60,6 +60,7 @@ def announce(*, is_large: bool) -> "torch.device":
     reason = why_unusable()
     if reason and is_large:
         raise InputError(f"{reason}; to run on the CPU instead, very slowly, set CUDA_VISIBLE_DEVICES=-1")
+
     if device.type == "cuda":
         card = torch.cuda.get_device_properties(device)
         name = f"GPU, {card.name} with {card.total_memory / 2**30:.0f} GiB"
@@ -71,11 +72,15 @@ def announce(*, is_large: bool) -> "torch.device":
 
 
 def why_unusable() -> str | None:
-    """Why torch cannot use this machine's NVIDIA GPU, and what to install. None if it can, or if there is none."""
+    """Explains why torch cannot use this machine's NVIDIA GPU, and what to install.
+
+    Returns None if torch can use the GPU, or if there is none.
+    """
     import torch
 
     if _is_usable() or not cards():
         return None
+
     name, driver, _ = cards()[0]
     install = cards()[0].install_command()
     cuda = torch.version.cuda
@@ -93,38 +98,43 @@ def why_unusable() -> str | None:
 
 
 def cards() -> tuple[Card, ...]:
-    """This machine's NVIDIA GPUs, found without torch; none if CUDA_VISIBLE_DEVICES hides them all."""
+    """Returns this machine's NVIDIA GPUs without using torch, or none if CUDA_VISIBLE_DEVICES hides them all."""
     return _installed_cards() if re.match(r"\s*(\d|GPU-|MIG-)", os.environ.get("CUDA_VISIBLE_DEVICES", "0")) else ()
 
 
 @cache
 def _installed_cards() -> tuple[Card, ...]:
+    """Detects this machine's NVIDIA GPUs with `nvidia-smi`, or on the PCI bus if no driver answers."""
     query = ["nvidia-smi", "--query-gpu=name,driver_version,compute_cap", "--format=csv,noheader"]
     try:
-        listed = subprocess.run(query, capture_output=True, text=True, timeout=30).stdout
+        output = subprocess.run(query, capture_output=True, text=True, timeout=30).stdout
     except (OSError, subprocess.TimeoutExpired):
-        listed = ""
-    rows = re.findall(r"^([^,\n]+), (\d+)\.[\d.]+(?:, (\d+\.\d+))?", listed, re.M)
-    found = tuple(Card(name, int(driver), float(level or _MIN_DEFAULT_CAPABILITY)) for name, driver, level in rows)
-    if found or "No devices were found" in listed:  # as in a Slurm job that was given no GPU
-        return found
+        output = ""
+    rows = re.findall(r"^([^,\n]+), (\d+)\.[\d.]+(?:, (\d+\.\d+))?", output, re.M)
+    gpus = tuple(Card(name, int(driver), float(level or _MIN_DEFAULT_CAPABILITY)) for name, driver, level in rows)
+    if gpus or "No devices were found" in output:  # as in a Slurm job that was given no GPU
+        return gpus
+
+    # 0x10de is NVIDIA's vendor ID, and the class 0x03 holds the display controllers.
     ids = (
         (vendor.read_text() + vendor.with_name("class").read_text()).split() for vendor in PCI_DEVICES.glob("*/vendor")
     )
-    return tuple(Card("NVIDIA GPU") for vendor, kind in ids if vendor == "0x10de" and kind.startswith("0x03"))
+    return tuple(
+        Card("NVIDIA GPU") for vendor, device_class in ids if vendor == "0x10de" and device_class.startswith("0x03")
+    )
 
 
 def _is_usable() -> bool:
-    """Whether torch can use the GPU. `torch.cuda.is_available` is true even if this build has no kernels for it."""
+    """Tells whether CUDA is available and this build of torch has kernels for the GPU's compute capability."""
     import torch
 
     with warnings.catch_warnings(action="ignore"):  # `why_unusable` says the same, with the remedy
         if not torch.cuda.is_available():
             return False
         targets = " ".join(torch.cuda.get_arch_list())
-        built = [divmod(int(number), 10) for number in re.findall(r"sm_(\d+)", targets)]
-        if not built:
+        built_capabilities = [divmod(int(number), 10) for number in re.findall(r"sm_(\d+)", targets)]
+        if not built_capabilities:
             return True
         capability = torch.cuda.get_device_capability(0)
         has_ptx = "compute_" in targets  # which the driver compiles for newer cards
-        return capability >= min(built) and (has_ptx or capability[0] <= max(built)[0])
+        return capability >= min(built_capabilities) and (has_ptx or capability[0] <= max(built_capabilities)[0])

@@ -31,7 +31,10 @@ def release() -> None:
 
 @contextlib.contextmanager
 def lasting() -> Iterator[None]:
-    """Hides the modules and models that are loaded inside from the garbage collector, now and later."""
+    """Pauses garbage collection while the block loads long-lived objects, such as models, and then freezes them.
+
+    Later collections skip frozen objects, which makes them faster.
+    """
     gc.disable()
     try:
         yield

@@ -12,7 +12,7 @@ CGROUP_ROOT = system.SYS / "fs/cgroup"
 
 
 def num_cores() -> int:
-    """The fewest of the visible cores, the CPU quotas of the cgroups, and the cores of the Slurm job on this machine."""
+    """Returns how many CPU cores this process may use, given its affinity, its cgroup quotas and its Slurm job."""
     quotas = [_numbers(folder / "cpu.max") for folder in _cgroups("")]
     quotas += [
         _numbers(folder / "cpu.cfs_quota_us") + _numbers(folder / "cpu.cfs_period_us") for folder in _cgroups("cpu")
@@ -22,7 +22,7 @@ def num_cores() -> int:
 
 
 def memory_gib() -> float:
-    """The least of the machine's memory, the limits of the cgroups, and the memory of the Slurm job on this machine."""
+    """Returns how much memory this process may use, given the machine, its cgroup limits and its Slurm job."""
     limits = [system.total_memory_bytes()]
     limits += [limit for folder in _cgroups("") for limit in _numbers(folder / "memory.max")]
     limits += [limit for folder in _cgroups("memory") for limit in _numbers(folder / "memory.limit_in_bytes")]
@@ -31,23 +31,24 @@ def memory_gib() -> float:
 
 
 def _cgroups(controller: str) -> Iterator[Path]:
-    """The folders of this process's cgroup and of those above it, whose limits hold too. Version 2 has the controller "".
+    """Yields the folders of this process's cgroup and of its ancestors, whose limits apply too.
 
-    A container may have its own cgroup at the root, so that the folders below the root do not exist.
+    `controller` is "" for cgroup v2. Some folders may not exist, because a container may see its own cgroup at the
+    root.
     """
     for line in system.read_kernel_file(OWN_CGROUPS).splitlines():
         _, controllers, path = line.split(":", 2)
         if controller in controllers.split(","):
-            own = Path(path.lstrip("/"))
-            yield from (CGROUP_ROOT / controller / folder for folder in (own, *own.parents))
+            cgroup = Path(path.lstrip("/"))
+            yield from (CGROUP_ROOT / controller / folder for folder in (cgroup, *cgroup.parents))
 
 
 def _numbers(path: Path) -> list[int]:
-    """The numbers in a file of a cgroup, without `max` and -1, which mean no limit."""
+    """Reads the numbers in a cgroup file, skipping `max` and -1, which mean no limit."""
     return [int(word) for word in system.read_kernel_file(path).split() if word.isdecimal()]
 
 
 def _slurm(name: str) -> int:
-    """The number in one of Slurm's variables; 0 if there is none."""
+    """Returns the number in the environment variable `SLURM_NAME`, or 0 if it has none."""
     text = os.environ.get(f"SLURM_{name}", "")
     return int(text) if text.isdecimal() else 0

@@ -113,7 +113,7 @@ def duration(seconds: float) -> str:
 
 @contextmanager
 def warnings_last() -> Iterator[None]:
-    """Holds back the warnings, notes and next step that are logged in the block, and prints them in that order at its end.
+    """Delays the warnings, notes and next-step hints that the block logs, and prints them in that order at its end.
 
     Use it around short work only. Before long work, the user needs a warning at once.
     """
@@ -134,7 +134,7 @@ def warnings_last() -> Iterator[None]:
 
 
 class ProgressBar:
-    """Shows a bar on a terminal, and an occasional plain line in a log. The bar disappears when it is closed."""
+    """Shows progress as a bar on a terminal, or as an occasional line in a log. The bar disappears when closed."""
 
     def __init__(self) -> None:
         self._bar: Progress | None = None
@@ -166,6 +166,7 @@ class ProgressBar:
 
 
 def _start_bar() -> "Progress":
+    """Starts a Rich progress bar with a single task on standard error."""
     from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
     from rich.table import Column
 
@@ -195,7 +196,7 @@ def _label_of(record: logging.LogRecord) -> str:
 
 
 def _print_labeled(label: str, text: str) -> None:
-    """Looks up `sys.stderr` at each call, because progress bars and the demo replace it while they run."""
+    """Prints `label: text` to the current `sys.stderr`, which progress bars and the demo replace while they run."""
     line = f"{label}: {text}" if label else text
     if label and sys.stderr.isatty():
         line = _color(label) + _wrap(line).removeprefix(label)

@@ -11,20 +11,23 @@ from typing import Any
 
 @contextmanager
 def handled(number: signal.Signals, action: Callable[[], Any]) -> Iterator[None]:
-    """Calls `action` when this signal arrives. Outside the main thread, which alone can handle signals, it does nothing."""
+    """Installs `action` as the handler of a signal for the duration of the block.
+
+    Outside the main thread it does nothing, because only that thread can handle signals.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    before = signal.signal(number, lambda *_: action())
+    previous_handler = signal.signal(number, lambda *_: action())
     try:
         yield
     finally:
-        signal.signal(number, before)
+        signal.signal(number, previous_handler)
 
 
 @contextmanager
 def asked_to_end(action: Callable[[], Any]) -> Iterator[None]:
-    """Calls `action` at SIGTERM, and when the terminal is lost (SIGHUP). Under nohup, SIGHUP stays ignored."""
+    """Calls `action` if SIGTERM or SIGHUP arrives during the block. Under nohup, SIGHUP stays ignored."""
     has_hung_up = False
 
     def hang_up() -> None:
@@ -43,16 +46,22 @@ def asked_to_end(action: Callable[[], Any]) -> Iterator[None]:
 
 @contextmanager
 def hidden_from_children(number: signal.Signals) -> Iterator[None]:
-    """Processes that start in this block never get this signal. This process still handles it, after the block."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
+    """Masks a signal during the block, so that child processes which start in it never receive that signal.
+
+    This process still handles it, after the block.
+    """
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
 def _discard_output() -> None:
-    """Writing to a lost terminal fails, and so does writing to a `tee` that ended with it. Output to a file goes on."""
+    """Redirects stdout and stderr to /dev/null after the terminal is lost, unless they go to a regular file.
+
+    Writing to a lost terminal would fail, and so would writing to a `tee` that ended with it.
+    """
     with open(os.devnull, "wb") as nowhere:
         for descriptor in (1, 2):
             with suppress(OSError):

@@ -1,4 +1,4 @@
-"""Starts Python processes afresh, so that one which dies while it starts ends the command with a sentence.
+"""Spawns worker processes, so that one which dies while it starts gives a clear error instead of a hang.
 
 Forking is no alternative: a forked child could wait forever for a lock that another thread held.
 """
@@ -18,6 +18,8 @@ GUARD_ADVICE = 'a script must call worldreel under `if __name__ == "__main__":`,
 
 
 class _Parcel:
+    """Passes a value to a spawned process through a temporary file. Unpickling this wrapper gives the value itself."""
+
     def __init__(self, value: Any, open_files: ExitStack) -> None:
         self._value = value
         self._open_files = open_files
@@ -36,24 +38,24 @@ def _unpack(descriptor: Any) -> Any:
 
 @contextmanager
 def parcel(value: Any) -> Iterator[Any]:
-    """A stand-in for a large argument of the processes that start in this block. They get the value itself.
+    """Wraps a large argument for processes that are spawned in the block, so that it travels in a temporary file.
 
-    Python writes arguments into a pipe whose other end it holds too. If they do not fit and the process ends before it has read
-    them, that write never returns. A parcel travels in a temporary file instead.
+    The processes receive the value itself. Python would write it into a pipe whose other end it holds too, and that
+    write blocks forever if the child dies before it has read the value.
     """
     with ExitStack() as open_files:
         yield _Parcel(value, open_files)
 
 
 def check_main_guard() -> None:
-    """Raises InputError if this process is new, and runs the script of its parent because that has no main guard."""
+    """Raises InputError if a spawned process is rerunning its parent's script, which lacks a `__main__` guard."""
     if getattr(multiprocessing.current_process(), "_inheriting", False):
         raise InputError(GUARD_ADVICE)
 
 
 @contextmanager
 def pool(count: int) -> Iterator[ProcessPoolExecutor]:
-    """A pool of new processes. Raises InputError if one of them dies."""
+    """Yields a pool of `count` spawned worker processes. Raises InputError if one of them dies."""
     try:
         with ProcessPoolExecutor(count, mp_context=multiprocessing.get_context("spawn")) as processes:
             yield processes

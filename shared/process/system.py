@@ -92,7 +92,7 @@ def count_oom_kills() -> int:
 
 
 def machine_id() -> str:
-    """A name that processes share only if they see the same process IDs: one machine or container, since its last boot."""
+    """Returns an ID of this machine or container since its last boot. Processes that share it see the same PIDs."""
     try:
         boot = (PROC / "sys/kernel/random/boot_id").read_text().strip()
         return boot + os.readlink(PROC / "self/ns/pid")
@@ -101,11 +101,12 @@ def machine_id() -> str:
 
 
 def start_time(pid: int) -> str:
-    """When a process began, which tells it from a later one with its ID; empty if it has ended."""
+    """Returns a process's start time, which distinguishes it from a later one with its PID; "" if it has ended."""
     # Linux counts ticks since the boot. Unlike psutil's time, they stay the same when the clock is set.
-    facts = read_kernel_file(PROC / str(pid) / "stat").rpartition(")")[2].split()
-    if facts:
-        return "" if facts[0] == "Z" else facts[19]
+    stat_fields = read_kernel_file(PROC / str(pid) / "stat").rpartition(")")[2].split()
+    if stat_fields:
+        return "" if stat_fields[0] == "Z" else stat_fields[19]
+
     try:
         process = psutil.Process(pid)
         return "" if process.status() == psutil.STATUS_ZOMBIE else str(process.create_time())
@@ -137,7 +138,10 @@ def kill_group(leader: int) -> None:
 
 
 def anonymous_file() -> int:
-    """The descriptor of an empty file without a name. Linux keeps it in memory, without a container's limit on /dev/shm."""
+    """Creates an empty file without a name, and returns its descriptor.
+
+    Linux keeps the file in memory, where a container's limit on /dev/shm does not apply to it.
+    """
     memfd_create = c_function("memfd_create")  # some builds of Python lack `os.memfd_create`
     if memfd_create is None:
         with tempfile.TemporaryFile() as file:
@@ -150,7 +154,7 @@ def anonymous_file() -> int:
 
 
 def open_to_read(path: str) -> int:
-    """The descriptor of a file, for `read_at`. Windows would translate line endings by default."""
+    """Opens a file in binary mode for `read_at`, and returns its descriptor."""
     return os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
 
 
@@ -164,7 +168,10 @@ def read_at(descriptor: int, length: int, offset: int) -> bytes:
 
 
 def try_lock(descriptor: int, *, shared: bool) -> None:
-    """Takes a `flock`. Raises BlockingIOError if another process holds it, and another OSError if there are no such locks."""
+    """Takes a `flock` on an open file without waiting.
+
+    Raises BlockingIOError if another process holds it, and another OSError if the system has no such locks.
+    """
     try:
         import fcntl
     except ImportError:

@@ -1,4 +1,4 @@
-"""Text from outside (names of files, captions, licences) for a terminal, and commands that people can copy from it."""
+"""Escapes untrusted text, such as file names and captions, for a terminal, and quotes commands for copying."""
 
 import codecs
 import io
@@ -13,7 +13,7 @@ _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\
 
 def plain(text: str) -> str:
     r"""The text with its control characters as escapes, such as `\x1b` and `\n`."""
-    return _CONTROL.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return _CONTROL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
 def can_print(text: str) -> bool:
@@ -37,7 +37,7 @@ def _escape(error: UnicodeError) -> tuple[str | bytes, int]:
 
 
 def command(*words: str) -> str:
-    """A command line that a shell splits into these words again."""
+    """Joins words into a command line, quoted so that a shell splits it into the same words."""
     return " ".join(_quote(word) for word in words)
 
 
@@ -45,7 +45,7 @@ def _quote(word: str) -> str:
     if not _CONTROL.search(word):
         return shlex.quote(word)
     escaped = word.replace("\\", "\\\\").replace("'", "\\'")
-    as_bytes = _CONTROL.sub(lambda found: "".join(f"\\x{byte:02x}" for byte in os.fsencode(found[0])), escaped)
+    as_bytes = _CONTROL.sub(lambda match: "".join(f"\\x{byte:02x}" for byte in os.fsencode(match[0])), escaped)
     return f"$'{as_bytes}'"
 
 

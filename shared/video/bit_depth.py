@@ -10,7 +10,7 @@ _MIN_RANGE_USED = 1 / 8
 
 
 def to_8_bits(image: np.ndarray) -> UInt8[np.ndarray, "..."]:
-    """Maps the image's range to 0 to 255: that of its type for 8 and 16 bits, and otherwise the one that its values show."""
+    """Converts an image to uint8. uint16 is scaled by its full range; for other types, the range is guessed."""
     if image.dtype == np.uint8:
         return image
     values = np.nan_to_num(image.astype(np.float32), nan=0, posinf=0, neginf=0)
@@ -19,7 +19,7 @@ def to_8_bits(image: np.ndarray) -> UInt8[np.ndarray, "..."]:
 
 
 def decode_rgb(data: bytes) -> UInt8[np.ndarray, "H W 3"] | None:
-    """The upright RGB of an image file of any bit depth; None if it cannot be decoded."""
+    """Decodes an image file of any bit depth to upright 8-bit RGB. Returns None if it cannot be decoded."""
     import cv2
 
     try:
@@ -32,7 +32,7 @@ def decode_rgb(data: bytes) -> UInt8[np.ndarray, "H W 3"] | None:
 
 
 def _find_range(values: np.ndarray) -> tuple[float, float]:
-    """The values of black and white. Usual ranges are preferred, so that all frames of a video get the same."""
+    """Guesses the values of black and white. It prefers usual ranges, so that all frames of a video get the same."""
     low, high = np.quantile(values, (0.01, 0.99)).tolist()
     usual = (white for white in _USUAL_WHITES if _MIN_RANGE_USED * white <= high <= white)
     white = 1.0 if high <= 2 else next(usual, high)

@@ -67,7 +67,10 @@ def refusal(frame: av.VideoFrame, codec_tag: str) -> str:
 
 
 def is_plain(frame: av.VideoFrame) -> bool:
-    """Whether every decoder gives the same colors: the frame is progressive 8-bit SDR, and names its matrix or is small."""
+    """Tells whether a frame needs no special color handling, so that every decoder gives the same RGB.
+
+    That holds for progressive 8-bit SDR that either declares its color matrix or has standard definition.
+    """
     return not (
         frame.interlaced_frame
         or frame.format.is_rgb
@@ -105,6 +108,7 @@ class Shrink:
         height, width = frame.height, frame.width
         if scale < _WORTH_SHRINKING:
             height, width = (max(round(side * scale / 4) * 4, 8) for side in (height, width))
+
         if frame.interlaced_frame:
             frame = _top_field(frame)
         if _needs_linear_light(frame) or _is_limited_gray(frame):
@@ -115,6 +119,7 @@ class Shrink:
             small = self._swscale.reformat(
                 frame, width, height, "yuv420p", interpolation="AREA", dst_color_range="MPEG", threads=1
             )
+
         y, u, v = (_orient(_plane(small, index), self._rotation, self._is_mirrored) for index in range(3))
         half = max(y.shape[1] // 4 * 2, 8), max(y.shape[0] // 4 * 2, 8)
         return y, _bgr(y, u, v, half), _luminance(y, u, v, frame.colorspace == _BT709)
@@ -187,7 +192,10 @@ def _light(curve: int) -> Float32[np.ndarray, " 65536"]:
 
 @functools.cache
 def _signal(curve: int) -> UInt8[np.ndarray, " 65536"]:
-    """Returns a lookup table from the square root of light, which is fine enough near black, to SDR. sRGB input stays sRGB."""
+    """Returns a lookup table from the square root of linear light to 8-bit SDR values.
+
+    The square root gives enough precision near black. A source with the sRGB `curve` is encoded as sRGB again.
+    """
     light = (np.arange(65536) / 65535) ** 2
     signal = light ** (1 / _SDR_GAMMA)
     if curve == _SRGB:
@@ -204,6 +212,7 @@ def _top_field(frame: av.VideoFrame) -> av.VideoFrame:
 
 @functools.lru_cache(maxsize=4)
 def _field_filter(width: int, height: int, pixel_format: str) -> Graph:
+    """Builds an FFmpeg filter graph that extracts the top field of interlaced frames."""
     graph = Graph()
     graph.link_nodes(
         graph.add_buffer(width=width, height=height, format=pixel_format, time_base=Fraction(1, 1000)),
@@ -228,7 +237,10 @@ def _plane(frame: av.VideoFrame, index: int) -> UInt8[np.ndarray, "h w"]:
 def _bgr(
     y: UInt8[np.ndarray, "h w"], u: UInt8[np.ndarray, "hc wc"], v: UInt8[np.ndarray, "hc wc"], size: tuple[int, int]
 ) -> UInt8[np.ndarray, "h2 w2 3"]:
-    """Returns BGR at `size` (width, height, both even). It treats BT.709 as BT.601, which is good enough to compare frames."""
+    """Converts YUV planes to a BGR image of `size`, which is (width, height) and even.
+
+    It treats BT.709 as BT.601, which is good enough to compare frames.
+    """
     width, height = size
     planes = ((y, width, height), (u, width // 2, height // 2), (v, width // 2, height // 2))
     small = [cv2.resize(plane, (w, h), interpolation=cv2.INTER_AREA).ravel() for plane, w, h in planes]
@@ -238,7 +250,10 @@ def _bgr(
 def _luminance(
     y: UInt8[np.ndarray, "h w"], u: UInt8[np.ndarray, "hc wc"], v: UInt8[np.ndarray, "hc wc"], bt709: bool
 ) -> float:
-    """Mean of 0.2126 R + 0.7152 G + 0.0722 B. It follows from the means of the planes, because the conversion is linear."""
+    """Computes a frame's mean luminance (0.2126 R + 0.7152 G + 0.0722 B, from 0 to 255) from its YUV planes.
+
+    The means of the planes are enough, because the conversion to RGB is linear.
+    """
     luma = (cv2.mean(y)[0] - 16) * 255 / 219
     if bt709:
         return min(max(luma, 0.0), 255.0)  # luma of BT.709 is defined by these weights

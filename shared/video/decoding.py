@@ -45,9 +45,10 @@ _LOCAL_BUFFER_BYTES = 1 << 15
 
 @contextlib.contextmanager
 def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.VideoStream]]:
-    """Opens the container and the video stream that ffmpeg would choose, for strict decoding in one thread.
+    """Opens a video file with PyAV, and yields the container and the video stream that ffmpeg would choose.
 
-    Raises InputError if the file is not a video, and StorageError if it cannot be read.
+    The decoder uses one thread, and raises on damaged data instead of concealing it. Raises InputError if the file is
+    not a video, and StorageError if it cannot be read.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -56,11 +57,13 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
             raise buckets.explain(uri, "read", error) from None
         except (av.FFmpegError, FileNotFoundError, IsADirectoryError) as error:
             raise InputError(f"{uri}: {_explain_refusal(uri, error)}, expected a video file") from None
-        shown = [s for s in container.streams.video if not s.disposition & Disposition.attached_pic]
-        if not shown:
+
+        video_streams = [s for s in container.streams.video if not s.disposition & Disposition.attached_pic]
+        if not video_streams:
             kinds = " and ".join(sorted({stream.type for stream in container.streams})) or "no streams"
             raise InputError(f"{uri}: holds only {kinds}, expected a video stream")
-        stream = max(shown, key=_priority)
+        stream = max(video_streams, key=_priority)
+
         context = stream.codec_context
         if context is None:
             raise InputError(f"{uri}: no decoder for its video stream, expected a codec that PyAV supports")
@@ -82,22 +85,29 @@ def _priority(stream: av.VideoStream) -> int:
 
 
 def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
-    """Reads every packet of the file and decodes its first frame. Raises InputError if it is not a video."""
+    """Reads the metadata of a video file, by going through all its packets and decoding its first frame.
+
+    `known_as` is the URI that goes into the video's identity hash. `decoder` is replaced by PyAV if the video needs
+    special handling of its colors or is mirrored. Raises InputError if the file is not a video.
+    """
     with open_video(uri) as (container, stream):
         packets = _Packets(container, stream)
-        first = None
-        stated = colors.tags(stream.codec_context)
+        first_frame = None
+        color_tags = colors.tags(stream.codec_context)
         for packet in packets:
-            if first is None and len(packets.pts) <= _PACKETS_UNTIL_A_FRAME:
-                first = _first_frame(packet)
-        if first is None:
+            if first_frame is None and len(packets.pts) <= _PACKETS_UNTIL_A_FRAME:
+                first_frame = _first_frame(packet)
+        if first_frame is None:
             raise InputError(f"{uri}: no frame of its {stream.codec_context.name} stream can be decoded")
-        has_all_tags = not colors.complete(first, stated)
-        if unreadable := colors.refusal(first, stream.codec_context.codec_tag):
+
+        has_all_tags = not colors.complete(first_frame, color_tags)
+        if unreadable := colors.refusal(first_frame, stream.codec_context.codec_tag):
             raise InputError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
-        rotation, is_mirrored = _orientation(uri, first)
-        is_plain = has_all_tags and not is_mirrored and colors.is_plain(first)
+        rotation, is_mirrored = _orientation(uri, first_frame)
+        is_plain = has_all_tags and not is_mirrored and colors.is_plain(first_frame)
         is_transposed = rotation % 180 == 90
+
+        # Seeks can be verified only if every frame has a timestamp of its own.
         pts = np.sort(np.array([p for p in packets.pts if p is not None], np.int64))
         num_frames = len(pts) or len(packets.pts)  # packets without a time among others are never shown
         is_indexed = len(pts) > 0 and len(np.unique(pts)) == len(pts)
@@ -105,13 +115,14 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
         fps = _choose_fps(stream, num_frames - 1, float((pts[-1] - pts[0]) * time_base) if is_indexed else 0.0)
         if not is_indexed:
             pts, time_base = even_times(fps, num_frames)
+
         seconds = packets.actual_seconds()
         pixel_aspect = float(stream.sample_aspect_ratio or 1)
         video = Video(
             uri=uri,
             fps=fps,
-            height=first.width if is_transposed else first.height,
-            width=first.height if is_transposed else first.width,
+            height=first_frame.width if is_transposed else first_frame.height,
+            width=first_frame.height if is_transposed else first_frame.width,
             num_frames=num_frames,
             identity=hashlib.blake2b(f"{known_as} {packets.digest.hexdigest()}".encode(), digest_size=16).hexdigest(),
             sequential=not is_indexed,
@@ -129,12 +140,15 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
 
 
 def _choose_fps(stream: av.VideoStream, num_steps: int, seconds: float) -> float:
-    """The rate that the packets have, or the stated one if they agree within 1 %: times may be rounded to milliseconds."""
-    stated = float(stream.average_rate or stream.guessed_rate or 0)
+    """Returns the frame rate that the timestamps imply, or the stream's declared rate if they agree within 1 %.
+
+    The declared rate is then more exact, because timestamps may be rounded to milliseconds.
+    """
+    stated_fps = float(stream.average_rate or stream.guessed_rate or 0)
     if seconds <= 0:
-        return stated or _FALLBACK_FPS
+        return stated_fps or _FALLBACK_FPS
     fps = num_steps / seconds
-    return stated if stated and abs(fps / stated - 1) < 0.01 else fps
+    return stated_fps if stated_fps and abs(fps / stated_fps - 1) < 0.01 else fps
 
 
 def decode_all(
@@ -154,12 +168,12 @@ def decode_all(
 def _decode(
     container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
 ) -> Iterator[av.VideoFrame]:
-    """Decodes frames, and resumes at the next keyframe after damage.
+    """Yields the frames of a stream. At damaged data, it calls `on_damage` and resumes at the next keyframe.
 
-    The leading frames of a keyframe are stored after it and shown before it, and may depend on earlier frames. So they do
-    not count as damage if they fail where decoding begins, and they are skipped after damage.
+    In an open GOP, leading frames are stored after a keyframe but shown before it, and may depend on earlier frames. So
+    they do not count as damage if they fail where decoding begins, and they are skipped after damage.
     """
-    stated = colors.tags(stream.codec_context)
+    color_tags = colors.tags(stream.codec_context)
     key_pts: int | None = None
     has_started = is_resumed = needs_keyframe = False
     for packet in _demux(container, stream, on_damage):
@@ -168,6 +182,7 @@ def _decode(
             needs_keyframe = False
         elif needs_keyframe:
             continue
+
         try:
             decoded = packet.decode()
         except av.FFmpegError:
@@ -178,19 +193,22 @@ def _decode(
                 is_resumed = True
                 needs_keyframe = True
             continue
+
         for frame in decoded:
             if has_started or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
                 has_started = True
-                colors.complete(frame, stated)
+                colors.complete(frame, color_tags)
                 yield frame
 
 
 def decode_window(
     uri: str, index: Int64[np.ndarray, " N"], first: int, last: int, take: Callable[[int, av.VideoFrame], Any]
 ) -> bool:
-    """Calls `take(number, frame)` for frames `first` to `last`. Returns False if they cannot be decoded exactly.
+    """Seeks to the frames `first` to `last` of a video file, and calls `take(number, frame)` for each of them.
 
-    A failed attempt is repeated from an earlier position, so `take` may get a number more than once: the last call counts.
+    The frames are checked against `index`, the timestamps of all frames. A failed attempt is repeated from an earlier
+    position, so `take` may get a number again; the last call counts. Returns False if no attempt gives exactly these
+    frames.
     """
     wanted = index[first : last + 1]
     for back_seconds in _BACK_OFF_SECONDS:
@@ -204,10 +222,12 @@ def decode_window(
 
 
 def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.VideoFrame]:
-    """Yields the last keyframe before each of these increasing times, each once, and none before `earliest`. Skips damaged
-    ones."""
+    """Yields the last keyframe before each of these increasing timestamps, without decoding other frames.
+
+    Keyframes that are damaged, were yielded already, or come before the timestamp `earliest` are skipped.
+    """
     with open_video(uri) as (container, stream):
-        stated = colors.tags(stream.codec_context)
+        color_tags = colors.tags(stream.codec_context)
         for time in times:
             with contextlib.suppress(av.FFmpegError, _LATE_STREAM):
                 container.seek(time, stream=stream)
@@ -215,7 +235,7 @@ def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.V
                 if packet is not None and packet.pts is not None and earliest <= packet.pts <= times[-1]:
                     earliest = packet.pts + 1
                     for frame in (packet.decode() or stream.decode(None))[:1]:
-                        colors.complete(frame, stated)
+                        colors.complete(frame, color_tags)
                         yield frame
 
 
@@ -225,7 +245,10 @@ def _take_exactly(
     first: int,
     take: Callable[[int, av.VideoFrame], Any],
 ) -> bool:
-    """Takes the frames with the `wanted` pts. False as soon as one is missing or out of order."""
+    """Calls `take(number, frame)` for the decoded frames that have the `wanted` timestamps, numbered from `first`.
+
+    Returns False as soon as one of them is missing or out of order, and True once all have arrived.
+    """
     count = 0
     for frame in frames:
         if frame.pts is not None and frame.pts < wanted[0]:
@@ -254,8 +277,7 @@ class _Packets:
         """For each stream, the earliest start and the latest end of its packets, in its time base."""
 
     def __iter__(self) -> Iterator[av.Packet]:
-        """Yields the video packets, ending with the empty one that flushes the decoder. Stops early if the file is
-        truncated."""
+        """Yields the video packets, ending with the empty one that flushes the decoder. A truncated file ends early."""
         # if the stream states no duration, that of the container counts, which is that of its longest stream
         streams = [self._stream] if self._stream.duration else list(self._container.streams)
         key_pts: int | None = None
@@ -265,6 +287,7 @@ class _Packets:
                 self._note_time(packet)
                 if packet.stream_index != self._stream.index:
                     continue
+
                 if packet.is_keyframe and self.first_key_pts is None:
                     self.first_key_pts = packet.pts
                 if packet.size and not packet.is_discard:
@@ -291,17 +314,21 @@ class _Packets:
         return self._container.duration / av.time_base if self._container.duration else None
 
     def actual_seconds(self) -> float:
-        """The duration that the packets cover."""
-        times = {
-            index: [float(time * base) for time in ends]
-            for index, ends in self._times.items()
-            if (base := self._container.streams[index].time_base)
-        }
-        start, end = times.get(self._stream.index, (0.0, 0.0))
-        return (end if self._stream.duration else max([0.0, *(last for _, last in times.values())])) - start
+        """Returns the duration in seconds that the packets cover, for comparison with the declared duration."""
+        spans = {}
+        for index, (first_pts, last_pts) in self._times.items():
+            time_base = self._container.streams[index].time_base
+            if time_base:
+                spans[index] = float(first_pts * time_base), float(last_pts * time_base)
+
+        start, end = spans.get(self._stream.index, (0.0, 0.0))
+        if not self._stream.duration:  # the container's duration counts instead, which is that of its longest stream
+            end = max([0.0, *(stream_end for _, stream_end in spans.values())])
+        return end - start
 
 
 def _open_container(uri: str, stack: contextlib.ExitStack) -> av.container.InputContainer:
+    """Opens a local or remote file with PyAV, allowing only video formats. `stack` closes a remote file's stream."""
     has_path = files.has_path(uri)
     return av.open(
         buckets.split(uri)[1] if has_path else stack.enter_context(files.open_input(uri)),
@@ -316,6 +343,7 @@ def _open_container(uri: str, stack: contextlib.ExitStack) -> av.container.Input
 def _demux(
     container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
 ) -> Iterator[av.Packet]:
+    """Yields the packets of a video stream. If the container is damaged, it calls `on_damage` and stops."""
     try:
         with contextlib.suppress(_LATE_STREAM):
             yield from container.demux(stream)
@@ -324,6 +352,7 @@ def _demux(
 
 
 def _explain_refusal(uri: str, error: Exception) -> str:
+    """Returns a phrase for the user that says why a file could not be opened as a video."""
     if isinstance(error, FileNotFoundError):
         return "no such file"
     if isinstance(error, IsADirectoryError):
@@ -345,7 +374,10 @@ def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
 
 
 def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
-    """The counter-clockwise rotation in degrees that makes the frames upright, and whether they are mirrored first."""
+    """Reads from a frame's display matrix how to make the video upright.
+
+    Returns the counter-clockwise rotation in degrees, and whether the frames must be mirrored before it.
+    """
     matrix = frame.side_data.get("DISPLAYMATRIX")
     if matrix is None:
         return 0, False

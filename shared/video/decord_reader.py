@@ -1,5 +1,8 @@
-"""Reads frames with decord, for `shared.video.read`. decord does not check where a seek ends, so its times are compared with those
-of the packets, and files where it is not exact are refused."""
+"""Reads frames with decord, for `shared.video.read`.
+
+decord does not check where a seek ends, so its timestamps are compared with those of the packets, and files for which
+they differ are rejected.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -23,9 +26,10 @@ def read(
     wanted: Int64[np.ndarray, " N"],
     fit: Callable[[np.ndarray], np.ndarray] | None,
 ) -> UInt8[np.ndarray, "N H W 3"]:
-    """RGB of the wanted frames of a video whose T frames are shown at `seconds`.
+    """Decodes the frames with the `wanted` numbers to RGB with decord, and resizes each with `fit` if it is given.
 
-    Raises InputError if decord is missing, fails, or disagrees with the times of the packets.
+    `seconds` holds the times of all frames of the video. Raises InputError if decord is missing, fails, or disagrees
+    with these times.
     """
     try:
         import decord
@@ -34,6 +38,7 @@ def read(
             "cut.decoder=decord requires the package decord (Linux on x86-64 only). Run `pip install decord`, or "
             "set cut.decoder=pyav."
         ) from None
+
     source = buckets.split(uri)[1] if files.has_path(uri) else files.open_input(uri)
     try:
         reader = decord.VideoReader(source, ctx=decord.cpu(0), num_threads=1)
@@ -50,13 +55,14 @@ def read(
 
 
 def _check_times(uri: str, seconds: Float64[np.ndarray, " T"], reader: Any, wanted: Int64[np.ndarray, " N"]) -> None:
+    """Raises InputError if decord's frame count, or its times for the `wanted` frames, disagree with `seconds`."""
     if len(reader) != len(seconds):
         raise InputError(
             f"{uri}: decord counts {len(reader)} frames, but the video has {len(seconds)}. Set cut.decoder=pyav."
         )
     times = reader.get_frame_timestamp(np.append(wanted, 0).tolist())[:, 0].astype(np.float64)
-    off = np.abs((times[:-1] - times[-1]) - seconds[wanted]).max()
-    if off > _SAME_SECONDS:
+    max_error = np.abs((times[:-1] - times[-1]) - seconds[wanted]).max()
+    if max_error > _SAME_SECONDS:
         raise InputError(
-            f"{uri}: decord's frames are {off:.3f} s off from the time stamps in the file. Set cut.decoder=pyav."
+            f"{uri}: decord's frames are {max_error:.3f} s off from the time stamps in the file. Set cut.decoder=pyav."
         )

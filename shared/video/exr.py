@@ -16,7 +16,7 @@ _MAX_VALUES = 1 << 29
 
 
 def read(data: bytes) -> dict[str, np.ndarray]:
-    """Returns the channels of the first part by name, each H W, as stored.
+    """Decodes the first image of an OpenEXR file, and returns its channels by name as H x W arrays.
 
     Raises InputError if the data is damaged, is not OpenEXR, or announces an absurd size.
     """
@@ -42,7 +42,7 @@ def write(channels: dict[str, np.ndarray]) -> bytes:
 
 
 def _read_shapes(data: bytes) -> list[tuple[int, int, int]]:
-    """Returns the height, width and number of channels that each part of a file announces."""
+    """Reads (height, width, number of channels) of each image in an OpenEXR file, without decoding pixels."""
     if data[:4] != b"\x76\x2f\x31\x01":
         raise InputError("not an OpenEXR file")
     shapes = []

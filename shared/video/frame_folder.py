@@ -27,15 +27,15 @@ def is_label_name(name: str) -> bool:
 
 
 def find_sequences(names: Iterable[str]) -> dict[str, frame_names.Numbered]:
-    """The sequences of numbered images among the names in a folder, each in its order."""
+    """Groups the numbered images among these file names into ordered sequences, by their name pattern."""
     sequences = frame_names.find_sequences(name for name in names if name.lower().endswith(SUFFIXES))
     return {pattern: numbered for pattern, numbered in sequences.items() if pattern}
 
 
 def steps_between(names: Iterable[str]) -> Float64[np.ndarray, " S"]:
-    """The time from each of these ordered images to the next, in frames: above 1 where numbers are missing.
+    """Derives the time between consecutive images of a sequence, in frames, from the numbers in their file names.
 
-    One frame is the usual difference of their numbers, so all steps of evenly thinned frames are exactly 1.
+    The typical difference counts as one frame. For example, the numbers 0, 5, 10 and 20 give the steps 1, 1 and 2.
     """
     (numbered,) = find_sequences(names).values()
     steps = np.diff(list(numbered.values()))
@@ -54,27 +54,31 @@ def list_frames(folder: str) -> dict[str, int]:
 
 
 def choose_frames(folder: str, names: Iterable[str]) -> list[str]:
-    """The frames among the names in a folder, in numeric order.
+    """Selects the video frames among the file names of a folder, and returns them in numeric order.
 
-    Depth or mask images beside the frames are no frames. Raises InputError unless there is exactly one other sequence.
+    Depth maps, masks and single stray images are ignored. Raises InputError unless exactly one sequence remains.
     """
     by_pattern = find_sequences(names)
     if not by_pattern:
         raise InputError(
             f"{folder}: is a directory without numbered images, expected a video file or a folder of its frames"
         )
+
     footage = [sequence for sequence in by_pattern if not is_label_name(sequence) and len(by_pattern[sequence]) > 1]
-    first, *others = sorted(footage or by_pattern, key=lambda sequence: (-len(by_pattern[sequence]), sequence))
-    if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[first]) == 1):
+    longest, *others = sorted(footage or by_pattern, key=lambda sequence: (-len(by_pattern[sequence]), sequence))
+    if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[longest]) == 1):
         raise InputError(
-            f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder. Move "
+            f"{folder}: holds images named {longest} and {others[0]}, expected one sequence in each folder. Move "
             "each sequence into its own folder."
         )
-    return list(by_pattern[first])
+    return list(by_pattern[longest])
 
 
 def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
-    """RGB of one frame, upright. The folder is listed once for each `identity`. Raises InputError if the file is not an image."""
+    """Reads one frame of a folder of images as upright RGB. Raises InputError if the file is not an image.
+
+    `identity` is the video's hash, by which the folder's listing is cached.
+    """
     names = _names(folder, identity)
     if number >= len(names):
         raise InputError(f"{folder}: ends before frame {number}")
@@ -83,7 +87,7 @@ def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
 
 
 def read_image(uri: str) -> UInt8[np.ndarray, "H W 3"]:
-    """RGB of an image of any bit depth, upright. Raises InputError if the file is not an image."""
+    """Reads an image of any bit depth as upright RGB. Raises InputError if the file is not an image."""
     if (rgb := bit_depth.decode_rgb(files.read_bytes(uri))) is None:
         raise InputError(f"{uri}: cannot be decoded, expected an image; replace or remove it")
     return rgb

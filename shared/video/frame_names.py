@@ -50,19 +50,24 @@ def prefix(name: str) -> str | None:
 
 
 def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
-    """The ordered sequences among these names, by a pattern such as `frame-*.color`. Names without a number get ""."""
+    """Groups image file names into sequences, and orders each by the frame numbers or times in its names.
+
+    Returns {pattern: {name: number}}, with patterns such as `frame-*.color`. Names without a number get the pattern "".
+    """
     sequences: dict[str, Numbered] = defaultdict(dict)
     by_template = _group(names, template)
     min_frames = max([3, *(len(alike) / 2 for alike in by_template.values())])  # fewer images are strays
-    for shared, alike in by_template.items():
+    for name_template, alike in by_template.items():
+        # Usually the last number counts the frames. If it splits the names into fragments, another one may.
         by_pattern = _group(alike, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
-        is_torn = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
-        if is_torn and len(alike) >= min_frames and (numbered := _number_torn_sequence(alike)):
-            sequences[shared] = numbered
+        is_fragmented = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
+        if is_fragmented and len(alike) >= min_frames and (numbered := _number_torn_sequence(alike)):
+            sequences[name_template] = numbered
             continue
         for pattern, members in by_pattern.items():
             sequences[pattern] |= {name: _last_number(name) for name in members}
+
     return {
         pattern: dict(sorted(numbered.items(), key=lambda item: item[::-1])) for pattern, numbered in sequences.items()
     }
@@ -94,10 +99,14 @@ def _number_torn_sequence(names: list[str]) -> Numbered | None:
 
 
 def _number_by_other_date(names: list[str]) -> Numbered | None:
-    """Numbers the images by a clock whose date does not begin with a four-digit year, such as 14-05-2024."""
+    """Maps file names to sortable numbers by a date and time in which no four-digit year comes first (14-05-2024).
+
+    Returns None unless all names have such a timestamp.
+    """
     matches = list(filter(None, map(_OTHER_DATE.search, names)))
     if len(matches) < len(names):
         return None
+
     written_dates = {match[0]: " ".join(match.group("first", "second", "third")) for match in matches}
     readings = []
     for date_format in _OTHER_DATE_FORMATS:
@@ -114,14 +123,16 @@ def _number_by_other_date(names: list[str]) -> Numbered | None:
 
 
 def _number_by_counter(names: list[str]) -> Numbered | None:
-    """Numbers the images by the first number that varies, if no two images share it.
+    """Maps file names to frame numbers, taken from the first number that varies, as in `0007_640x360.png`.
 
-    Returns None if a later number alternates among a few values, as the IDs of several cameras do.
+    Returns None if two names share that number, or if a later number alternates among a few values, as the IDs of
+    several cameras do.
     """
     rows = sorted((tuple(map(float, _NUMBER.findall(name))), name) for name in names)
     varying = [column for column in zip(*(numbers for numbers, _ in rows)) if len(set(column)) > 1]
     if not varying or len(set(varying[0])) < len(names):
         return None
+
     later = list(zip(*varying[1:]))
     num_changes = sum(before != after for before, after in pairwise(later))
     if num_changes > 2 * len(set(later)):
@@ -130,7 +141,10 @@ def _number_by_counter(names: list[str]) -> Numbered | None:
 
 
 def _number_by_clock(names: list[str]) -> Numbered | None:
-    """Numbers the images by the time in their names, or by a counter that follows the time."""
+    """Maps file names to the timestamps in them, or to a frame counter that follows the timestamp.
+
+    Returns None unless all names have a valid timestamp in the same format, after the same prefix.
+    """
     for pattern in _CLOCKS:
         clocks = [clock for name in names if (clock := pattern.search(name))]
         if len(clocks) == len(names) and len({clock.string[: clock.start()] for clock in clocks}) == 1:
@@ -140,7 +154,7 @@ def _number_by_clock(names: list[str]) -> Numbered | None:
 
 
 def _number_by_counter_after(clocks: list[re.Match[str]]) -> Numbered | None:
-    """Numbers the images by their last number, if it keeps rising from one second of a dated clock to the next."""
+    """Maps file names to the number after their date and time, if it keeps rising like a frame counter; else None."""
     if "date" not in clocks[0].groupdict():
         return None
     rows = sorted((_whole_seconds(clock), _last_number(clock.string), clock.string) for clock in clocks)
@@ -149,13 +163,19 @@ def _number_by_counter_after(clocks: list[re.Match[str]]) -> Numbered | None:
 
 
 def _number_by_time(clocks: list[re.Match[str]]) -> Numbered | None:
-    """Times in units of the clock's last digit. None if the digits after the seconds count cameras or frames instead."""
+    """Maps file names to their timestamps, in units of the last digit, such as milliseconds.
+
+    `clocks` holds the match of the timestamp in each name. Returns None if the digits after the seconds seem to count
+    cameras or frames, rather than fractions of a second.
+    """
     endings = {os.path.splitext(clock.string)[0][clock.end() :] for clock in clocks}
     if 1 < len(endings) <= len(clocks) / 2:  # the names of several cameras
         return None
+
     ticks_per_second = 10 ** max(len(clock["fraction"] or "") for clock in clocks)
     fractions = [int(clock["fraction"] or 0) for clock in clocks]
     ticks = [_whole_seconds(clock) * ticks_per_second + fraction for clock, fraction in zip(clocks, fractions)]
+
     steps = [after - before for before, after in pairwise(sorted(ticks))]
     is_fraction = len(set(fractions)) == 1 or (2 * max(fractions) >= ticks_per_second and median(steps) > 1)
     return {clock.string: float(tick) for clock, tick in zip(clocks, ticks)} if is_fraction and all(steps) else None

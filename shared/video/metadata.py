@@ -1,4 +1,4 @@
-"""What is known of a video without its pixels."""
+"""The metadata of a video."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -14,7 +14,7 @@ Decoder = Literal["pyav", "decord"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Video:
-    """A video without its pixels. Height and width are those after the rotation that the file states."""
+    """The metadata of a video, including each frame's timestamp. Height and width are those of upright frames."""
 
     uri: str
     fps: float
@@ -76,6 +76,6 @@ class Video:
 
 
 def even_times(fps: float, count: int) -> tuple[Int64[np.ndarray, " N"], Fraction]:
-    """`pts` and `time_base` of frames at a constant rate."""
+    """Returns the timestamps and the time base of `count` frames at a constant rate."""
     time_base = 1 / Fraction(fps).limit_denominator(1_000_000)
     return np.arange(count, dtype=np.int64), time_base

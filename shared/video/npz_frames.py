@@ -21,7 +21,10 @@ def is_npz(uri: str) -> bool:
 
 
 def probe(uri: str, known_as: str, default_fps: float) -> Video:
-    """Reads the metadata of the frames. `default_fps` applies unless the file states a frame rate."""
+    """Reads the video metadata of an npz file that holds an array of RGB frames.
+
+    `known_as` is the URI that goes into the video's identity hash. `default_fps` applies unless the file has a rate.
+    """
     with open_npz(uri) as arrays:
         name = find_frames(arrays)
         shape = arrays.read_header(name).shape

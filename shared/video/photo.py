@@ -49,10 +49,12 @@ def _in_8_bits(image: Image.Image) -> Image.Image:
 
 
 def _as_shown(image: Image.Image, profile: bytes | None) -> Image.Image:
-    """An image of any mode in sRGB, on white. Its profile is for its colors alone, so transparency is taken off first."""
+    """Converts an image of any mode to sRGB, and composites it on white where it is transparent."""
     mode = {"CMYK": "CMYK", "L": "L", "LA": "L", "1": "L"}.get(image.mode, "RGB")
     if not image.has_transparency_data:
         return _in_srgb(image.convert(mode), profile).convert("RGB")
+
+    # The ICC profile describes only the colors, so the alpha channel is set aside while it is applied.
     transparent = image.convert("RGBA")
     shown = _in_srgb(transparent.convert(mode), profile).convert("RGB")
     shown.putalpha(transparent.getchannel("A"))
@@ -60,6 +62,7 @@ def _as_shown(image: Image.Image, profile: bytes | None) -> Image.Image:
 
 
 def _in_srgb(image: Image.Image, profile: bytes | None) -> Image.Image:
+    """Converts an image from its ICC profile to sRGB. Without a valid profile, the image is returned unchanged."""
     if not profile:
         return image
     try:

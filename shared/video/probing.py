@@ -35,10 +35,16 @@ def probe(
     known_as: str | None = None,
     folder_fps: float = FOLDER_FPS,
 ) -> Video:
-    """Reads every packet of a file and decodes its first frame.
+    """Reads the metadata of a video file, a folder of numbered images, or an npz file of frames.
 
-    `known_as` is the URI that a video had before it was moved; it keeps its identity.
-    Raises InputError if the file is missing, is not a video, or has no frame.
+    For a video file, this reads every packet and decodes the first frame.
+
+    Args:
+        known_as: The URI that the video had before it was moved, so that it keeps its identity hash.
+        folder_fps: The frame rate of a folder of images, or of an npz file that states none.
+
+    Raises:
+        InputError: If the file is missing, is not a video, or has no frame.
     """
     from . import decoding
 
@@ -53,11 +59,11 @@ def probe(
 
 
 def hash_content(uri: str) -> str:
-    """The SHA-256 of a video's file, or of the frames of a folder one after the other. A copy has the same hash."""
-    is_folder = is_frame_folder(uri)
+    """Computes the SHA-256 of a video file, or of the concatenated images of a folder of frames."""
+    file_uris = [files.join(uri, name) for name in frame_folder.list_frames(uri)] if is_frame_folder(uri) else [uri]
     digest = hashlib.sha256()
-    for part in [files.join(uri, name) for name in frame_folder.list_frames(uri)] if is_folder else [uri]:
-        with files.explain_errors(part, "read"), files.open_input(part) as file:
+    for file_uri in file_uris:
+        with files.explain_errors(file_uri, "read"), files.open_input(file_uri) as file:
             while block := file.read(files.READ_AHEAD_BYTES):
                 digest.update(block)
                 heartbeat.move_on()
@@ -65,14 +71,18 @@ def hash_content(uri: str) -> str:
 
 
 def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
+    """Builds the video metadata of a folder of numbered images. Gaps in the numbering become gaps in time."""
     sizes = frame_folder.list_frames(uri)
     identity = hashlib.blake2b(f"{known_as} {sizes}".encode(), digest_size=16).hexdigest()
     height, width, _ = frame_folder.read(uri, identity, 0).shape
+
     pts, time_base = even_times(fps, len(sizes))
-    if ((steps := frame_folder.steps_between(sizes)) != 1).any():
+    steps = frame_folder.steps_between(sizes)
+    if (steps != 1).any():
         ticks = np.rint(steps * _TICKS_PER_FRAME).clip(1, _MAX_GAP_FRAMES * _TICKS_PER_FRAME).astype(np.int64)
         pts = np.append(0, np.cumsum(ticks))
         time_base = time_base / _TICKS_PER_FRAME
+
     return Video(
         uri=uri,
         fps=fps,

@@ -20,25 +20,29 @@ Fit = Callable[[np.ndarray], np.ndarray]
 
 
 def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
-    """Number and RGB of every frame that can be decoded exactly, one at a time. The size may change in the middle."""
+    """Yields (frame number, RGB image) for every undamaged frame of a video. The size may change mid-stream."""
     from . import colors
 
-    for number, frame in zip(_readable(video), _decode_all(video)) if video.lost else number_frames(video):
+    numbered_frames = zip(_readable(video), _decode_all(video)) if video.lost else number_frames(video)
+    for number, frame in numbered_frames:
         yield number, colors.upright(frame, video.rotation, video.is_mirrored)
 
 
 def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
-    """RGB of these frames, with the same pixels as if the whole file were decoded; `fit` resizes each one.
+    """Reads the frames with the `wanted` numbers as RGB, with the same pixels as if the whole file were decoded.
 
-    Raises InputError if a frame does not exist or cannot be read exactly.
+    `fit` resizes each frame as soon as it is decoded. Raises InputError if a frame does not exist or cannot be read
+    exactly.
     """
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
         raise InputError(
             f"{video.uri}: asked for frames {asked}, but the video has only the frames 0 to {video.num_frames - 1}"
         )
-    if len(lost := np.intersect1d(wanted, video.lost)):
+    lost = np.intersect1d(wanted, video.lost)
+    if len(lost):
         raise InputError(f"{video.uri}: frame {lost[0]} is damaged")
+
     from . import colors, decoding
 
     if video.decoder == "decord":
@@ -50,6 +54,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
                 f"{video.uri}: decord would return wrong frames for this video ({why}). Set cut.decoder=pyav."
             )
         return decord_reader.read(video.uri, video.seconds, wanted, fit)
+
     images: dict[int, np.ndarray] = {}
     needed = set(wanted.tolist())
 
@@ -73,7 +78,11 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
 def number_frames(
     video: Video, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
 ) -> "Iterator[tuple[int, av.VideoFrame]]":
-    """Decodes all frames, each with its number in the video. Frames that are lost to damage count, if the packets have times."""
+    """Decodes a whole video, and yields (frame number, frame).
+
+    If the packets have timestamps, the numbering skips the frames that are lost to damage. `on_damage` is called at
+    damaged data, and `rough` decodes faster at a quality that is enough for thumbnails.
+    """
     follows_damage = False
 
     def note_damage() -> None:
@@ -116,11 +125,15 @@ def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
 
 
 def _readable(video: Video) -> Iterator[int]:
-    """The numbers of the frames that the decoder returns of a scanned video."""
+    """Counts up from 0, skipping the frames that a scan has found to be damaged."""
     return itertools.filterfalse(set(video.lost).__contains__, itertools.count())
 
 
 def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:
+    """Decodes a video from its start to the frame `last` without seeking, and calls `take(number, frame)` for each.
+
+    Raises InputError if the video ends before, or if a frame from `first` on has an unexpected timestamp.
+    """
     from . import decoding
 
     for number, frame in zip(_readable(video), decoding.decode_all(video.uri)):

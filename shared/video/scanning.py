@@ -20,7 +20,7 @@ SCAN_PIXELS = 640 * 360
 
 @dataclass(frozen=True, eq=False)
 class Thumbnail:
-    """An upright thumbnail of one frame."""
+    """A small, upright version of one video frame with its number and time, used to screen a video before cutting."""
 
     number: int
     seconds: float
@@ -39,46 +39,55 @@ class Thumbnail:
 
 
 def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
-    """Calls `show` with a thumbnail of every frame, and returns the video with its metadata corrected by the scan.
+    """Decodes a whole video, calls `show` with a thumbnail of every frame, and returns the corrected metadata.
 
-    If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
-    `sequential`. Damaged frames are `lost`, and `unused` says how much that is. Raises InputError if no frame can be decoded.
+    In the result, `lost` lists the damaged frames, and `unused` describes the loss in words. `sequential` is set if the
+    decoded timestamps cannot verify a seek. Raises InputError if no frame can be decoded.
     """
     from . import colors
 
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
-    shown: list[int | None] = []
+    timestamps: list[int | None] = []
     lost: list[int] = []
     damaged: set[int] = set()
     size = None
-    plain = True
+    has_plain_colors = True
     as_announced = True
-    numbered = number_frames(video, rough=True, on_damage=lambda: damaged.add(len(shown) - len(lost)))
+
+    numbered = number_frames(video, rough=True, on_damage=lambda: damaged.add(len(timestamps) - len(lost)))
     for number, frame in numbered:
         size_before = size
         size = _upright_size(video, frame)
-        is_first = size != size_before or len(shown) - len(lost) in damaged
-        if skipped := range(len(shown), number):
+        is_first = size != size_before or len(timestamps) - len(lost) in damaged
+
+        # Frames that are lost to damage keep their numbers and timestamps.
+        skipped = range(len(timestamps), number)
+        if skipped:
             lost += skipped
-            shown += video.pts[video.pts < frame.pts][-len(skipped) :].tolist()
-        shown.append(frame.pts)
-        expected = None if video.sequential else video.pts[number] if number < video.num_frames else -1
-        as_announced = as_announced and not lost and expected in (None, frame.pts)
+            timestamps += video.pts[video.pts < frame.pts][-len(skipped) :].tolist()
+        timestamps.append(frame.pts)
+
+        expected_pts = None
+        if not video.sequential:
+            expected_pts = video.pts[number] if number < video.num_frames else -1
+        as_announced = as_announced and not lost and expected_pts in (None, frame.pts)
         seconds = _seconds(video, number, frame.pts)
         show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
-        plain = plain and colors.is_plain(frame)
-    if not shown:
+        has_plain_colors = has_plain_colors and colors.is_plain(frame)
+
+    if not timestamps:
         raise InputError(f"{video.uri}: not one frame can be decoded. The file is damaged, or is not a video.")
-    seen = replace(_with_times(video, shown), lost=tuple(lost), num_leading=0)
-    begins_late = not video.sequential and bool(shown[0] != video.pts[0])
-    unused = _describe_loss(seen, begins_late, damaged)
-    return replace(seen, unused=unused, decoder=video.decoder if plain else "pyav")
+    scanned = replace(_with_times(video, timestamps), lost=tuple(lost), num_leading=0)
+    begins_late = not video.sequential and bool(timestamps[0] != video.pts[0])
+    unused = _describe_loss(scanned, begins_late, damaged)
+    return replace(scanned, unused=unused, decoder=video.decoder if has_plain_colors else "pyav")
 
 
 def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) -> Video:
-    """Like `scan`, for some consecutive frames. If the file is seekable, nothing else is decoded.
+    """Decodes a range of a video's frames, calls `show` with a thumbnail of each, and returns the updated metadata.
 
-    Frames keep the numbers that `probe` gave them, even if some are lost to damage.
+    If the file is seekable, nothing else is decoded. Frames keep their numbers even if some are lost to damage, and the
+    result's `unused` describes that loss.
     """
     from . import colors, decoding
 
@@ -87,10 +96,10 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     last = wanted.start - 1
     size = None
     num_shown = 0
-    plain = True
+    has_plain_colors = True
 
     def take(number: int, frame: "av.VideoFrame") -> None:
-        nonlocal last, size, num_shown, plain
+        nonlocal last, size, num_shown, has_plain_colors
         if last < number < wanted.stop:  # an attempt that failed is repeated
             size_before = size
             size = _upright_size(video, frame)
@@ -98,7 +107,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
             show(Thumbnail(number, float(seconds[number]), size, is_first, *shrink(frame)))
             last = number
             num_shown = num_shown + 1
-            plain = plain and colors.is_plain(frame)
+            has_plain_colors = has_plain_colors and colors.is_plain(frame)
 
     if video.is_folder:
         for number, frame in read_images(video, wanted):
@@ -109,39 +118,47 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
             if number >= wanted.stop:
                 break
             take(number, frame)
+
     if not num_shown:
         raise InputError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
     lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
-    return replace(video, unused=lost if num_shown < len(wanted) else "", decoder=video.decoder if plain else "pyav")
+    return replace(
+        video, unused=lost if num_shown < len(wanted) else "", decoder=video.decoder if has_plain_colors else "pyav"
+    )
 
 
 def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
-    """Yields luma thumbnails, as from `scan`, of up to `count` frames spread over a range: those that are cheapest to
-    decode."""
+    """Yields gray thumbnails of up to `count` frames that are spread over a frame range.
+
+    For speed, only keyframes of a video file are decoded. A file that is not seekable gives no thumbnails.
+    """
     from . import colors, decoding
 
     numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
     if video.is_folder:
-        found = (frame for _, frame in read_images(video, numbers.tolist()))
+        frames = (frame for _, frame in read_images(video, numbers.tolist()))
     elif count and not video.sequential:
-        found = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
+        frames = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
     else:
         return
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
-    yield from (shrink(frame)[0] for frame in found)
+    yield from (shrink(frame)[0] for frame in frames)
 
 
 def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
     return (frame.width, frame.height) if video.rotation % 180 else (frame.height, frame.width)
 
 
-def _with_times(video: Video, shown: list[int | None]) -> Video:
-    """Sets the video's frames to those with these presentation times; it becomes `sequential` if they cannot verify a seek."""
-    pts = np.array([-1 if p is None else p for p in shown], np.int64)
-    if video.sequential or None in shown or (np.diff(pts) <= 0).any():
-        pts, time_base = even_times(video.fps, len(shown))
-        return replace(video, num_frames=len(shown), pts=pts, time_base=time_base, sequential=True)
-    return replace(video, num_frames=len(shown), pts=pts, sequential=not np.isin(pts, video.pts).all())
+def _with_times(video: Video, timestamps: list[int | None]) -> Video:
+    """Returns the video's metadata with the timestamps that decoding actually gave.
+
+    If they are missing, out of order or unexpected, they cannot verify a seek, so the video is marked as `sequential`.
+    """
+    pts = np.array([-1 if p is None else p for p in timestamps], np.int64)
+    if video.sequential or None in timestamps or (np.diff(pts) <= 0).any():
+        pts, time_base = even_times(video.fps, len(timestamps))
+        return replace(video, num_frames=len(timestamps), pts=pts, time_base=time_base, sequential=True)
+    return replace(video, num_frames=len(timestamps), pts=pts, sequential=not np.isin(pts, video.pts).all())
 
 
 def _seconds(video: Video, number: int, pts: int | None) -> float:
@@ -151,17 +168,22 @@ def _seconds(video: Video, number: int, pts: int | None) -> float:
 
 
 def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
-    """Describes how much of the video is lost. `damaged` holds the numbers of frames that were decoded before each damage."""
-    first = video.lost[0] if video.lost else min(damaged - {0}, default=None)
+    """Describes how much of a video cannot be decoded and why, as in "10.25 of 13.00 s: damaged at frame 33".
+
+    Returns "" if the loss is within rounding. `damaged` holds the count of decoded frames before each damaged spot, and
+    `begins_late` says that the file's first frames could not be decoded.
+    """
+    first_damaged = video.lost[0] if video.lost else min(damaged - {0}, default=None)
     video = video.without_lost()
     seconds = video.seconds
     step = 1 / video.fps
     gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
-    lost = video.stated_seconds - video.duration + sum(max(gap, 0) for gap in gaps)
-    if lost <= video.rounding_seconds:
+    lost_seconds = video.stated_seconds - video.duration + sum(max(gap, 0) for gap in gaps)
+    if lost_seconds <= video.rounding_seconds:
         return ""
-    if first is not None:
-        reason = f"damaged at frame {first}"
+
+    if first_damaged is not None:
+        reason = f"damaged at frame {first_damaged}"
     else:
         reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"
-    return f"{lost:.2f} of {video.stated_seconds:.2f} s: {reason}"
+    return f"{lost_seconds:.2f} of {video.stated_seconds:.2f} s: {reason}"

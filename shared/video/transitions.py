@@ -36,19 +36,22 @@ _MARGIN = 0.2
 
 
 def shrink(gray: UInt8[np.ndarray, "H W"]) -> Frame:
-    """A frame at the size at which transitions are found."""
+    """Downscales a gray frame to the size at which transitions are detected."""
     import cv2
 
     return cv2.resize(gray, (_WIDTH, _HEIGHT), interpolation=cv2.INTER_AREA).astype(np.float32)
 
 
 def window_frames(fps: float) -> int:
-    """The largest number of steps between frames that are compared. Its limits are for time lapses and slow motion."""
+    """Returns how many frames apart compared frames may be. It is clamped for time lapses and slow motion."""
     return int(np.clip(_LONGEST_S * fps, 4, 132))
 
 
 def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
-    """True for the frames that belong to a transition. `small` are consecutive frames from `shrink`."""
+    """Detects fades, wipes and dissolves, and returns a mask of the frames that belong to one.
+
+    `small` holds consecutive gray frames that `shrink` has downscaled.
+    """
     import cv2
 
     frames = np.stack(small)
@@ -57,19 +60,22 @@ def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
     differ = _differ_gradually(details, distances)
     contrasts = np.sqrt(frames.var((1, 2)) + _NOISE)
     window = window_frames(fps)
-    inside = _find_fades_in(contrasts, window) | _find_fades_in(contrasts[::-1], window)[::-1]
-    inside |= _find_wipes(frames, differ, window)
+
+    # A fade-out is a fade-in of the reversed video.
+    in_transition = _find_fades_in(contrasts, window) | _find_fades_in(contrasts[::-1], window)[::-1]
+    in_transition |= _find_wipes(frames, differ, window)
+
     for _, first, last in sorted(_find_blends(frames, details, distances, differ, window)):
-        if inside[first:last].any():  # only the best blend of a transition locates it
+        if in_transition[first:last].any():  # only the best blend of a transition locates it
             continue
         _, similarity = _align(details[first], details[last])
         if similarity <= _SAME_SCENE:  # a shift of fine texture resembles a blend too
-            inside[_locate_dissolve(distances, first, last)] = True
-    return inside
+            in_transition[_locate_dissolve(distances, first, last)] = True
+    return in_transition
 
 
 def _differ_gradually(details: Frames, distances: Float32[np.ndarray, "T T"]) -> Bool[np.ndarray, "T T"]:
-    """True for a frame and a later one if their details differ, and no hard cut between them is the cause."""
+    """Marks the frame pairs whose high-pass images (`details`) differ, although no hard cut lies between them."""
     products = _mean_products(details) + _NOISE
     similarity = 2 * products / np.add.outer(products.diagonal(), products.diagonal())
     steps = np.broadcast_to(np.r_[0, distances.diagonal(1)], distances.shape)
@@ -78,27 +84,34 @@ def _differ_gradually(details: Frames, distances: Float32[np.ndarray, "T T"]) ->
 
 
 def _find_fades_in(contrasts: Float32[np.ndarray, " T"], window: int) -> Bool[np.ndarray, " T"]:
-    """True where the contrast rises gradually from that of an almost blank frame."""
-    inside = np.zeros(len(contrasts), bool)
+    """Marks the frames of fade-ins, in which the contrast rises gradually from that of an almost blank frame."""
+    in_transition = np.zeros(len(contrasts), bool)
     for first in np.flatnonzero(np.diff(contrasts) > 0):
         last = first + _count_ramp_steps(contrasts[first : first + window + 1])
         rises = np.diff(contrasts[first : last + 1])
         if contrasts[first] < _BLANK * contrasts[last] and rises.max() < _CUT_SHARE * rises.sum():
-            inside[first:last] = True
-    return inside
+            in_transition[first:last] = True
+    return in_transition
 
 
 def _find_blends(
     frames: Frames, details: Frames, distances: Float32[np.ndarray, "T T"], differ: Bool[np.ndarray, "T T"], window: int
 ) -> Iterator[tuple[float, int, int]]:
-    """(Error, first, last) for each two frames that differ, and whose mean resembles the frame midway between them.
+    """Yields (error, first frame, last frame) for each range whose middle frame looks like a blend of its two ends.
 
-    Motion disturbs the pixels of a dissolve, but not its statistics (Alattar 1993): the middle has the mean brightness of the
-    ends, half their variance, and half the energy of their details in each region.
+    Motion disturbs the pixels of a dissolve, but not its statistics (Alattar 1993): the middle has the mean brightness
+    of the ends, half their variance, and half the energy of their details in each region.
+
+    Args:
+        details: The high-pass filtered frames.
+        distances: The mean squared difference of each pair of frames.
+        differ: The pairs of frames that show different scenes without a hard cut. Only these are tested.
+        window: The length of the longest range, in frames.
     """
     means = frames.mean((1, 2))
     contrasts = np.sqrt(frames.var((1, 2)) + _NOISE)
     energies = np.square(details).reshape(-1, 3, _HEIGHT // 3, 4, _WIDTH // 4).mean((2, 4)) + _NOISE
+
     for half in range(1, window // 2 + 1):
         first = np.flatnonzero(differ.diagonal(2 * half))
         middle = first + half
@@ -108,13 +121,17 @@ def _find_blends(
         brightness = np.abs(means[middle] - (means[first] + means[last]) / 2) / contrasts[middle]
         variance = np.square(2 * contrasts[middle] / (contrasts[first] + contrasts[last]))
         energy = np.log(4 * energies[middle] / (energies[first] + energies[last]))
+
         error = pixels + brightness + variance + np.sqrt(np.square(energy).mean((1, 2)))
         fits = error < _MAX_BLEND_ERROR
         yield from zip(error[fits].tolist(), first[fits].tolist(), last[fits].tolist())
 
 
 def _locate_dissolve(distances: Float32[np.ndarray, "T T"], first: int, last: int) -> slice:
-    """The frames that move steadily away from `first` and towards `last`, from the middle of these two outwards."""
+    """Returns the frame range of a dissolve that was detected between the frames `first` and `last`.
+
+    From their midpoint, the range grows while the frames move steadily from one scene towards the other.
+    """
     progress = distances[first] - distances[last]
     middle = (first + last) // 2
     before = middle - _count_ramp_steps(-progress[middle::-1][: last - first + 1])
@@ -134,10 +151,11 @@ def _frames_between(before: int, after: int) -> slice:
 
 
 def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) -> Bool[np.ndarray, " T"]:
-    """True for the frames of wipes.
+    """Marks the frames of wipe transitions, in which a new scene sweeps across the image.
 
-    A wipe is a cut that reaches the strips of a frame one after the other. Its score is the height of each strip's largest
-    change, times how well the times of these changes are ordered.
+    A wipe is a cut that reaches the strips of a frame one after the other. Its score is the height of each strip's
+    largest change, times how well the times of these changes are ordered. `differ` marks the pairs of frames that show
+    different scenes.
     """
     from scipy.ndimage import median_filter
 
@@ -145,7 +163,8 @@ def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) ->
     changes = np.log(steps + 4 * _NOISE) @ _make_strips()
     changes -= np.median(changes, axis=2, keepdims=True)  # a cut or a jolt changes all strips at once
     apart = _STRIPS // 5  # a fast wipe passes several strips in one step
-    inside = np.zeros(len(frames), bool)
+
+    in_transition = np.zeros(len(frames), bool)
     for start in range(0, len(steps), math.ceil(window / 8)):
         within = changes[:, start : start + window]
         times = start + within.argmax(1)
@@ -155,12 +174,14 @@ def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) ->
             passing = median_filter(times[scores.argmax()], 5, mode="mirror")
             before = int(passing.min())
             after = int(passing.max()) + 1
-            inside[_frames_between(before, after)] |= differ[before, after] and not _is_pan(frames[before : after + 1])
-    return inside
+            in_transition[_frames_between(before, after)] |= differ[before, after] and not _is_pan(
+                frames[before : after + 1]
+            )
+    return in_transition
 
 
 def _align(first: Frame, second: Frame) -> tuple[Sequence[float], float]:
-    """The shift between two frames by phase correlation, and their similarity after it."""
+    """Returns the shift between two frames by phase correlation, and their similarity after that shift."""
     import cv2
 
     window = cv2.createHanningWindow((_WIDTH, _HEIGHT), cv2.CV_32F)
@@ -176,7 +197,10 @@ def _is_pan(frames: Frames) -> bool:
 
 @functools.cache
 def _make_strips() -> Float32[np.ndarray, "shapes pixels strips"]:
-    """For each shape of a wipe, the weights that average a frame over strips of equal area, in the order of the wipe."""
+    """Builds weights that average a frame over strips of equal area, in the order in which a wipe crosses them.
+
+    There is one set of strips for each shape of wipe transition: straight, diagonal, barn door, iris and clock.
+    """
     x, y = np.meshgrid(np.linspace(-1, 1, _WIDTH), np.linspace(-1, 1, _HEIGHT))
     edges = x, y, x + y, x - y
     doors = abs(x), abs(y)
