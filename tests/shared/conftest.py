@@ -23,7 +23,7 @@ def golden() -> dict:
 
 @pytest.fixture(scope="session")
 def make_clip(golden: dict) -> Callable[..., AnnotatedClip]:
-    """The closed-form clip, with tracks, which the golden shard does not have."""
+    """Returns a factory for a small clip whose frames and labels, including point tracks, follow simple formulas."""
 
     def make(*args: Any, **kwargs: Any) -> AnnotatedClip:
         clip: AnnotatedClip = golden["clip"](*args, **kwargs)
@@ -40,7 +40,7 @@ def make_clip(golden: dict) -> Callable[..., AnnotatedClip]:
 
 @pytest.fixture
 def google_bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """An empty bucket of Google's protocol."""
+    """Starts a local Google Cloud Storage emulator, and yields the URI of an empty bucket in it."""
     command = [sys.executable, "-m", "tests.support.servers.google_storage"]
     with subprocess.Popen(command, cwd=Path(__file__).parents[2], stdout=subprocess.PIPE) as server:
         try:

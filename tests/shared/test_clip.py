@@ -1,4 +1,4 @@
-"""What does not agree cannot be constructed, and says in one sentence why."""
+"""Clips and labels validate their arrays, and explain an invalid one in one sentence."""
 
 import dataclasses
 import subprocess
@@ -65,22 +65,24 @@ def refused(act: Callable[[], Any]) -> str:
         ),
     ],
 )
-def test_slots_agree_with_the_frames(make_clip: MakeClip, slot: str, change: dict[str, Any], sentence: str) -> None:
+def test_clip_rejects_a_label_whose_shape_or_stride_does_not_match_its_frames(
+    make_clip: MakeClip, slot: str, change: dict[str, Any], sentence: str
+) -> None:
     clip = make_clip()
-    part = getattr(clip, slot)
+    label = getattr(clip, slot)
 
     def resized(name: str, size: Any) -> Any:
-        array = getattr(part, name)
+        array = getattr(label, name)
         if isinstance(size, tuple):
             return np.zeros(size, array.dtype)
         return array[:size] if isinstance(array, np.ndarray) and isinstance(size, int) else size
 
-    wrong = dataclasses.replace(part, **{name: resized(name, size) for name, size in change.items()})
-    assert sentence in refused(lambda: clip.with_(**{slot: wrong}))
+    wrong_label = dataclasses.replace(label, **{name: resized(name, size) for name, size in change.items()})
+    assert sentence in refused(lambda: clip.with_(**{slot: wrong_label}))
 
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf])
-def test_nothing_that_is_not_finite_gets_in(make_clip: MakeClip, bad: float) -> None:
+def test_labels_reject_nan_and_infinity(make_clip: MakeClip, bad: float) -> None:
     clip = make_clip()
     assert clip.depth is not None
     assert clip.flow is not None
@@ -100,6 +102,7 @@ def test_nothing_that_is_not_finite_gets_in(make_clip: MakeClip, bad: float) -> 
     motion = clip.motion
     tracks = clip.tracks
     points = Points(p_cam=np.ones((9, 24, 32, 3), np.float32), valid=depth.valid, metric=True, source="x")
+
     for name, act in {
         "depth": lambda: replace(depth, z=spoiled(depth.z)),
         "points": lambda: replace(points, p_cam=spoiled(points.p_cam)),
@@ -114,7 +117,7 @@ def test_nothing_that_is_not_finite_gets_in(make_clip: MakeClip, bad: float) -> 
         assert refused(act) == f"{name} holds 1 values that are not finite"
 
 
-def test_depth_is_above_zero_where_valid() -> None:
+def test_depth_must_be_positive_at_valid_pixels() -> None:
     z = np.ones((1, 2, 2), np.float32)
     z[0, 0, 0] = 0
     Depth(z=z, valid=z > 0, metric=True, source="x")
@@ -131,7 +134,7 @@ def test_depth_is_above_zero_where_valid() -> None:
         (lambda pose: pose.__setitem__((0, 3, 0), 1), "the last row of a pose is not (0, 0, 0, 1)"),
     ],
 )
-def test_cameras_are_rigid(change: Callable[[np.ndarray], None], sentence: str) -> None:
+def test_cameras_reject_poses_that_are_not_rigid(change: Callable[[np.ndarray], None], sentence: str) -> None:
     pose = np.eye(4)[None].copy()
     change(pose)
     assert sentence in refused(
@@ -139,8 +142,8 @@ def test_cameras_are_rigid(change: Callable[[np.ndarray], None], sentence: str) 
     )
 
 
-def test_masks_and_frame_numbers_agree_too() -> None:
-    """Also without the tests' run-time check of shapes, hence a process of its own."""
+def test_mismatched_array_shapes_are_rejected_without_runtime_type_checks() -> None:
+    """The code runs in a subprocess, because the test suite's jaxtyping checks would catch the mistakes first."""
     code = """
 import numpy as np
 from dataclasses import replace
@@ -170,16 +173,17 @@ for act in (lambda: Depth(z=z, valid=valid, metric=True, source='x'),
     ]
 
 
-def test_an_id_survives_as_a_member_name(make_clip: MakeClip) -> None:
+def test_clip_id_must_be_nonempty_and_have_no_dot(make_clip: MakeClip) -> None:
     assert "expected a name without a dot" in refused(lambda: make_clip("a.b"))
     assert "expected a name without a dot" in refused(lambda: make_clip(""))
 
 
-def test_slots_are_filled_and_scores_added(make_clip: MakeClip) -> None:
+def test_adding_labels_and_scores_accumulates_them_in_a_copy_of_the_clip(make_clip: MakeClip) -> None:
     clip = make_clip()
     bare = Clip(**{f.name: getattr(clip, f.name) for f in dataclasses.fields(Clip)})
     empty = AnnotatedClip.of(bare)
     assert (empty.depth, empty.flow, dict(empty.scores)) == (None, None, {})
+
     full = empty.with_(scores={"a": 1.0}, depth=clip.depth).with_(scores={"b": 2.0}, flow=clip.flow)
     assert dict(full.scores) == {"a": 1.0, "b": 2.0}
     assert full.depth is clip.depth
@@ -187,18 +191,20 @@ def test_slots_are_filled_and_scores_added(make_clip: MakeClip) -> None:
     assert empty.depth is None
 
 
-def test_a_pointmap_needs_what_it_is_made_of(make_clip: MakeClip) -> None:
+def test_pointmap_requires_cameras_and_depth(make_clip: MakeClip) -> None:
     clip = make_clip()
     assert "a1b2c3d4: a pointmap requires cameras" in refused(lambda: clip.with_(cameras=None).pointmap())
     assert "a1b2c3d4: a pointmap requires cameras" in refused(lambda: clip.with_(depth=None).pointmap())
 
 
-def test_a_pointmap_by_hand(make_clip: MakeClip) -> None:
+def test_clip_pointmap_matches_a_pixel_unprojected_by_hand(make_clip: MakeClip) -> None:
     clip = make_clip()
     assert clip.depth is not None
     assert clip.cameras is not None
+
     p_world = clip.pointmap()
     assert (p_world[~clip.depth.valid] == 0).all()
+
     t = 5
     row = 20
     column = 7
@@ -209,7 +215,7 @@ def test_a_pointmap_by_hand(make_clip: MakeClip) -> None:
     np.testing.assert_allclose(p_world[t, row, column], pose[:3, :3] @ p_cam + pose[:3, 3], rtol=1e-6)
 
 
-def test_stored_points_take_precedence_over_depth(make_clip: MakeClip) -> None:
+def test_pointmap_prefers_stored_points_to_depth(make_clip: MakeClip) -> None:
     clip = make_clip()
     assert clip.depth is not None
     assert clip.cameras is not None
@@ -218,7 +224,7 @@ def test_stored_points_take_precedence_over_depth(make_clip: MakeClip) -> None:
     np.testing.assert_allclose(clip.with_(points=points).pointmap()[4, 20, 7], expected, rtol=1e-6)
 
 
-def test_one_frame_has_no_pairs(make_clip: MakeClip) -> None:
+def test_single_frame_clip_has_empty_flow_and_scene_flow(make_clip: MakeClip) -> None:
     clip = make_clip(frames=1)
     assert clip.flow is not None
     assert clip.motion is not None

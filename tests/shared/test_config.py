@@ -1,4 +1,4 @@
-"""A recipe says what it means or is refused with the option's path; what was saved loads back equal."""
+"""Loading, overriding, validating and saving recipes."""
 
 from pathlib import Path
 from typing import Annotated, Literal
@@ -77,11 +77,11 @@ def test_a_saved_recipe_loads_back_equal(recipe: Recipe, tmp_path: Path) -> None
         ({"fps": "many", "name": 5}, "(and 1 more)"),
     ],
 )
-def test_what_is_wrong_is_refused_with_its_path(tree: dict, sentence: str) -> None:
+def test_invalid_option_is_rejected_with_its_dotted_path(tree: dict, sentence: str) -> None:
     assert sentence in refused(tree)
 
 
-def test_a_near_name_is_suggested() -> None:
+def test_misspelled_option_gets_a_suggestion() -> None:
     assert refused({"depth": {"kind": "fast", "windw": 4}}).endswith("depth.windw, did you mean depth.window?")
     assert refused({"xyzzy": 4}).endswith("unknown option xyzzy")
 
@@ -90,19 +90,19 @@ def test_a_near_name_is_suggested() -> None:
     ("name", "meant"),
     [("max_window", "depth.window"), ("wnidow", "depth.window"), ("windy", None), ("now", None), ("label", None)],
 )
-def test_what_is_far_off_is_not_suggested(name: str, meant: str | None) -> None:
-    """A word more or a typing error is; a word that shares letters is not (`label` and `level`, `windy` and `window`)."""
+def test_unknown_option_gets_a_suggestion_only_for_a_typo_or_an_extra_word(name: str, meant: str | None) -> None:
+    """Sharing some letters, as `label` does with `level`, is not enough."""
     assert refused({name: 4}).endswith(f"unknown option {name}" + (f", did you mean {meant}?" if meant else ""))
 
 
-def test_a_near_name_is_suggested_with_its_full_path() -> None:
+def test_suggestion_for_an_unknown_option_has_the_full_path() -> None:
     assert refused({"flow": None}).endswith("unknown option flow, did you mean checks.flow?")
     assert refused({"checks": {"rigid": {"kind": "fine", "levl": 1}}}).endswith("did you mean checks.rigid.level?")
     wrong = "depth.kind=fine", "depth.window=4"
     assert "did you mean depth.window" not in refused(Recipe(), wrong)  # of another choice
 
 
-def test_known_tags_are_named() -> None:
+def test_unknown_kind_error_lists_the_valid_kinds() -> None:
     assert "'fast', 'fine'" in refused({"depth": {"kind": "slow"}})
 
 
@@ -125,7 +125,7 @@ def test_known_tags_are_named() -> None:
         (["name="], None),
     ],
 )
-def test_set_changes_one_option(overrides: list[str], expected: Recipe | None) -> None:
+def test_command_line_overrides_change_the_named_options(overrides: list[str], expected: Recipe | None) -> None:
     if expected is None:
         assert "name: input should be a valid string" in refused(Recipe(), tuple(overrides))
     else:
@@ -148,11 +148,11 @@ def test_set_changes_one_option(overrides: list[str], expected: Recipe | None) -
         ("a..b=1", "unknown option a"),
     ],
 )
-def test_a_wrong_set_is_refused(override: str, sentence: str) -> None:
+def test_invalid_command_line_override_is_rejected_with_the_reason(override: str, sentence: str) -> None:
     assert sentence in refused(Recipe(), (override,))
 
 
-def test_set_leaves_its_base_alone() -> None:
+def test_overrides_do_not_modify_the_base_dictionary() -> None:
     base = {"depth": {"kind": "fast", "window": 2}}
     assert config.load(Recipe, base, ["depth.window=9"]) == Recipe(depth=Fast(window=9))
     assert base == {"depth": {"kind": "fast", "window": 2}}
@@ -169,14 +169,16 @@ def test_set_leaves_its_base_alone() -> None:
         ("fps: \xff", "fps: input should be a valid number"),
     ],
 )
-def test_a_wrong_file_is_refused_by_name(content: str, sentence: str, tmp_path: Path) -> None:
+def test_invalid_config_file_is_rejected_with_its_path_and_the_reason(
+    content: str, sentence: str, tmp_path: Path
+) -> None:
     path = tmp_path / "recipe.yaml"
     path.write_text(content, encoding="utf-8")
     assert refused(path).startswith(f"{path}: ")
     assert sentence in refused(path)
 
 
-def test_files_that_are_no_recipes(tmp_path: Path) -> None:
+def test_loading_rejects_a_folder_and_missing_binary_or_empty_files(tmp_path: Path) -> None:
     assert "no such file" in refused(tmp_path / "missing.yaml")
     assert "no such file, but a folder" in refused(tmp_path)
     (tmp_path / "recipe.yaml").write_bytes(b"\xff\xfe\x00\x01")
@@ -200,7 +202,9 @@ def test_files_that_are_no_recipes(tmp_path: Path) -> None:
     ],
     ids=["lists", "mappings", "aliases", "an alias of itself", "size", "a long value"],
 )
-def test_a_recipe_past_its_limits_is_refused_in_a_sentence(content: str, sentence: str, tmp_path: Path) -> None:
+def test_oversized_or_deeply_nested_yaml_is_rejected_with_a_short_message(
+    content: str, sentence: str, tmp_path: Path
+) -> None:
     path = tmp_path / "recipe.yaml"
     path.write_text(content)
     assert sentence in refused(path)
@@ -208,12 +212,12 @@ def test_a_recipe_past_its_limits_is_refused_in_a_sentence(content: str, sentenc
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_a_recipe_is_read_as_windows_saves_it(encoding: str, tmp_path: Path) -> None:
+def test_config_file_loads_with_windows_encodings_and_line_endings(encoding: str, tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_bytes("# für später\r\nfps: 4\r\nname: é\r\n".encode(encoding))
     assert config.load(Recipe, tmp_path / "recipe.yaml") == Recipe(fps=4, name="é")
 
 
-def test_overrides_find_the_defaults_of_a_short_file(tmp_path: Path) -> None:
+def test_override_applies_to_a_default_group_that_the_file_omits(tmp_path: Path) -> None:
     path = tmp_path / "recipe.yaml"
     path.write_text("fps: 4")
     assert config.load(Recipe, path, ["depth.window=8"]) == Recipe(fps=4, depth=Fast(window=8))
@@ -222,21 +226,25 @@ def test_overrides_find_the_defaults_of_a_short_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "recipe", [Recipe(), Recipe(depth=Fine(weights=Path("a: b")), checks=Checks(flow=None), fps=1)]
 )
-def test_an_explained_recipe_loads_back_equal(recipe: Recipe, tmp_path: Path) -> None:
+def test_yaml_with_help_comments_loads_back_equal(recipe: Recipe, tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text(config.dump_with_help(recipe), encoding="utf-8")
     assert config.load(Recipe, tmp_path / "recipe.yaml") == recipe
 
 
-def test_an_explained_option_has_meaning_range_and_default() -> None:
+def test_help_comment_shows_meaning_range_and_default() -> None:
     message = config.dump_with_help(Recipe(depth=Fast(window=8)))
     assert "  # Frames. [from 1; default 4]\n  window: 8\n" in message
     assert "  # [fast or fine]\n  kind: fast\n" in message
 
 
-def test_options_are_frozen_and_changes_are_validated() -> None:
+def test_config_is_immutable() -> None:
     fast = Fast()
     with pytest.raises(ValueError, match="frozen"):
         fast.window = 5  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def test_changed_copy_of_a_config_is_validated() -> None:
+    fast = Fast()
     assert fast.changed(window=7) == Fast(window=7)
     with pytest.raises(ValueError, match="greater than or equal to 1"):
         fast.changed(window=0)
@@ -264,7 +272,7 @@ def test_a_tilde_in_any_option_is_the_home_folder(tmp_path, monkeypatch):
         ("fps:\u202f4\n", "line 1 has an invisible character, the narrow no-break space"),
     ],
 )
-def test_an_invisible_character_that_breaks_a_recipe_is_named(tmp_path, text, named):
+def test_yaml_error_points_out_a_tab_or_no_break_space(tmp_path, text, named):
     (tmp_path / "a.yaml").write_text(text, "utf-8")
     assert named in refused(tmp_path / "a.yaml")
 

@@ -72,14 +72,17 @@ assert found["flow"] == found["sky"] == found["scene_flow"] == mine.Loss()(predi
 
 
 @pytest.mark.slow
-def test_plugins_of_every_kind_keep_names_that_worldreel_also_uses(tmp_path):
+def test_plugin_takes_precedence_over_a_builtin_class_of_the_same_name(tmp_path):
+    """Plug-ins are discovered on import, so the assertions for each type of plug-in run in a subprocess."""
     package = tmp_path / "mine-0.1.dist-info"
     package.mkdir()
     (package / "METADATA").write_text("Metadata-Version: 2.1\nName: mine\nVersion: 0.1\n")
     sections = (f"[worldreel.{group}]\n{entries}\n" for group, entries in ENTRY_POINTS.items())
     (package / "entry_points.txt").write_text("".join(sections))
     (tmp_path / "mine.py").write_text(PLUGINS)
+
     project = Path(__file__).parents[2]
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (tmp_path, project / "examples/plugins", project)))}
     done = subprocess.run([sys.executable, "-c", PROGRAM], env=env, capture_output=True, text=True)
+
     assert done.returncode == 0, done.stderr

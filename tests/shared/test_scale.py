@@ -34,7 +34,9 @@ CASES = {
 
 
 @pytest.mark.parametrize(("depth", "cameras", "scores", "expected"), CASES.values(), ids=CASES)
-def test_all_readers_agree(depth: str, cameras: str, scores: dict[str, float], expected: str, tmp_path: Path) -> None:
+def test_every_clip_reader_reports_the_same_origin_of_the_metric_scale(
+    depth: str, cameras: str, scores: dict[str, float], expected: str, tmp_path: Path
+) -> None:
     clip = scene.tiny("lateral")
     metric = expected != "arbitrary"
     clip = clip.with_(
@@ -60,7 +62,7 @@ def test_all_readers_agree(depth: str, cameras: str, scores: dict[str, float], e
 
 @pytest.mark.slow
 @pytest.mark.parametrize("with_depth", [True, False])
-def test_the_meters_of_an_external_model_are_a_guess(tmp_path: Path, with_depth: bool) -> None:
+def test_metric_scale_from_an_external_model_is_reported_as_a_network_guess(tmp_path: Path, with_depth: bool) -> None:
     truth = scene.tiny("lateral")
     cameras = {"world_from_cam": truth.cameras.world_from_cam, "intrinsics": truth.cameras.intrinsics}
     np.savez(tmp_path / "labels.npz", metric=True, **cameras, **({"z": truth.depth.z} if with_depth else {}))
@@ -72,10 +74,12 @@ def test_the_meters_of_an_external_model_are_a_guess(tmp_path: Path, with_depth:
     )
     shutil.copy(protocol.__file__, tmp_path)
     model = {"kind": "external", "command": [sys.executable, str(script), str(tmp_path / "labels.npz")]}
+
     (clip,) = worldreel.label(truth.rgb, recipe="embedded", options=[f"cameras={json.dumps(model)}"])
+
     assert clip.depth.metric
     assert clip.depth.scale_source == clip.cameras.scale_source == "network"
 
 
-def test_the_least_reliable_clip_decides_for_a_shot() -> None:
+def test_joined_clips_get_the_least_reliable_scale_source() -> None:
     assert scale.least_reliable(["measured", "network", "checked"]) == "network"

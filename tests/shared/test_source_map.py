@@ -32,39 +32,44 @@ def clips_of(uri: str, camera: KnownCamera | None = None) -> list[Clip]:
 
 
 @pytest.mark.parametrize(("model", "coefficients"), LENSES)
-def test_distortion_is_opencvs_and_can_be_inverted_and_differentiated(model: str, coefficients: tuple) -> None:
+def test_lens_distortion_matches_opencv_and_is_invertible_and_differentiable(model: str, coefficients: tuple) -> None:
     xy = np.vstack((np.zeros(2), np.random.default_rng(0).uniform(-0.8, 0.8, (50, 2))))
     if model == "fisheye":
         expected = cv2.fisheye.distortPoints(xy[None], np.eye(3), np.array((*coefficients, 0, 0, 0, 0)[:4], float))[0]
     else:
         points = np.c_[xy, np.ones(len(xy))]
         expected = cv2.projectPoints(points, np.zeros(3), np.zeros(3), np.eye(3), np.array(coefficients))[0][:, 0]
+
     assert distortion.distort(xy, model, coefficients) == pytest.approx(expected, abs=1e-9)
     assert distortion.undistort(expected, model, coefficients) == pytest.approx(xy, abs=1e-6)
+
     values = [torch.tensor(value, dtype=torch.float64, requires_grad=True) for value in (xy[:3], coefficients or [0])]
     assert torch.autograd.gradcheck(lambda points, k: distortion.distort(points, model, k), values)
 
 
 @pytest.mark.parametrize(("model", "coefficients"), LENSES)
-def test_undistorted_frames_show_points_where_their_pinhole_does(
+def test_undistorted_clip_shows_points_where_its_pinhole_intrinsics_project_them(
     model: str, coefficients: tuple, tmp_path: Path
 ) -> None:
+    # Draw nine bright spots as the distorting lens would see them.
     xy = np.array([(x, y) for x in (-0.6, 0.0, 0.6) for y in (-0.4, 0.1, 0.4)])
-    at = distortion.distort(xy, model, coefficients) * (200, 204) + (166, 117)
+    source_uv = distortion.distort(xy, model, coefficients) * (200, 204) + (166, 117)
     pixels = np.stack(np.meshgrid(np.arange(320), np.arange(240)), -1) + 0.5
-    spots = np.exp(-((pixels[:, :, None] - at) ** 2).sum(-1) / 18).sum(-1)
+    spots = np.exp(-((pixels[:, :, None] - source_uv) ** 2).sum(-1) / 18).sum(-1)
     frames = [np.repeat(40 + (150 + 10 * t) * spots[..., None], 3, 2).astype(np.uint8) + t for t in range(5)]
     camera = KnownCamera(fx=200.0, fy=204.0, cx=166.0, cy=117.0, model=model, distortion=coefficients)
+
     (clip,) = clips_of(videos.write(tmp_path / "a.mp4", frames, options={"crf": "10"}), camera)
+
     expected = xy * clip.known_intrinsics[:2] + clip.known_intrinsics[2:]
     centers = cv2.connectedComponentsWithStats((clip.rgb[0, ..., 1] > 80).astype(np.uint8))[3][1:] + 0.5
     assert np.linalg.norm(centers[:, None] - expected, axis=-1).min(0).max() < 0.4
-    assert clip.source_map.to_source(expected, (96, 128)) == pytest.approx(at)
-    assert clip.source_map.from_source(at, (96, 128)) == pytest.approx(expected, abs=1e-3)
+    assert clip.source_map.to_source(expected, (96, 128)) == pytest.approx(source_uv)
+    assert clip.source_map.from_source(source_uv, (96, 128)) == pytest.approx(expected, abs=1e-3)
     assert np.array_equal(load_frames(clip, (96, 128)), clip.rgb)
 
 
-def test_a_field_of_view_is_that_of_the_source_and_not_of_the_cropped_clip(tmp_path: Path) -> None:
+def test_given_field_of_view_refers_to_the_source_video_before_cropping(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(5, 120, 212))
     (clip,) = clips_of(uri, KnownCamera(fov=90.0))
     assert clip.known_intrinsics == pytest.approx((106 * 0.8, 106 * 0.8, 64, 48), abs=0.3)
@@ -73,7 +78,7 @@ def test_a_field_of_view_is_that_of_the_source_and_not_of_the_cropped_clip(tmp_p
     assert len({clip.id, fisheye.id, clips_of(uri)[0].id}) == 3
 
 
-def test_a_camera_that_does_not_fit_the_video_is_refused(tmp_path: Path) -> None:
+def test_calibration_that_does_not_fit_the_video_is_rejected(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(5))
     with pytest.raises(InputError, match=r"a\.mp4: cx, cy is \(960, 540\), expected the principal point"):
         clips_of(uri, KnownCamera(fx=1000.0, cx=960.0, cy=540.0))
@@ -82,23 +87,27 @@ def test_a_camera_that_does_not_fit_the_video_is_refused(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("codec", ["compact", "plain"])
-def test_a_stored_clip_is_read_again_from_its_source_at_any_size(codec: str, tmp_path: Path) -> None:
+def test_stored_clip_reloads_its_frames_from_the_source_video_at_any_size(codec: str, tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", in_bars(panning(10, 120, 200), 0, 20, 0, 30))
     clip = clips_of(uri, KnownCamera(fov=60.0))[1]
     overlay = np.random.default_rng(0).random(clip.shape) < 0.1
+
     stored = members.decode(clip.id, members.encode(AnnotatedClip.of(clip, overlay=overlay), Store(codec=codec)))
     assert stored.source_map == clip.source_map
     assert np.array_equal(stored.overlay, overlay)
     assert np.array_equal(stored.known_intrinsics, clip.known_intrinsics)
+
     source = np.stack([rgb for _, rgb in video.frames(video.probe(uri))])
     assert np.array_equal(load_frames(stored), source[5:, 20:140, 20:180])
     assert load_frames(stored, (50, 70)).shape == (5, 50, 70, 3)
+
+    # Another video under the same name is detected.
     videos.write(tmp_path / "a.mp4", panning(3))
     with pytest.raises(InputError, match="this video has changed"):
         load_frames(stored)
 
 
-def test_clips_after_damage_and_clips_without_a_map_are_read_again(tmp_path: Path) -> None:
+def test_load_frames_works_without_a_source_map_and_after_damage(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(48), options={"g": "12", "x264-params": "scenecut=0"})
     first = clips_of(uri)[0]
     assert np.array_equal(load_frames(replace(first, source_map=None), (96, 128)), first.rgb)
@@ -107,7 +116,7 @@ def test_clips_after_damage_and_clips_without_a_map_are_read_again(tmp_path: Pat
     assert np.array_equal(load_frames(last, (96, 128)), last.rgb)
 
 
-def test_a_clip_of_an_earlier_release_that_did_not_count_lost_frames_is_read_again(tmp_path: Path) -> None:
+def test_load_frames_accepts_old_frame_numbers_that_skip_damaged_frames(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(48), options={"g": "12", "x264-params": "scenecut=0"})
     videos.blank(tmp_path / "a.mp4", 0.4, 0.42)
     last = clips_of(uri)[-1]
@@ -116,17 +125,17 @@ def test_a_clip_of_an_earlier_release_that_did_not_count_lost_frames_is_read_aga
     assert np.array_equal(load_frames(replace(last, frames=last.frames - num_lost), (96, 128)), last.rgb)
 
 
-def test_clips_after_missing_packets_carry_their_times(tmp_path: Path) -> None:
+def test_clip_after_a_gap_in_the_video_stores_its_timestamps(tmp_path: Path) -> None:
     times_ms = [40 * number for number in (*range(24), *range(48, 72))]
     first, *_, last = clips_of(videos.write(tmp_path / "a.mkv", panning(48), times_ms=times_ms))
     assert first.source_map.seconds is None
     assert last.source_map.seconds == pytest.approx([times_ms[number] / 1000 for number in last.frames])
 
 
-def test_pixels_map_to_the_source() -> None:
+def test_clip_corners_map_to_the_center_crop_of_the_source() -> None:
     mapping = SourceMap.centered((120, 200), (50, 50), crop=(0, 10, 200, 110))
     assert mapping.to_source(np.array([[0.0, 0.0], [50.0, 50.0]]), (50, 50)).tolist() == [[50, 10], [150, 110]]
 
 
-def test_a_square_of_wide_pixels_has_fewer_columns():
+def test_center_crop_accounts_for_non_square_pixels():
     assert SourceMap.centered((100, 100), (50, 50), pixel_aspect=2.0).window == (25, 0, 50, 100)

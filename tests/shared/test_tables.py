@@ -30,55 +30,60 @@ ffffffffffff,a,1
 }
 
 
-def rewritten(rows: list[list[str]], chance: random.Random) -> tuple[str, bytes]:
-    """The table as some program or person saves it, and a description of that."""
-    separator = chance.choice(",;\t")
-    line_end = chance.choice(("\n", "\r\n", "\r"))
-    encoding = chance.choice(("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"))
-    change = chance.choice((str, str.upper, str.title, " {} ".format))
-    does = {
-        name: chance.random() < 0.3
+def rewritten(rows: list[list[str]], rng: random.Random) -> tuple[str, bytes]:
+    """Writes rows as CSV with a random separator, encoding and layout. Returns (description, bytes)."""
+    separator = rng.choice(",;\t")
+    line_end = rng.choice(("\n", "\r\n", "\r"))
+    encoding = rng.choice(("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"))
+    restyle = rng.choice((str, str.upper, str.title, " {} ".format))
+    quirks = {
+        name: rng.random() < 0.3
         for name in ("title", "sep", "empty rows", "empty column", "spaces", "order", "decimal comma")
     }
-    header = [change(name) for name in rows[0]]
+
+    header = [restyle(name) for name in rows[0]]
     body = rows[1:]
-    if does["decimal comma"] and separator == ";":
+    if quirks["decimal comma"] and separator == ";":
         body = [[re.sub(r"^(-?\d+)\.(\d+)$", r"\1,\2", cell) for cell in row] for row in body]
     lines = [header, *body]
-    if does["order"]:
+    if quirks["order"]:
         lines = [line[::-1] for line in lines]
-    if does["spaces"]:
+    if quirks["spaces"]:
         lines = [[f" {cell} " for cell in line] for line in lines]
-    if does["empty column"]:
+    if quirks["empty column"]:
         lines = [[*line, ""] for line in lines]
-    if does["title"]:
+    if quirks["title"]:
         lines = [["My table", "", ""], ["", "", ""], *lines]
-    if does["empty rows"]:
+    if quirks["empty rows"]:
         lines = [*lines[:-1], ["", "", ""], lines[-1], ["", "", ""], [" "]]
+
     file = io.StringIO()
-    quoting = chance.choice((csv.QUOTE_MINIMAL, csv.QUOTE_ALL))
+    quoting = rng.choice((csv.QUOTE_MINIMAL, csv.QUOTE_ALL))
     csv.writer(file, delimiter=separator, lineterminator=line_end, quoting=quoting).writerows(lines)
-    text = f"sep={separator}{line_end}" * does["sep"] + file.getvalue()
-    how = f"{separator!r} {encoding} {line_end!r} {header[0]!r} {[name for name, done in does.items() if done]}"
-    return how, text.encode(encoding)
+    text = f"sep={separator}{line_end}" * quirks["sep"] + file.getvalue()
+    description = (
+        f"{separator!r} {encoding} {line_end!r} {header[0]!r} {[name for name, done in quirks.items() if done]}"
+    )
+    return description, text.encode(encoding)
 
 
 @pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
-def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) -> None:
-    chance = random.Random(0)
+def test_csv_gives_the_same_rows_in_any_encoding_separator_and_layout(table: str, tmp_path: Path) -> None:
+    rng = random.Random(0)
     path = tmp_path / "table.csv"
     names, *body = clean = list(csv.reader(io.StringIO(table)))
-    numbers = [name for place, name in enumerate(names) if re.fullmatch(r"[-.\de]+", body[0][place])]
+    numeric_columns = [name for place, name in enumerate(names) if re.fullmatch(r"[-.\de]+", body[0][place])]
+
     for _ in range(70):
-        how, data = rewritten(clean, chance)
+        description, data = rewritten(clean, rng)
         path.write_bytes(data)
         rows = list(tables.rows(str(path), names))
-        assert [[row.cells[name] for name in names if name not in numbers] for row in rows] == [
-            [cell for name, cell in zip(names, line) if name not in numbers] for line in body
-        ], how
-        assert [[row.number(name) for name in numbers] for row in rows] == [
-            [float(cell) for name, cell in zip(names, line) if name in numbers] for line in body
-        ], how
+        assert [[row.cells[name] for name in names if name not in numeric_columns] for row in rows] == [
+            [cell for name, cell in zip(names, line) if name not in numeric_columns] for line in body
+        ], description
+        assert [[row.number(name) for name in numeric_columns] for row in rows] == [
+            [float(cell) for name, cell in zip(names, line) if name in numeric_columns] for line in body
+        ], description
 
 
 @pytest.mark.parametrize(
@@ -111,7 +116,7 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
         (b'{"name": "a.mp4"}\n7\n', "line 2: holds 7, expected a JSON object"),
     ],
 )
-def test_what_is_ambiguous_or_broken_is_refused_with_its_location(tmp_path: Path, content: bytes, message: str) -> None:
+def test_malformed_table_is_rejected_with_its_file_and_line(tmp_path: Path, content: bytes, message: str) -> None:
     path = tmp_path / "list.csv"
     path.write_bytes(content)
     with pytest.raises(InputError, match=str(path)) as refusal:
@@ -121,13 +126,13 @@ def test_what_is_ambiguous_or_broken_is_refused_with_its_location(tmp_path: Path
     assert len(str(refusal.value)) < 400
 
 
-def test_files_that_were_joined_repeat_their_header(tmp_path: Path) -> None:
+def test_repeated_header_of_concatenated_csv_files_is_skipped(tmp_path: Path) -> None:
     path = tmp_path / "list.csv"
     path.write_text("name,caption\na.mp4,A man\nname,caption\nb.mp4,Two dogs\n")
     assert [row.cells["name"] for row in tables.rows(str(path), ("name", "caption"))] == ["a.mp4", "b.mp4"]
 
 
-def test_a_thousand_is_not_taken_for_a_decimal_comma(tmp_path: Path) -> None:
+def test_decimal_comma_is_rejected_if_it_could_separate_thousands(tmp_path: Path) -> None:
     path = tmp_path / "list.csv"
     path.write_text('name,aesthetic\na.mp4,"5,25"\nb.mp4,"5,250"\n')
     first, second = tables.rows(str(path), ("name", "aesthetic"))
@@ -139,7 +144,7 @@ def test_a_thousand_is_not_taken_for_a_decimal_comma(tmp_path: Path) -> None:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 @pytest.mark.parametrize("separator", [" ", "   ", "\t", ",", ", ", ";", " ; "])
 @pytest.mark.parametrize("head", ["", "# größer\n# time x y\n\n", "time x y\n", "time,x,y\r\n"])
-def test_numbers_are_read_with_comments_headers_and_blanks(
+def test_number_file_is_parsed_despite_comments_headers_and_blank_lines(
     tmp_path: Path, encoding: str, separator: str, head: str
 ) -> None:
     path = tmp_path / "poses.txt"
@@ -149,11 +154,12 @@ def test_numbers_are_read_with_comments_headers_and_blanks(
     np.testing.assert_array_equal(tables.numbers(str(path)), rows)
 
 
-def test_a_line_without_numbers_between_numbers_is_refused(tmp_path: Path) -> None:
+def test_number_file_rejects_a_row_with_a_word_or_too_few_values(tmp_path: Path) -> None:
     path = tmp_path / "poses.txt"
     path.write_text("time x\n1 2\n3 lost\n")
     with pytest.raises(InputError, match="line 3: holds 3 lost, expected a number"):
         tables.numbers(str(path))
+
     path.write_text("1 2\n3\n")
     with pytest.raises(InputError, match="line 2: has 1 numbers, expected 2 as above"):
         tables.numbers(str(path))

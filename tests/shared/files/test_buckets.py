@@ -14,7 +14,10 @@ from worldreel.shared.files import buckets
 
 @contextmanager
 def store(monkeypatch, refuse, certificate=None):
-    """moto's S3 on this machine. `refuse(environ)` may return the status, error code and headers of a refusal."""
+    """Runs a local mock S3 server, and yields a function that creates a bucket in it.
+
+    `refuse(environ)` sees each request, and may fail it by returning (status, error code, headers).
+    """
     storage = create_backend_app("s3")
 
     def answer(environ, start_response):
@@ -40,7 +43,7 @@ def store(monkeypatch, refuse, certificate=None):
 
 
 @pytest.mark.parametrize("first", ["write", "read", "list"])
-def test_buckets_of_two_regions_work_together(monkeypatch, first):
+def test_s3_client_follows_region_redirects_for_each_bucket(monkeypatch, first):
     regions = {}
 
     def redirect(environ):
@@ -62,7 +65,7 @@ def test_buckets_of_two_regions_work_together(monkeypatch, first):
             assert files.read_bytes(f"{uri}/a") == b"1"
 
 
-def test_a_store_that_needs_the_bucket_in_the_host_name(monkeypatch):
+def test_virtual_addressing_style_reaches_an_s3_server_that_rejects_path_style(monkeypatch):
     def refuse_paths(environ):
         bucket, dot, environ["HTTP_HOST"] = environ["HTTP_HOST"].rpartition(".")
         for name in ("PATH_INFO", "RAW_URI", "REQUEST_URI"):
@@ -73,6 +76,7 @@ def test_a_store_that_needs_the_bucket_in_the_host_name(monkeypatch):
         create("hosted")
         with pytest.raises(StorageError, match="no permission"):
             files.write_whole("s3://hosted/a", b"1")
+
         monkeypatch.setenv("AWS_S3_ADDRESSING_STYLE", "virtual")
         files.write_whole("s3://hosted/a", b"1")
         assert files.read_bytes("s3://hosted/a") == b"1"
@@ -81,14 +85,16 @@ def test_a_store_that_needs_the_bucket_in_the_host_name(monkeypatch):
 @pytest.mark.parametrize(
     ("status", "code"), [("400 Bad Request", "ExpiredToken"), ("403 Forbidden", "InvalidAccessKeyId")]
 )
-def test_an_expired_key_is_called_that(monkeypatch, status, code):
+def test_expired_aws_key_is_reported_as_the_cause_of_the_error(monkeypatch, status, code):
     with store(monkeypatch, lambda environ: (status, code, [])):
         for request in (files.exists, files.read_bytes, files.sizes, lambda uri: files.write_whole(uri, b"")):
             with pytest.raises(StorageError, match="because the key in AWS_ACCESS_KEY_ID has expired"):
                 request("s3://bucket/a")
 
 
-def test_a_key_for_one_folder_finds_it_and_takes_no_denied_file_for_absent(monkeypatch):
+def test_prefix_limited_credentials_find_their_folder_and_denied_files_raise(monkeypatch):
+    """A file that may not be read must give a permission error instead of looking absent."""
+
     def limit(environ):
         is_inside = "/out/" in environ["PATH_INFO"] or "prefix=out%2F" in environ["QUERY_STRING"]
         is_secret = environ["PATH_INFO"].endswith("secret") and environ["REQUEST_METHOD"] != "PUT"
@@ -105,7 +111,7 @@ def test_a_key_for_one_folder_finds_it_and_takes_no_denied_file_for_absent(monke
 
 
 @pytest.mark.slow
-def test_a_private_certificate_is_trusted_by_its_variable(monkeypatch, tmp_path):
+def test_aws_ca_bundle_makes_a_self_signed_certificate_trusted(monkeypatch, tmp_path):
     certificate = make_ssl_devcert(str(tmp_path / "store"), host="localhost")
     monkeypatch.setenv("AWS_CA_BUNDLE", certificate[0])
     with store(monkeypatch, lambda environ: None, certificate) as create:
@@ -114,7 +120,7 @@ def test_a_private_certificate_is_trusted_by_its_variable(monkeypatch, tmp_path)
 
 
 @pytest.mark.slow
-def test_a_large_file_is_moved_without_a_copy_on_the_server(monkeypatch):
+def test_large_s3_object_is_moved_without_a_server_side_copy(monkeypatch):
     monkeypatch.setattr(files.writing, "_MAX_COPY_BYTES", 100)
     monkeypatch.setattr(files.writing, "_SEND_BYTES", 100)
     denied = ("403 Forbidden", "AccessDenied", [])
@@ -126,7 +132,7 @@ def test_a_large_file_is_moved_without_a_copy_on_the_server(monkeypatch):
 
 
 @pytest.mark.slow
-def test_an_upload_that_fails_in_a_later_part_leaves_no_file(monkeypatch):
+def test_failed_multipart_upload_leaves_no_object(monkeypatch):
     monkeypatch.setattr(files.writing, "_SEND_BYTES", 10 << 20)
     denied = ("403 Forbidden", "AccessDenied", [])
     with store(monkeypatch, lambda environ: "partNumber=2" in environ["QUERY_STRING"] and denied) as create:
@@ -144,7 +150,7 @@ READERS = {
 
 
 @pytest.mark.parametrize("way", READERS)
-def test_a_small_object_that_vanishes_while_it_is_read_is_missing(monkeypatch, way):
+def test_s3_object_that_is_deleted_during_a_read_raises_not_found(monkeypatch, way):
     monkeypatch.setattr(buckets, "patience_seconds", 3.0)
     uri = f"s3://vanishing-{way}/commit.json"
     gets = []
@@ -164,7 +170,7 @@ def test_a_small_object_that_vanishes_while_it_is_read_is_missing(monkeypatch, w
 
 
 @pytest.mark.parametrize("way", READERS)
-def test_a_small_object_of_a_busy_store_is_not_missing(monkeypatch, way):
+def test_s3_read_is_retried_after_internal_server_errors(monkeypatch, way):
     uri = f"s3://busy-{way}/commit.json"
     refusals = [("500 Internal Server Error", "InternalError", [])] * 3
 

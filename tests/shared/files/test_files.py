@@ -1,4 +1,4 @@
-"""Files are there whole or not at all, listed in order, read by ranges: on local disk, and on a real server that speaks S3."""
+"""Atomic writes, sorted listings and range reads, on a disk and on local S3 and Google Cloud Storage servers."""
 
 import http.server
 import os
@@ -40,31 +40,36 @@ def plant(root: str, names: tuple[str, ...] = TREE) -> None:
         files.write_whole(files.join(root, quote(name) if root.startswith("file:") else name), name.encode())
 
 
-def test_what_was_written_is_read(root: str) -> None:
+def test_file_can_be_written_read_overwritten_and_removed_on_every_storage(root: str) -> None:
     data = np.random.default_rng(0).bytes(200_000)
     uri = files.join(root, "deep", "er", "x.bin")
     assert not files.exists(uri)
+
     files.write_whole(uri, data)
     assert files.exists(uri)
     assert files.is_folder(files.join(root, "deep"))
     assert not files.is_folder(uri)
     assert files.size(uri) == len(data)
+
     assert files.read_bytes(uri) == data
     assert files.read_range(uri, 199_990, 10) == data[-10:]
     assert files.read_range(uri, 7, 0) == b""
     assert files.read_up_to(uri, 199_990, 100) == data[-10:]
     with pytest.raises(InputError, match=r"x\.bin: ends after 10 of 100 bytes at 199990"):
         files.read_range(uri, 199_990, 100)
+
     files.write_whole(uri, b"")
     assert files.size(uri) == 0
+
     files.remove(uri)
     files.remove(uri)
     assert not files.exists(uri)
 
 
-def test_a_file_is_seekable(root: str) -> None:
+def test_opened_file_supports_seeking_on_every_storage(root: str) -> None:
     data = np.random.default_rng(1).bytes(3 * files.READ_AHEAD_BYTES + 17)
     files.write_whole(files.join(root, "x"), data)
+
     with files.open_input(files.join(root, "x")) as file:
         assert file.read(5) == data[:5]
         assert file.seek(-9, os.SEEK_END) == len(data) - 9
@@ -74,27 +79,31 @@ def test_a_file_is_seekable(root: str) -> None:
         assert file.read() == b""
 
 
-def test_a_replaced_file_is_read_anew(root: str) -> None:
+def test_reads_are_not_stale_after_a_file_is_replaced_or_removed(root: str) -> None:
     uri = files.join(root, "x")
     for content in (b"first", b"longer", b"short"):
         files.write_whole(uri, content)
         assert files.read_range(uri, 0, len(content)) == content
         assert files.read_bytes(uri) == content
         assert files.size(uri) == len(content)
+
     files.remove(uri)
     with pytest.raises(files.NotFound, match="x: no such file"):
         files.read_range(uri, 0, 1)
 
 
-def test_listing_is_sorted_by_whole_name_and_filtered(root: str) -> None:
+def test_list_files_sorts_by_path_and_skips_hidden_files_and_other_suffixes(root: str) -> None:
     plant(root, (*TREE, ".hidden.mp4", ".git/6.mp4"))
-    found = list(files.list_files(root, (".mp4", ".mkv")))
+
+    uris = list(files.list_files(root, (".mp4", ".mkv")))
+
     start = len(str(files.split(root)[1])) + 1
-    names = [files.split(uri)[1][start:] for uri in found]
+    names = [files.split(uri)[1][start:] for uri in uris]
     assert names == sorted(name for name in TREE if name != "notes.txt")
-    for uri, name in zip(found, names):
+    for uri, name in zip(uris, names):
         assert files.read_bytes(uri) == name.encode()
-    assert list(files.list_files(found[0])) == [found[0]]
+
+    assert list(files.list_files(uris[0])) == [uris[0]]
     with pytest.raises(files.NotFound, match="nowhere: no such file or folder"):
         list(files.list_files(files.join(root, "nowhere")))
 
@@ -114,12 +123,12 @@ def test_listing_is_sorted_by_whole_name_and_filtered(root: str) -> None:
     ],
 )
 @pytest.mark.parametrize("root", ["local", "s3"], indirect=True)
-def test_patterns(root: str, pattern: str, expected: list[str]) -> None:
+def test_list_files_expands_glob_patterns(root: str, pattern: str, expected: list[str]) -> None:
     plant(root)
     assert list(files.list_files(files.join(root, pattern))) == [files.join(root, name) for name in expected]
 
 
-def test_links_are_followed_but_not_for_ever(tmp_path: Path) -> None:
+def test_listing_follows_symlinks_but_not_loops(tmp_path: Path) -> None:
     (tmp_path / "videos").mkdir()
     (tmp_path / "videos" / "1.mp4").write_bytes(b"1")
     (tmp_path / "videos" / "again").symlink_to(tmp_path / "videos")
@@ -128,18 +137,19 @@ def test_links_are_followed_but_not_for_ever(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("root", ["local", "s3"], indirect=True)
-def test_a_listing_holds_one_folder_at_a_time(root: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_list_files_opens_folders_lazily(root: str, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(root)
     opened: list[str] = []
-    names = files.listing._list_names
-    monkeypatch.setattr(files.listing, "_list_names", lambda folder: opened.append(folder) or names(folder))
+    list_names = files.listing._list_names
+    monkeypatch.setattr(files.listing, "_list_names", lambda folder: opened.append(folder) or list_names(folder))
+
     listing = files.list_files(root, (".mp4",))
     assert opened == []
     assert next(listing).endswith("a.mp4")
     assert opened == [root]
 
 
-def test_a_failing_writer_leaves_what_was_there(root: str) -> None:
+def test_failed_write_keeps_the_old_content_and_leaves_no_partial_file(root: str) -> None:
     def fail(file: BinaryIO) -> None:
         file.write(b"half of it")
         raise RuntimeError("no more")
@@ -148,17 +158,18 @@ def test_a_failing_writer_leaves_what_was_there(root: str) -> None:
     with pytest.raises(RuntimeError):
         files.write_whole(uri, fail)
     assert not files.exists(uri)
+
     files.write_whole(uri, b"old")
     with pytest.raises(RuntimeError):
         files.write_whole(uri, fail)
     assert files.read_bytes(uri) == b"old"
-    assert [files.split(found) for found in files.list_files(root)] == [files.split(uri)]
+    assert [files.split(listed) for listed in files.list_files(root)] == [files.split(uri)]
     if not files.is_remote(root):
         assert os.listdir(files.split(root)[1]) == ["x"]
 
 
 @pytest.mark.slow
-def test_a_writer_may_write_more_than_a_part(bucket: str) -> None:
+def test_streamed_write_larger_than_one_upload_part_is_read_back_intact(bucket: str) -> None:
     data = np.random.default_rng(2).bytes(27 << 20)
 
     def write(file: BinaryIO) -> None:
@@ -178,13 +189,14 @@ files.write_whole(sys.argv[1], write)
 """
 
 
-def test_a_killed_writer_leaves_nothing_that_counts(root: str) -> None:
+def test_killed_writer_leaves_only_a_hidden_temporary_file_that_cleanup_removes(root: str) -> None:
     uri = files.join(root, "x")
     with subprocess.Popen([sys.executable, "-c", KILLED, uri], stdout=subprocess.PIPE) as writer:
         assert writer.stdout is not None
         assert writer.stdout.readline() == b"writing\n"
         assert files.sweep(root) == 0  # it lives
         writer.kill()
+
     assert not files.exists(uri)
     if not files.is_remote(root):
         folder = Path(files.split(root)[1])
@@ -194,22 +206,23 @@ def test_a_killed_writer_leaves_nothing_that_counts(root: str) -> None:
         assert list(folder.iterdir()) == []
 
 
-def test_the_sweep_takes_only_dead_writers_files(tmp_path: Path) -> None:
-    names = {
+def test_cleanup_removes_only_stale_temporary_files(tmp_path: Path) -> None:
+    ages = {
         ".x.tar.tmp-elsewhere-1-1": files.STALE_SECONDS + 60,  # another machine's, long ago
         ".y.tar.tmp-elsewhere-1-1": 0.0,  # another machine's, just now
         f".z.tar.tmp-{files.temporary._host()}-{os.getpid()}-1": 0.0,  # ours
         ".bashrc": 1e6,
         "x.tar": 1e6,
     }
-    for name, age in names.items():
+    for name, age in ages.items():
         (tmp_path / name).write_bytes(b"")
         os.utime(tmp_path / name, (time.time() - age,) * 2)
+
     assert files.sweep(tmp_path) == 1
-    assert {path.name for path in tmp_path.iterdir()} == set(names) - {".x.tar.tmp-elsewhere-1-1"}
+    assert {path.name for path in tmp_path.iterdir()} == set(ages) - {".x.tar.tmp-elsewhere-1-1"}
 
 
-def test_writers_at_once_do_not_mix(root: str) -> None:
+def test_concurrent_writes_to_one_file_are_not_interleaved(root: str) -> None:
     uri = files.join(root, "x")
     contents = [bytes([n]) * 100_000 for n in range(16)]
     with ThreadPoolExecutor(8) as pool:
@@ -217,18 +230,20 @@ def test_writers_at_once_do_not_mix(root: str) -> None:
     assert files.read_bytes(uri) in contents
 
 
-def test_threads_share_handles(root: str) -> None:
+def test_range_reads_from_several_threads_return_the_right_bytes(root: str) -> None:
     data = np.random.default_rng(3).bytes(100_000)
     uris = [files.join(root, f"{n}") for n in range(3)]
     for uri in uris:
         files.write_whole(uri, data)
-    places = np.random.default_rng(4).integers(0, 99_000, 60)
+    offsets = np.random.default_rng(4).integers(0, 99_000, 60)
+
     with ThreadPoolExecutor(8) as pool:
-        found = list(pool.map(lambda n: files.read_range(uris[n % 3], int(places[n]), 1000), range(60)))
-    assert found == [data[place : place + 1000] for place in places]
+        chunks = list(pool.map(lambda n: files.read_range(uris[n % 3], int(offsets[n]), 1000), range(60)))
+
+    assert chunks == [data[offset : offset + 1000] for offset in offsets]
 
 
-def test_handles_are_closed_when_there_are_many(tmp_path: Path) -> None:
+def test_range_reads_keep_a_bounded_number_of_files_open(tmp_path: Path) -> None:
     before = len(os.listdir("/proc/self/fd"))
     for n in range(files.OPEN_HANDLES + 50):
         files.write_whole(tmp_path / str(n), b"12345")
@@ -236,7 +251,7 @@ def test_handles_are_closed_when_there_are_many(tmp_path: Path) -> None:
     assert len(os.listdir("/proc/self/fd")) <= before + files.OPEN_HANDLES
 
 
-def test_an_output_is_checked_by_writing(root: str) -> None:
+def test_check_writable_leaves_no_file_behind(root: str) -> None:
     files.check_writable(root)
     assert not files.exists(root) or list(files.list_files(root)) == []
 
@@ -245,8 +260,8 @@ def test_identity_changes_with_the_content_and_not_with_the_path(root: str) -> N
     other = b"two" if files.is_remote(root) else b"three"  # on a disk only the size counts
     for name, content in (("a", b"one"), ("b", b"one"), ("c", other)):
         files.write_whole(files.join(root, name), content)
-    one, same, changed = (files.identity(files.join(root, name)) for name in "abc")
-    assert one == same != changed
+    original, same, changed = (files.identity(files.join(root, name)) for name in "abc")
+    assert original == same != changed
 
 
 @pytest.mark.parametrize(
@@ -257,22 +272,26 @@ def test_identity_changes_with_the_content_and_not_with_the_path(root: str) -> N
         ("/proc/none/x", "/proc/none/x: no such file"),
     ],
 )
-def test_uris_that_lead_nowhere(uri: str, sentence: str) -> None:
+def test_reading_an_unsupported_or_missing_uri_raises_a_clear_error(uri: str, sentence: str) -> None:
     with pytest.raises(InputError, match="^" + sentence):
         files.read_bytes(uri)
 
 
-def test_what_is_missing_or_forbidden_is_one_sentence(root: str, bucket: str) -> None:
+def test_missing_file_raises_not_found_but_missing_bucket_or_unwritable_path_raises_storage_error(
+    root: str, bucket: str
+) -> None:
     with pytest.raises(files.NotFound, match="x: no such file"):
         files.read_bytes(files.join(root, "x"))
     with pytest.raises(files.NotFound, match="x: no such file"):
         files.read_range(files.join(root, "x"), 0, 1)
     with pytest.raises(files.NotFound, match="x: no such file"):
         files.open_input(files.join(root, "x"))
+
     with pytest.raises(files.StorageError, match="not-a-bucket/x: there is no such bucket"):
         files.write_whole("s3://not-a-bucket/x", b"")
     with pytest.raises(files.StorageError, match="not-a-bucket/x: there is no such bucket"):
         files.read_bytes("s3://not-a-bucket/x")  # a file that is missing is the data's fault, a bucket is not
+
     with pytest.raises(files.StorageError, match=r"/proc/x: (no permission to write it|cannot write it)"):
         files.write_whole("/proc/x", b"")
     files.write_whole(files.join(root, "file"), b"")
@@ -282,7 +301,7 @@ def test_what_is_missing_or_forbidden_is_one_sentence(root: str, bucket: str) ->
 
 
 class Moody(Handler):
-    """A bucket's server with one object, that fails in a chosen way before it answers."""
+    """A minimal S3 request handler with one object. It answers with the queued `failures` before it succeeds."""
 
     content = b"0123456789" * 1000
     failures: list[int | str]
@@ -304,6 +323,7 @@ class Moody(Handler):
         self.answer(b"", {"Content-Length": "0", "ETag": '"e"'})
 
     def answer(self, body: bytes, headers: dict[str, str], status: int = 200) -> None:
+        """Logs the request and sends the response, or else the next queued failure: an error status or a hang-up."""
         self.requests.append(f"{self.command} {self.path}")
         failure = self.failures.pop(0) if self.failures else None
         if failure == "drop":
@@ -320,6 +340,7 @@ class Moody(Handler):
 
 @pytest.fixture
 def moody(monkeypatch: pytest.MonkeyPatch) -> Iterator[type[Moody]]:
+    """Points the S3 client at a local server, and yields its handler class, in which tests queue failures."""
     handler = type("Handler", (Moody,), {"failures": [], "requests": []})
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -345,7 +366,7 @@ def test_transient_errors_are_retried(moody: type[Moody], failure: int | str) ->
     assert sum(request.startswith("PUT") for request in moody.requests) == 12
 
 
-def test_a_large_file_that_is_read_to_its_end_takes_few_requests(moody: type[Moody]) -> None:
+def test_sequential_s3_read_doubles_its_read_ahead_to_save_requests(moody: type[Moody]) -> None:
     moody.content = bytes(range(256)) * (40 << 12)
     with files.open_input("s3://b/x") as file:
         assert b"".join(iter(lambda: file.read(100_000), b"")) == moody.content
@@ -355,29 +376,33 @@ def test_a_large_file_that_is_read_to_its_end_takes_few_requests(moody: type[Moo
 
 
 @pytest.mark.slow
-def test_a_server_that_is_busy_for_minutes_is_waited_for(
+def test_busy_s3_server_is_retried_for_long_but_one_that_never_answered_fails_fast(
     moody: type[Moody], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Minutes are a second here: longer than a server is waited for that has never answered."""
+    """The waits are shortened, so that a second stands for an outage of minutes."""
     monkeypatch.setattr(buckets, "BRIEF_SECONDS", 0.1)
     monkeypatch.setattr(buckets, "MAX_WAIT_SECONDS", 0.1)
+
     moody.failures[:] = [503] * 30
     assert files.read_bytes("s3://b/x") == moody.content
     assert "503) during HeadObject operation: No response body.; trying again for 5 min" in capsys.readouterr().err
+
     moody.failures[:] = ["drop"] * 30
     assert files.read_bytes("s3://b/x") == moody.content
+
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:1")
     with pytest.raises(files.StorageError, match="cannot read it"):  # at once: the address may be wrong
         files.read_bytes("s3://b/x")
 
 
 @pytest.mark.skipif(minio.VARIABLE in os.environ, reason="MinIO refuses such keys")
-def test_keys_with_an_empty_name_are_listed_and_refused_by_name(bucket: str, s3_server: str) -> None:
+def test_s3_keys_with_a_double_slash_are_listed_but_rejected_when_read(bucket: str, s3_server: str) -> None:
     for key in ("in/", "in//a.mp4", "in/b.mp4", "in/sub/", "in/sub/c.mp4", "in/sub//d.mp4", "in/empty/"):
         url = f"{s3_server}/{bucket.removeprefix('s3://')}/{key}"
         urllib.request.urlopen(urllib.request.Request(url, data=b"1234", method="PUT")).close()
-    found = [uri.removeprefix(f"{bucket}/in") for uri in files.list_files(f"{bucket}/in", (".mp4",))]
-    assert found == ["//a.mp4", "/b.mp4", "/sub//d.mp4", "/sub/c.mp4"]
+
+    listed = [uri.removeprefix(f"{bucket}/in") for uri in files.list_files(f"{bucket}/in", (".mp4",))]
+    assert listed == ["//a.mp4", "/b.mp4", "/sub//d.mp4", "/sub/c.mp4"]
     assert files.list_folder(f"{bucket}/in") == ["/a.mp4", "b.mp4", "empty/", "sub/"]
     with pytest.raises(InputError, match=r"in//a\.mp4: has an empty name between two slashes"):
         files.read_bytes(f"{bucket}/in//a.mp4")
@@ -398,7 +423,9 @@ def test_a_removed_folder_leaves_nothing_behind(root: str) -> None:
     assert files.list_folder(root) == ["c"]
 
 
-def test_a_server_that_stays_busy_is_given_up(moody: type[Moody], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retries_end_with_a_storage_error_if_the_server_stays_busy(
+    moody: type[Moody], monkeypatch: pytest.MonkeyPatch
+) -> None:
     moody.failures[:] = [503] * 1000
     monkeypatch.setattr(buckets, "patience_seconds", 0.3)
     with pytest.raises(files.StorageError, match=r"^s3://b/x: cannot read it: .*(SLOW_DOWN|503)") as error:
@@ -406,7 +433,7 @@ def test_a_server_that_stays_busy_is_given_up(moody: type[Moody], monkeypatch: p
     assert "\n" not in str(error.value)
 
 
-def test_missing_permissions_are_reported_at_once(moody: type[Moody]) -> None:
+def test_denied_s3_access_is_reported_without_retries(moody: type[Moody]) -> None:
     moody.failures[:] = [403] * 1000
     with pytest.raises(
         files.StorageError, match=r"^s3://b/y: no permission to write it \(check permissions or credentials\)$"
@@ -423,22 +450,28 @@ def test_google_storage_is_reached_by_its_emulator_variable(monkeypatch: pytest.
     assert (filesystem.type_name, path) == ("gcs", "bucket/a/b")
 
 
-def test_shards_live_in_a_bucket(bucket: str, make_clip: Callable[..., AnnotatedClip], tmp_path: Path) -> None:
+def test_shards_are_written_and_read_in_a_bucket_as_on_a_disk(
+    bucket: str, make_clip: Callable[..., AnnotatedClip], tmp_path: Path
+) -> None:
     clips = [make_clip("a0"), make_clip("b0")]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
-    for place in (f"{bucket}/run/shards", tmp_path):
-        shards.write_shard(place, "s-000000", items)
-        shards.write_shard(place, "s-000001", [])
+
+    for folder in (f"{bucket}/run/shards", tmp_path):
+        shards.write_shard(folder, "s-000000", items)
+        shards.write_shard(folder, "s-000001", [])
     for name in ("s-000000.tar", "s-000000.parquet"):
         assert files.read_bytes(f"{bucket}/run/shards/{name}") == (tmp_path / name).read_bytes()
-    found = list(shards.read_clips(f"{bucket}/run"))
-    assert [clip.id for clip in found] == ["a0", "b0"]
+
+    loaded_clips = list(shards.read_clips(f"{bucket}/run"))
+    assert [clip.id for clip in loaded_clips] == ["a0", "b0"]
     assert [clip.id for clip in shards.read_clips(f"{bucket}/run/shards/s-000000.tar")] == ["a0", "b0"]
+
     rows = shards.read_index(f"{bucket}/run").to_pylist()
     assert shards.read_clip(f"{bucket}/run/shards", rows[1], ["depth"]).depth is not None
     assert [row["parts"] for row in shards.index_plain_tar(f"{bucket}/run/shards/s-000000.tar")] == [
         row["parts"] for row in rows
     ]
     shards.verify(f"{bucket}/run/shards", "s-000000")
+
     shards.write_artifact(f"{bucket}/artifacts/a0.tar", *items[0])
     assert shards.read_artifact(f"{bucket}/artifacts/a0.tar") == items[0]

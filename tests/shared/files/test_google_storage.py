@@ -60,7 +60,7 @@ def test_a_denial_is_retried_while_waiting_for_access() -> None:
         assert files.read_bytes(FILE) == b"content"
 
 
-def test_a_denial_is_otherwise_reported_at_once() -> None:
+def test_denied_access_is_not_retried_by_default() -> None:
     plan_failures([403])
 
     with pytest.raises(files.StorageError, match="no permission to read it"):

@@ -28,18 +28,20 @@ def folder(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return str(tmp_path / "out") if request.param == "disk" else f"{request.getfixturevalue('bucket')}/out"
 
 
-def test_heartbeats_take_the_place_of_flock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_folder_lock_falls_back_to_heartbeat_files_without_flock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSYS, "Function not implemented")
 
     (tmp_path / "lock").touch()  # as a holder on another kind of disk left it
     monkeypatch.setattr(fcntl, "flock", refuse)
-    test_a_second_writer_is_refused(str(tmp_path / "out"))
+    test_folder_lock_rejects_a_second_writer_until_it_is_released(str(tmp_path / "out"))
     assert not is_locked(tmp_path)
     assert not list((tmp_path / "out").iterdir())
 
 
-def test_a_second_writer_is_refused(folder: str) -> None:
+def test_folder_lock_rejects_a_second_writer_until_it_is_released(folder: str) -> None:
     assert not is_locked(folder)
     with Lock(folder) as held:
         with pytest.raises(InputError, match=r"out: another command is at work here \(process \d+\); wait for it"):
@@ -62,16 +64,17 @@ time.sleep(30)
 """
 
 
-def test_the_lock_of_a_killed_process_is_free_at_once(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_folder_lock_is_free_as_soon_as_its_holder_is_killed(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock, "STALE_SECONDS", 1e9)
     command = [sys.executable, "-W", "ignore", "-c", _HOLD, folder]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as other:
-        assert other.stdout is not None
-        child = int(other.stdout.readline())
-        with pytest.raises(InputError, match=f"another command is at work here .process {other.pid}"):
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as holder:
+        assert holder.stdout is not None
+        child = int(holder.stdout.readline())
+        with pytest.raises(InputError, match=f"another command is at work here .process {holder.pid}"):
             Lock(folder).__enter__()
-        other.kill()
-        other.wait()
+
+        holder.kill()
+        holder.wait()
         with Lock(folder):  # although its child lives
             Path(f"/proc/{child}/stat").read_text()
         subprocess.run(["kill", str(child)], check=True)
@@ -81,40 +84,44 @@ _ELSEWHERE = {"host": "other", "pid": 7, "machine": "another", "began": "1", "ho
 
 
 @pytest.mark.slow
-def test_in_a_bucket_another_machine_is_known_by_its_heartbeats(bucket: str) -> None:
+def test_bucket_lock_of_another_machine_holds_until_its_heartbeats_stop(bucket: str) -> None:
     uri = f"{bucket}/out/lock.other"
-    over = threading.Event()
+    stop = threading.Event()
 
     def beat() -> None:
         for number in range(1000):
             files.write_whole(uri, json.dumps({**_ELSEWHERE, "heartbeats": number}).encode())
-            if over.wait(0.2):
+            if stop.wait(0.2):
                 return
 
-    heart = threading.Thread(target=beat)
-    heart.start()
+    other_machine = threading.Thread(target=beat)
+    other_machine.start()
     while not files.exists(uri):
         pass
     with pytest.raises(InputError, match=r"process 7 on other"):
         Lock(f"{bucket}/out").__enter__()
-    over.set()
-    heart.join()
-    with Lock(f"{bucket}/out"):  # its heart stands still
+
+    stop.set()
+    other_machine.join()
+    with Lock(f"{bucket}/out"):
         assert not files.exists(uri)
 
 
-def test_in_a_bucket_a_writer_that_was_taken_over_from_stops(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bucket_lock_check_raises_after_another_writer_has_taken_over(
+    bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(lock, "LATE_SECONDS", -1.0)
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 600.0)  # one that meets the removal would write the object again
     with Lock(f"{bucket}/out") as held:
         held.check()
+
         for uri in lock._list_locks(f"{bucket}/out"):
             files.remove(uri)
         with pytest.raises(InputError, match="another command has taken over"):
             held.check()
 
 
-def test_in_a_bucket_a_lock_may_go_while_another_writer_reads_it(bucket: str) -> None:
+def test_lock_file_that_is_released_during_a_read_raises_not_found(bucket: str) -> None:
     with Lock(f"{bucket}/out"):
         (uri,) = lock._list_locks(f"{bucket}/out")
         reading = files.open_input(uri)
@@ -123,25 +130,28 @@ def test_in_a_bucket_a_lock_may_go_while_another_writer_reads_it(bucket: str) ->
 
 
 @pytest.mark.slow
-def test_of_writers_that_start_at_once_one_at_most_works(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_at_most_one_of_several_simultaneous_writers_gets_the_lock(
+    folder: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(lock, "STALE_SECONDS", 30.0)
-    gate = threading.Barrier(3)
-    over = threading.Barrier(4)
-    inside = list[int]()
+    start = threading.Barrier(3)
+    finish = threading.Barrier(4)
+    holders = list[int]()
 
     def write() -> None:
-        gate.wait()
+        start.wait()
         try:
             with Lock(folder):
-                inside.append(1)
-                over.wait(60)
+                holders.append(1)
+                finish.wait(60)
         except ValueError:
-            over.wait(60)
+            finish.wait(60)
 
     threads = [threading.Thread(target=write) for _ in range(3)]
     for thread in threads:
         thread.start()
-    over.wait(60)
+    finish.wait(60)
     for thread in threads:
         thread.join()
-    assert len(inside) <= 1
+
+    assert len(holders) <= 1

@@ -20,7 +20,7 @@ def mount(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_its_lock_has_heartbeats(mount):
+def test_mounted_bucket_is_locked_with_heartbeat_files(mount):
     with output.write(mount / "out", kinds.ANNOTATION):
         (lock,) = mount.glob("out/.worldreel/annotation/lock*")
         assert "heartbeats" in lock.read_text()
@@ -29,7 +29,7 @@ def test_its_lock_has_heartbeats(mount):
 @pytest.mark.parametrize(
     ("kind", "fails", "what"), [(kinds.EXPORT, os.path.isfile, "files"), (kinds.TRAINING, os.path.isdir, "folders")]
 )
-def test_one_that_cannot_rename_is_refused(mount, monkeypatch, kind, fails, what):
+def test_mounted_bucket_that_cannot_rename_is_rejected_as_output_folder(mount, monkeypatch, kind, fails, what):
     def replace(old, new):
         if fails(old):
             raise OSError(errno.ENOSYS, "Function not implemented")
@@ -41,7 +41,7 @@ def test_one_that_cannot_rename_is_refused(mount, monkeypatch, kind, fails, what
     assert not os.listdir(mount)
 
 
-def test_its_journal_is_never_appended_to(mount):
+def test_journal_on_a_mounted_bucket_writes_new_files_instead_of_appending(mount):
     (mount / "recipe.yaml").touch()
     for number in range(2):
         journal.record(str(mount), "exported", to=number)

@@ -6,24 +6,28 @@ from worldreel.shared import files
 from worldreel.shared.files import buckets, stamps
 
 
-def test_a_listing_and_a_single_request_give_the_same_stamp(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bucket_listing_and_single_requests_report_the_same_file_sizes_and_times(
+    bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     uris = [f"{bucket}/in/{name}.mp4" for name in "abc"]
     for size, uri in enumerate(uris[:2], 1):
         files.write_whole(uri, bytes(size))
     monkeypatch.setattr(buckets, "_COARSE_NS", 0)
+
     single = stamps.Reader().read(uris)
     assert [*map(stamps.size, single[:2]), single[2]] == [1, 2, stamps.ABSENT]
     assert [stamp for _, stamp in files.list_stamped(f"{bucket}/in")] == single[:2]
 
-    asked = []
+    # With a listing, only the missing file needs a request of its own.
+    requested = []
     read = stamps.read
     monkeypatch.setattr(stamps, "_WORTH_A_LISTING", 3)
-    monkeypatch.setattr(stamps, "read", lambda uri: asked.append(uri) or read(uri))
+    monkeypatch.setattr(stamps, "read", lambda uri: requested.append(uri) or read(uri))
     assert stamps.Reader().read(uris) == single
-    assert asked == uris[2:]
+    assert requested == uris[2:]
 
 
-def test_the_stamp_of_a_file_that_can_change_within_its_second_equals_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_just_written_file_with_a_coarse_timestamp_never_counts_as_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     times = iter((7_100_000_000, 7_200_000_000, 60_000_000_000, 61_000_000_000))
     monkeypatch.setattr(buckets.time, "time_ns", lambda: next(times, 0))
     early, again, late, later = (buckets.stamp(5, 7 * 10**9) for _ in range(4))

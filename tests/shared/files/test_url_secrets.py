@@ -23,13 +23,13 @@ SIGNATURES = {
 
 
 @pytest.mark.parametrize("store", SIGNATURES)
-def test_a_known_signature_leaves_no_trace(store: str) -> None:
+def test_public_url_drops_the_signatures_of_known_cloud_stores(store: str) -> None:
     signature = SIGNATURES[store].format("SECRET")
     assert url_secrets.public(f"https://host/a.mp4?{signature}") == "https://host/a.mp4"
     assert url_secrets.public(f"https://host/a.mp4?versionId=3&{signature}") == "https://host/a.mp4?versionId=3"
 
 
-def test_no_secret_is_public_and_different_videos_stay_different() -> None:
+def test_redacted_random_urls_hide_their_secrets_and_stay_distinct() -> None:
     rng = random.Random(0)
 
     def word() -> str:
@@ -46,12 +46,13 @@ def test_no_secret_is_public_and_different_videos_stay_different() -> None:
             ["?{name}={0}", "?v=1&{name}={0}", "?{0}", "?id=5;{name}={0}", "#{name}={0}", "?id={inner}{0}"]
         )
         rest = rest.replace("{name}", name).replace("{inner}", quote("https://cdn/a?t="))
-        one, two = (f"https://{login}{host}/a.mp4{rest.format(each)}" for each in (secret, other))
-        public = url_secrets.public(one)
-        assert public.startswith(f"https://{host}/a.mp4?"), one
-        assert secret not in public + url_secrets.redact(f"{one}: is gone, see '{one}'."), one
-        assert public != url_secrets.public(two), one
-        assert url_secrets.public(public) == public, one
+        url, other_url = (f"https://{login}{host}/a.mp4{rest.format(token)}" for token in (secret, other))
+
+        public = url_secrets.public(url)
+        assert public.startswith(f"https://{host}/a.mp4?"), url
+        assert secret not in public + url_secrets.redact(f"{url}: is gone, see '{url}'."), url
+        assert public != url_secrets.public(other_url), url
+        assert url_secrets.public(public) == public, url
 
 
 @pytest.mark.parametrize(
@@ -66,17 +67,17 @@ def test_no_secret_is_public_and_different_videos_stay_different() -> None:
         "/a@b/c?sig=1",
     ],
 )
-def test_what_only_looks_like_a_secret_stays(uri: str) -> None:
+def test_uri_without_secrets_is_not_changed_by_redaction(uri: str) -> None:
     assert url_secrets.public(uri) == uri
 
 
-def test_what_may_be_a_password_or_a_path_is_hidden_and_requested_as_it_is() -> None:
-    one, two = (f"http://store:9000/{name}@home.example/a.mp4" for name in ("alice", "bob"))
-    assert "alice" not in url_secrets.public(one)
-    assert url_secrets.public(one) != url_secrets.public(two)
-    assert url_secrets.split_login(one) == ("", one)
+def test_ambiguous_login_is_redacted_but_requested_as_a_path() -> None:
+    url, other_url = (f"http://store:9000/{name}@home.example/a.mp4" for name in ("alice", "bob"))
+    assert "alice" not in url_secrets.public(url)
+    assert url_secrets.public(url) != url_secrets.public(other_url)
+    assert url_secrets.split_login(url) == ("", url)
 
 
-def test_the_message_of_an_earlier_release_loses_the_password() -> None:
-    said = url_secrets.redact("https://me:pa/ss@host/a.mp4: not a valid address (nonnumeric port: 'pa')")
-    assert said == "https://host/a.mp4: not a valid address"
+def test_redact_removes_the_password_from_an_old_error_message() -> None:
+    message = url_secrets.redact("https://me:pa/ss@host/a.mp4: not a valid address (nonnumeric port: 'pa')")
+    assert message == "https://host/a.mp4: not a valid address"

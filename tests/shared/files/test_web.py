@@ -18,7 +18,7 @@ DATA = bytes(range(100))
 
 
 class Hub(Handler):
-    """It redirects `/file` to an address with the current signature."""
+    """Imitates a model hub: it redirects `/file` to a signed URL, serves byte ranges there, and can answer 429."""
 
     def do_GET(self) -> None:
         self.server.asked.append(self.path)
@@ -37,6 +37,7 @@ class Hub(Handler):
 
 @pytest.fixture
 def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
+    """Runs a local HTTP server that redirects to a signed URL, and logs the paths and logins of all requests."""
     monkeypatch.setattr(web, "_pauses", {})
     with ThreadingHTTPServer(("127.0.0.1", 0), Hub) as server:
         server.asked = []
@@ -67,12 +68,13 @@ def test_a_login_follows_a_redirect_only_to_its_own_server(hub, host: str) -> No
     assert hub.logins == [login, *[login if host == "127.0.0.1" else None] * 2]
 
 
-def test_a_server_gets_no_request_before_the_time_that_it_names(hub, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_http_client_waits_for_retry_after_before_its_next_request(hub, monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
     for module in (web, buckets):
         monkeypatch.setattr(module, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
     monkeypatch.setattr(buckets, "patience_seconds", buckets.PATIENCE_SECONDS)
     hub.busy = 1
+
     assert files.size(hub.url) == len(DATA)
     assert 60 <= sum(slept) <= 90
     assert hub.asked == ["/file", "/file", hub.signed]

@@ -11,6 +11,7 @@ from worldreel.shared.output import checksums, kinds, record
 
 @pytest.fixture
 def snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Writes an output folder whose commit log snapshot is split into parts, and returns the snapshot's path."""
     monkeypatch.setattr(record, "_MAX_UNDIVIDED_FILES", 2)
     monkeypatch.setattr(record, "_RESULTS_PER_PART", 2)
     with output.write(tmp_path, kinds.EXPORT) as target:
@@ -20,7 +21,7 @@ def snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / ".worldreel/export/record.json"
 
 
-def test_a_divided_snapshot_keeps_all_results_and_checksums(snapshot: Path, tmp_path: Path) -> None:
+def test_commit_log_snapshot_in_several_parts_keeps_all_entries_and_checksums(snapshot: Path, tmp_path: Path) -> None:
     state = output.read(tmp_path)
 
     assert len(snapshot.read_bytes().splitlines()) > 2
@@ -37,7 +38,9 @@ def test_a_snapshot_that_lacks_a_part_is_reported_as_damaged(snapshot: Path, tmp
         output.read(tmp_path)
 
 
-def test_a_few_results_with_many_files_are_divided_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_is_split_by_the_number_of_files_rather_than_entries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(record, "_MAX_UNDIVIDED_FILES", 2)
 
     with output.write(tmp_path, kinds.EXPORT) as target:

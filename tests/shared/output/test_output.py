@@ -28,7 +28,7 @@ def committed(folder: str) -> dict[str, bytes]:
 
 
 @pytest.mark.slow
-def test_a_result_replaces_all_its_files_and_no_others(folder: str) -> None:
+def test_rewriting_an_output_deletes_its_old_files_and_keeps_the_users_files(folder: str) -> None:
     files.write_whole(f"{folder}/a/notes.txt", b"mine")
     with output.write(folder, kinds.EXPORT) as target:
         target.put("a", "1", {"a/x": b"1", "a/y": b"1"})
@@ -37,12 +37,14 @@ def test_a_result_replaces_all_its_files_and_no_others(folder: str) -> None:
         files.write_whole(f"{(staging := target.staging())}/a/x", b"2")
         target.put("a", "2", output.staged_files(staging))
     assert visible(folder) == {"a/notes.txt": b"mine", "a/x": b"2"}
+
+    # An output with a missing file is out of date.
     files.remove(f"{folder}/a/x")
     with output.write(folder, kinds.EXPORT) as target:
         assert not target.is_up_to_date("a", "2")
 
 
-def test_a_file_that_somebody_has_written_or_changed_stays(tmp_path: Path) -> None:
+def test_output_folder_never_replaces_or_deletes_a_file_that_the_user_wrote_or_edited(tmp_path: Path) -> None:
     (tmp_path / "README.md").write_text("mine")
     with (
         pytest.raises(InputError, match=r"README\.md: was not written by worldreel"),
@@ -55,6 +57,8 @@ def test_a_file_that_somebody_has_written_or_changed_stays(tmp_path: Path) -> No
         output.write(tmp_path, kinds.DEMO, working=["README.md"]),
     ):
         pass
+
+    # A file that worldreel wrote becomes the user's once it is edited.
     with output.write(tmp_path, kinds.MODEL) as target:
         target.put("card", "1", {"card.md": b"ours"})
         (tmp_path / "card.md").write_text("edited")
@@ -64,10 +68,11 @@ def test_a_file_that_somebody_has_written_or_changed_stays(tmp_path: Path) -> No
     assert visible(str(tmp_path)) == {"README.md": b"mine", "card.md": b"edited"}
 
 
-def test_a_folder_has_one_kind(folder: str) -> None:
+def test_training_run_folder_is_rejected_as_the_output_of_other_commands(folder: str) -> None:
     with output.write(folder, kinds.TRAINING):
         assert output.is_busy(folder, kinds.TRAINING)
     assert output.kind_of(folder) is kinds.TRAINING
+
     for place, kind, inputs, message in (
         (folder, kinds.EXPORT, (), "holds a training run, expected an export or a new folder"),
         (folder, kinds.CURATION, (), "holds a training run, expected clips"),
@@ -78,7 +83,7 @@ def test_a_folder_has_one_kind(folder: str) -> None:
             pass
 
 
-def test_a_commit_that_is_killed_at_any_write_is_whole_or_absent(tmp_path: Path) -> None:
+def test_output_commit_is_atomic_when_killed_at_any_write(tmp_path: Path) -> None:
     before = {"a": b"1", "big-1": b"1", "gone": b"1"}
     after = {"a": b"2", "big-2": b"2"}
 
@@ -89,55 +94,62 @@ def test_a_commit_that_is_killed_at_any_write_is_whole_or_absent(tmp_path: Path)
                 files.write_whole(target.uri("big-2"), b"2")
                 target.commit({"r": RecordEntry(fingerprint="2", files=["a", "big-2"])}, {"a": b"2"})
 
-    seen = []
+    outcomes = []
     for writes in itertools.count():
         with output.write(folder := str(tmp_path / str(writes)), kinds.EXPORT) as target:
             target.put("r", "1", before)
+
         with killed_after(writes) as kills:
             change(folder)
-        seen.append([before, after].index(committed(folder)))
+        outcomes.append([before, after].index(committed(folder)))
+
+        # The next writer cleans up, and can complete the change.
         with output.write(folder, kinds.EXPORT):
-            assert visible(folder) == [before, after][seen[-1]]
+            assert visible(folder) == [before, after][outcomes[-1]]
         change(folder)
         assert visible(folder) == after
         if not kills:
             break
-    assert seen == sorted(seen)
-    assert set(seen) == {0, 1}
+
+    assert outcomes == sorted(outcomes)
+    assert set(outcomes) == {0, 1}
 
 
-def test_data_is_synced_before_it_is_committed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A model of a disk that loses power: it has the content of a file once that is synced, and its name once its folder is."""
-    contents: set[int] = set()
-    names: set[str] = set()
+def test_output_files_are_fsynced_before_the_commit_is_published(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A file counts as safe from a power loss once both its content and its folder have been synced."""
+    synced_inodes: set[int] = set()
+    synced_paths: set[str] = set()
 
     def sync(descriptor: int) -> None:
         path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
-        names.update(map(str, path.iterdir())) if path.is_dir() else contents.add(path.stat().st_ino)
+        synced_paths.update(map(str, path.iterdir())) if path.is_dir() else synced_inodes.add(path.stat().st_ino)
 
     def is_safe(path: str) -> bool:
-        return path in names and os.stat(path).st_ino in contents
+        return path in synced_paths and os.stat(path).st_ino in synced_inodes
 
     def replace(old: str, new: str, replace=os.replace) -> None:
         if new.endswith("000000002.json"):
-            assert os.stat(old).st_ino in contents
+            assert os.stat(old).st_ino in synced_inodes
             assert all(map(is_safe, [target.uri("large"), *files.list_files(f"{place}/staged")]))
         replace(old, new)
 
     place = f"{tmp_path}/.worldreel/export"
     monkeypatch.setattr(os, "fsync", sync)
     monkeypatch.setattr(os, "replace", replace)
+
     with output.write(tmp_path, kinds.EXPORT) as target:
         target.reserve(["large"])
         files.write_whole(target.uri("large"), b"1")
         Path(staging := target.staging()).mkdir(parents=True)
         Path(staging, "by a library").write_bytes(b"2")
-        contents_ = {"small": b"3", **output.staged_files(staging)}
-        target.commit({"r": RecordEntry(files=["large", *contents_])}, contents_)
+        new_contents = {"small": b"3", **output.staged_files(staging)}
+        target.commit({"r": RecordEntry(files=["large", *new_contents])}, new_contents)
         assert is_safe(f"{place}/000000002.json")
 
 
-def test_a_commit_writes_as_much_however_many_results_there_are(tmp_path: Path) -> None:
+def test_commit_file_size_does_not_grow_with_the_number_of_existing_outputs(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         for number in (1000, 2000):
             target.commit({f"{number}": RecordEntry(fingerprint="1")})
@@ -147,17 +159,21 @@ def test_a_commit_writes_as_much_however_many_results_there_are(tmp_path: Path) 
     assert os.listdir(tmp_path / ".worldreel" / "export") == ["record.json"]
 
 
-def test_replacing_a_result_lists_no_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A listing for each result would make the time grow with the square of their number."""
+def test_replacing_an_output_file_does_not_list_its_folder_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A listing for each output would make the time grow with the square of their number."""
     with output.write(tmp_path, kinds.EXPORT) as target:
         for key in "ab":
             target.put(key, "1", {f"clips/{key}1": b""})
         assert target.is_up_to_date("a", "1")
+
         with monkeypatch.context() as patch:
             patch.delattr(os, "scandir")
             patch.delattr(files, "sizes")
             target.put("a", "2", {"clips/a2": b""})
             assert target.is_up_to_date("b", "1")
+
     assert sorted(os.listdir(tmp_path / "clips")) == ["a2", "b1"]
 
 
@@ -169,7 +185,9 @@ def test_replacing_a_result_lists_no_folder(tmp_path: Path, monkeypatch: pytest.
         ('{"format": 1, "version": 0, "reserved": ["../victim"]}', "leads out of its folder"),
     ],
 )
-def test_a_bad_record_is_refused(tmp_path: Path, content: str, message: str) -> None:
+def test_output_folder_rejects_a_commit_log_that_is_damaged_too_new_or_points_outside(
+    tmp_path: Path, content: str, message: str
+) -> None:
     files.write_whole(tmp_path / "to/.worldreel/export/record.json", content.encode())
     (tmp_path / "victim").touch()
     with pytest.raises(InputError, match=message), output.write(tmp_path / "to", kinds.EXPORT):
@@ -177,7 +195,7 @@ def test_a_bad_record_is_refused(tmp_path: Path, content: str, message: str) -> 
     assert (tmp_path / "victim").exists()
 
 
-def test_a_staged_file_that_somebody_has_corrected_stays(folder: str) -> None:
+def test_staged_file_does_not_overwrite_the_users_edit(folder: str) -> None:
     with output.write(folder, kinds.EXPORT) as target:
         target.put("a", "1", {"mask.png": target.stage(b"ours")})
     files.write_whole(f"{folder}/mask.png", b"mine")
@@ -186,7 +204,7 @@ def test_a_staged_file_that_somebody_has_corrected_stays(folder: str) -> None:
     assert visible(folder) == {"mask.png": b"mine"}
 
 
-def test_a_users_file_under_the_name_of_a_deleted_one_stays(tmp_path: Path) -> None:
+def test_users_file_is_protected_even_if_a_deleted_output_had_its_name(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         target.put("a", "1", {"a": b"ours"})
         target.keep_only([])
@@ -196,14 +214,14 @@ def test_a_users_file_under_the_name_of_a_deleted_one_stays(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["training.json", "model.yaml"])
-def test_the_record_decides_whether_a_folder_holds_a_model(tmp_path: Path, name: str) -> None:
+def test_training_run_folder_with_a_model_file_does_not_count_as_a_model(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_text("{}")
     assert kinds.holds_model(str(tmp_path))
     with output.write(tmp_path, kinds.TRAINING):
         assert not kinds.holds_model(str(tmp_path))
 
 
-def test_a_result_is_not_whole_after_its_listed_file_was_deleted(tmp_path: Path) -> None:
+def test_deleted_output_file_counts_as_missing_despite_the_cached_listing(tmp_path: Path) -> None:
     with output.write(tmp_path, kinds.EXPORT) as target:
         target.put("a", "1", {"a": b""})
         result = target.results["a"]

@@ -7,7 +7,7 @@ import pytest
 from worldreel.shared.process.clock import Clock, in_network
 
 
-def test_network_time_is_counted_once_and_for_its_own_stage(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clock_counts_nested_inference_time_once_and_for_the_right_stage(monkeypatch: pytest.MonkeyPatch) -> None:
     work: list[float] = []
     monkeypatch.setattr(time, "process_time", lambda: sum(work, 0.0))
 
@@ -25,5 +25,6 @@ def test_network_time_is_counted_once_and_for_its_own_stage(monkeypatch: pytest.
     clock.lap("depth")
     work.append(8.0)
     clock.lap("encode")
+
     assert clock.cpu == {"depth": 7.0, "encode": 8.0}
     assert clock.network_cpu == {"depth": 6.0, "encode": 0.0}

@@ -11,7 +11,7 @@ from worldreel.shared.process import device
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    """`machine(listed, cuda)`: nvidia-smi prints this, the PCI bus has a GPU, and torch was built for this version of CUDA."""
+    """Yields a function that fakes a GPU machine from nvidia-smi's output and the CUDA version of torch's build."""
 
     def make(listed, cuda=None, *, starts=False):
         (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\necho '{listed}'\n")
@@ -44,7 +44,9 @@ def machine(tmp_path, monkeypatch):
         ("NVIDIA-SMI has failed", "13.0", False, r"no driver answers"),
     ],
 )
-def test_an_unusable_gpu_is_explained_and_only_small_jobs_take_the_cpu(machine, capsys, listed, cuda, starts, said):
+def test_unusable_gpu_stops_large_jobs_with_the_reason_and_small_jobs_fall_back_to_cpu(
+    machine, capsys, listed, cuda, starts, said
+):
     machine(listed, cuda, starts=starts)
     with pytest.raises(InputError, match=said):
         device.announce(is_large=True)
@@ -55,7 +57,7 @@ def test_an_unusable_gpu_is_explained_and_only_small_jobs_take_the_cpu(machine, 
 
 
 @pytest.mark.parametrize(("listed", "visible"), [("No devices were found", "0"), ("NVIDIA L4, 550.54.15", "-1")])
-def test_a_gpu_that_was_hidden_on_purpose_is_no_problem(machine, monkeypatch, capsys, listed, visible):
+def test_deliberately_hidden_gpu_lets_a_large_job_run_on_the_cpu(machine, monkeypatch, capsys, listed, visible):
     machine(listed)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
     assert device.announce(is_large=True).type == "cpu"
@@ -68,7 +70,7 @@ def test_a_recipe_for_the_cpu_mentions_an_idle_gpu(machine, capsys):
     assert "NVIDIA L4 stays idle; --recipe open" in capsys.readouterr().err
 
 
-def test_a_card_that_is_newer_than_the_build_is_unusable(machine, monkeypatch):
+def test_gpu_that_is_newer_than_the_torch_build_is_reported_as_unusable(machine, monkeypatch):
     machine("NVIDIA B200, 570.86.10, 10.0", "12.6", starts=True)
     monkeypatch.setattr(torch.cuda, "get_arch_list", lambda: ["sm_50", "sm_90"])
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (10, 0))

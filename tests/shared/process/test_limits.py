@@ -38,7 +38,7 @@ V1 = "4:memory:/job\n2:cpu,cpuacct:/job\n0::/\n"
         ("", {}, {"MEM_PER_NODE": "0"}, (128, 1024)),
     ],
 )
-def test_the_tightest_limit_counts(
+def test_available_cores_and_memory_follow_the_tightest_cgroup_or_slurm_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own: str, files: dict, slurm: dict, expected: tuple[int, int]
 ) -> None:
     for name, value in {"own": own, **files}.items():
@@ -50,4 +50,5 @@ def test_the_tightest_limit_counts(
     monkeypatch.setattr(limits.system, "total_memory_bytes", lambda: 1024 * GIB)
     for name in ("CPUS_ON_NODE", "MEM_PER_NODE", "MEM_PER_CPU"):
         monkeypatch.setenv(f"SLURM_{name}", slurm.get(name, ""))
+
     assert (limits.num_cores(), limits.memory_gib()) == expected

@@ -13,6 +13,7 @@ log = logging.getLogger("worldreel.some.module")
 
 
 def use_terminal(monkeypatch):
+    """Replaces stderr with a fake color terminal of 60 columns, and returns its buffer."""
     screen = io.StringIO()
     screen.isatty = lambda: True
     monkeypatch.setattr(sys, "stderr", screen)
@@ -22,10 +23,11 @@ def use_terminal(monkeypatch):
     return screen
 
 
-def test_only_the_result_goes_to_standard_output(capsys):
+def test_results_go_to_stdout_and_warnings_and_hints_to_stderr(capsys):
     messages.result("Kept 1 clip.", *messages.table([("Data", "1 clip"), ("Memory", "1 GiB")]))
     messages.warning("100% failed.", "a\x1b.mp4")
     messages.next_step(messages.command("look", "my out"))
+
     assert capsys.readouterr() == (
         "Kept 1 clip.\n  Data    1 clip\n  Memory  1 GiB\n",
         "warning: 100% failed.\n  a\\x1b.mp4\nNext: `worldreel look 'my out'`\n",
@@ -39,7 +41,7 @@ def test_details_are_printed_only_on_request(capsys):
     assert capsys.readouterr().err == "shown\n"
 
 
-def test_held_warnings_are_sorted_and_survive_an_error(capsys):
+def test_delayed_messages_are_printed_by_severity_even_after_an_exception(capsys):
     @messages.warnings_last()
     def fail():
         messages.next_step("d")
@@ -53,7 +55,7 @@ def test_held_warnings_are_sorted_and_survive_an_error(capsys):
     assert capsys.readouterr().err == "a\nwarning: b\nnote: c\nNext: d\n"
 
 
-def test_a_terminal_gets_color_and_wrapped_lines_with_whole_commands(monkeypatch):
+def test_terminal_warning_is_colored_and_wrapped_without_splitting_a_command(monkeypatch):
     screen = use_terminal(monkeypatch)
     log.warning("The clip has no caption. Add one with `worldreel tools caption out`.")
     assert screen.getvalue().startswith("\x1b[")
@@ -63,7 +65,7 @@ def test_a_terminal_gets_color_and_wrapped_lines_with_whole_commands(monkeypatch
     ]
 
 
-def test_a_log_gets_an_occasional_line_of_progress(capsys, monkeypatch):
+def test_progress_in_a_log_is_rate_limited_and_not_repeated(capsys, monkeypatch):
     with messages.ProgressBar() as bar:
         for now, done in ((0, 0), (1, 1), (20, 2), (40, 2)):
             monkeypatch.setattr(messages.time, "monotonic", lambda now=now: now)
@@ -71,12 +73,13 @@ def test_a_log_gets_an_occasional_line_of_progress(capsys, monkeypatch):
     assert capsys.readouterr().err == "0 of 3\n2 of 3\n"
 
 
-def test_a_bar_on_a_terminal_leaves_a_piped_result_alone(capsys, monkeypatch):
+def test_progress_bar_on_stderr_does_not_capture_piped_stdout(capsys, monkeypatch):
     with monkeypatch.context() as patch:
         screen = use_terminal(patch)
         with messages.ProgressBar() as bar:
             bar.update("[red]1 of 3", 1, 3)
             messages.result("done")
+
     assert "━" in screen.getvalue()
     assert "[red]1 of 3" in screen.getvalue()
     assert capsys.readouterr().out == "done\n"

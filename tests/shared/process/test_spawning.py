@@ -23,7 +23,7 @@ print(process.exitcode)
 
 
 @pytest.mark.slow
-def test_a_script_without_a_main_guard_is_told_so(tmp_path):
+def test_script_without_a_main_guard_fails_with_advice_instead_of_hanging(tmp_path):
     (tmp_path / "script.py").write_text(SCRIPT)
     done = subprocess.run([sys.executable, tmp_path / "script.py"], capture_output=True, text=True, check=True)
     assert done.stdout == "1\n"
@@ -31,6 +31,6 @@ def test_a_script_without_a_main_guard_is_told_so(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_death_of_a_pools_process_is_a_sentence():
+def test_dead_pool_worker_raises_a_readable_error():
     with pytest.raises(InputError, match="a worker process died"), spawning.pool(1) as pool:
         pool.submit(os._exit, 1).result()

@@ -16,7 +16,7 @@ PRELUDE = f"import os, sys, time, worldreel, {system.__name__} as system\n"
 
 
 def run_on(name: str, folder: Path, code: str, *arguments: str | Path) -> str:
-    """Runs Python code as on another system, and so all processes that it starts. Returns what they print."""
+    """Runs Python code in a subprocess that imitates `macos` or `windows`, as do its children. Returns its stdout."""
     shutil.copy(Path(__file__).with_name("other_system.py"), folder / "sitecustomize.py")
     path = os.pathsep.join([str(folder), *sys.path])
     environment = os.environ | {"PRETENDED_SYSTEM": name, "PYTHONPATH": path}
@@ -27,21 +27,21 @@ def run_on(name: str, folder: Path, code: str, *arguments: str | Path) -> str:
     return done.stdout.strip()
 
 
-def tars(out: Path) -> list[bytes]:
-    return [path.read_bytes() for path in sorted(out.glob("shards/*.tar"))]
+def tars(dataset_folder: Path) -> list[bytes]:
+    return [path.read_bytes() for path in sorted(dataset_folder.glob("shards/*.tar"))]
 
 
 @pytest.mark.slow
-def test_macos_annotates_to_the_same_bytes_and_curates(annotated: Path, tmp_path: Path) -> None:
-    out = tmp_path / "out"
+def test_simulated_macos_writes_the_same_shards_as_linux_and_can_curate(annotated: Path, tmp_path: Path) -> None:
+    dataset_folder = tmp_path / "out"
     recipe = annotated / "data" / "recipe.yaml"
-    run_on("macos", tmp_path, "worldreel.main()", "annotate", annotated / "videos", out, "--recipe", recipe)
-    assert tars(out) == tars(annotated / "data")
-    run_on("macos", tmp_path, "worldreel.main()", "curate", out, "--set=keep=flag")
-    assert (out / "selection.parquet").exists()
+    run_on("macos", tmp_path, "worldreel.main()", "annotate", annotated / "videos", dataset_folder, "--recipe", recipe)
+    assert tars(dataset_folder) == tars(annotated / "data")
+    run_on("macos", tmp_path, "worldreel.main()", "curate", dataset_folder, "--set=keep=flag")
+    assert (dataset_folder / "selection.parquet").exists()
 
 
-def test_a_child_ends_with_its_parent_on_macos(tmp_path: Path) -> None:
+def test_child_process_exits_with_its_parent_on_macos(tmp_path: Path) -> None:
     code = """
 parent = os.getpid()
 if os.fork() == 0:
@@ -65,14 +65,14 @@ def test_macos_tells_a_running_lock_holder_from_a_dead_one(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_windows_reads_clips(annotated: Path, tmp_path: Path) -> None:
-    out = shutil.copytree(annotated / "data", tmp_path / "out")
-    run_on("macos", tmp_path, "worldreel.main()", "curate", out, "--set=keep=flag")
+def test_clips_can_be_read_on_simulated_windows(annotated: Path, tmp_path: Path) -> None:
+    dataset_folder = shutil.copytree(annotated / "data", tmp_path / "out")
+    run_on("macos", tmp_path, "worldreel.main()", "curate", dataset_folder, "--set=keep=flag")
     code = """
 print([len(clip.rgb) for clip in worldreel.read_clips(sys.argv[1])])
 print(len(worldreel.ClipDataset(sys.argv[1], frames=5, size=(48, 64))[0]["rgb"]))
 """
-    assert run_on("windows", tmp_path, code, out).splitlines() == ["[9, 9]", "5"]
+    assert run_on("windows", tmp_path, code, dataset_folder).splitlines() == ["[9, 9]", "5"]
 
 
 def test_commands_on_windows_point_to_wsl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

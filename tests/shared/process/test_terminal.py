@@ -20,13 +20,13 @@ NAMES = (
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_shell_reads_the_words_of_a_command(name: str) -> None:
+def test_quoted_command_passes_any_file_name_through_bash_unchanged(name: str) -> None:
     line = terminal.command("printf", "%s", name)
     assert line == terminal.plain(line)
     assert subprocess.run(["bash", "-c", line], capture_output=True).stdout == os.fsencode(name)
 
 
-def test_nothing_but_control_characters_changes() -> None:
+def test_plain_escapes_only_control_characters() -> None:
     assert [terminal.plain(name) for name in NAMES[:3]] == list(NAMES[:3])
     assert terminal.plain(NAMES[3]) == "line\\nbreak.mp4"
     assert terminal.plain(NAMES[5]) == "rtl\\u202egnp.mp4"

@@ -28,16 +28,19 @@ def write(
     tags: tuple[int, int, int] = (2, 2, 2),
     *,
     size: tuple[int, int] = (64, 96),
-    **how: Any,
+    **encoder_options: Any,
 ) -> str:
-    """Four frames of one color. Each of `how` is an attribute of the encoder."""
+    """Writes a video of four frames whose Y'CbCr planes are filled with the values in `signal`.
+
+    `tags` are the codes of the primaries, the transfer curve and the matrix. Other keywords configure the encoder.
+    """
     with av.open(str(path), "w") as out:
-        stream: Any = out.add_stream(how.pop("codec", "libx264"), rate=24)
+        stream: Any = out.add_stream(encoder_options.pop("codec", "libx264"), rate=24)
         stream.codec_context.height, stream.codec_context.width = size
-        stream.codec_context.pix_fmt = how.pop("pixel_format", "yuv420p10le")
+        stream.codec_context.pix_fmt = encoder_options.pop("pixel_format", "yuv420p10le")
         context = stream.codec_context
         context.color_primaries, context.color_trc, context.colorspace = tags
-        for name, value in how.items():
+        for name, value in encoder_options.items():
             setattr(context, name, value)
         for number in range(4):
             frame = av.VideoFrame(*size[::-1], stream.codec_context.pix_fmt)
@@ -51,28 +54,26 @@ def write(
 
 
 def seen(uri: str) -> list[list[int]]:
-    """The color that comes through each door."""
+    """Returns a video's median RGB from a full decode, from seeks before and after a scan, and from a thumbnail."""
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
-    found = video.probe(uri, decoder="decord")
-    small = []
-    scanned = video.scan(found, small.append)
-    images = [next(video.frames(found))[1], *video.read(found, np.array([1])), *video.read(scanned, np.array([2]))]
-    images.append(small[0].bgr[..., ::-1])
+    probed = video.probe(uri, decoder="decord")
+    thumbnails = []
+    scanned = video.scan(probed, thumbnails.append)
+    images = [next(video.frames(probed))[1], *video.read(probed, np.array([1])), *video.read(scanned, np.array([2]))]
+    images.append(thumbnails[0].bgr[..., ::-1])
     return [np.median(image.reshape(-1, 3), axis=0).astype(int).tolist() for image in images]
 
 
 @pytest.mark.parametrize("kind", STORED)
-def test_one_color_stored_in_many_ways_is_one_color(kind: str, tmp_path: Path) -> None:
-    *exact, small = seen(write(tmp_path / "x.mp4", *STORED[kind]))
+def test_sdr_hdr_and_wide_gamut_videos_decode_to_the_same_rgb(kind: str, tmp_path: Path) -> None:
+    *exact, thumbnail_color = seen(write(tmp_path / "x.mp4", *STORED[kind]))
     assert exact == exact[:1] * 3
     assert np.abs(np.array(exact[0]) - RED).max() <= 2
-    assert (
-        np.abs(np.array(small) - RED).max() <= 16
-    )  # of BT.709, which is taken for BT.601 in thumbnails that are only compared
+    assert np.abs(np.array(thumbnail_color) - RED).max() <= 16  # thumbnails treat BT.709 as BT.601
 
 
-def test_tags_of_the_container_count_where_the_frames_have_none(tmp_path: Path) -> None:
-    """As in HEVC and ProRes of many editors."""
+def test_container_color_tags_are_used_if_the_frames_have_none(tmp_path: Path) -> None:
+    """Many editors write HEVC and ProRes files like this."""
     signal, tags = STORED["HLG"]
     bare = write(tmp_path / "bare.mp4", signal, codec="libx265")
     with av.open(bare) as source, av.open(str(tmp_path / "x.mkv"), "w") as out:
@@ -83,12 +84,13 @@ def test_tags_of_the_container_count_where_the_frames_have_none(tmp_path: Path) 
             if packet.size:
                 packet.stream = stream
                 out.mux(packet)
+
     assert np.abs(np.array(seen(str(tmp_path / "x.mkv"))[:3]) - RED).max() <= 2
     assert np.abs(np.array(seen(bare)[:3]) - RED).max() > 20
 
 
 @pytest.mark.parametrize(("size", "signal"), [((576, 720), (92, 104, 198)), ((720, 1280), (80, 112, 198))])
-def test_the_matrix_that_a_file_does_not_name_follows_from_its_size(
+def test_untagged_video_is_decoded_as_bt601_in_sd_and_bt709_in_hd(
     size: tuple[int, int], signal: tuple[int, int, int], tmp_path: Path
 ) -> None:
     colors = seen(write(tmp_path / "x.mp4", signal, size=size, pixel_format="yuv420p"))
@@ -96,7 +98,7 @@ def test_the_matrix_that_a_file_does_not_name_follows_from_its_size(
 
 
 @pytest.mark.parametrize(("codec", "pixel_format"), [("libx265", "gray"), ("ffv1", "gray"), ("ffv1", "gray10le")])
-def test_gray_videos_have_their_black_at_16(codec: str, pixel_format: str, tmp_path: Path) -> None:
+def test_gray_video_is_decoded_as_limited_range(codec: str, pixel_format: str, tmp_path: Path) -> None:
     signal = 16 + 219 * 100 / 255
     uri = write(
         tmp_path / "x.mkv", [round(signal * (4 if "10" in pixel_format else 1))], codec=codec, pixel_format=pixel_format
@@ -112,7 +114,7 @@ def test_gray_videos_have_their_black_at_16(codec: str, pixel_format: str, tmp_p
         ((2, 2, 2), {"codec": "libx265", "codec_tag": "dvh1"}, "Dolby Vision"),
     ],
 )
-def test_colors_that_cannot_be_read_are_refused_by_name(
+def test_unsupported_color_format_is_rejected_with_its_name(
     tags: Any, how: dict[str, Any], name: str, tmp_path: Path
 ) -> None:
     with pytest.raises(InputError, match=f"colors are stored as {name}"):
@@ -120,8 +122,8 @@ def test_colors_that_cannot_be_read_are_refused_by_name(
 
 
 @pytest.mark.parametrize("is_flagged", [True, False])
-def test_interlaced_frames_are_deinterlaced(is_flagged: bool, tmp_path: Path) -> None:
-    """The image moves to the side and has no horizontal edges."""
+def test_video_is_deinterlaced_only_if_it_is_flagged_as_interlaced(is_flagged: bool, tmp_path: Path) -> None:
+    """The image moves sideways and has no horizontal edges, so any difference between rows is combing."""
 
     def woven(number: int) -> np.ndarray:
         rows = [videos.pattern(2 * number + moment, 1, 96)[0] for moment in range(2)]
@@ -130,13 +132,15 @@ def test_interlaced_frames_are_deinterlaced(is_flagged: bool, tmp_path: Path) ->
     options = {"flags": "+ildct+ilme"} if is_flagged else {}
     path = tmp_path / "tv.mpg"
     videos.write(path, map(woven, range(8)), codec="mpeg2video", fps=25, options={**options, "qmin": "2", "qmax": "2"})
-    found = video.probe(str(path))
-    small = []
-    scanned = video.scan(found, small.append)
-    _, rgb = list(video.frames(found))[4]
+
+    probed = video.probe(str(path))
+    thumbnails = []
+    scanned = video.scan(probed, thumbnails.append)
+    _, rgb = list(video.frames(probed))[4]
+
     assert scanned.num_frames == 8
     assert rgb.shape == (64, 96, 3)
     assert np.array_equal(rgb, video.read(scanned, np.array([4]))[0])
-    for image in (rgb, small[4].luma):
+    for image in (rgb, thumbnails[4].luma):
         comb = np.abs(np.diff(image.astype(int), axis=0)).mean()
         assert comb < 2 if is_flagged else comb > 8

@@ -22,14 +22,14 @@ def path(tmp_path) -> str:
 
 @pytest.mark.parametrize("save", [np.savez, np.savez_compressed])
 @pytest.mark.parametrize(("name", "order"), [("video", "C"), ("images", "C"), ("image", "F")])
-def test_frames_are_read_exactly(path, save, name, order):
+def test_npz_frames_are_read_exactly_in_any_order(path, save, name, order):
     save(path, **{name: np.asarray(RGB, order=order)})
     wanted = np.array([5, 2, 2, 6])
     assert_array_equal(video.read(video.probe(path), wanted), RGB[wanted])
 
 
 @pytest.mark.parametrize(("arrays", "fps"), [({}, 10), ({"fps": 12.5}, 12.5)])
-def test_the_frame_rate_is_the_users_unless_the_file_has_one(path, arrays, fps):
+def test_frame_rate_in_an_npz_overrides_the_users_default(path, arrays, fps):
     np.savez(path, video=RGB, **arrays)
     thumbnails = []
 
@@ -39,7 +39,7 @@ def test_the_frame_rate_is_the_users_unless_the_file_has_one(path, arrays, fps):
 
 
 @pytest.mark.parametrize("save", [np.savez, np.savez_compressed])
-def test_glimpses_may_repeat_frames(path, save):
+def test_sampled_thumbnails_of_a_short_npz_repeat_frames(path, save):
     save(path, video=RGB)
     assert len(list(video.glimpses(video.probe(path), range(7), 12))) == 12
 
@@ -60,13 +60,13 @@ def test_other_frames_change_the_identity(path):
         ({"video": RGB, "fps": np.nan}, "not a frame rate"),
     ],
 )
-def test_other_arrays_are_refused(path, arrays, cause):
+def test_npz_without_uint8_rgb_frames_or_with_an_invalid_fps_is_rejected(path, arrays, cause):
     np.savez(path, **arrays)
     with pytest.raises(InputError, match=cause):
         video.probe(path)
 
 
-def test_a_scan_notices_damaged_pixels(path):
+def test_scanning_an_npz_detects_corrupted_bytes(path):
     np.savez(path, images=RGB)
     with open(path, "r+b") as file:
         file.seek(20_000)
@@ -76,7 +76,7 @@ def test_a_scan_notices_damaged_pixels(path):
         video.scan(video.probe(path), lambda _: None)
 
 
-def test_a_compressed_file_is_not_held_in_memory(path):
+def test_reading_one_frame_of_a_compressed_npz_needs_little_memory(path):
     rgb = np.zeros((200, 256, 256, 3), np.uint8)
     np.savez_compressed(path, image=rgb)
     probed = video.probe(path)
@@ -90,7 +90,7 @@ def test_a_compressed_file_is_not_held_in_memory(path):
     assert peak_bytes < rgb.nbytes / 5
 
 
-def test_a_failing_disk_is_not_taken_for_a_damaged_file(path, monkeypatch):
+def test_disk_error_in_an_npz_is_a_storage_error_rather_than_a_damaged_file(path, monkeypatch):
     class FailingFile(io.FileIO):
         def readinto(self, *_):
             raise OSError(errno.EIO, "Input/output error")

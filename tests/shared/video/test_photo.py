@@ -15,19 +15,19 @@ from worldreel.shared.video import photo
 IMAGE = videos.pattern(3, 24, 32)
 
 
-def test_pixels_are_those_stored(tmp_path: Path) -> None:
+def test_png_is_read_losslessly(tmp_path: Path) -> None:
     Image.fromarray(IMAGE).save(tmp_path / "x.png")
     assert np.array_equal(photo.read(str(tmp_path / "x.png")), IMAGE)
 
 
-def test_a_phone_held_upright_gives_an_upright_image(tmp_path: Path) -> None:
+def test_exif_orientation_is_applied(tmp_path: Path) -> None:
     exif = Image.Exif()
     exif[0x0112] = 6  # rotate by 90 degrees clockwise
     Image.fromarray(IMAGE).save(tmp_path / "x.png", exif=exif)
     assert np.array_equal(photo.read(str(tmp_path / "x.png")), np.rot90(IMAGE, -1))
 
 
-def test_an_iphone_writes_heic(tmp_path: Path) -> None:
+def test_heic_photo_is_decoded_and_rotated_upright(tmp_path: Path) -> None:
     from pillow_heif import from_pillow
 
     colors = np.zeros((64, 96, 3), np.uint8)
@@ -36,6 +36,7 @@ def test_an_iphone_writes_heic(tmp_path: Path) -> None:
     exif = Image.Exif()
     exif[0x0112] = 6  # rotate by 90 degrees clockwise
     from_pillow(Image.fromarray(colors)).save(tmp_path / "x.HEIC", quality=95, exif=exif.tobytes())
+
     assert np.abs(photo.read(str(tmp_path / "x.HEIC")).astype(int) - np.rot90(colors, -1)).mean() < 3
 
 
@@ -50,7 +51,7 @@ def test_an_iphone_writes_heic(tmp_path: Path) -> None:
         (Image.fromarray(np.full((8, 8), 100 * 257, np.uint16)), {}, (100, 100, 100)),
     ],
 )
-def test_each_kind_of_png_comes_out_as_browsers_show_it(
+def test_png_of_any_mode_is_converted_to_rgb_on_a_white_background(
     image: Image.Image, options: dict[str, Any], color: tuple[int, ...], tmp_path: Path
 ) -> None:
     image.save(tmp_path / "x.png", **options)
@@ -63,18 +64,19 @@ def test_cmyk_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", ["RGB", "RGBA", "P"])
-def test_the_color_profile_is_applied(mode: str, tmp_path: Path) -> None:
+def test_icc_profile_is_applied_unless_it_is_invalid(mode: str, tmp_path: Path) -> None:
     image = Image.fromarray(IMAGE).convert(mode)
     colors = np.array(image.convert("RGB"))
     srgb = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()
     swapped = srgb.replace(b"rXYZ", b"....").replace(b"gXYZ", b"rXYZ").replace(b"....", b"gXYZ")
     swapped = swapped.replace("sRGB".encode("utf-16-be"), "swap".encode("utf-16-be"))
+
     for profile, expected in ((swapped, colors[..., [1, 0, 2]]), (srgb, colors), (b"no profile", colors)):
         image.save(tmp_path / "x.png", icc_profile=profile)
         assert np.abs(photo.read(str(tmp_path / "x.png")).astype(int) - expected).max() <= 1
 
 
-def test_what_is_not_an_image_or_too_large_is_refused_with_a_message(tmp_path: Path) -> None:
+def test_oversized_invalid_truncated_and_missing_images_are_rejected_with_the_reason(tmp_path: Path) -> None:
     def chunk(name: bytes, data: bytes) -> bytes:
         return struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data))
 
@@ -83,6 +85,7 @@ def test_what_is_not_an_image_or_too_large_is_refused_with_a_message(tmp_path: P
     (tmp_path / "text.png").write_text("hello")
     Image.fromarray(IMAGE).save(tmp_path / "whole.png")
     (tmp_path / "torn.png").write_bytes((tmp_path / "whole.png").read_bytes()[:300])
+
     for name, reason in {"big": "too large", "text": "not an image", "torn": "not an image", "none": "no such"}.items():
         with pytest.raises(InputError, match=rf"{name}.png: {reason}.*expected"):
             photo.read(str(tmp_path / f"{name}.png"))
@@ -90,7 +93,9 @@ def test_what_is_not_an_image_or_too_large_is_refused_with_a_message(tmp_path: P
 
 @pytest.mark.parametrize(("black", "white"), [(0, 1), (-1, 1), (0, 255), (0, 65535)])
 @pytest.mark.parametrize("channels", [[0], [2, 1, 0]])
-def test_floats_are_read_with_their_range(tmp_path: Path, black: int, white: int, channels: list[int]) -> None:
+def test_float_tiff_is_scaled_by_its_detected_value_range(
+    tmp_path: Path, black: int, white: int, channels: list[int]
+) -> None:
     values = (black + IMAGE[..., channels] / 255 * (white - black)).astype(np.float32)
     cv2.imwrite(str(tmp_path / "x.tif"), values, (cv2.IMWRITE_TIFF_COMPRESSION, 1))
     assert (photo.read(str(tmp_path / "x.tif")) == IMAGE[..., channels[::-1]]).all()

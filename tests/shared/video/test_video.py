@@ -1,4 +1,4 @@
-"""Every window of every kind of file holds the pixels of a whole decode, and what is no video is refused in one sentence."""
+"""Seeking gives the same pixels as a full decode in every format, and damaged files are reported clearly."""
 
 import gc
 import os
@@ -51,62 +51,69 @@ Write = Callable[..., Path]
 
 @pytest.fixture
 def write(tmp_path: Path) -> Write:
+    """Returns a function that encodes a video of numbered frames, in the format that `KINDS` gives for its name."""
+
     def write(name: str, **changes: object) -> Path:
-        how = {**KINDS[name], **changes}
-        if how.get("codec") not in (None, *av.codecs_available):
-            pytest.skip(f"this build of PyAV has no encoder {how['codec']}")
-        height, width = how.pop("size", (64, 96))
-        videos.write(tmp_path / name, videos.numbered(how.pop("count", COUNT), height, width), **how)
+        options = {**KINDS[name], **changes}
+        if options.get("codec") not in (None, *av.codecs_available):
+            pytest.skip(f"this build of PyAV has no encoder {options['codec']}")
+        height, width = options.pop("size", (64, 96))
+        videos.write(tmp_path / name, videos.numbered(options.pop("count", COUNT), height, width), **options)
         return tmp_path / name
 
     return write
 
 
 def whole_decode(path: Path) -> np.ndarray:
-    """Without seeking, strictness or rotation."""
+    """Decodes all frames with plain PyAV, as a reference: without seeking, strict error checks or rotation."""
     with av.open(str(path)) as container:
         return np.stack([frame.to_ndarray(format="rgb24") for frame in container.decode(video=0)])
 
 
 def shown(rgb: np.ndarray) -> int:
-    """The number of the frame whose patch has the nearest color."""
+    """Returns the number of a test frame, which is encoded in the color of a patch."""
     height, width = rgb.shape[:2]
     color = rgb[height // 4 + 4 : height // 2 - 4, width // 4 + 4 : width // 2 - 4].mean((0, 1))
     return int(np.argmin([np.abs(videos.color(number) - color).max() for number in range(COUNT)]))
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_windows_hold_the_pixels_of_a_whole_decode(kind: str, write: Write) -> None:
+def test_seeking_gives_the_same_pixels_as_a_full_decode_in_every_format(kind: str, write: Write) -> None:
     path = write(kind)
     truth = whole_decode(path)
     assert len(truth) == COUNT
     assert [shown(rgb) for rgb in truth] == list(range(COUNT)), "the file does not show what was written"
-    found = video.probe(str(path))
-    found = video.scan(found, lambda _: None)
-    assert (found.num_frames, found.height, found.width) == truth.shape[:3]
-    assert (found.unused, found.sequential) == ("", kind == "bare.h264")
+
+    probed = video.probe(str(path))
+    probed = video.scan(probed, lambda _: None)
+    assert (probed.num_frames, probed.height, probed.width) == truth.shape[:3]
+    assert (probed.unused, probed.sequential) == ("", kind == "bare.h264")
+
     for wanted in ([0], [19, 20, 21], [37, 45, 38, 38], [COUNT - 1], list(range(5, 50, 4))):
-        assert np.array_equal(video.read(found, np.array(wanted)), truth[wanted])
-    passed = list(video.frames(found))
-    assert [number for number, _ in passed] == list(range(COUNT))
-    assert np.array_equal(np.stack([rgb for _, rgb in passed]), truth)
+        assert np.array_equal(video.read(probed, np.array(wanted)), truth[wanted])
+
+    decoded = list(video.frames(probed))
+    assert [number for number, _ in decoded] == list(range(COUNT))
+    assert np.array_equal(np.stack([rgb for _, rgb in decoded]), truth)
 
 
-def test_a_window_is_not_decoded_from_the_beginning(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Key frames are 0, 20, 40 and 60."""
-    found = video.probe(str(write("h264_b_frames.mp4")))
+def test_reading_late_frames_seeks_instead_of_decoding_from_the_start(
+    write: Write, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The keyframes are 0, 20, 40 and 60."""
+    probed = video.probe(str(write("h264_b_frames.mp4")))
     decoded: list[int] = []
-    whole = decoding._take_exactly
+    take_exactly = decoding._take_exactly
 
     def counting(frames: Iterator[av.VideoFrame], *more: Any) -> bool:
-        return whole((decoded.append(frame.pts) or frame for frame in frames), *more)
+        return take_exactly((decoded.append(frame.pts) or frame for frame in frames), *more)
 
     monkeypatch.setattr(decoding, "_take_exactly", counting)
-    video.read(found, np.array([65, 66]))
+    video.read(probed, np.array([65, 66]))
     assert 2 <= len(decoded) <= 27
 
 
-def test_rates_and_times_are_those_written(write: Write) -> None:
+def test_probe_reports_the_encoded_frame_rates_and_timestamps(write: Write) -> None:
     assert video.probe(str(write("h264_b_frames.mp4"))).fps == 24
     assert video.probe(str(write("ntsc.mp4"))).fps == pytest.approx(24000 / 1001)
     assert video.probe(str(write("vp9.webm"))).fps == 24, "milliseconds in webm must not make 24 frames/s 23.98"
@@ -115,20 +122,24 @@ def test_rates_and_times_are_those_written(write: Write) -> None:
 
 
 @pytest.mark.parametrize("matrix", [(0, 1, -1, 0), (-1, 0, 0, -1), (0, -1, 1, 0)])
-def test_frames_are_rotated_as_the_file_asks(write: Write, matrix: tuple[float, float, float, float]) -> None:
+def test_frames_and_thumbnails_follow_the_rotation_metadata(
+    write: Write, matrix: tuple[float, float, float, float]
+) -> None:
     path = write("h264_b_frames.mp4")
     videos.turn(path, matrix)
     capture = cv2.VideoCapture(str(path))
     truth = np.stack([capture.read()[1][..., ::-1] for _ in range(COUNT)])
     capture.release()
-    found = video.probe(str(path))
-    assert (found.height, found.width) == truth.shape[1:3]
+
+    probed = video.probe(str(path))
+    assert (probed.height, probed.width) == truth.shape[1:3]
     wanted = np.array([0, 33, 34, COUNT - 1])
-    assert np.array_equal(video.read(found, wanted), truth[wanted])
-    seen: list[video.Thumbnail] = []
-    video.scan(found, seen.append)
+    assert np.array_equal(video.read(probed, wanted), truth[wanted])
+
+    thumbnails: list[video.Thumbnail] = []
+    video.scan(probed, thumbnails.append)
     gray = cv2.cvtColor(truth[33], cv2.COLOR_RGB2GRAY).astype(float)
-    assert np.abs(seen[33].luma - (16 + gray * 219 / 255)).mean() < 3, "the thumbnails are rotated differently"
+    assert np.abs(thumbnails[33].luma - (16 + gray * 219 / 255)).mean() < 3, "the thumbnails are rotated differently"
 
 
 @pytest.mark.parametrize(
@@ -140,82 +151,91 @@ def test_frames_are_rotated_as_the_file_asks(write: Write, matrix: tuple[float, 
         ((0, -1, -1, 0), lambda rgb: rgb[::-1, ::-1].transpose(1, 0, 2)),
     ],
 )
-def test_mirrored_frames_are_shown_as_players_do(
+def test_frames_and_thumbnails_follow_a_mirroring_display_matrix(
     write: Write, matrix: tuple[int, int, int, int], seen: Callable[[np.ndarray], np.ndarray]
 ) -> None:
     path = write("h264_b_frames.mp4", count=3)
     truth = seen(whole_decode(path)[1])
     videos.turn(path, matrix)
-    found = video.probe(str(path))
-    small = []
-    video.scan(found, small.append)
-    assert np.array_equal(video.read(found, np.array([1]))[0], truth)
-    assert np.abs(small[1].luma - (16 + cv2.cvtColor(truth, cv2.COLOR_RGB2GRAY) * (219 / 255))).mean() < 3
+
+    probed = video.probe(str(path))
+    thumbnails = []
+    video.scan(probed, thumbnails.append)
+
+    assert np.array_equal(video.read(probed, np.array([1]))[0], truth)
+    assert np.abs(thumbnails[1].luma - (16 + cv2.cvtColor(truth, cv2.COLOR_RGB2GRAY) * (219 / 255))).mean() < 3
 
 
-def test_odd_angles_are_refused(write: Write) -> None:
+def test_rotation_that_is_no_multiple_of_90_degrees_is_rejected(write: Write) -> None:
     path = write("h264_b_frames.mp4", count=3)
     videos.turn(path, (0.7071, 0.7071, -0.7071, 0.7071))
     with pytest.raises(InputError, match="rotation of -45 degrees"):
         video.probe(str(path))
 
 
-def test_an_edit_list_hides_frames(write: Write) -> None:
+def test_frames_outside_an_mp4_edit_list_are_skipped(write: Write) -> None:
     path = write("h264_b_frames.mp4")
     videos.edit(path, skip_seconds=1.0, show_seconds=1.5)
-    found = video.scan(video.probe(str(path)), lambda _: None)
-    assert (found.num_frames, found.unused, found.sequential) == (36, "", False)
-    assert [shown(rgb) for rgb in video.read(found, np.arange(36))] == list(range(24, 60))
-    assert shown(video.read(found, np.array([17]))[0]) == 41
+    probed = video.scan(video.probe(str(path)), lambda _: None)
+    assert (probed.num_frames, probed.unused, probed.sequential) == (36, "", False)
+    assert [shown(rgb) for rgb in video.read(probed, np.arange(36))] == list(range(24, 60))
+    assert shown(video.read(probed, np.array([17]))[0]) == 41
 
 
-def test_pixels_that_are_not_square_are_known(write: Write) -> None:
+def test_probe_reports_the_pixel_aspect_ratio(write: Write) -> None:
     assert video.probe(str(write("h264_b_frames.mp4", pixel_aspect=Fraction(4, 3)))).pixel_aspect == pytest.approx(
         4 / 3
     )
 
 
-def test_flipped_bits_end_the_video_where_they_are_noticed(write: Write) -> None:
+def test_video_with_a_corrupted_second_half_is_shortened_and_the_loss_reported(write: Write) -> None:
     path = write("h264_b_frames.mp4", container_options={"movflags": "faststart"})
     videos.flip_bits(path, every=100, start=0.5, end=0.95)
-    found = video.scan(video.probe(str(path)), lambda _: None)
-    assert " of 3.00 s: " in found.unused
-    assert 0 < found.num_frames < COUNT
-    assert len(list(video.frames(found))) == found.num_frames - len(found.lost)
+
+    probed = video.scan(video.probe(str(path)), lambda _: None)
+
+    assert " of 3.00 s: " in probed.unused
+    assert 0 < probed.num_frames < COUNT
+    assert len(list(video.frames(probed))) == probed.num_frames - len(probed.lost)
     with pytest.raises(InputError, match="has only the frames 0 to"):
-        video.read(found, np.array([found.num_frames]))
+        video.read(probed, np.array([probed.num_frames]))
 
 
-def test_a_hole_costs_only_frames_that_depend_on_it(write: Write) -> None:
+def test_damage_in_the_middle_of_a_video_loses_only_the_frames_that_depend_on_it(write: Write) -> None:
     path = write("h264_b_frames.mp4", container_options={"movflags": "faststart"})
     truth = whole_decode(path)
     videos.blank(path, 0.5, 0.6)
-    found = video.scan(video.probe(str(path)), lambda _: None)
+
+    probed = video.scan(video.probe(str(path)), lambda _: None)
     kept = np.array([number for number, _ in video.frames(video.probe(str(path)))])
-    assert sorted([*kept, *found.lost]) == list(range(COUNT))
+
+    assert sorted([*kept, *probed.lost]) == list(range(COUNT))
     assert {0, COUNT - 1} <= set(kept.tolist())
-    assert 0 < len(found.lost) <= 40, "key frames are 20 apart"
-    assert re.fullmatch(rf"{(COUNT - len(kept)) / 24:.2f} of 3.00 s: damaged at frame \d+", found.unused)
-    assert np.array_equal(np.stack([rgb for _, rgb in video.frames(found)]), truth[kept])
+    assert 0 < len(probed.lost) <= 40, "key frames are 20 apart"
+    assert re.fullmatch(rf"{(COUNT - len(kept)) / 24:.2f} of 3.00 s: damaged at frame \d+", probed.unused)
+
+    # The other frames keep their numbers and their pixels.
+    assert np.array_equal(np.stack([rgb for _, rgb in video.frames(probed)]), truth[kept])
     for wanted in (kept[:4], kept[-5:], kept[[0, -1]]):
-        assert np.array_equal(video.read(found, wanted), truth[wanted])
-    with pytest.raises(InputError, match=f"frame {found.lost[0]} is damaged"):
-        video.read(found, np.arange(COUNT))
+        assert np.array_equal(video.read(probed, wanted), truth[wanted])
+    with pytest.raises(InputError, match=f"frame {probed.lost[0]} is damaged"):
+        video.read(probed, np.arange(COUNT))
 
 
-def test_a_recording_that_begins_between_key_frames_begins_at_the_next(write: Write) -> None:
+def test_stream_that_starts_between_keyframes_is_read_from_the_next_keyframe(write: Write) -> None:
     path = write("stream.ts")
     truth = whole_decode(path)
     data = path.read_bytes()
     path.write_bytes(data[len(data) // 10 // 188 * 188 :])
-    found = video.scan(video.probe(str(path)), lambda _: None)
-    assert found.unused
-    rgb = video.read(found, np.arange(found.num_frames))
+
+    probed = video.scan(video.probe(str(path)), lambda _: None)
+    assert probed.unused
+    rgb = video.read(probed, np.arange(probed.num_frames))
     assert np.array_equal(rgb, truth[COUNT - len(rgb) :])
     assert len(rgb) == COUNT - 20, "key frames are 20 apart"
 
 
-def test_a_video_that_was_cut_without_encoding_keeps_its_frames(write: Write) -> None:
+def test_open_gop_video_trimmed_by_stream_copy_is_not_reported_as_damaged(write: Write) -> None:
     """Its first frames are shown before its first keyframe, and depend on frames that were cut off."""
     path = write("open_gop.mp4")
     trimmed = path.with_name("trimmed.mkv")
@@ -229,42 +249,47 @@ def test_a_video_that_was_cut_without_encoding_keeps_its_frames(write: Write) ->
                 packet.pts, packet.dts = packet.pts - start, packet.dts - start
                 packet.stream = stream
                 out.mux(packet)
-    found = video.scan(video.probe(str(trimmed)), lambda _: None)
-    numbers = [shown(rgb) for _, rgb in video.frames(found)]
-    assert found.unused == ""
+
+    probed = video.scan(video.probe(str(trimmed)), lambda _: None)
+    numbers = [shown(rgb) for _, rgb in video.frames(probed)]
+
+    assert probed.unused == ""
     assert len(numbers) >= 40
     assert numbers == list(range(COUNT - len(numbers), COUNT))
-    assert [shown(rgb) for rgb in video.read(found, np.arange(30, 35))] == numbers[30:35]
+    assert [shown(rgb) for rgb in video.read(probed, np.arange(30, 35))] == numbers[30:35]
 
 
-def test_a_hole_is_noticed_even_without_a_scan(write: Write) -> None:
+def test_reading_a_damaged_video_raises_rather_than_returning_wrong_pixels(write: Write) -> None:
     path = write("h264_b_frames.mp4", container_options={"movflags": "faststart"})
     truth = whole_decode(path)
     videos.blank(path, 0.5, 0.6)
-    found = video.probe(str(path))
-    wrong = 0
+    probed = video.probe(str(path))
+
+    num_wrong = 0
     for first in range(0, COUNT, 6):
         wanted = np.arange(first, first + 6)
         try:
-            wrong += not np.array_equal(video.read(found, wanted), truth[wanted])
+            num_wrong += not np.array_equal(video.read(probed, wanted), truth[wanted])
         except ValueError:
             continue
-    assert wrong == 0
+
+    assert num_wrong == 0
 
 
 @pytest.mark.parametrize(
     ("kind", "how"), [("h264_b_frames.mp4", {"container_options": {"movflags": "faststart"}}), ("vp9.webm", {})]
 )
-def test_a_file_shorter_than_its_header_states_is_reported(kind: str, how: dict, write: Write) -> None:
+def test_scan_reports_the_missing_seconds_of_a_truncated_video(kind: str, how: dict, write: Write) -> None:
     path = write(kind, **how)
     assert video.scan(video.probe(str(path)), lambda _: None).unused == ""
+
     videos.cut_off(path, 0.6)
-    found = video.scan(video.probe(str(path)), lambda _: None)
-    assert found.unused.startswith(f"{(COUNT - found.num_frames) / 24:.2f} of 3.00 s: ")
-    assert 0 < found.num_frames < COUNT
+    probed = video.scan(video.probe(str(path)), lambda _: None)
+    assert probed.unused.startswith(f"{(COUNT - probed.num_frames) / 24:.2f} of 3.00 s: ")
+    assert 0 < probed.num_frames < COUNT
 
 
-def test_what_is_no_video_is_refused_with_a_message(tmp_path: Path, write: Write) -> None:
+def test_probe_rejects_files_that_are_not_videos_with_the_reason(tmp_path: Path, write: Write) -> None:
     (tmp_path / "empty.mp4").touch()
     (tmp_path / "text.txt").write_text("hello\n" * 100)
     (tmp_path / "list.mp4").write_text("#EXTM3U\n#EXTINF:10,\nh264_b_frames.mp4\n")
@@ -282,6 +307,7 @@ def test_what_is_no_video_is_refused_with_a_message(tmp_path: Path, write: Write
         ".": "is a directory",
         "missing.mp4": "no such file",
     }
+
     for name, reason in expected.items():
         with pytest.raises(InputError, match=reason) as refusal:
             video.probe(str(tmp_path / name))
@@ -289,28 +315,31 @@ def test_what_is_no_video_is_refused_with_a_message(tmp_path: Path, write: Write
         assert "\n" not in str(refusal.value)
 
 
-def test_absurd_sizes_are_refused_before_a_frame_is_decoded(write: Write) -> None:
+def test_video_that_declares_a_huge_frame_size_is_rejected(write: Write) -> None:
     path = write("msmpeg4.avi")
     videos.declare_size(path, 16, 70000)
     with pytest.raises(InputError, match="70000 x 16"):
         video.probe(str(path))
+
     videos.declare_size(path, 30000, 30000)
     with pytest.raises(InputError, match="can be decoded"):
         video.probe(str(path))
 
 
-def test_files_are_closed_again(write: Write) -> None:
+def test_reading_videos_leaks_no_file_descriptors(write: Write) -> None:
     path = write("h264_b_frames.mp4")
     gc.collect()  # otherwise the files of earlier tests may be closed in between
     before = len(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else pytest.skip("no /proc here")
+
     for _ in range(3):
-        found = video.probe(str(path))
-        video.read(found, np.array([30]))
-        next(iter(video.frames(found)))
+        probed = video.probe(str(path))
+        video.read(probed, np.array([30]))
+        next(iter(video.frames(probed)))
+
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_another_file_under_the_same_name_has_another_identity(write: Write) -> None:
+def test_video_identity_changes_only_if_the_content_changes(write: Write) -> None:
     path = write("h264_b_frames.mp4")
     first = video.probe(str(path)).identity
     path.write_bytes(path.read_bytes())  # not encoded anew: this encoder may give other bytes for the same frames
@@ -318,11 +347,11 @@ def test_another_file_under_the_same_name_has_another_identity(write: Write) -> 
     assert video.probe(str(write("h264_b_frames.mp4", count=COUNT - 1))).identity != first
 
 
-def test_thumbnails_come_with_their_times(write: Write) -> None:
-    seen: list[video.Thumbnail] = []
-    video.scan(video.probe(str(write("variable_rate.mp4"))), seen.append)
-    assert [thumbnail.number for thumbnail in seen] == list(range(COUNT))
-    shown_ms = [thumbnail.seconds * 1000 for thumbnail in seen]
+def test_thumbnails_have_the_timestamps_of_a_variable_rate_video(write: Write) -> None:
+    thumbnails: list[video.Thumbnail] = []
+    video.scan(video.probe(str(write("variable_rate.mp4"))), thumbnails.append)
+    assert [thumbnail.number for thumbnail in thumbnails] == list(range(COUNT))
+    shown_ms = [thumbnail.seconds * 1000 for thumbnail in thumbnails]
     assert shown_ms == pytest.approx([t - RANDOM_MS[0] for t in RANDOM_MS], abs=0.1)
 
 
@@ -338,18 +367,19 @@ def test_thumbnails_come_with_their_times(write: Write) -> None:
         {"size": (63, 97), "pixel_format": "yuv444p"},
     ],
 )
-def test_thumbnails_show_what_the_frames_show(how: dict, write: Write) -> None:
-    found = video.probe(str(write("h264_b_frames.mp4", count=3, **how)))
-    seen = []
-    video.scan(found, seen.append)
-    for (_, rgb), small in zip(video.frames(found), seen):
-        assert small.luma.size <= video.SCAN_PIXELS * 1.25
-        assert small.luminance == pytest.approx(rgb.reshape(-1, 3).mean(0) @ (0.2126, 0.7152, 0.0722), abs=1.5)
-        height, width = small.bgr.shape[:2]
+def test_thumbnails_match_the_downscaled_frames_in_color_and_luminance(how: dict, write: Write) -> None:
+    probed = video.probe(str(write("h264_b_frames.mp4", count=3, **how)))
+    thumbnails = []
+    video.scan(probed, thumbnails.append)
+
+    for (_, rgb), thumbnail in zip(video.frames(probed), thumbnails):
+        assert thumbnail.luma.size <= video.SCAN_PIXELS * 1.25
+        assert thumbnail.luminance == pytest.approx(rgb.reshape(-1, 3).mean(0) @ (0.2126, 0.7152, 0.0722), abs=1.5)
+        height, width = thumbnail.bgr.shape[:2]
         expected = cv2.resize(rgb, (width, height), interpolation=cv2.INTER_AREA)[..., ::-1].astype(float)
-        assert np.abs(small.bgr - expected).mean() < 6
-        gray = cv2.resize(rgb, small.luma.shape[::-1], interpolation=cv2.INTER_AREA) @ (0.299, 0.587, 0.114)
-        assert np.abs(small.luma - (16 + gray * 219 / 255)).mean() < 3
+        assert np.abs(thumbnail.bgr - expected).mean() < 6
+        gray = cv2.resize(rgb, thumbnail.luma.shape[::-1], interpolation=cv2.INTER_AREA) @ (0.299, 0.587, 0.114)
+        assert np.abs(thumbnail.luma - (16 + gray * 219 / 255)).mean() < 3
 
 
 def test_a_video_in_a_bucket_reads_like_a_local_one(bucket: str, write: Write) -> None:
@@ -357,8 +387,10 @@ def test_a_video_in_a_bucket_reads_like_a_local_one(bucket: str, write: Write) -
     uri = f"{bucket}/clips/a.mp4"
     files.write_whole(uri, path.read_bytes())
     wanted = np.array([40, 41, 7])
+
     remote = video.probe(uri)
     local = video.probe(str(path))
+
     assert (remote.num_frames, remote.fps) == (local.num_frames, local.fps)
     assert np.array_equal(video.read(remote, wanted), video.read(local, wanted))
     with pytest.raises(InputError, match="missing"):
@@ -382,20 +414,20 @@ REFUSED_WITH_DECORD = {
 
 
 @pytest.mark.parametrize("kind", EXACT_WITH_DECORD)
-def test_decord_reads_the_same_pixels(kind: str, write: Write) -> None:
+def test_decord_reads_the_same_pixels_as_pyav(kind: str, write: Write) -> None:
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     path = write(kind)
-    found = video.probe(str(path), decoder="decord")
+    probed = video.probe(str(path), decoder="decord")
     wanted = np.array([50, 51, 52, 3, 30, 30, 21, 20, 19, 70])
-    assert np.array_equal(video.read(found, wanted), whole_decode(path)[wanted])
+    assert np.array_equal(video.read(probed, wanted), whole_decode(path)[wanted])
 
 
 @pytest.mark.parametrize("kind", REFUSED_WITH_DECORD)
-def test_decord_is_refused_where_it_would_be_wrong(kind: str, write: Write) -> None:
+def test_decord_is_rejected_for_formats_that_it_cannot_read_exactly(kind: str, write: Write) -> None:
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
-    found = video.probe(str(write(kind)), decoder="decord")
+    probed = video.probe(str(write(kind)), decoder="decord")
     with pytest.raises(InputError, match=REFUSED_WITH_DECORD[kind]):
-        video.read(found, np.arange(20, 30))
+        video.read(probed, np.arange(20, 30))
 
 
 def test_decord_is_refused_where_an_edit_list_hides_frames(write: Write) -> None:
@@ -406,31 +438,33 @@ def test_decord_is_refused_where_an_edit_list_hides_frames(write: Write) -> None
         video.read(video.probe(str(path), decoder="decord"), np.arange(4))
 
 
-def test_missing_decord_names_the_command(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
-    found = video.probe(str(write("h264_b_frames.mp4")), decoder="decord")
+def test_missing_decord_error_says_how_to_install_it(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
+    probed = video.probe(str(write("h264_b_frames.mp4")), decoder="decord")
     monkeypatch.setitem(sys.modules, "decord", None)
     with pytest.raises(InputError, match="pip install decord"):
-        video.read(found, np.arange(4))
+        video.read(probed, np.arange(4))
 
 
 @pytest.mark.parametrize("kind", ["h264_b_frames.mp4", "vp9.webm", "stream.ts", "msmpeg4.avi"])
-def test_mutated_files_end_in_frames_or_with_a_message(kind: str, write: Write) -> None:
-    sound = write(kind, count=24)
-    data = sound.read_bytes()
-    mutant = sound.with_name(f"mutant{sound.suffix}")
-    random = np.random.default_rng(3)
+def test_fuzzed_videos_give_frames_of_the_right_size_or_a_one_line_error(kind: str, write: Write) -> None:
+    original = write(kind, count=24)
+    data = original.read_bytes()
+    mutant = original.with_name(f"mutant{original.suffix}")
+    rng = np.random.default_rng(3)
+
     outcomes: list[str] = []
     for _ in range(25):
         mutated = bytearray(data)
-        for at in random.integers(len(data), size=random.integers(1, 9)):
-            mutated[at] ^= 1 << int(random.integers(8))
-        mutant.write_bytes(mutated[: int(len(data) * random.choice((1.0, random.uniform(0.05, 1))))])
+        for position in rng.integers(len(data), size=rng.integers(1, 9)):
+            mutated[position] ^= 1 << int(rng.integers(8))
+        mutant.write_bytes(mutated[: int(len(data) * rng.choice((1.0, rng.uniform(0.05, 1))))])
         try:
-            found = video.scan(video.probe(str(mutant)), lambda _: None)
-            rgb = video.read(found, np.arange(found.num_frames)[-8:])
-            outcomes.append(found.unused or ("whole" if rgb.shape[1:] == (found.height, found.width, 3) else "torn"))
+            probed = video.scan(video.probe(str(mutant)), lambda _: None)
+            rgb = video.read(probed, np.arange(probed.num_frames)[-8:])
+            outcomes.append(probed.unused or ("whole" if rgb.shape[1:] == (probed.height, probed.width, 3) else "torn"))
         except ValueError as refusal:
             outcomes.append(str(refusal))
+
     assert "torn" not in outcomes
     assert not any("\n" in outcome for outcome in outcomes)
     assert len(set(outcomes)) > 3, "the mutations are not felt"
