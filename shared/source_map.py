@@ -141,14 +141,10 @@ class SourceMap:
         fx = half_width / math.tan(math.radians(horizontal_fov_deg / 2))
         return fx, fx * self.pixel_aspect, (left + right) / 2, (top + bottom) / 2
 
-    def clip_intrinsics(
-        self, source_intrinsics: tuple[float, float, float, float], size: Size
-    ) -> Float64[np.ndarray, " 4"]:
+    def clip_intrinsics(self, of_source: tuple[float, float, float, float], size: Size) -> Float64[np.ndarray, " 4"]:
         """Converts the source video's intrinsics (fx, fy, cx, cy) to those of a clip frame of `size`."""
         left, top, width, height = self.window
-        return (np.array(source_intrinsics, np.float64) - (0, 0, left, top)) * np.tile(
-            (size[1] / width, size[0] / height), 2
-        )
+        return (np.array(of_source, np.float64) - (0, 0, left, top)) * np.tile((size[1] / width, size[0] / height), 2)
 
     def resampler(self, size: Size) -> videos.Fit:
         """Returns a function that crops, resizes and undistorts a source frame into a clip frame of `size`."""

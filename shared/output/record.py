@@ -103,11 +103,10 @@ class FolderRecord:
     def load(self) -> bool:
         """Reads the snapshot of the folder's commit log and replays the later commits.
 
-        Returns False if there is none.
+        Returns False if the folder has no such log.
         """
-        last_version = max(
-            self._list_commits(), default=0
-        )  # first, because a writer deletes commits after their snapshot
+        # List the commits first, because a writer deletes them after it has written their snapshot.
+        last_version = max(self._list_commits(), default=0)
         snapshot_uri = files.join(self.place, SNAPSHOT)
         if not files.exists(snapshot_uri):
             return False
@@ -119,14 +118,14 @@ class FolderRecord:
                 commit.moves = {name: path for name, path in commit.moves.items() if name not in commit.checksums}
             return commit
 
+        commit_uris = [self._commit_uri(number) for number in range(version + 1, last_version + 1)]
         try:
-            commits = files.for_each(
-                read_commit, [self._commit_uri(number) for number in range(version + 1, last_version + 1)]
-            )
+            commits = files.for_each(read_commit, commit_uris)
         except NotFound:
             if _read(snapshot_uri, self.kind)[0] == version:
                 raise
             return self.load()  # a writer has compacted the commits into a new snapshot meanwhile
+
         self.snapshot_version = version
         self.version = version + len(commits)
         for commit in (*snapshot_parts, *commits):

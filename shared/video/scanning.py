@@ -122,9 +122,8 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     if not num_shown:
         raise InputError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
     lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
-    return replace(
-        video, unused=lost if num_shown < len(wanted) else "", decoder=video.decoder if has_plain_colors else "pyav"
-    )
+    unused = lost if num_shown < len(wanted) else ""
+    return replace(video, unused=unused, decoder=video.decoder if has_plain_colors else "pyav")
 
 
 def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
