@@ -1,4 +1,7 @@
-"""The commands, one folder each, and the engine that runs them on many workers. Only this package imports all others."""
+"""The commands, one folder each, and the engine that runs them on many workers.
+
+Only this package imports all others.
+"""
 
 if __name__ == "pipelines":  # imported by its old name, from the root of a checkout
     import worldreel_old_imports

@@ -1,4 +1,4 @@
-"""The built-in recipes of `annotate`, `curate` and `train`, and how names, files and `--set` options become a recipe."""
+"""Defines the built-in recipes of `annotate`, `curate` and `train`, and loads recipes with their `--set` options."""
 
 import logging
 from collections import defaultdict
@@ -146,9 +146,9 @@ ANNOTATE = {
         caption=TransformersCaptioner(gpus=1),
     ),
 }
-"""`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth for every pixel, and instances.
-`open` has large networks whose licences allow commercial use. `paper` has the annotators of the paper. Both write
-captions."""
+"""`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth for every pixel, and
+instances. `open` has large networks whose licences allow commercial use. `paper` has the annotators of the paper. Both
+write captions."""
 
 
 def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:

@@ -30,7 +30,8 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool_gib": "fleet.scratch_gib",
 }
 RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False}}
-"""The values of options that a recipe file of `annotate` omits. It may be older than they are, and must keep its clips."""
+"""The values of options that a recipe file of `annotate` omits. It may be older than they are, and must keep its
+clips."""
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 

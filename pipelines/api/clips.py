@@ -1,4 +1,7 @@
-"""`worldreel.read_clips` and `worldreel.label`. Reading needs no torch, so labeling imports what it needs when it is called."""
+"""`worldreel.read_clips` and `worldreel.label`.
+
+Reading needs no torch, so labeling imports what it needs when it is called.
+"""
 
 import functools
 import hashlib

@@ -159,7 +159,8 @@ class _Share:
         self._seed = seed
         self._torch_seed = torch.initial_seed()
         self._num_read = torch.zeros(MAX_LOCAL_RANKS, MAX_WORKERS, dtype=torch.int64).share_memory_()
-        """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers after each."""
+        """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers
+        after each."""
         self._pending_epoch = torch.full((MAX_LOCAL_RANKS, MAX_WORKERS), -1).share_memory_()
         """The epoch that each worker goes to when it next begins; -1 if it continues."""
         self._epoch: int | None = None

@@ -1,4 +1,7 @@
-"""The command line: a file for each command or group. Nothing heavy is imported here, so that `--help` answers at once."""
+"""The command line: a file for each command or group.
+
+Nothing heavy is imported here, so that `--help` answers at once.
+"""
 
 from importlib import import_module
 

@@ -13,7 +13,8 @@ from ...shared.version import version
 from .help import Command, Group
 
 LOCAL = "local"
-"""Marks an argument that must be on a disk, as in `Annotated[str, LOCAL, typer.Option()]`. Other paths may be in a bucket."""
+"""Marks an argument that must be on a disk, as in `Annotated[str, LOCAL, typer.Option()]`. Other paths may be in a
+bucket."""
 
 
 class Commands(typer.Typer):

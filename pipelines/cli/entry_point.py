@@ -1,4 +1,4 @@
-"""Runs a command as a process: sets its environment, handles signals, and turns errors into a message and an exit status."""
+"""Runs a command as a process: sets its environment, handles signals, and turns errors into messages."""
 
 import atexit
 import os

@@ -1,4 +1,7 @@
-"""The page that leads through the results of the demo. It exists from the first labeled clip on, and updates while it is open."""
+"""The page that leads through the results of the demo.
+
+It exists from the first labeled clip on, and updates while it is open.
+"""
 
 import json
 from collections.abc import Sequence
@@ -17,7 +20,8 @@ ROOM = "generated"
 MOTION = "motion.png"
 PATHS = "paths.png"
 UPDATE = "update.js"
-"""The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing else."""
+"""The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing
+else."""
 
 _LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
 _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))

@@ -1,4 +1,7 @@
-"""The demo's training. It keeps only one core busy, so it has a process of its own, beside the report and the generated room."""
+"""The demo's training.
+
+It keeps only one core busy, so it has a process of its own, beside the report and the generated room.
+"""
 
 import contextlib
 import os

@@ -1,7 +1,7 @@
 """The scene of the self-tests: a tiled corridor with a red ball on its floor, seen from two places.
 
-It is made to be easy. The tiles give flow a texture that does not repeat, and give depth strong perspective. The corridor ends
-beside the middle of the frame, so that no pattern which a network draws by itself resembles its depth.
+It is made to be easy. The tiles give flow a texture that does not repeat, and give depth strong perspective. The
+corridor ends beside the middle of the frame, so that no pattern which a network draws by itself resembles its depth.
 """
 
 import functools

@@ -1,4 +1,4 @@
-"""Remembers that a recipe's networks have passed their trial together, for those weights, this version and this machine."""
+"""Caches that a recipe's networks have passed a trial run together."""
 
 import contextlib
 import os

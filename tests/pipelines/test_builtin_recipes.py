@@ -1,6 +1,7 @@
 """Every built-in recipe through the real command: where each label comes from, and which licences the clip carries.
 
-Networks are tiny and random, and ViPE is a stand-in in an environment of its own, so the labels themselves mean nothing.
+Networks are tiny and random, and ViPE is a stand-in in an environment of its own, so the labels themselves mean
+nothing.
 """
 
 from fnmatch import fnmatch

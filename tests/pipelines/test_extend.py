@@ -1,4 +1,4 @@
-"""A package outside the repository adds an annotator, a check, a loss and a dataset: docs/extend.md, followed to the letter."""
+"""An external package adds an annotator, a check, a loss and a dataset, exactly as docs/extend.md describes."""
 
 import os
 import re

@@ -1,7 +1,7 @@
 """Converts between the size that the transformer generates and that of the clip, which can be twice as large.
 
-Twice the frames, height and width would cost the transformer nearly seven times the tokens. Details come from the first frame
-instead.
+Twice the frames, height and width would cost the transformer nearly seven times the tokens. Details come from the first
+frame instead.
 """
 
 from dataclasses import replace

@@ -1,6 +1,7 @@
-"""Interpolates the masks and scene flow of an upscaled clip between its latent frames, which are too far apart for warping by flow.
+"""Interpolates an upscaled clip's masks and scene flow between latent frames that are too far apart to warp by flow.
 
-Each object is moved as a whole. Its mask in the next latent frame says where it arrives, and the flow says on which path.
+Each object is moved as a whole. Its mask in the next latent frame says where it arrives, and the flow says on which
+path.
 """
 
 from dataclasses import dataclass
@@ -21,12 +22,15 @@ from ..models.outputs import MIN_DEPTH, LatentLabels
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""
 INNER_SCALE, OUTER_SCALE = 0.7, 1.4
-"""Radii in object sizes: flow is read within the inner one, away from blurred edges; the mask is sought within the outer."""
+"""Radii in object sizes: flow is read within the inner one, away from blurred edges; the mask is sought within the
+outer."""
 MIN_SPREAD = 0.3
-"""The standard deviation of unit directions above which a component holds two objects. A right angle between halves gives 0.7."""
+"""The standard deviation of unit directions above which a component holds two objects. A right angle between halves
+gives 0.7."""
 NUM_SHIFTS = 3
 BLUR_PX = 3.0
-"""The standard deviation of the blur of two masks before they are blended, so that the boundary moves from one to the other."""
+"""The standard deviation of the blur of two masks before they are blended, so that the boundary moves from one to the
+other."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -1,4 +1,4 @@
-"""Recipes that start from random weights: three sizes for any data, the model in `train/weights`, and studies on rooms."""
+"""Recipes that start from random weights: three sizes for any data, the included model, and studies on rooms."""
 
 from functools import partial
 from typing import Any
@@ -57,7 +57,8 @@ _SMALL_MOTION = Decoding(
     scene_flow=SceneFlowTerm(weight=30.0),
     flow=BranchFlowTerm(weight=2.0),
 )
-"""With the paper's weights, depth and points take all of a short training, because few pixels move and cameras move little."""
+"""With the paper's weights, depth and points take all of a short training, because few pixels move and cameras move
+little."""
 
 DECODER = TINY.changed(
     partial_clips=True,
@@ -121,10 +122,11 @@ _LABELS = Decoding(
     mask=MaskTerm(weight=3.0),
     scene_flow=SceneFlowTerm(foreground=9.0),
 )
-"""The shipped decoder's losses. Warping needs exact cameras and masks; with a narrow Huber loss small camera errors count."""
+"""The shipped decoder's losses. Warping needs exact cameras and masks; with a narrow Huber loss small camera errors
+count."""
 _ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}
-"""Options for a model that samples in one step from pure noise, since image and caption determine a room's clip. Warping
-sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""
+"""Options for a model that samples in one step from pure noise, since image and caption determine a room's clip.
+Warping sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""
 _muon = partial(Phase, optimizer="muon", cooldown=0.7)
 
 SHIPPED = TrainRecipe(

@@ -1,4 +1,4 @@
-"""Splats points of the first frame into the other frames with a z-buffer, which gives the flow from each back to the first."""
+"""Splats the first frame's points into the other frames with a z-buffer, which gives their backward flow."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""Cuts the dynamic objects out of a generated clip's first frame, and follows each through the clip's flow, masks and depth."""
+"""Cuts the moving objects out of a generated clip's first frame, and tracks them by its flow, masks and depth."""
 
 from dataclasses import dataclass
 
@@ -14,11 +14,14 @@ from .holes import dilate
 from .inbetween import INNER_SCALE
 
 CORE_PX, MARGIN_PX = 2, 3
-"""The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""
+"""The true boundary of an object is expected at most this far inside its generated mask, and at most this far
+outside."""
 MIN_CONTRAST = 10.0
-"""Color contrast between object and background, in levels of 255, well below which a boundary pixel becomes transparent."""
+"""Color contrast between object and background, in levels of 255, well below which a boundary pixel becomes
+transparent."""
 MASK_GAIN = 0.5
-"""The share of its offset from the mask by which an object is corrected after each step of flow: flow drifts, masks jitter."""
+"""The share of its offset from the mask by which an object is corrected after each step of flow: flow drifts, masks
+jitter."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -1,7 +1,8 @@
 """Sharpens a generated video: the given image is warped into every frame through the clip's own labels.
 
-The background is traced back to the first frame by depth and cameras. It is used only where the generated video agrees with its own
-first frame under the same warp, so what is new or has changed stays as it was generated. Dynamic objects are drawn over it.
+The background is traced back to the first frame by depth and cameras. It is used only where the generated video agrees
+with its own first frame under the same warp, so what is new or has changed stays as it was generated. Dynamic objects
+are drawn over it.
 """
 
 from dataclasses import replace
@@ -19,7 +20,8 @@ from . import holes, sprites
 from .holes import dilate
 
 COLOR_TOLERANCE = 20.0
-"""Color difference, in levels of 255, between a generated frame and the warped first one at which the warp's weight is 1/e."""
+"""Color difference, in levels of 255, between a generated frame and the warped first one at which the warp's weight is
+1/e."""
 WINDOW_PX = 5
 """The side of the squares in which a generated frame is compared with the warped first frame."""
 HALO_PX = 4

@@ -1,7 +1,10 @@
-"""Experimental: clips longer than the model's window. Each window continues the frames that it shares with the one before.
+"""Experimental: clips longer than the model's window.
 
-All windows are put into one world. A model that warps or renders shows there what earlier frames saw, so what left the view
-looks the same when it comes back; other models forget it. `Drift` measures how well each window continues the one before.
+Each window continues the frames that it shares with the one before.
+
+All windows are put into one world. A model that warps or renders shows there what earlier frames saw, so what left the
+view looks the same when it comes back; other models forget it. `Drift` measures how well each window continues the one
+before.
 """
 
 import math
@@ -152,7 +155,7 @@ def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annota
     cameras = [torch.tensor(array[None]).float() for array in (after.cameras.world_from_cam, after.cameras.intrinsics)]
 
     def warp_frame(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
-        """Warps frame t of a clip into each frame of the window: its colors, where it is in view, and where it is static."""
+        """Warps frame t into every frame of `after`. Returns colors, an in-view mask and a static mask."""
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
@@ -228,7 +231,7 @@ def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annotated
     Label arrays that `after` lacks are dropped.
     """
     num_pairs = len(after.rgb) - 1
-    # the length of an array says whether it has an entry for each frame, each pair of frames, or each pair of latent frames
+    # An array's length tells whether it has an entry per frame, per pair of frames, or per pair of latent frames.
     overlap_by_length = {
         num_pairs + 1: overlap,
         num_pairs: overlap - 1,

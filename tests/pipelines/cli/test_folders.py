@@ -40,7 +40,8 @@ class Writer:
     reads: str | None = "out"
     """The folder that it reads."""
     slow_as: kinds.Kind | None = None
-    """For a command that takes minutes: its kind. It is only tried where it must be refused; its own tests do the rest."""
+    """For a command that takes minutes: its kind. It is only tried where it must be refused; its own tests do the
+    rest."""
 
 
 WRITERS = {
@@ -71,7 +72,8 @@ EDITORS = {
     "tools caption TO --inline SERVER": (WITH_CLIPS, "shards/*.parquet"),
     "remove TO videos/good.mp4": (("annotation",), "*"),
 }
-"""Commands that change a folder which another one has filled: the folders that they accept, and the files that they may change."""
+"""Commands that change a folder which another one has filled: the folders that they accept, and the files that they may
+change."""
 FILE_WRITERS = (
     "evaluate labels out out --json TO",
     "evaluate model generation --json TO",

@@ -1,12 +1,13 @@
 """Two laws of every command that writes.
 
-**After exit code 0, the results are current.** The command runs, its inputs change, and it runs again, also with an input
-moved away. If it succeeds, its results must equal those of a first run on the changed inputs, with all of them at hand.
+**After exit code 0, the results are current.** The command runs, its inputs change, and it runs again, also with an
+input moved away. If it succeeds, its results must equal those of a first run on the changed inputs, with all of them at
+hand.
 
-**Repeating a command loses no result, unless the user asks for a replacement.**
-Each command runs once. It is then repeated with one input moved away, or with one option added, changed or left out. It may
-succeed or refuse. The commands and their options come from the Typer app. A new switch, number or choice is therefore tried
-automatically, and a new command or text option fails a test here until it has an example.
+**Repeating a command loses no result, unless the user asks for a replacement.** Each command runs once. It is then
+repeated with one input moved away, or with one option added, changed or left out. It may succeed or refuse. The
+commands and their options come from the Typer app. A new switch, number or choice is therefore tried automatically, and
+a new command or text option fails a test here until it has an example.
 
 The results are read with `tarfile` and `pyarrow`, and not through the records that worldreel keeps.
 """
@@ -66,7 +67,8 @@ class Case:
     removes: str = ""
     """The video whose clips the command is asked to delete."""
     follows_inputs: bool = False
-    """Whether the result describes whichever clips are present. It must then be whole again once the inputs are back."""
+    """Whether the result describes whichever clips are present. It must then be whole again once the inputs are
+    back."""
 
 
 CUT = "--set=cut.frames=5 --set=cut.min_frames=5 --set=cut.fps=8 --set=cut.height=32 --set=cut.width=48"
@@ -182,7 +184,8 @@ COMMON_VALUES = {
     "--fvd": "absent",
 }
 PLACEMENT = {"--address", "--ranks", "--workers", "--at-once", "--inline"}
-"""Options that only choose the processes which do the work. The engine's tests show that results do not depend on them."""
+"""Options that only choose the processes which do the work. The engine's tests show that results do not depend on
+them."""
 COSTLY_DEFAULTS = {"--set", "--recipe", "--run", "--count", "--arms", "--truth"}
 """Options that are changed but never left out, because their defaults download weights or take minutes."""
 WITHOUT_RESULTS = {

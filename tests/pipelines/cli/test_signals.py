@@ -1,4 +1,7 @@
-"""SIGTERM ends every command, in containers too, where a process that does not ask for it never sees it. So does SIGHUP."""
+"""SIGTERM ends every command, in containers too, where a process that does not ask for it never sees it.
+
+So does SIGHUP.
+"""
 
 import os
 import pty

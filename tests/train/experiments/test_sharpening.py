@@ -1,4 +1,7 @@
-"""Clips are upscaled and sharpened without a trained renderer. With ground truth as the DPT's output, they are the true clips."""
+"""Clips are upscaled and sharpened without a trained renderer.
+
+With ground truth as the DPT's output, they are the true clips.
+"""
 
 # pyright: reportOptionalMemberAccess=false, reportOptionalSubscript=false
 # true and generated clips have all labels

@@ -1,7 +1,10 @@
-"""A video VAE that trains in minutes on a CPU. Its latents have the shape of CogVideoX's, and it computes only on their small grid.
+"""A video VAE that trains in minutes on a CPU.
 
-A patch of 8 x 8 pixels of the first frame, or of four later frames together, becomes one vector. A few convolutions over
-neighboring vectors lead to 16 channels and back. CogVideoX's decoder works at full resolution, which costs twenty times as much.
+Its latents have the shape of CogVideoX's, and it computes only on their small grid.
+
+A patch of 8 x 8 pixels of the first frame, or of four later frames together, becomes one vector. A few convolutions
+over neighboring vectors lead to 16 channels and back. CogVideoX's decoder works at full resolution, which costs twenty
+times as much.
 """
 
 from functools import reduce
@@ -21,9 +24,11 @@ from torch.nn import functional as F
 SIDE, GROUP = 8, 4
 """The side of a patch in pixels, and the number of frames that it spans."""
 LOG_VARIANCE = -4.6
-"""The posterior's fixed log variance: noise of a tenth of a latent's deviation trains the decoder to tolerate small errors."""
+"""The posterior's fixed log variance: noise of a tenth of a latent's deviation trains the decoder to tolerate small
+errors."""
 LUMA_SPREAD, CHROMA_SPREAD, FALLOFF = 0.35, 0.25, 6.0
-"""The usual standard deviations of a patch's mean brightness and color. At frequency f they are 1 + `FALLOFF` f times smaller."""
+"""The usual standard deviations of a patch's mean brightness and color. At frequency f they are 1 + `FALLOFF` f times
+smaller."""
 
 
 class PatchVAE(ModelMixin, ConfigMixin):

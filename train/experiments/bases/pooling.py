@@ -1,11 +1,12 @@
-"""Hand-set weights for CogVideoX's video VAE, so that small models need no trained one: latents average 4 x 4 pixels and 4 frames.
+"""Hand-set weights for CogVideoX's VAE, for small models: latents average 4 x 4 pixels and 4 frames.
 
-A VAE with random weights loses most of its input, and training one takes longer than the small models that need it. So these
-weights are the simplest compression that the architecture can express. Twelve of the 16 latent channels are the four quarters of a
-cell in each of three colors. The residual branches start at zero, as the identity.
+A VAE with random weights loses most of its input, and training one takes longer than the small models that need it. So
+these weights are the simplest compression that the architecture can express. Twelve of the 16 latent channels are the
+four quarters of a cell in each of three colors. The residual branches start at zero, as the identity.
 
-The two nonlinear layers are canceled. Every signal x enters twice, as x and -x, because silu(x) - silu(-x) = x. And the single
-group of the last norm also contains constants much larger than any signal, so that it always divides by almost the same number.
+The two nonlinear layers are canceled. Every signal x enters twice, as x and -x, because silu(x) - silu(-x) = x. And the
+single group of the last norm also contains constants much larger than any signal, so that it always divides by almost
+the same number.
 """
 
 from typing import Any
@@ -18,10 +19,12 @@ SIGNALS = 4 * COLORS
 LATENT_GAIN = 2.0
 """Factor of the latent, which gives it a deviation near 1 for usual images and depth."""
 NORM_CONSTANT = 20.0
-"""The value of the last norm's constant channels. Signals are at most 1, so its divisor varies by less than a percent."""
+"""The value of the last norm's constant channels. Signals are at most 1, so its divisor varies by less than a
+percent."""
 LOG_VARIANCE = -6.0
 LEFT, RIGHT = (0.0, 0.25, 0.25), (0.25, 0.25, 0.0)
-"""Kernels for the left and right half of a cell. On upsampled values they smooth neighboring halves by (1/4, 1/2, 1/4)."""
+"""Kernels for the left and right half of a cell. On upsampled values they smooth neighboring halves by (1/4, 1/2,
+1/4)."""
 
 
 @torch.no_grad()

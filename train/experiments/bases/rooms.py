@@ -1,7 +1,10 @@
-"""A small model of our own for simulated rooms, in two versions. It trains on a CPU; its weights ship in `train/weights/rooms`.
+"""A small model of our own for simulated rooms, in two versions.
 
-The transformer is CogVideoX's, but narrow: too narrow to predict the noise in a velocity, so it predicts the clean latent. Its
-image channels show the latent of a video that repeats the first frame, so that it has to learn only the motion.
+It trains on a CPU; its weights ship in `train/weights/rooms`.
+
+The transformer is CogVideoX's, but narrow: too narrow to predict the noise in a velocity, so it predicts the clean
+latent. Its image channels show the latent of a video that repeats the first frame, so that it has to learn only the
+motion.
 """
 
 from collections.abc import Mapping

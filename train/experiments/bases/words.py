@@ -1,7 +1,7 @@
-"""A text encoder for a small vocabulary that needs no training: it combines random vectors of a word and of those before it.
+"""A text encoder for a small vocabulary that needs no training: it mixes random vectors of consecutive words.
 
-It is a real T5 with one layer, saved and loaded like any other. Its attention depends only on distance: head h reads the word h + 1
-places earlier. So `right` after `camera pans` gets another vector than `right` after `to the`.
+It is a real T5 with one layer, saved and loaded like any other. Its attention depends only on distance: head h reads
+the word h + 1 places earlier. So `right` after `camera pans` gets another vector than `right` after `to the`.
 """
 
 import re

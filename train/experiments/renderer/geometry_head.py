@@ -1,6 +1,7 @@
 """Predicts the depth and the motion mask of the first frame, the trajectories of its objects, and the cameras.
 
-The temporal DPT reads only latents, so its edges are as coarse as their cells. The geometry head also sees the first frame.
+The temporal DPT reads only latents, so its edges are as coarse as their cells. The geometry head also sees the first
+frame.
 """
 
 from dataclasses import dataclass
@@ -36,7 +37,8 @@ class Geometry:
     depth: Float[Tensor, "B H W"]
     dynamic_logit: Float[Tensor, "B H W"]
     center_offset: Float[Tensor, "B H W 2"]
-    """The offset from a pixel to the center of its object. All its pixels read their motion there, so that it keeps its shape."""
+    """The offset from a pixel to the center of its object. All its pixels read their motion there, so that it keeps its
+    shape."""
     background: Float[Tensor, "B H W 3"]
     """The first frame without dynamic objects and their shadows."""
     camera: Float[Tensor, "B T 9"]

@@ -1,4 +1,7 @@
-"""The labels of a rendered clip. They come from the geometry that its video was rendered with, so they agree with the video."""
+"""The labels of a rendered clip.
+
+They come from the geometry that its video was rendered with, so they agree with the video.
+"""
 
 import numpy as np
 import torch

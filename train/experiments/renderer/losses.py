@@ -1,4 +1,7 @@
-"""The renderer's losses. It learns from latents that the transformer generates in one step, compared with the training clip."""
+"""The renderer's losses.
+
+It learns from latents that the transformer generates in one step, compared with the training clip.
+"""
 
 import torch
 from jaxtyping import Bool, Float

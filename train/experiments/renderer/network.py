@@ -1,7 +1,7 @@
 """Renders the first frame into all others, in two layers: the static background and the dynamic objects.
 
-A U-Net blends both layers with the VAE's video, which shows what is new, and adds what has changed, such as shadows. Depth and
-masks are rendered together with the colors, so that all three have the same edges.
+A U-Net blends both layers with the VAE's video, which shows what is new, and adds what has changed, such as shadows.
+Depth and masks are rendered together with the colors, so that all three have the same edges.
 """
 
 from dataclasses import dataclass, replace
@@ -49,10 +49,13 @@ for _returned in (Rendered, Geometry):  # FSDP and DDP look for tensors inside t
 
 
 class Renderer(nn.Module):
-    """Renders a video from its first frame. Untrained, it uses the DPT's geometry, and the VAE's video for unseen regions."""
+    """Renders a video from its first frame.
+
+    Untrained, it uses the DPT's geometry, and the VAE's video for unseen regions.
+    """
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
-        """A latent frame has `channels`, and each of its cells stands for `frames` rendered frames of `cell` x `cell` pixels."""
+        """Builds a renderer for latents with `channels`, whose cells cover `frames` x `cell` x `cell` pixels."""
         super().__init__()
         self.patch = cell // 4
         self.geometry_head = GeometryHead(channels, cell, frames)
