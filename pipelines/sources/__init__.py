@@ -1,4 +1,4 @@
-"""What SOURCE can be: videos, folders, lists, tars and datasets."""
+"""Finds the videos in the source of `worldreel annotate`, which may be a file, a folder, a list, tars or a dataset."""
 
 from .entry import Entry
 from .listing import VIDEO_SUFFIXES, Listing, canonical, check, entries, parse_dataset, place

@@ -29,10 +29,10 @@ _MIN_SMOOTH_SHARE = 0.9
 
 
 def find_capture(folder: str, root: str) -> Entry | None:
-    """The capture that a folder of numbered images belongs to, as the entry that takes its place; None if there is none.
+    """Returns the COLMAP or nerfstudio capture that a folder of images belongs to, or None if there is none.
 
-    A capture has `transforms.json` or a COLMAP model. It is the folder itself or one above it, but none above `root`, the folder
-    that is listed. Its images, depth and masks all give the same entry. No file is read.
+    The search goes upwards from `folder`, but not above the source folder `root`, and reads no file. The folders with a
+    capture's images, depth and masks therefore all give the same entry.
     """
     root = root.rstrip("/")
     for _ in range(_LEVELS + 1):
@@ -45,25 +45,29 @@ def find_capture(folder: str, root: str) -> Entry | None:
 
 
 def is_footage(folder: str, names: list[str]) -> bool:
-    """False if these numbered images of a folder are depth, masks or other labels, by a few of them and by their names.
+    """Checks whether a folder's numbered images are video frames, as opposed to depth maps, masks or other labels.
 
-    True if it cannot be read: cutting it then says why.
+    It looks at the names and at a few of the images. Unreadable images count as footage, so that the error is reported
+    when the video is cut into clips.
     """
     try:
-        picked = dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES))
-        images = [np.atleast_3d(reading.pixels(files.join(folder, name)))[..., :3] for name in picked]
+        sampled_names = dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES))
+        images = [np.atleast_3d(reading.pixels(files.join(folder, name)))[..., :3] for name in sampled_names]
     except InputError:
         return True
+
     if all(map(_is_depth, images)):
         return False
     images = [bit_depth.to_8_bits(image) if image.dtype.kind == "f" else image for image in images]
+
+    # With a name such as `depth` or `mask`, weaker evidence from the pixels is enough.
     if any(map(frame_folder.is_label_name, (folder.rpartition("/")[2], names[0]))):
         return not all(map(_may_be_labels, images))
     return not _are_masks(images)
 
 
 def _is_depth(image: np.ndarray) -> bool:
-    """Whether an image has one channel of more than 8 bits, and is not a textured gray image with values from 0 to 1."""
+    """Recognizes a depth map: one channel of more than 8 bits, unless it is a textured image with values up to 1."""
     if image.shape[2] > 1 or image.dtype == np.uint8:
         return False
     is_normalized = image.dtype.kind == "f" and image.max() <= 1
@@ -79,7 +83,7 @@ def _are_masks(images: list[np.ndarray]) -> bool:
     """Whether the images consist of flat regions in a few colors, which are gray or include a black background."""
     colors = [_colors(image) for image in images]
     is_flat = all(_smooth_share(image, 0) > _MIN_SMOOTH_SHARE for image in images)
-    is_gray_or_on_black = all(_is_gray(image) or 0 in found for image, found in zip(images, colors))
+    is_gray_or_on_black = all(_is_gray(image) or 0 in image_colors for image, image_colors in zip(images, colors))
     return is_flat and is_gray_or_on_black and 1 < max(map(len, colors)) <= _MAX_LABELS
 
 
@@ -88,13 +92,13 @@ def _is_gray(image: np.ndarray) -> bool:
 
 
 def _colors(image: np.ndarray) -> set[int]:
-    """The distinct colors on a grid of the image."""
+    """Returns the distinct colors on a coarse grid of the image, each packed into one integer."""
     step = max(image.shape[0] // 128, 1)
     grid = image[::step, ::step].astype(np.int64)
     return set(np.unique(grid @ (1 << 16) ** np.arange(grid.shape[2])).tolist())
 
 
 def _smooth_share(image: np.ndarray, levels: int) -> float:
-    """The share of pixels that differ from their left neighbor by at most so many levels."""
+    """Returns the share of pixels that differ from their left neighbor by at most `levels` in every channel."""
     rows = image[:: max(image.shape[0] // 128, 1)].astype(np.int32)
     return float((np.abs(np.diff(rows, axis=1, prepend=rows[:, :1])).max(axis=-1) <= levels).mean())

@@ -1,4 +1,4 @@
-"""Which columns of a list are read, and the numbers in them: scores, the rate of a folder of frames, and the camera."""
+"""Recognizes the columns of a video list, and parses its scores, frame rates and camera intrinsics."""
 
 import functools
 import math
@@ -57,13 +57,16 @@ _MIN_FOCAL_PX = 16.0
 
 @functools.lru_cache(maxsize=1024)
 def _look_up(column: str) -> tuple[str, int]:
-    """Returns the meaning of a column, and the rank of its name among the names with that meaning."""
+    """Maps a table's column name to its standard name, such as `video_path` to `uri`, or to "" if it is unknown.
+
+    The second value is the rank of this spelling. If a row has several spellings of one column, the lowest rank wins.
+    """
     if column.lower().startswith(SCORE):
         return f"{SCORE}{column[len(SCORE) :]}", 0
-    written = tables.column_name(column)
+    normalized_name = tables.column_name(column)
     for meaning, spellings in MEANINGS.items():
         for rank, spelling in enumerate(spellings):
-            if written == tables.column_name(spelling):
+            if normalized_name == tables.column_name(spelling):
                 return meaning, rank
     return "", 0
 
@@ -84,7 +87,7 @@ def _choose_columns(names: tuple[str, ...]) -> dict[str, str]:
 
 
 def scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
-    """Reads the scores of other models, by their names."""
+    """Reads precomputed scores, such as `aesthetic`, from a row of a video list. Only finite values are returned."""
     numbers = {
         meaning: row.number(name)
         for meaning, name in columns.items()
@@ -94,7 +97,7 @@ def scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
 
 
 def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
-    """The frame rate, given as a number or as a fraction such as 30000/1001."""
+    """Reads the frame rate from a row of a video list, if it has one. It may be a fraction such as 30000/1001."""
     if "fps" not in columns:
         return None
     fraction = re.fullmatch(r"(\d{1,18})/([1-9]\d{0,17})", str(row.cells[columns["fps"]]))
@@ -105,19 +108,30 @@ def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
 
 
 def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
-    """The fields of `annotate.ingest.video_options.KnownCamera` that the row gives; empty if it gives none."""
+    """Reads and validates the camera intrinsics and the lens distortion in a row of a video list.
+
+    `columns` maps standard names to the row's own column names. The result holds keyword arguments of `KnownCamera`,
+    and is empty if the row describes no camera.
+    """
     names = (name for name in ("fov", "fx", "fy", "cx", "cy", *_COEFFICIENTS) if name in columns)
     numbers = {name: read_number(row, columns[name], "°|deg|degrees" if name == "fov" else "px") for name in names}
     values: dict[str, Any] = {name: value for name, value in numbers.items() if value is not None}
     if "fx" not in values and "fov" not in values:
-        if given := [*values, "distortion"] if "distortion" in columns else [*values]:
-            raise InputError(f"{row.where}: gives {', '.join(given)} without a focal length, expected fx or fov too")
+        other_names = [*values, "distortion"] if "distortion" in columns else [*values]
+        if other_names:
+            raise InputError(
+                f"{row.where}: gives {', '.join(other_names)} without a focal length, expected fx or fov too"
+            )
         return {}
+
     model = _model(row, columns)
-    coefficients = _coefficients(row, columns, model, {n: values.pop(n) for n in _COEFFICIENTS if n in values})
-    widest = 360 if model == "fisheye" else 180
-    if not math.pi < values.get("fov", 90) < widest:
-        raise InputError(f"{row.where}: fov is {values['fov']:g}, expected degrees between 3.2 and {widest}")
+    named_coefficients = {name: values.pop(name) for name in _COEFFICIENTS if name in values}
+    coefficients = _coefficients(row, columns, model, named_coefficients)
+
+    # The lower limits catch values in the wrong unit, such as radians or millimeters.
+    max_fov = 360 if model == "fisheye" else 180
+    if not math.pi < values.get("fov", 90) < max_fov:
+        raise InputError(f"{row.where}: fov is {values['fov']:g}, expected degrees between 3.2 and {max_fov}")
     for name in ("fx", "fy"):
         if values.get(name, math.inf) < _MIN_FOCAL_PX:
             raise InputError(
@@ -125,7 +139,10 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
                 "Convert a focal "
                 "length in millimeters to pixels, or give `fov` instead."
             )
-    return values | ({"model": model, "distortion": coefficients} if coefficients or model == "fisheye" else {})
+
+    if coefficients or model == "fisheye":
+        return values | {"model": model, "distortion": coefficients}
+    return values
 
 
 def _model(row: tables.Row, columns: Mapping[str, str]) -> Model:
@@ -135,8 +152,14 @@ def _model(row: tables.Row, columns: Mapping[str, str]) -> Model:
     return model
 
 
-def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, named: dict[str, float]) -> list[float]:
-    """Reads distortion coefficients from the column `distortion` or a column each: in OpenCV's order, without final zeros."""
+def _coefficients(
+    row: tables.Row, columns: Mapping[str, str], model: Model, named_coefficients: dict[str, float]
+) -> list[float]:
+    """Reads the lens distortion coefficients of a table row, in OpenCV's order and without trailing zeros.
+
+    They come from the column `distortion` if the row has it, and otherwise from `named_coefficients`, which holds the
+    values of separate columns such as `k1`.
+    """
     names = COEFFICIENTS[model]
     if "distortion" in columns:
         cell = row.cells[columns["distortion"]]
@@ -146,23 +169,28 @@ def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, nam
             values = [math.nan]
         if not all(map(math.isfinite, values)) or any(values[len(names) :]):
             raise InputError(f"{row.where}: distortion is {cell!r}, expected the numbers {' '.join(names)} or fewer")
-    elif foreign := [name for name, value in named.items() if value and name not in names]:
+    elif unsupported_names := [name for name, value in named_coefficients.items() if value and name not in names]:
         raise InputError(
-            f"{row.where}: gives {foreign[0]} for a fisheye lens, whose only distortion coefficients are "
+            f"{row.where}: gives {unsupported_names[0]} for a fisheye lens, whose only distortion coefficients are "
             f"{', '.join(names)}"
         )
     else:
-        values = [named.get(name, 0.0) for name in names]
+        values = [named_coefficients.get(name, 0.0) for name in names]
+
     while values and not values[-1]:
         values.pop()
     return values
 
 
 def read_number(row: tables.Row, column: str, units: str) -> float | None:
-    """Parses a number that may be followed by its unit; None for NaN, which marks an empty cell."""
+    """Parses a table cell as a number, or returns None if the cell is empty or NaN.
+
+    The number may be followed by a unit that matches the regular expression `units`, as in `30 fps`.
+    """
     value = row.cells[column]
     if tables.marks_no_value(value):
         return None
+
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
     number = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma).number(column)
     if math.isinf(number):

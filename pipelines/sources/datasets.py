@@ -73,12 +73,12 @@ _KINDS = _ALIASES | {kind.replace("_", ""): kind for kind in DATASETS}
 
 
 def kind_of(name: str) -> str | None:
-    """The kind of the dataset with this name; `-`, `_` and capitals do not matter. None if there is none."""
+    """Returns a dataset's standard name, or None if it is unknown. Case, `-` and `_` do not matter."""
     return _KINDS.get(re.sub("[_-]", "", name.lower()))
 
 
 def with_options(kind: str, options: dict[str, Any] | None) -> NamedSource | None:
-    """The dataset of this kind with the options of a recipe's `source`; None for `video`."""
+    """Returns the dataset of this kind, configured with the recipe's `source` options, or None for plain videos."""
     default = DATASETS.get(kind)
     return type(default).model_validate(options) if isinstance(default, Config) and options else default
 
@@ -89,7 +89,7 @@ def is_generated(kind: str) -> bool:
 
 
 def show(name: str | None = None) -> None:
-    """Print how to name each dataset, where to get it, its licence, size, labels and layout; with `name`, of one, and its options.
+    """Prints an overview of all supported datasets, or the description and the options of the dataset `name`.
 
     Raises InputError if no dataset has this name.
     """
@@ -100,12 +100,14 @@ def show(name: str | None = None) -> None:
         _show(DATASETS[kind])
         _show_options(DATASETS[kind])
         return
+
     for dataset in DATASETS.values():
         _show(dataset)
     messages.result("To see the options of a dataset, run `worldreel tools datasets NAME`.")
 
 
 def _show(dataset: NamedSource) -> None:
+    """Prints the command that reads a dataset, where to download it, and its licence, size, labels and layout."""
     about = dataset.about
     messages.result(f"{dataset.kind}: {about.title}")
     rows = {
@@ -121,7 +123,7 @@ def _show(dataset: NamedSource) -> None:
 
 
 def _show_options(dataset: NamedSource) -> None:
-    """Print each option as it is set on the command line, with its default."""
+    """Prints each option of a dataset as a `--set` argument, with its default value and its description."""
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")
     messages.result("  options    (the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot also apply)")

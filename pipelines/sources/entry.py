@@ -30,7 +30,7 @@ class Entry:
     dataset: str = "video"
     """Selects the reader: `video`, or the kind of the dataset that the scene belongs to."""
     dataset_name: str = ""
-    """The dataset that a list puts a video into. The index has it in place of `video`, so a mixture can give it a share."""
+    """The value of a list's column `dataset`. The index stores it, so that a mixture can give the dataset a share."""
     split: str = ""
     """The split that a list or the name of a folder gives the video; empty if `curate` assigns one."""
     scores: Mapping[str, float] = field(default_factory=dict)
@@ -65,7 +65,7 @@ class Entry:
 
     @property
     def followed(self) -> bool:
-        """Whether `annotate` notices changes of the content. A scene has a stamp only if it has its own file or folder."""
+        """Whether `annotate` detects changes of the content. A scene needs its own file or folder for that."""
         return self.dataset in ("video", "capture") or bool(self.stamp)
 
     def to_json(self) -> dict[str, Any]:
@@ -81,9 +81,10 @@ class Entry:
         return [] if self.label_file in ("", self.uri) else label_files.files_of(self.label_file)
 
     def hash_labels(self) -> str:
-        """Hashes the label files and how they are matched to frames. Raises InputError if one cannot be read.
+        """Hashes the video's label files, and the options that match their poses to frames, in order to detect changes.
 
-        This is no part of `hash_content`, so that a removed or held-out video stays so when its labels change.
+        This hash is separate from `hash_content`, so that a removed or held-out video stays so when its labels change.
+        Raises InputError if a file exists but cannot be read.
         """
         hashes = []
         for uri in self.label_uris:
@@ -94,11 +95,16 @@ class Entry:
         return digest([hashes, self.poses_start, self.poses_step], size=8)
 
     def hash_content(self) -> str | None:
-        """The SHA-256 of the video or scene; None if it is not `followed`. Raises InputError if it cannot be read."""
+        """Returns a SHA-256 that identifies the content of the video or dataset scene.
+
+        A scene is hashed by its total size and a sample of its files. The result is None for a scene without files of
+        its own. Raises InputError if a file cannot be read.
+        """
         if self.dataset == "capture":
             return capture.hash_content(self.uri)
         if self.dataset == "video":
             return hash_content(self.uri)
+
         uris = list(files.list_files(self.uri)) if self.followed else []
         sample = " ".join(map(hash_content, uris[:: len(uris) // _HASHED_FILES + 1]))
         return hashlib.sha256(f"{stamps.size(self.stamp)} {sample}".encode()).hexdigest() if uris else None
@@ -136,10 +142,13 @@ class Entry:
 
     @property
     def stated(self) -> dict[str, Any]:
-        """Columns of the index that the source states for all clips of a video. Datasets state them for each clip."""
+        """Returns the user's metadata for all clips of the video: caption, licence, dataset, scores and split.
+
+        For a scene of a dataset it is only the split, because the dataset's reader provides the rest for each clip.
+        """
         split = {"split": self.split} if self.split else {}
         if self.dataset != "video":
             return split
-        stated = {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video"}
+        metadata = {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video"}
         scores = {SCORE + name: score for name, score in self.scores.items()}
-        return stated | scores | split
+        return metadata | scores | split

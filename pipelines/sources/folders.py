@@ -1,4 +1,4 @@
-"""Sorts the files below a folder into videos, captions, folders of frames and captures. All others are left out with a reason."""
+"""Sorts the files below a folder into videos, captions, folders of frames and captures, and reports all others."""
 
 import contextlib
 import functools
@@ -39,10 +39,15 @@ _NO_SCENE = "holds no scene of this dataset, unlike the folders beside it; its d
 _NO_TARGET = "a link without a target; mount its disk or finish its download"
 
 
-def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut) -> Iterator[WithSidecars]:
-    """The videos in a sorted listing of URIs and stamps, then the captures and the folders of numbered images without a video.
+def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOut) -> Iterator[WithSidecars]:
+    """Yields the video files in a folder's listing, and then its captures and its folders of numbered frames.
 
-    A link without a target counts as a video unless it is named like a text or an image, so that it fails with its reason.
+    A broken link counts as a video unless it is named like a text or an image, so that it fails with its reason.
+
+    Args:
+        listing: The URI and the stamp (size and modification time) of each file, sorted by URI.
+        root: The source folder.
+        left_out: Receives each file that is not used, with the reason.
     """
     has_frames: dict[str, bool] = {}
     """For each folder with images, whether two of them belong to one sequence."""
@@ -50,14 +55,16 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
     """The folders of images whose frame number may not be the last number of their names."""
     with_videos: set[str] = set()
 
-    def videos_and_texts() -> Iterator[tuple[str, str]]:
-        before = None
-        for uri, stamp in found:
+    def filter_videos_and_sidecars() -> Iterator[tuple[str, str]]:
+        previous_sequence = None
+        for uri, stamp in listing:
             folder, _, name = uri.rpartition("/")
             if name.lower().endswith(frame_folder.SUFFIXES):
                 sequence = folder, frame_names.prefix(name)
-                has_frames[folder] = has_frames.get(folder) or (sequence == before and sequence[1] is not None)
-                before = sequence
+                has_frames[folder] = has_frames.get(folder) or (
+                    sequence == previous_sequence and sequence[1] is not None
+                )
+                previous_sequence = sequence
                 if frame_names.template(name).count("*") > 1:
                     with_several_numbers.add(folder)
             elif name.lower().endswith(captures.CAMERA_FILES):
@@ -74,7 +81,9 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
             else:
                 left_out.add(uri, _TAR if name.lower().endswith(".tar") else _OTHER_FILE)
 
-    yield from _pair_with_sidecars(videos_and_texts(), left_out)
+    yield from _pair_with_sidecars(filter_videos_and_sidecars(), left_out)
+
+    # Only now is it known which folders hold images but no video file.
     may_be_video = [
         folder not in with_videos
         and (has_frames[folder] or (folder in with_several_numbers and _holds_sequence(folder)))
@@ -90,25 +99,35 @@ def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut)
                 left_out.add(uri, reason)
             if entry is not None:
                 by_uri[entry[0].uri] = entry
+
     for uri, (entry, sidecar_uris) in by_uri.items():
         left_out.used.update((f"{uri}.txt", uri) if entry.dataset == "capture" else sidecar_uris)
     yield from by_uri.values()
 
 
 def add_lost_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None:
-    """Adds the folders that lie beside scenes of a dataset but are none, and the broken links on the way to its scenes."""
-    below = {uri for uri in scenes if uri.startswith(f"{root}/")}
-    parents = {uri.rpartition("/")[0] for uri in below}
-    above = {root} | {parent[:end] for parent in parents for end in range(len(root), len(parent)) if parent[end] == "/"}
-    reached = below | parents | above
-    for folder in sorted(filter(files.is_folder, parents | above)):
+    """Reports signs of an incomplete dataset download to `left_out`.
+
+    These are folders that lie beside the recognized `scenes` but hold no scene, and broken links in the folders between
+    `root` and the scenes.
+    """
+    scene_uris = {uri for uri in scenes if uri.startswith(f"{root}/")}
+    parents = {uri.rpartition("/")[0] for uri in scene_uris}
+    ancestors = {root} | parents
+    for parent in parents:
+        ancestors.update(parent[:end] for end in range(len(root), len(parent)) if parent[end] == "/")
+
+    for folder in sorted(filter(files.is_folder, ancestors)):
         stamps = files.list_stamps(folder)
-        has_scene_folders = any(f"{folder}/{name[:-1]}" in below for name in stamps if name.endswith("/"))
+        has_scene_folders = any(f"{folder}/{name[:-1]}" in scene_uris for name in stamps if name.endswith("/"))
         for name, stamp in stamps.items():
-            if (uri := files.join(folder, name.rstrip("/"))) in reached:
+            uri = files.join(folder, name.rstrip("/"))
+            if uri in scene_uris or uri in ancestors:
                 continue
-            if stamp == files.NO_TARGET or (has_scene_folders and name.endswith("/")):
-                left_out.add(uri, _NO_TARGET if stamp == files.NO_TARGET else _NO_SCENE)
+            if stamp == files.NO_TARGET:
+                left_out.add(uri, _NO_TARGET)
+            elif has_scene_folders and name.endswith("/"):
+                left_out.add(uri, _NO_SCENE)
 
 
 def _holds_sequence(folder: str) -> bool:
@@ -118,44 +137,55 @@ def _holds_sequence(folder: str) -> bool:
 def _examine_images(
     folder: str, may_be_video: bool, root: str, stills: Stills, captioned: set[str]
 ) -> tuple[WithSidecars | None, list[tuple[str, str]]]:
-    """The capture or video that the images of a folder belong to, and the paths that are left out with their reasons.
+    """Decides whether a folder of images is a video, belongs to a COLMAP or nerfstudio capture, or is skipped.
 
-    The folder is added to `captioned` if it is read as a video, but may be captioned photos of one place.
+    A folder that is read as a video, although its images have captions as photos do, is added to `captioned`.
+
+    Returns:
+        The video or capture with its sidecar files (or None), and the path and reason of everything that is skipped.
     """
     if may_be_video and (capture := captures.find_capture(folder, root)):
         return (capture, []), []
+
     names = list(files.list_folder(folder))
     images = [name for name in names if name.lower().endswith(frame_folder.SUFFIXES)]
     if not may_be_video:
         return None, [(files.join(folder, name), _IMAGE) for name in images]
+
     video = Entry(uri=folder), sidecars.find_in_storage(folder)
     try:
         frames = frame_folder.choose_frames(folder, images)
-    except InputError:  # cutting it says why
+    except InputError:  # the error is reported when the video is cut into clips
         reason = stills.reason(folder, images, names)
         return (None, [(folder, reason)]) if reason else (video, [])
+
     if not captures.is_footage(folder, frames):
         return None, [(folder, _LABELS)]
     if reason := stills.reason(folder, frames, names):
         return None, [(folder, reason)]
+
     with contextlib.suppress(InputError):  # a text that cannot be read is no caption
         if have_caption_files(folder, frames, names):
             captioned.add(folder)
     return video, [(files.join(folder, name), _IMAGE) for name in sorted(set(images) - set(frames))]
 
 
-def _pair_with_sidecars(found: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[WithSidecars]:
-    """Pairs each video with the sidecar files of the same name, given a sorted listing of both with their stamps."""
+def _pair_with_sidecars(listing: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[WithSidecars]:
+    """Pairs each video with its caption and metadata files, such as `walk.mp4` with `walk.txt`.
+
+    `listing` holds the URI and the stamp (size and modification time) of both kinds of file, sorted by URI. Sidecar
+    files without a video are reported to `left_out`.
+    """
 
     def up_to_first_dot(file: tuple[str, str]) -> tuple[str, str]:  # `a.part2.mp4` lies between `a.mp4` and `a.txt`
         folder, _, name = file[0].rpartition("/")
         return folder, name.partition(".")[0]
 
-    for _, group in itertools.groupby(found, key=up_to_first_dot):
+    for _, group in itertools.groupby(listing, key=up_to_first_dot):
         stamps = dict(group)
         sidecar_index = sidecars.index(stamps)
         sidecar_uris = set(sidecar_index.values())
         videos = {uri: sidecars.find(uri, sidecar_index) for uri in stamps if uri not in sidecar_uris}
         for uri in sorted(sidecar_uris.difference(*videos.values())):
             left_out.add(uri, _TABLE if uri.lower().endswith(".json") else _TEXT)
-        yield from ((Entry(uri=uri, stamp=stamps[uri]), beside) for uri, beside in videos.items())
+        yield from ((Entry(uri=uri, stamp=stamps[uri]), video_sidecars) for uri, video_sidecars in videos.items())

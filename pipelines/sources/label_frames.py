@@ -28,7 +28,10 @@ _MAX_COLOR_TEXTURE = 0.01
 
 
 def shows_labels(uri: str, original_uri: str | None) -> bool:
-    """Checks whether the frames of a video look like labels. `original_uri` is the video that it is named after."""
+    """Checks by its frames whether a video is a visualization of depth, flow, masks or edges instead of real footage.
+
+    `original_uri` is the video from which it may have been computed, such as `walk.mp4` for `walk_depth.mp4`.
+    """
     thumbnails = _read_thumbnails(uri)
     indices = _choose_clear_frames(thumbnails)
     if not indices:
@@ -71,7 +74,11 @@ def _choose_clear_frames(thumbnails: list[Thumbnail]) -> list[int]:
 
 
 def _looks_rendered(thumbnail: Thumbnail) -> bool:
-    """Checks for lines on black, or for smooth surfaces that are gray or have the vivid colors of a color map."""
+    """Checks whether a frame looks like a visualization of labels instead of a camera image.
+
+    It looks for thin lines on black, as in edge maps and skeletons, and for textureless surfaces that are gray or have
+    the vivid colors of a color map, as in depth and flow.
+    """
     import cv2
 
     background_color = np.median(thumbnail, axis=(0, 1))
@@ -111,7 +118,7 @@ def _is_vivid(colors: Float32[np.ndarray, "N 3"]) -> bool:
 
 
 def _is_derived(gray: Thumbnail, original: Thumbnail) -> bool:
-    """Checks whether a gray frame has its edges where a colored frame has them."""
+    """Checks whether a gray frame was computed from the colored frame `original`, by correlating their edges."""
     import cv2
 
     if _is_gray(original):  # two recordings of one fixed gray camera have the same edges too

@@ -49,7 +49,7 @@ class _Name(NamedTuple):
 
 
 class _Suspect(NamedTuple):
-    """A video that is named like a label, and the video that it is named after, if that exists."""
+    """A video whose name suggests depth or masks (`walk_depth.mp4`), and its original (`walk.mp4`) if that exists."""
 
     entry: Entry
     original_uri: str | None
@@ -59,9 +59,11 @@ class _Suspect(NamedTuple):
 
 
 def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry]:
-    """Yields the entries that are not videos of labels. Videos that are only named like labels come last.
+    """Filters out videos that visualize labels, such as `walk_depth.mp4` beside `walk.mp4`.
 
-    A video that the dataset folder already has is kept with a warning, so that its clips are not reported as missing.
+    A video with such a name is dropped if its original exists and its frames look like labels. Otherwise it is yielded
+    after all other videos. A video that is already in the dataset is kept with a warning, so that its clips are not
+    reported as missing.
     """
     uri_by_name: dict[_Name, str] = {}
     named_like_labels: list[tuple[_Name, Entry]] = []
@@ -99,7 +101,11 @@ def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_reco
 
 
 def _parse_name(uri: str, root: str) -> _Name:
-    """Splits the path below `root` into words. Only a video file can have label words."""
+    """Separates the words in a video's path that suggest labels from those that name its subject.
+
+    For example, `walk_depth.mp4` has the label word `depth`, and the same subject as `walk_rgb.mp4`. Only the path
+    below `root` counts, and only a video file can have label words.
+    """
     path = uri.rpartition("#")[0] if files.split_member(uri) else uri
     stem, suffix = os.path.splitext(path.removeprefix(root))
     words = re.findall(r"[^\W\d_]+|\d+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", stem).lower())
@@ -117,7 +123,10 @@ def _find_original(name: _Name, uri_by_name: dict[_Name, str]) -> str | None:
 
 
 def _judge(group: list[_Suspect]) -> list[bool]:
-    """Decides for each of these similarly named videos whether it shows labels."""
+    """Decides for each of several similarly named videos whether it visualizes labels, such as depth or masks.
+
+    If a sample of the videos all get the same answer, the others get it without being decoded.
+    """
     sample = group[:: max(len(group) // _SAMPLES, 1)]
     with ThreadPoolExecutor(_SAMPLES) as readers:
         verdicts = list(readers.map(_Suspect.shows_labels, sample))

@@ -21,7 +21,10 @@ _UNNAMED = re.compile(r"\((\d+) more\)")
 
 
 class LeftOut:
-    """Collects paths during a listing. They wait in a temporary file, because each of millions of videos may have some."""
+    """Collects the paths that are skipped while a source is searched for videos, each with its reason.
+
+    They are kept in a temporary file, because there may be millions.
+    """
 
     def __init__(self, *, is_reported: bool = True) -> None:
         self.is_reported = is_reported
@@ -81,7 +84,11 @@ class LeftOut:
 
 
 def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
-    """One sentence for each reason, with the number of its paths and the first few."""
+    """Summarizes skipped paths for the user, given pairs of a path and the reason why it was skipped.
+
+    Returns one sentence for each reason, with a count and the first few paths. The first few malformed table rows also
+    get a sentence each.
+    """
     counts = Counter[str]()
     examples = defaultdict[str, list[str]](list)
     for uri, reason in rows:
@@ -108,9 +115,9 @@ def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
     return sentences
 
 
-def describe_saved(out: str) -> list[str]:
-    """Sentences on the paths that the last `annotate` into this dataset folder left out."""
-    if not files.exists(uri := files.join(out, FILE_NAME)):
+def describe_saved(dataset_folder: str) -> list[str]:
+    """Summarizes the input paths that the last `annotate` skipped, from `left_out.csv` in the dataset folder."""
+    if not files.exists(uri := files.join(dataset_folder, FILE_NAME)):
         return []
     rows = csv.DictReader(io.StringIO(files.read_bytes(uri).decode(errors="replace"), newline=""))
     return [

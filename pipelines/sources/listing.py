@@ -1,4 +1,4 @@
-"""SOURCE as a stream of entries: a video, a folder, a glob, a list, tars or a dataset; on disk, in a bucket or at an address.
+"""Lists the videos of a source: a file, a folder, a glob, a list, tars or a dataset, local or remote.
 
 Entries are never all in memory. Their order is fixed, because the manifest divides them into shards.
 """
@@ -60,50 +60,62 @@ def entries(
     *,
     import_labels: bool = True,
 ) -> Iterator[Entry]:
-    """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
+    """Lists the videos or dataset scenes of a source lazily, in a fixed order.
 
-    A list may name a video twice: the first row counts. Everything else under SOURCE is added to `left_out`, and is reported
-    after the last entry. Raises InputError if there are no entries. The relative paths of a list start at `video_folder`.
-    Without `import_labels`, the column `poses` and pose files beside videos are ignored.
+    Args:
+        source: A video, a folder, a glob, a list of videos, tars, or a dataset as `KIND:FOLDER`. If a list names a
+            video twice, the first row counts.
+        config: The dataset's options, or None for its defaults.
+        left_out: Receives the paths that are skipped. They are reported after the last entry.
+        is_recorded: Tells whether a video is already in the dataset folder.
+        video_folder: The folder at which the relative paths of a list start.
+        import_labels: Whether to read the column `poses` and pose files beside videos.
+
+    Raises:
+        InputError: If the source has no entries.
     """
     left_out = left_out or LeftOut()
-    named = parse_dataset(source)
+    kind_and_root = parse_dataset(source)
     video_folder = video_folder and files.absolute(video_folder)
-    video_list = None if named else lists.find(files.absolute(source), video_folder, is_recorded, left_out)
+    video_list = None if kind_and_root else lists.find(files.absolute(source), video_folder, is_recorded, left_out)
     if video_folder and video_list is None:
-        found = next(iter(left_out.better_reasons.values()), "it names no existing list")
-        raise InputError(f"{source}: --video-folder needs a list of videos as the source, but {found}")
+        reason = next(iter(left_out.better_reasons.values()), "it names no existing list")
+        raise InputError(f"{source}: --video-folder needs a list of videos as the source, but {reason}")
 
-    dataset = named and (config or datasets.DATASETS[named[0]])
-    if named and isinstance(dataset, LabelFolder):
-        videos = label_folders.list_videos(dataset, _absolute_root(*named), left_out)
+    dataset = kind_and_root and (config or datasets.DATASETS[kind_and_root[0]])
+    if kind_and_root and isinstance(dataset, LabelFolder):
+        videos = label_folders.list_videos(dataset, _absolute_root(*kind_and_root), left_out)
         listing = map(lists.with_signature, imported_entries.complete(_with_splits(videos, source)))
-        nothing = f"{dataset.about.title}, expected {dataset.about.layout}"
-    elif named and dataset and not isinstance(dataset, ImportOptions):
-        listing = _with_splits(_scenes(dataset, _absolute_root(*named), left_out), source)
-        asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
-        nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
+        expected_content = f"{dataset.about.title}, expected {dataset.about.layout}"
+    elif kind_and_root and dataset and not isinstance(dataset, ImportOptions):
+        listing = _with_splits(_scenes(dataset, _absolute_root(*kind_and_root), left_out), source)
+        only = getattr(dataset, "only", ())
+        restriction = f" that `only` names ({', '.join(only)})" if only else ""
+        expected_content = f"scene of {dataset.about.title}{restriction}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
         videos = _videos_or_tars(source, video_list, left_out, is_recorded, import_labels)
         if not import_labels:
             videos = imported_entries.ignore_label_files(videos, source)
         listing = map(lists.with_signature, imported_entries.complete(_with_splits(videos, video_folder or source)))
-        nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
+        expected_content = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
         if video_list:
-            nothing = "video, expected a row that names one"
+            expected_content = "video, expected a row that names one"
 
     first = next(listing, None)
     if first is None and left_out.main_problem:
         raise InputError(left_out.main_problem)
     if first is None:
         _report(source, left_out)
-        raise InputError(f"{source}: holds no {nothing}")
+        raise InputError(f"{source}: holds no {expected_content}")
     return _then_report(itertools.chain((first,), listing), source, left_out)
 
 
 def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
-    """Gives the videos and scenes without a split that of their folder below SOURCE, or below the folder of their list."""
+    """Assigns a split to each video that has none but lies in a folder such as `train/` or `test/`.
+
+    Only folders below the source count or, if the source is a list of videos, below that list's folder.
+    """
     root = place(source)
     if root.lower().endswith(lists.SUFFIXES):
         root = root.rpartition("/")[0]
@@ -127,37 +139,40 @@ def _report(source: str, left_out: LeftOut) -> None:
 def _videos_or_tars(
     source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded, import_labels: bool
 ) -> Iterator[Entry]:
-    """The rows of a folder's list, then the videos that it does not name, unless the list is `videos.txt`.
+    """Yields the videos of a source that is not a named dataset.
 
-    If there are neither, the videos in its tars.
+    The rows of `video_list` come first. If the source is a folder, the videos that the list does not name follow,
+    unless the list is `videos.txt`. Tars are read only if there are no other videos.
     """
-    described = video_list.uri if video_list else None
-    named: set[str] = set()
-    with_stills: set[str] = set()
-    for entry in _read_list(video_list, source, left_out, import_labels) if video_list else ():
-        if entry.uri.lower().endswith(frame_folder.SUFFIXES):
-            left_out.add(entry.uri, _STILL)
-            with_stills.add(entry.uri.rpartition("/")[0])
-            continue
-        if described != source:
-            named.add(entry.uri)
-            left_out.used.update(entry.label_uris)
-        yield entry
-    if described == source:
+    list_uri = video_list.uri if video_list else None
+    listed_uris: set[str] = set()
+    still_folders: set[str] = set()
+    if video_list:
+        for entry in _read_list(video_list, source, left_out, import_labels):
+            if entry.uri.lower().endswith(frame_folder.SUFFIXES):
+                left_out.add(entry.uri, _STILL)
+                still_folders.add(entry.uri.rpartition("/")[0])
+                continue
+            if list_uri != source:
+                listed_uris.add(entry.uri)
+                left_out.used.update(entry.label_uris)
+            yield entry
+    if list_uri == source:
         return
-    has_videos = bool(named)
+
+    has_videos = bool(listed_uris)
     frame_folders: list[str] = []
-    names_all = described == files.join(source, "videos.txt")
+    only_listed = list_uri == files.join(source, "videos.txt")
     keep_footage = functools.partial(
         label_videos.keep_footage, root=place(source), left_out=left_out, is_recorded=is_recorded
     )
-    unread_table = described if left_out.num_bad_rows else next(iter(left_out.better_reasons), None)
+    unread_table = list_uri if left_out.num_bad_rows else next(iter(left_out.better_reasons), None)
     for entry in keep_footage(_videos(source, left_out)):
         has_videos |= entry.stamp != files.NO_TARGET
-        if entry.uri in named or entry.uri in left_out.videos_of_bad_rows:
+        if entry.uri in listed_uris or entry.uri in left_out.videos_of_bad_rows:
             continue
-        if names_all or (entry.uri in with_stills and not is_recorded(entry.key)):
-            left_out.add(entry.uri, _NOT_LISTED if names_all else _LISTED_STILLS)
+        if only_listed or (entry.uri in still_folders and not is_recorded(entry.key)):
+            left_out.add(entry.uri, _NOT_LISTED if only_listed else _LISTED_STILLS)
             left_out.used -= {entry.uri, f"{entry.uri}.txt"}
             continue
         if entry.dataset == "video" and not files.is_web(entry.uri) and is_frame_folder(entry.uri):
@@ -165,9 +180,11 @@ def _videos_or_tars(
         if unread_table:
             left_out.unread_metadata[entry.uri] = unread_table
         yield entry
+
     _announce_frame_folders(frame_folders, left_out.captioned_frames)
     if video_list:
-        left_out.used.update(named, filter(None, (video_list.uri, video_list.prompts_uri)))
+        left_out.used.update(listed_uris, filter(None, (video_list.uri, video_list.prompts_uri)))
+
     if not has_videos:
         uris = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
         left_out.read_tars.update(uris)
@@ -175,10 +192,14 @@ def _videos_or_tars(
 
 
 def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, import_labels: bool) -> Iterator[Entry]:
-    """Reads a list. If it is a folder's metadata, the files beside each video supply what its row lacks."""
+    """Returns the videos that a list names.
+
+    If the list is a folder's metadata table, sidecar files such as `walk.txt` fill in the values that a row lacks.
+    """
     listed = video_list.read(left_out, import_labels=import_labels)
     if video_list.uri == source:
         return listed
+
     choose = functools.partial(own_output.choose_footage, source)
     sidecar_index = sidecars.index(uri for uri, _ in files.list_stamped(source, sidecars.SUFFIXES, choose))
     videos = ((entry, sidecars.find(entry.uri, sidecar_index)) for entry in listed)
@@ -186,13 +207,16 @@ def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, impo
 
 
 def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
-    """Says which folders of images are taken for videos, because numbers in names do not prove a sequence in time."""
+    """Logs which folders of numbered images are read as videos, because they could also be unrelated photos.
 
-    def announce(level: int, named: list[str], remark: str = "") -> None:
-        if named:
-            names = ", ".join(map(files.printable, named[:3])) + (", ..." if len(named) > 3 else "")
-            read = f"{number(len(named), 'folder')} of numbered images, each read as one video: {names}"
-            log.log(level, terminal.plain(f"{read}{remark}; {_IF_STILLS}"))
+    Folders in `captioned` have a caption for each image, which makes photos more likely, so they get a warning.
+    """
+
+    def announce(level: int, folder_uris: list[str], remark: str = "") -> None:
+        if folder_uris:
+            names = ", ".join(map(files.printable, folder_uris[:3])) + (", ..." if len(folder_uris) > 3 else "")
+            summary = f"{number(len(folder_uris), 'folder')} of numbered images, each read as one video: {names}"
+            log.log(level, terminal.plain(f"{summary}{remark}; {_IF_STILLS}"))
 
     announce(logging.INFO, [uri for uri in uris if uri not in captioned])
     remark = "; their images have a caption each, as photos do, and those captions are not read"
@@ -200,7 +224,10 @@ def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
 
 
 class Listing:
-    """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
+    """The videos of a source, as an iterable that can be read any number of times.
+
+    The entries are cached in a temporary file, because listing a large bucket takes minutes.
+    """
 
     def __init__(
         self,
@@ -211,7 +238,10 @@ class Listing:
         *,
         import_labels: bool = True,
     ) -> None:
-        """`recorded_keys` gives the keys of the entries that the dataset folder has. Those entries stay as they are listed."""
+        """`recorded_keys` returns the keys of the videos in the dataset folder.
+
+        See `entries` for the other arguments.
+        """
         self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))
         self.source = source
         self.config = config
@@ -226,15 +256,19 @@ class Listing:
         self._is_complete = False
 
     def left_out_table(self) -> bytes | None:
-        """A CSV of the paths under SOURCE that are not read: empty if there are none, and None until all of SOURCE is listed."""
+        """Returns a CSV of the skipped paths (empty if there are none), or None until the listing is complete."""
         return self.left_out.table() if self._is_complete else None
 
     def given_labels(self) -> frozenset[str]:
-        """Predicts which of `cameras`, `raw_depth` and `instances` all videos bring, by looking at the first few."""
-        named = parse_dataset(self.source)
-        options = self.config or (datasets.DATASETS[named[0]] if named else VideosWithPoses())
+        """Predicts which of `cameras`, `raw_depth` and `instances` the source provides, so that they need no estimate.
+
+        A dataset declares its labels. For other sources, the label files of the first few videos decide.
+        """
+        kind_and_root = parse_dataset(self.source)
+        options = self.config or (datasets.DATASETS[kind_and_root[0]] if kind_and_root else VideosWithPoses())
         if not isinstance(options, ImportOptions):
             return getattr(options, "given_labels", frozenset())
+
         try:
             listed = self._list(LeftOut(is_reported=False)) if self._rest is None else self
             return imported_entries.predict_given_labels(listed, with_depth=options.depth)
@@ -249,6 +283,7 @@ class Listing:
         return self._read()
 
     def _list(self, left_out: LeftOut) -> Iterator[Entry]:
+        """Starts a new search of the source for videos, without the cache, and reports skipped paths to `left_out`."""
         recorded = self._recorded
         return entries(
             self.source,
@@ -260,26 +295,28 @@ class Listing:
         )
 
     def _read(self) -> Iterator[Entry]:
+        """Yields all videos of the source, first from the cache file and then by continuing the listing."""
         offset = 0
         for num_read in itertools.count():
             if num_read < self._num_known:
                 self._known.seek(offset)
                 entry = Entry(**json.loads(self._known.readline()))
-                offset = self._known.tell()
-            elif (entry := self._next()) is None:
-                return
             else:
-                offset = self._known.tell()
+                entry = self._next()
+                if entry is None:
+                    return
+            offset = self._known.tell()  # other iterators move the file's position too
             yield entry
 
     def _next(self) -> Entry | None:
-        """Lists one more entry of SOURCE, and stores it for the other readers."""
+        """Lists the next video of the source and appends it to the cache file. Returns None after the last one."""
         assert self._rest is not None
         try:
             entry = next(self._rest, None)
         except BaseException:
             self._rest = None  # whoever tries again lists from the start
             raise
+
         self._is_complete = entry is None
         if entry is not None:
             self._known.seek(0, os.SEEK_END)
@@ -289,27 +326,32 @@ class Listing:
 
 
 def check(listing: Listing, *, writes_captions: bool) -> None:
-    """Refuses a source that `entries` refuses, and says how many captions it has and which columns of a list are not read.
+    """Validates the source before annotation starts, and logs how many of its videos have captions and label files.
 
-    A list is read to its end, so that its bad rows are reported at once. Without a list, the first videos are checked.
+    A list of videos is read to its end, so that malformed rows, duplicates and unread columns are reported at once.
+    Otherwise only the first videos are checked. Raises InputError if the source holds no videos.
     """
     source = listing.source
-    found_entries = iter(listing)
-    if (named := parse_dataset(source)) is not None:  # it states captions for each clip
-        dataset = listing.config or datasets.DATASETS[named[0]]
+    listed_entries = iter(listing)
+    kind_and_root = parse_dataset(source)
+    if kind_and_root is not None:  # a dataset provides its captions later, for each clip
+        dataset = listing.config or datasets.DATASETS[kind_and_root[0]]
         if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
             log.info(terminal.plain(f"{source}: {_describe_sampling(dataset)}"))
         if not isinstance(dataset, LabelFolder):
             return
+
     list_uri = listing.left_out.list_uri
     is_list = list_uri is not None
     num_videos = num_captions = num_label_files = 0
-    for entry in found_entries if is_list else itertools.islice(found_entries, NUM_CHECKED_VIDEOS):
+    max_videos = None if is_list else NUM_CHECKED_VIDEOS
+    for entry in itertools.islice(listed_entries, max_videos):
         num_videos += 1
         num_captions += entry.caption != ""
         num_label_files += entry.label_file != ""
-    which = "" if is_list or num_videos < NUM_CHECKED_VIDEOS else "the first "
-    videos = f"{which}{number(num_videos, 'video')}"
+
+    prefix = "" if is_list or num_videos < NUM_CHECKED_VIDEOS else "the first "
+    videos = f"{prefix}{number(num_videos, 'video')}"
     if num_label_files:
         log.info(terminal.plain(f"{source}: found {number(num_label_files, 'label file')} for {videos}"))
     if num_captions:
@@ -318,6 +360,7 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         log.info(terminal.plain(f"{source}: the recipe writes the captions of {videos}"))
     else:
         messages.note(_NO_CAPTION)
+
     if list_uri:
         _report_unread_columns(list_uri, listing.left_out.unread_columns)
         if repeated := _repeated_rows(listing.__iter__):
@@ -325,9 +368,13 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
 
 
 def _report_unread_columns(list_uri: str, names: list[str]) -> None:
-    """Names the unread columns, and warns about those that look like a range, without which a caption may be false."""
+    """Tells the user which columns of a video list are ignored, and warns if one looks like a time range.
+
+    Without its time range, a caption would be applied to parts of the video that it does not describe.
+    """
     if names:
         messages.note(f"{list_uri}: these columns are not read: {', '.join(names)}")
+
     suspects = []
     for name in names:
         words = map(str.lower, re.findall(r"[A-Z]?[a-z]+|[A-Z]+", name))
@@ -341,20 +388,21 @@ def _report_unread_columns(list_uri: str, names: list[str]) -> None:
 
 
 def _describe_sampling(dataset: Dataset) -> str:
-    checked = (
+    """Returns a notice that a dataset's labels are only spot-checked, and that its point tracks may be subsampled."""
+    notice = (
         "the dataset's labels are checked in a few frames of each scene (`worldreel evaluate audit` checks all frames)"
     )
     max_tracks = getattr(dataset, "max_tracks", 0)
-    return (
-        f"{checked}; each clip keeps at most {max_tracks} point tracks (source.max_tracks)" if max_tracks else checked
-    )
+    return f"{notice}; each clip keeps at most {max_tracks} point tracks (source.max_tracks)" if max_tracks else notice
 
 
 def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
-    """A sentence on the rows that name the same video and time range as an earlier one; empty if there are none."""
+    """Returns a warning if rows of a video list repeat an earlier video and time range, and otherwise ""."""
     hashes, counts = np.unique(array.array("q", (hash(entry.key) for entry in rows())), return_counts=True)
-    if not (repeated := set(hashes[counts > 1].tolist())):
+    repeated = set(hashes[counts > 1].tolist())
+    if not repeated:
         return ""
+
     example = next(entry.uri for entry in rows() if hash(entry.key) in repeated)
     return (
         f"{number(int(counts.sum()) - len(counts), 'row')} left out, because an earlier row has the same video and time range "
@@ -363,7 +411,7 @@ def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
 
 
 def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
-    """Videos of a folder, a pattern or a file, each with what its sidecar files say about it."""
+    """Finds the videos at a URL, file, folder or glob pattern, and adds the metadata from their sidecar files."""
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
         files.size(source)  # a wrong address is refused before annotation begins
@@ -371,18 +419,19 @@ def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
     if files.exists(source) and not files.is_folder(source):
         videos = [] if suffix == ".tar" else [(Entry(uri=source), sidecars.find_in_storage(stem))]
         return sidecars.apply(videos, source, left_out)
+
     choose = functools.partial(own_output.choose_footage, place(source), on_skip=left_out.add)
-    found = files.list_stamped(source, (), choose, left_out.add)
+    listing = files.list_stamped(source, (), choose, left_out.add)
     if suffix and not files.exists(source):  # sidecar files match the same pattern with another suffix
         sidecar_files = files.list_stamped(f"{stem}.*", sidecars.SUFFIXES)
-        found = (file for file, _ in itertools.groupby(heapq.merge(found, sidecar_files)))
-    return sidecars.apply(folders.find_footage(found, place(source), left_out), place(source), left_out)
+        listing = (file for file, _ in itertools.groupby(heapq.merge(listing, sidecar_files)))
+    return sidecars.apply(folders.find_footage(listing, place(source), left_out), place(source), left_out)
 
 
 def parse_dataset(source: str) -> tuple[str, str] | None:
-    """(Kind, root) of a SOURCE that names a dataset, such as `pointodyssey:/data/po`; None for other sources.
+    """Splits a source such as `sintel:/data/sintel` into the dataset's standard name and its folder.
 
-    Raises InputError if no dataset has this name.
+    Returns None if the source has no such prefix, and raises InputError if the dataset is unknown.
     """
     match = _PREFIX.match(source)
     if match is None:
@@ -394,17 +443,21 @@ def parse_dataset(source: str) -> tuple[str, str] | None:
 
 
 def canonical(source: str) -> str:
-    """SOURCE with an absolute path and the proper name of its dataset, as the manifest stores it."""
-    named = parse_dataset(source)
-    return files.absolute(source) if named is None else f"{named[0]}:{_absolute_root(*named)}"
+    """Returns the source with an absolute path and its dataset's standard name, as the manifest stores it."""
+    kind_and_root = parse_dataset(source)
+    return files.absolute(source) if kind_and_root is None else f"{kind_and_root[0]}:{_absolute_root(*kind_and_root)}"
 
 
 def place(source: str) -> str:
-    """The file, folder or bucket that SOURCE reads from; empty if its scenes are generated."""
-    named = parse_dataset(source)
-    if named is not None and datasets.is_generated(named[0]):
+    """Returns the file or folder that a source argument refers to, without a dataset prefix or a glob pattern.
+
+    For example, `/data/*.mp4` and `sintel:/data` both give `/data`. Generated synthetic scenes give "".
+    """
+    kind_and_root = parse_dataset(source)
+    if kind_and_root is not None and datasets.is_generated(kind_and_root[0]):
         return ""
-    uri = files.absolute(source if named is None else named[1])
+
+    uri = files.absolute(source if kind_and_root is None else kind_and_root[1])
     pattern = None if files.is_web(uri) else re.search(r"[*?\[]", uri)
     return uri[: pattern.start()].rpartition("/")[0] if pattern and not files.exists(uri) else uri
 
@@ -414,13 +467,15 @@ def _absolute_root(kind: str, root: str) -> str:
 
 
 def _scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> Iterator[Entry]:
-    found: dict[str, str] = {}
+    """Yields the scenes of a dataset that its options select, and then reports folders that look partly downloaded."""
+    scene_by_folder: dict[str, str] = {}
     is_footage = isinstance(dataset, Footage)
     is_generated = datasets.is_generated(dataset.kind)
     for uri in dataset.scenes(root):
         if not is_generated:  # of millions of videos, one in each folder is enough
-            found[uri.rpartition("/")[0] if is_footage else uri] = uri
+            scene_by_folder[uri.rpartition("/")[0] if is_footage else uri] = uri
         if dataset.takes(root, uri):
             yield Entry(uri=uri, licence=dataset.licence, dataset=dataset.kind, place=place_below(root, uri))
-    if found:
-        folders.add_lost_scenes(root, found.values(), left_out)
+
+    if scene_by_folder:
+        folders.add_lost_scenes(root, scene_by_folder.values(), left_out)

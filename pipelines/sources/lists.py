@@ -95,8 +95,9 @@ class VideoList:
         if num_absent > _MAX_ABSENT_NAMED:
             left_out.add_unnamed(num_absent - _MAX_ABSENT_NAMED, _ABSENT)
         if num_absent > left_out.num_bad_rows:
-            found = f"no file was found for {number(num_absent, 'row')} (for example {first_absent})"
-            left_out.main_problem = f"{self.uri}: {found}; {_FOLDER_ADVICE}"
+            problem = f"no file was found for {number(num_absent, 'row')} (for example {first_absent})"
+            left_out.main_problem = f"{self.uri}: {problem}; {_FOLDER_ADVICE}"
+
         unread_meanings = {"", *TIMES} - {"start", "end"}
         other_columns = (name for name in self._table.columns if name and name not in range_columns)
         if import_labels:
@@ -104,7 +105,10 @@ class VideoList:
         left_out.unread_columns = [name for name in other_columns if meaning_of(name) in unread_meanings]
 
     def _add_label_file(self, row: tables.Row, entries: list[Entry], left_out: LeftOut) -> list[Entry]:
-        """Gives a row's entries the label file that it names. If those cells are malformed, the row fails."""
+        """Attaches the camera pose file that a table row names to the row's video entries.
+
+        If the pose columns are malformed, the row is reported to `left_out`, and no entries are returned.
+        """
         try:
             fields = self._pose_columns.read(row)
         except InputError as error:
@@ -113,7 +117,10 @@ class VideoList:
         return [replace(entry, **fields) for entry in entries] if fields else entries
 
     def find_mismatch(self) -> str:
-        """Says why a table in a folder does not describe the folder's videos. The text is empty if it does."""
+        """Returns the reason why this table cannot be the metadata of a folder of videos, or "" if it can.
+
+        One row that names an existing file, other than a web URL, is enough to accept the table.
+        """
         example = ""
         try:
             for index, (row, videos, is_absent) in enumerate(self._look_for_videos()):
@@ -128,6 +135,7 @@ class VideoList:
             if self._has_video_column():
                 raise
             return str(error).removeprefix(self.uri).lstrip(":, ")
+
         if not example:
             return f"no row has a column that names the video: {_VIDEO_COLUMNS}"
         return f"none of its rows names a file that is here (for example {example}); {_FOLDER_ADVICE}"
@@ -136,13 +144,14 @@ class VideoList:
         return "uri" in map(meaning_of, self._table.columns)
 
     def _look_for_videos(self) -> Iterator[tuple[AnyRow, list[str], bool]]:
-        """Yields each row, the URI of its video, and whether that is absent. A bad row has all URIs that it may mean."""
+        """Yields each row, the URIs that its video may have (one for a valid row), and whether all are absent."""
         located_rows = map(self._locate_row, self._read_rows())
         while group := list(itertools.islice(located_rows, _ROWS_AT_ONCE)):
             absent = self._presence.find_absent(video for _, videos in group for video in videos)
             yield from ((row, videos, absent.issuperset(videos)) for row, videos in group)
 
     def _read_rows(self) -> Iterator[AnyRow]:
+        """Reads the list from a table, from `videos.txt` with `prompts.txt`, or from one path per line."""
         if not self.uri.lower().endswith(".txt") or _has_header(self.uri):
             return self._table.with_bad_rows()
         if self.prompts_uri:
@@ -152,6 +161,11 @@ class VideoList:
         )
 
     def _locate_row(self, row: AnyRow) -> tuple[AnyRow, list[str]]:
+        """Resolves the video path in a table row, and returns the row together with a list of that one URI.
+
+        For a malformed row, the list holds every URI that the row may mean. A row whose path is invalid is returned as
+        a `BadRow` without URIs.
+        """
         if isinstance(row, tables.BadRow):
             candidates = []
             for fragment in row.fragments:
@@ -170,7 +184,10 @@ class VideoList:
         return _locate_path(self._video_folder, name)
 
     def _read_row(self, row: tables.Row, video: str, left_out: LeftOut) -> list[Entry]:
-        """Returns an entry for each usable part of a row, and reports the others."""
+        """Converts a row of a video list to one entry for each of its time ranges, and reports errors to `left_out`.
+
+        If the video was already annotated without these ranges, its existing entry is returned instead, with a warning.
+        """
         parts = []
         entries = []
         errors = []
@@ -199,9 +216,13 @@ class VideoList:
         return entries
 
     def _find_labeled_without_range(self, row: tables.Row, video: str, parts: list[Entry]) -> Entry | None:
-        """Returns the entry that the dataset folder has in place of these parts, so that no frame is labeled twice."""
+        """Returns the video's existing entry if it was already annotated without the row's time ranges, or else None.
+
+        Earlier releases ignored most range columns. Annotating the ranges (`parts`) now would label their frames twice.
+        """
         if not self._is_recorded(video.rpartition("/")[2]) or any(self._is_recorded(part.key) for part in parts):
             return None
+
         entry = upgrade.read_as_before(self.uri, row, video, ignores_range=self._was_ignored)
         if entry is None or any(part.key == entry.key for part in parts):
             return None
@@ -211,7 +232,11 @@ class VideoList:
 
 
 def find(source: str, video_folder: str | None, is_recorded: IsRecorded, left_out: LeftOut) -> VideoList | None:
-    """Returns the list that SOURCE is, or the one that describes the videos in the folder SOURCE."""
+    """Opens the list of videos that belongs to a source, or returns None if there is none.
+
+    The source may be the list itself, or a folder that holds `videos.txt` with prompts, or a table such as
+    `metadata.csv`.
+    """
     open_list = functools.partial(VideoList, video_folder=video_folder, is_recorded=is_recorded)
     if files.is_web(source):
         return open_list(source) if source.partition("?")[0].lower().endswith(SUFFIXES) else None
@@ -233,22 +258,27 @@ def find(source: str, video_folder: str | None, is_recorded: IsRecorded, left_ou
 
 
 def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Adds a stamp to the entries that did not get one from their listing."""
+    """Adds a stamp (size and modification time) to each video or scene that lacks one, to detect changes."""
     entries = iter(entries)
     reader = stamps.Reader()
     while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):
         uris = [entry.uri for entry in group if entry.dataset == "video" and not entry.stamp]
-        found = dict(zip(uris, reader.read(uris)))
+        stamp_by_uri = dict(zip(uris, reader.read(uris)))
+
         uris = [entry.uri for entry in group if entry.dataset != "video" and not entry.stamp]
         with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
-            found |= zip(uris, readers.map(functools.partial(stamps.read, ask=stamp_tree), uris))
+            stamp_by_uri |= zip(uris, readers.map(functools.partial(stamps.read, ask=stamp_tree), uris))
+
+        # A scene without a file or folder of its own keeps an empty stamp.
         scenes = (entry.uri for entry in group if not entry.followed)
-        found |= {uri: "" for uri in scenes if stamps.size(found[uri]) is None}
-        yield from (replace(entry, stamp=found[entry.uri]) if entry.uri in found else entry for entry in group)
+        stamp_by_uri |= {uri: "" for uri in scenes if stamps.size(stamp_by_uri[uri]) is None}
+        yield from (
+            replace(entry, stamp=stamp_by_uri[entry.uri]) if entry.uri in stamp_by_uri else entry for entry in group
+        )
 
 
 def stamp_tree(folder: str) -> str:
-    """One stamp for all files below the folder, because only reading the scene tells which of them belong to it."""
+    """Combines the stamps of all files in a scene's folder, because only its reader knows which of them it uses."""
     listed = files.list_stamped(folder, choose=functools.partial(own_output.choose_footage, folder))
     return stamps.combine(stamp or stamps.read(uri) for uri, stamp in listed)
 
@@ -260,12 +290,13 @@ def with_signature(entry: Entry) -> Entry:
 
 
 def _locate_path(folder: str, name: str) -> str:
-    """Returns the URI of a path in a list. A relative path starts at `folder`."""
+    """Resolves a path from a video list to an absolute URI. A relative path starts at `folder`."""
     name = name.strip()
     if re.match(r"[A-Za-z]:[\\/]|\\\\", name):
         raise InputError(f"{name} is a Windows path, expected the path on this machine (in WSL: /mnt/c/...)")
     if re.search("[\0\ud800-\udc7f\udd00-\udfff]", name):
         raise InputError("the path holds a character that no file name can have")
+
     if "/" not in name:
         name = name.replace("\\", "/")
     if name.startswith("$"):
@@ -279,7 +310,7 @@ def _has_header(uri: str) -> bool:
 
 
 def _find_prompts(folder: str) -> str | None:
-    """The captions of the videos in `videos.txt`."""
+    """Returns the URI of the file with the captions for `videos.txt`, if the folder has one."""
     return next((uri for name in _PROMPTS if files.exists(uri := files.join(folder, name))), None)
 
 

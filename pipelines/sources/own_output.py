@@ -10,14 +10,16 @@ from ...shared.output.kinds import Kind
 def choose_footage(
     source: str, folder: str, names: Collection[str], on_skip: files.OnSkip = lambda uri, reason: None
 ) -> Collection[str]:
-    """The names in a folder that may be footage. An output folder that is SOURCE itself was asked for, and is read.
+    """Filters worldreel's own output out of a folder's listing, so that previews and exports are not taken for input.
 
-    Other files in an annotated folder are searched, because the dataset folder may be the folder of the videos.
+    An output folder is skipped entirely, unless the user passed it as the `source`. In a dataset folder, only
+    worldreel's files are skipped, because the user's videos may lie beside them.
     """
-    present = {name.rstrip("/") for name in names}
+    present_names = {name.rstrip("/") for name in names}
     marks = (mark for kind in (*kinds.ALL, kinds.CURATION) for mark in kind.marks)
-    if record.FOLDER not in present and not any(_top_names(mark) <= present for mark in marks):
+    if record.FOLDER not in present_names and not any(_top_names(mark) <= present_names for mark in marks):
         return names  # known from the listing alone, which spares a bucket many requests for each folder
+
     kind = output.kind_of(folder)
     if kind not in (None, kinds.ANNOTATION, kinds.CLIPS) and folder != source.rstrip("/"):
         on_skip(
@@ -25,15 +27,19 @@ def choose_footage(
             f"holds {kind.title}, which worldreel wrote; to label it anyway, pass this folder itself as the source",
         )
         return ()
-    own = {record.FOLDER}
+
+    output_names = {record.FOLDER}
     if kind is kinds.ANNOTATION or kinds.has_mark(folder, kinds.CURATION):  # tars with an index alone may be a user's
-        own = own.union(*(_written_names(folder, each) for each in (kinds.ANNOTATION, kinds.CLIPS, kinds.CURATION)))
-    return [name for name in names if name.rstrip("/") not in own]
+        output_names = output_names.union(
+            *(_written_names(folder, output_kind) for output_kind in (kinds.ANNOTATION, kinds.CLIPS, kinds.CURATION))
+        )
+    return [name for name in names if name.rstrip("/") not in output_names]
 
 
 def _written_names(folder: str, kind: Kind) -> set[str]:
     """The names directly in a folder under which a command of this kind writes."""
-    (state := record.FolderRecord(folder, kind)).load()
+    state = record.FolderRecord(folder, kind)
+    state.load()
     return _top_names(" ".join((*kind.marks, kind.inherits, *state.working)))
 
 

@@ -15,13 +15,16 @@ _LISTINGS_KEPT = 128
 
 
 class Presence:
-    """Looks for files, and remembers the folders of buckets that it has listed."""
+    """Checks many files for existence with few requests, by caching the listings of bucket folders."""
 
     def __init__(self) -> None:
         self._list_names = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_names)
 
     def find_absent(self, uris: Iterable[str]) -> set[str]:
-        """Returns the URIs that are known not to exist. Web servers are not asked, and a broken link exists."""
+        """Returns the URIs whose files certainly do not exist.
+
+        Web URLs and files inside tars are not checked, and a broken symlink counts as existing.
+        """
         absent = set()
         bucket_folders = defaultdict(list)
         for uri in set(uris):
@@ -32,6 +35,7 @@ class Presence:
             elif _is_absent_from_disk(uri):
                 absent.add(uri)
 
+        # For many files in one folder, a listing is cheaper than a request for each.
         unlisted = []
         for folder, wanted in bucket_folders.items():
             names = self._list_names(folder) if len(wanted) >= _WORTH_A_LISTING else None
@@ -44,6 +48,10 @@ class Presence:
 
 
 def _is_absent_from_disk(path: str) -> bool:
+    """Checks whether a local path certainly does not exist.
+
+    A broken symlink or an unreadable path counts as existing.
+    """
     try:
         os.lstat(path)
     except (FileNotFoundError, NotADirectoryError, ValueError):

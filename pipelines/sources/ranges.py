@@ -34,7 +34,10 @@ class Range(TypedDict, total=False):
 
 
 def find_columns(row: tables.Row) -> dict[str, str]:
-    """Returns the columns that give the row's range, by their meaning. Seconds take precedence over frames."""
+    """Chooses the columns of a table row that hold the video's time range. Seconds take precedence over frames.
+
+    The result maps standard names to the row's own, for example `{"start": "start_time", "duration": "Duration"}`.
+    """
     columns = {
         meaning: name
         for meaning, name in columns_of(row).items()
@@ -59,6 +62,7 @@ def find_columns(row: tables.Row) -> dict[str, str]:
 
 
 def _has_other_content(column: str, cell: Any) -> bool:
+    """Checks whether a column that is named like a time holds something else, such as a description or a date."""
     begins_with_word = isinstance(cell, str) and cell.removeprefix("[")[:1].isalpha()
     if begins_with_word and tables.column_name(column) in _MAY_HOLD_WORDS:
         return not parse_pairs(cell)
@@ -71,7 +75,10 @@ def _is_meant_as_pairs(cell: Any) -> bool:
 
 
 def parse_pairs(cell: Any) -> list[Any]:
-    """Returns the pairs of start and end in a cell that holds one pair or a list of them, and nothing for other cells."""
+    """Parses a table cell such as `0:01-0:03`, `[1, 3]` or `[[0, 2], [5, 9]]` into a list of (start, end) pairs.
+
+    The list is empty if the cell holds something else.
+    """
     if isinstance(cell, str) and (dashed := _DASHED_PAIR.fullmatch(cell)):
         return [dashed.groups()]
     items = tables.parse_list(cell) or []
@@ -89,7 +96,10 @@ def _is_pair(pair: Any) -> bool:
 
 
 def read(row: tables.Row) -> Range:
-    """Reads the range of a row that describes one part. Raises InputError if the range is malformed or empty."""
+    """Reads the start and end of a video segment from a table row, in seconds or in frames.
+
+    Raises InputError if the range is malformed or empty.
+    """
     columns = find_columns(row)
     in_frames = ["frame" in meaning for meaning in columns]
     if any(in_frames) and not all(in_frames):
@@ -111,9 +121,9 @@ def read(row: tables.Row) -> Range:
 
     if start < 0 or (end is not None and end <= start):
         describe = "frame {:.0f}".format if any(in_frames) else "{:g} s".format
-        found = f"starts at {describe(start)}" + ("" if end is None else f" and ends at {describe(end)}")
+        description = f"starts at {describe(start)}" + ("" if end is None else f" and ends at {describe(end)}")
         raise InputError(
-            f"{row.where}: the time range {found}, expected 0 <= start < end. Leave the end empty to use the video "
+            f"{row.where}: the time range {description}, expected 0 <= start < end. Leave the end empty to use the video "
             "up to its end."
         )
     if any(in_frames):
@@ -122,7 +132,11 @@ def read(row: tables.Row) -> Range:
 
 
 def _read_position(row: tables.Row, column: str, meaning: str) -> float | None:
-    """Reads a cell as a number of frames or of seconds. Returns None for NaN."""
+    """Parses a start, end or length from a table cell, or returns None if the cell is empty.
+
+    `meaning` is the column's standard name, such as `start_ms` or `end_frame`. The result is in frames for frame
+    columns, and otherwise in seconds.
+    """
     if "frame" in meaning:
         cell = str(row.cells[column])
         if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", cell):  # 1.000 may be one or a thousand

@@ -12,7 +12,11 @@ _PAIR_COLUMNS = {"time_pairs": ("start", "end"), "frame_pairs": ("start_frame", 
 
 
 def split(row: tables.Row) -> list[tables.Row]:
-    """Returns one row for each part of the video, or the row itself if it lists no parts."""
+    """Splits a table row that lists several time ranges of a video, as in Panda-70M, into one row for each range.
+
+    A cell with one value for each range, such as a list of captions, is distributed among the new rows. A row that
+    lists no ranges is returned unchanged.
+    """
     part_ranges = _read_ranges(row)
     if not part_ranges:
         return [row]
@@ -49,7 +53,10 @@ def whole(row: tables.Row) -> tables.Row:
 
 
 def _read_ranges(row: tables.Row) -> list[dict[str, Any]]:
-    """Returns the cells with the start and the end of each part that the row lists."""
+    """Returns the start and end cells of each time range that a table row lists, or [] if it lists none.
+
+    The ranges may be pairs in one column, or two equally long lists in a start column and an end column.
+    """
     columns = ranges.find_columns(row)
     for meaning, names in _PAIR_COLUMNS.items():
         if meaning in columns:

@@ -26,9 +26,10 @@ _reported: set[str] = set()
 
 
 def read_entry(origin: str, row: tables.Row, video: str) -> Entry:
-    """Returns the entry for the URI `video`. Raises InputError if a cell cannot be used.
+    """Builds a video's entry from its table row: time range, frame rate, camera, caption, licence, split and scores.
 
-    `origin` is the list, tar or folder that the row comes from. Each warning is printed only once for it.
+    `origin` is the list, tar or folder that the row comes from, for which each warning is printed only once. Raises
+    InputError if a cell is invalid.
     """
     names = columns.columns_of(row)
     may_be_folder = not video.lower().endswith(VIDEO_SUFFIXES) and not files.is_web(video)
@@ -47,7 +48,10 @@ def read_entry(origin: str, row: tables.Row, video: str) -> Entry:
 
 
 def of_metadata(where: str, metadata: Mapping[str, Any]) -> tables.Row:
-    """Converts the JSON metadata of one video to a row. Times are dropped: they say where the video was cut from."""
+    """Converts a video's JSON metadata to a table row with the fields that worldreel knows.
+
+    Start and end times are dropped, because they refer to the longer video from which this one was cut.
+    """
     cells = {
         name: value
         for name, value in metadata.items()
@@ -57,7 +61,11 @@ def of_metadata(where: str, metadata: Mapping[str, Any]) -> tables.Row:
 
 
 def read_text(origin: str, row: tables.Row, meaning: str) -> str:
-    """Reads the row's cell with this meaning as a text. Several licences are joined; of other texts, the first counts."""
+    """Reads a text field of a table row by its standard name (`meaning`), such as `caption`, or "" if it is absent.
+
+    If the cell holds a list, licences are joined with AND, and otherwise the first text is used. Each warning is
+    printed only once for the file `origin`.
+    """
     column = columns.columns_of(row).get(meaning)
     if column is None:
         return ""
@@ -85,7 +93,10 @@ def read_text(origin: str, row: tables.Row, meaning: str) -> str:
 
 
 def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
-    """Returns the texts in a cell, which may hold lists and objects. None stands for a value that is no text."""
+    """Extracts the strings from a table cell, which may hold nested lists and objects such as `{"text": "A door."}`.
+
+    `meaning` is the column's standard name, such as `caption`. A value that is not text, such as `True`, gives None.
+    """
     value = _parse_written_value(cell) if isinstance(cell, str) else cell
     if not tables.has_value(value):
         return []
@@ -105,7 +116,10 @@ def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
 
 
 def _parse_written_value(text: str) -> Any:
-    """Returns the list, object or bytes that a program wrote into a cell as text. Any other text is returned as it is."""
+    """Parses a table cell that holds a serialized list, dictionary or bytes, such as `['a', 'b']`.
+
+    Any other text is returned unchanged, and so is a structured JSON prompt.
+    """
     items = tables.parse_list(text)
     if items is not None and all(isinstance(item, str | list | dict | None) for item in items):
         return items

@@ -1,7 +1,7 @@
-"""Reads the files that describe a single video: `walk.txt` with the caption of `walk.mp4`, and `walk.json` with metadata.
+"""Reads the sidecar files of a video: for `walk.mp4`, the caption in `walk.txt` and the metadata in `walk.json`.
 
-They lie beside the video, or in a folder such as `metas/` beside the folder `videos/`. A text file with camera poses
-is never a caption; if it has the format of RealEstate10K, it is the video's label file.
+They lie beside the video, or in a folder such as `metas/` beside the folder `videos/`. A text file with camera poses is
+never a caption; if it has the format of RealEstate10K, it is the video's label file.
 """
 
 import functools
@@ -59,7 +59,7 @@ def find_in_storage(stem: str) -> list[str]:
 def apply(
     videos: Iterable[WithSidecars], root: str, left_out: LeftOut, *, prefers_text_files: bool = False
 ) -> Iterator[Entry]:
-    """Fills the empty fields of each entry from its sidecar files.
+    """Fills in each video's missing caption and metadata from its sidecar files, such as `walk.txt` for `walk.mp4`.
 
     Args:
         videos: The entries, each with the files beside its video.
@@ -74,7 +74,7 @@ def apply(
         if match is None or ("://" in video and not match["parent"].startswith(root)):
             return []
         indexes = index_caption_folders(match["parent"]).items()
-        uris = [uri for folder, known in indexes for uri in find(f"{folder}/{match['path']}", known)]
+        uris = [uri for folder, folder_index in indexes for uri in find(f"{folder}/{match['path']}", folder_index)]
         left_out.used.update(uris)
         return uris
 
@@ -87,21 +87,19 @@ def apply(
             ]
             for (entry, beside), reading in zip(group, readings):
                 for uri, future in reading.items():
-                    described = future.result()
-                    if described is None:
+                    sidecar = future.result()
+                    if sidecar is None:
                         left_out.unread_metadata[entry.uri] = uri
                         continue
-                    values = {
-                        name: getattr(entry, name) or getattr(described, name) for name in (*FIELDS, "label_file")
-                    }
+                    values = {name: getattr(entry, name) or getattr(sidecar, name) for name in (*FIELDS, "label_file")}
                     if prefers_text_files and not entry.tag and uri in beside and uri.lower().endswith(".txt"):
-                        values["caption"] = described.caption or entry.caption
+                        values["caption"] = sidecar.caption or entry.caption
                     entry = replace(entry, **values)
                 yield entry
 
 
 def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
-    """Returns the `index` of each folder of captions in `parent`."""
+    """Lists the caption and metadata files in each subfolder of `parent` that is named like `captions/` or `metas/`."""
     indexes = {}
     for name in _CAPTION_FOLDERS:
         folder = f"{parent}/{name}"
@@ -111,7 +109,10 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
 
 
 def _read(uri: str, video: str) -> Entry | None:
-    """Returns what one file says about its video, or None with a warning if the file cannot be read."""
+    """Reads a video's caption file or JSON metadata file into an entry.
+
+    After a warning, an unreadable file gives None, and a file with unrelated content gives an entry without metadata.
+    """
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")
     try:
@@ -123,7 +124,11 @@ def _read(uri: str, video: str) -> Entry | None:
 
 
 def sort_text(text: str, uri: str) -> tuple[str, str]:
-    """Returns the caption and the label file that a text file beside a video gives. At most one is not empty."""
+    """Decides whether the text file beside a video holds a caption or camera poses.
+
+    Returns `(text, "")` for a caption, and `("", uri)` for RealEstate10K poses. Poses in another format give a warning
+    and two empty strings.
+    """
     if label_files.is_realestate10k_text(text):
         return "", uri
     if not label_files.is_pose_text(text):
@@ -137,6 +142,7 @@ def sort_text(text: str, uri: str) -> tuple[str, str]:
 
 
 def _read_text_file(uri: str, video: str) -> Entry:
+    """Reads the text file beside a video into an entry, either as its caption or as its camera pose file."""
     try:
         content = tables.read_text(uri)
     except InputError:
@@ -158,6 +164,10 @@ def _begins_like_pose_file(uri: str) -> bool:
 
 
 def _read_metadata(uri: str, video: str) -> Entry:
+    """Reads the caption, licence, split, scores and camera from the JSON file beside a video.
+
+    If one of its numbers is invalid, only the caption, licence and split are used, with a warning.
+    """
     metadata = tables.read_json(uri)
     row = rows.of_metadata(uri, metadata if isinstance(metadata, dict) else {})
     if not row.cells:

@@ -13,14 +13,17 @@ _CELLS = SPLIT_FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
 
 
 def of_folders(root: str, uri: str) -> str:
-    """The split that the outermost such folder between `root` and the video is named like; empty if there is none."""
+    """Returns the split of the outermost folder below `root` that is named like one, such as `val/`, or else ""."""
     prefix = root.rstrip("/") + "/"
     folders = uri.removeprefix(prefix).lower().split("/")[:-1] if uri.startswith(prefix) else ()
     return next((SPLIT_FOLDERS[name] for name in folders if name in SPLIT_FOLDERS), "")
 
 
 def of_cell(uri: str, cell: str) -> str:
-    """The split that a cell of a list names; empty for other values, because the column may mean something else."""
+    """Parses a cell of the column `split`.
+
+    Other values only give a warning, since the column may mean something else.
+    """
     name = unicodedata.normalize("NFKC", cell).strip().rstrip(".").lower()
     if name not in _CELLS:
         _warn_once(uri, cell[:40] if name.isalpha() else "other values")
@@ -28,6 +31,6 @@ def of_cell(uri: str, cell: str) -> str:
 
 
 @functools.cache
-def _warn_once(uri: str, found: str) -> None:
+def _warn_once(uri: str, value: str) -> None:
     expected = "expected train, validation or test; correct it, or those videos may be trained on"
-    log.warning(terminal.plain(f"{uri}: the column split holds {found}, {expected}"))
+    log.warning(terminal.plain(f"{uri}: the column split holds {value}, {expected}"))

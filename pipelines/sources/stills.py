@@ -32,7 +32,7 @@ class _Preview(NamedTuple):
 
 
 class Stills:
-    """Judges the folders of images in one SOURCE."""
+    """Detects folders whose numbered images are separate photos or thumbnails, and not the frames of a video."""
 
     def __init__(self, folders_with_videos: set[str]) -> None:
         self._beside: dict[str, list[str]] = {}
@@ -43,9 +43,13 @@ class Stills:
         self._video_stems = functools.lru_cache(maxsize=1024)(_list_video_stems)
 
     def reason(self, folder: str, images: list[str], names: list[str]) -> str:
-        """Why these images of a folder are stills; empty if nothing shows it. `names` are all files of the folder."""
+        """Returns a message that says why a folder's images are separate photos, or "" if they may be video frames.
+
+        `images` are the file names of the images, and `names` those of all files in the folder.
+        """
         if self._belong_to_videos(folder, images):
             return f"stills, each named like a video; {_ADVICE}"
+
         try:
             previews = {name: _read_preview(folder, name) for name in _sample(images)}
             mismatches = _compare_neighbors(folder, images, previews)
@@ -61,6 +65,7 @@ class Stills:
         return ""
 
     def _belong_to_videos(self, folder: str, images: list[str]) -> bool:
+        """Checks whether most images are named like the videos in the parent or a sibling folder, as thumbnails are."""
         stems = set(map(_stem, images))
         nearby = map(self._video_stems, self._beside.get(folder.rpartition("/")[0], ()))
         return any(2 * len(stems & videos) > len(stems | videos) for videos in nearby)
@@ -79,11 +84,15 @@ def _list_video_stems(folder: str) -> set[str]:
 
 
 def have_caption_files(folder: str, images: list[str], names: list[str]) -> bool:
-    """Whether most images have a text of words. Poses and boxes are mostly numbers."""
-    owners = {*images, *map(_stem, images)}
-    texts = [name for name in names if name.lower().endswith((".txt", ".caption")) and _stem(name) in owners]
+    """Checks whether most images in a folder have their own caption file, such as `001.txt` for `001.jpg`.
+
+    Text files that hold mostly numbers, such as poses or boxes, do not count. `names` lists all files in the folder.
+    """
+    image_names = {*images, *map(_stem, images)}
+    texts = [name for name in names if name.lower().endswith((".txt", ".caption")) and _stem(name) in image_names]
     if 2 * len(texts) <= len(images):
         return False
+
     text = " ".join(tables.read_text(files.join(folder, name)) for name in _sample(texts))
     return len(re.findall(r"[^\W\d_]", text)) > 2 * len(re.findall(r"\d", text))
 

@@ -22,32 +22,41 @@ _SECOND_VIDEO = "only one video of each sample in a tar is read"
 
 
 def read(uri: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry]:
-    """Yields the videos of one tar. A `.txt` member holds the caption, and a `.json` member the columns of a list."""
+    """Yields one video for each sample of a WebDataset tar, with the caption and metadata from its `.txt` and `.json`.
+
+    Samples without a video, further videos of a sample, and invalid metadata are reported to `left_out`.
+    """
     samples = shards.index_plain_tar(uri)
     by_key: dict[str, list[list[Member]]] = defaultdict(list)
     for sample in samples:
         by_key[os.path.normpath(sample["clip_id"])].append(sample["parts"])
+
     for sample in samples:
         key = sample["clip_id"]
         groups = by_key[os.path.normpath(key)]
         videos = {
-            files.member(uri, f"{key}.{one['name']}", one["offset"], one["size"]): one
-            for one in _videos(sample["parts"])
+            files.member(uri, f"{key}.{member['name']}", member["offset"], member["size"]): member
+            for member in _videos(sample["parts"])
         }
         if not videos:
             if not any(map(_videos, groups)):
                 left_out.add(f"{uri}#{key}", _NO_VIDEO)
             continue
-        place = _choose_video(videos, is_recorded)
-        name = videos.pop(place)["name"]
+
+        video_uri = _choose_video(videos, is_recorded)
+        name = videos.pop(video_uri)["name"]
         for other in videos.values():
             left_out.add(f"{uri}#{key}.{other['name']}", _SECOND_VIDEO)
+
         # Joined tars may use a name twice. The members beside another video of the same name belong to that video.
-        scattered = [one for group in groups if all(one["name"] != name for one in group) for one in group]
+        scattered = []
+        for group in groups:
+            if all(member["name"] != name for member in group):
+                scattered += group
         try:
-            yield _read_entry(uri, key, place, name, [*scattered, *sample["parts"]])
+            yield _read_entry(uri, key, video_uri, name, [*scattered, *sample["parts"]])
         except InputError as error:
-            left_out.add_bad_row(place, str(error), [place])
+            left_out.add_bad_row(video_uri, str(error), [video_uri])
 
 
 def _videos(members: list[Member]) -> list[Member]:
@@ -55,23 +64,24 @@ def _videos(members: list[Member]) -> list[Member]:
 
 
 def _choose_video(videos: dict[str, Member], is_recorded: IsRecorded) -> str:
-    """The URI of a sample's footage: `0.mp4` rather than `0.side.mp4`, and `0.rgb.mp4` rather than `0.depth.mp4`."""
-    places = sorted(videos, key=lambda place: videos[place]["name"].count("."))
-    return next(
-        (place for place in places if not is_label_name(videos[place]["name"]) or is_recorded(place)), places[0]
-    )
+    """Picks a sample's main video: `0.mp4` rather than `0.side.mp4`, and `0.rgb.mp4` rather than `0.depth.mp4`."""
+    uris = sorted(videos, key=lambda uri: videos[uri]["name"].count("."))
+    for uri in uris:
+        if not is_label_name(videos[uri]["name"]) or is_recorded(uri):
+            return uri
+    return uris[0]
 
 
-def _read_entry(uri: str, key: str, place: str, video_name: str, members: list[Member]) -> Entry:
-    """Returns the entry of the video at `place`, with what the other members of its sample say about it."""
+def _read_entry(uri: str, key: str, video_uri: str, video_name: str, members: list[Member]) -> Entry:
+    """Builds the entry of a video in the WebDataset tar `uri`, with the caption, metadata and poses of its sample."""
     by_suffix = {f".{member['name'].lower()}": member for member in members}
     stem = f".{video_name.lower()}".rpartition(".")[0]
 
     def read_text(suffix: str) -> str:
         member = by_suffix.get(suffix) or by_suffix.get(stem + suffix)
-        return tables.decode_file(files.read_range(uri, member["offset"], member["size"]), place) if member else ""
+        return tables.decode_file(files.read_range(uri, member["offset"], member["size"]), video_uri) if member else ""
 
-    metadata = tables.parse_json(read_text(".json") or "{}", place)
+    metadata = tables.parse_json(read_text(".json") or "{}", video_uri)
     metadata = metadata if isinstance(metadata, dict) else {}
     caption = label_file = ""
     if text_member := by_suffix.get(".txt") or by_suffix.get(f"{stem}.txt"):
@@ -80,5 +90,5 @@ def _read_entry(uri: str, key: str, place: str, video_name: str, members: list[M
     if caption := caption or read_text(".caption"):
         metadata["caption"] = caption
 
-    entry = rows.read_entry(uri, rows.of_metadata(place, metadata), place)
+    entry = rows.read_entry(uri, rows.of_metadata(video_uri, metadata), video_uri)
     return replace(entry, label_file=label_file)

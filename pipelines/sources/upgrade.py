@@ -20,7 +20,11 @@ def was_ignored(metadata_uri: str, first_present_row: int, columns: Iterable[str
 
 
 def read_as_before(origin: str, row: tables.Row, video: str, *, ignores_range: bool) -> Entry | None:
-    """Reads a row with no other range than a single `start` and `end`. Returns None if it is malformed even so."""
+    """Parses a row of a video list as earlier releases did, in order to recognize the videos that they annotated.
+
+    They knew no other time range than a single `start` and `end`, and `ignores_range` drops that too. Returns None if
+    the row is malformed.
+    """
     cells = dict(row_parts.whole(row).cells)
     for meaning, name in columns_of(row).items():
         if meaning in ("start", "end") and not ignores_range and tables.parse_list(row.cells[name]) is None:

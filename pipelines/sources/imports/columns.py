@@ -38,7 +38,10 @@ class PoseColumns:
         self._names_label_files: dict[str, bool] = {}
 
     def read(self, row: tables.Row) -> dict[str, Any]:
-        """Returns the fields of an entry that the row gives. Raises InputError if a cell cannot be used."""
+        """Reads the path of a video's camera pose file from a table row, and the first frame and stride of its poses.
+
+        Returns them as fields of `Entry`, or {} if the row names no file. Raises InputError if a cell is invalid.
+        """
         column = self.find_file_column(row)
         if column is None:
             return {}
@@ -71,7 +74,7 @@ class PoseColumns:
         return self._names_label_files[column]
 
     def _examine(self, column: str) -> bool:
-        """Decides whether a column names label files, and warns if it names other files."""
+        """Checks by its first cells whether a column names camera pose files, and warns about other files."""
         cells = (row.cells[column] for row in self._read_rows() if isinstance(row, tables.Row) and column in row.cells)
         paths = [cell for cell in itertools.islice(cells, _CELLS_EXAMINED) if isinstance(cell, str)]
         if any(map(self._may_be_label_file, paths)):
@@ -85,10 +88,15 @@ class PoseColumns:
         return False
 
     def _may_be_label_file(self, path: str) -> bool:
-        """Recognizes a label file by its content. If it is missing or damaged, its suffix decides."""
+        """Checks whether a path may be a camera pose file in a supported format.
+
+        The suffixes `.txt` and `.tum` are enough. Other files are recognized by their content or, if they are missing
+        or damaged, by the suffix `.npz`.
+        """
         name = path.strip().partition("?")[0].lower()
         if name.endswith(_TEXT_SUFFIXES):
             return True
+
         try:
             uri = self._locate(path)
             with files.open_input(uri) as file:

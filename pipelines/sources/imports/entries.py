@@ -19,7 +19,11 @@ _FILES_EXAMINED = 8
 
 
 def complete(entries: Iterator[Entry]) -> Iterator[Entry]:
-    """Adds the stamps and signatures of label files to their entries, and the captions and licences of exports."""
+    """Adds metadata to the entries of videos that come with a file of cameras or depth from another tool.
+
+    Each gets the files' stamps (hashes of size and modification time) and the signed URL, if there is one. Files from
+    `worldreel export` also supply the caption, licence and split that they were exported with.
+    """
     stamper = LabelStamper()
     records = ExportRecords()
     entries = map(_with_own_labels, entries)
@@ -46,7 +50,7 @@ def _with_own_labels(entry: Entry) -> Entry:
 
 
 def ignore_label_files(entries: Iterator[Entry], source: str) -> Iterator[Entry]:
-    """Takes the pose files out of the entries, for a dataset folder that does not import them."""
+    """Yields the video entries without their camera pose files, and warns once that `cut.import_labels` is off."""
     for entry in entries:
         if not entry.label_file:
             yield entry
@@ -65,7 +69,10 @@ def warn_not_imported(where: str, source: str) -> None:
 
 
 def predict_given_labels(entries: Iterable[Entry], *, with_depth: bool) -> frozenset[str]:
-    """Returns the names of the labels that all of the first few entries bring. Damaged files do not count."""
+    """Predicts which of cameras, depth and instance masks can be imported for all videos.
+
+    It opens the label files of the first few videos, and ignores damaged ones.
+    """
     names = {"cameras", "raw_depth", "instances"}
     for entry in itertools.islice(entries, _FILES_EXAMINED):
         if not entry.label_file:

@@ -15,7 +15,7 @@ _POSE_FOLDERS = ("pose", "pose_files")
 
 @dataclass(frozen=True, kw_only=True)
 class ExportedSequence:
-    """The description of one exported clip or shot."""
+    """The metadata that `worldreel export` saved for a clip or shot, which is restored when the export is imported."""
 
     caption: str
     split: str
@@ -25,14 +25,14 @@ class ExportedSequence:
 
 
 class ExportRecords:
-    """Looks up label files in the descriptions `exported/CLIP_ID.json` of their export folders."""
+    """Looks up the caption, licence and split of exported label files, in the export's `exported/CLIP_ID.json`."""
 
     def __init__(self) -> None:
         self._exists = functools.lru_cache(maxsize=64)(_is_readable_folder)
         self._read_all = functools.lru_cache(maxsize=1)(_read_all)
 
     def find(self, label_file: str) -> ExportedSequence | None:
-        """Returns the description of a label file, or None if it is not in an export folder."""
+        """Returns the metadata that `worldreel export` saved for a pose or npz file, or None if there is none."""
         folder, _, file_name = label_file.rpartition("/")
         parent, _, folder_name = folder.rpartition("/")
         descriptions = f"{parent if folder_name in _POSE_FOLDERS else folder}/exported"
@@ -47,7 +47,7 @@ class ExportRecords:
         return sequences.get(name)
 
     def describe(self, entry: Entry) -> Entry:
-        """Fills the entry's empty caption, licence and split with those that it was exported with."""
+        """Fills in a video's missing caption, licence and split from the metadata that `worldreel export` saved."""
         try:
             sequence = self.find(entry.label_file) if entry.label_file else None
         except InputError:  # the worker reads the description again, and fails the video
@@ -70,6 +70,7 @@ def _is_readable_folder(uri: str) -> bool:
 
 
 def _read_all(folder: str) -> dict[str, ExportedSequence]:
+    """Reads the metadata of all exported sequences from the JSON files in a folder, and skips invalid files."""
     sequences = {}
     for uri in files.list_files(folder, (".json",)):
         try:
@@ -80,7 +81,7 @@ def _read_all(folder: str) -> dict[str, ExportedSequence]:
 
 
 def _read(uri: str) -> dict[str, ExportedSequence]:
-    """Reads the sequences of one description, by their names."""
+    """Parses a JSON file of `worldreel export`, and returns the metadata of each exported sequence by its name."""
     sequences = {}
     with reading.expect(uri, "a record of `worldreel export`"):
         for sequence in tables.read_json(uri)["sequences"]:

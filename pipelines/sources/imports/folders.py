@@ -70,9 +70,13 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
 
 
 def _list_npz(root: str, left_out: LeftOut) -> Iterator[Entry]:
-    """Lists the npz files that hold a video with its labels. Each is its own label file."""
+    """Yields an entry for each npz file below `root` that holds video frames together with their cameras and depth.
+
+    An intermediate result of MegaSaM or Depth Anything 3 is skipped if the complete result exists too.
+    """
     stamp_by_uri = dict(files.list_stamped(root, (".npz",), _without_record, left_out.add))
-    for uri in [uri for uri in stamp_by_uri if any(better in stamp_by_uri for better in _better_results(uri))]:
+    superseded = [uri for uri in stamp_by_uri if any(better in stamp_by_uri for better in _better_results(uri))]
+    for uri in superseded:
         left_out.add(uri, _SUPERSEDED)
         del stamp_by_uri[uri]
 
@@ -91,7 +95,11 @@ def _without_record(folder: str, names: Collection[str]) -> list[str]:
 
 
 def _better_results(uri: str) -> list[str]:
-    """Returns where MegaSaM's final result would be for an intermediate one, or Depth Anything 3's file with frames."""
+    """Returns the paths at which a more complete version of this npz file may exist.
+
+    MegaSaM's final result supersedes its `_droid.npz`, and Depth Anything 3's `npz` supersedes its `mini_npz`, which
+    has no frames.
+    """
     folder, name = os.path.split(uri)
     parent, folder_name = os.path.split(folder)
     if name.endswith("_droid.npz"):
@@ -103,7 +111,7 @@ def _better_results(uri: str) -> list[str]:
 
 
 def _inspect_npz(uri: str) -> tuple[str, str]:
-    """Returns the caption in an npz file, and the reason to leave the file out. Both may be empty."""
+    """Checks whether an npz file can be imported, and returns `(caption, reason to skip it)`. Both may be empty."""
     try:
         file_format = label_files.npz_format(uri)
         if file_format == "worldreel":

@@ -13,7 +13,10 @@ _SAME_SURFACE = 1.05
 
 
 class LabelResampler:
-    """Resamples maps of any resolution. Pixels of the clip that the maps do not cover become 0."""
+    """Resamples imported depth maps and masks of any resolution to the pixels of a resized or cropped clip.
+
+    Pixels of the clip that the maps do not cover become 0.
+    """
 
     def __init__(self, source_map: SourceMap, clip_size: Size, window: tuple[float, float, float, float]) -> None:
         """`window` is the left, top, width and height of the part of the source video that the maps cover."""
@@ -28,7 +31,10 @@ class LabelResampler:
         return np.where(self._is_covered, ids.take(self._locate(ids.shape).nearest), 0)
 
     def depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
-        """Interpolates inverse depth within a surface, which is exact on planes, and takes the nearest value at edges."""
+        """Resamples a depth map to the clip's pixels without blurring depth edges.
+
+        Within a surface it interpolates inverse depth, which is exact on planes. At edges it takes the nearest value.
+        """
         lookup = self._locate(z.shape)
         neighbors = z.take(lookup.neighbors)
         is_one_surface = neighbors.max(0) < _SAME_SURFACE * neighbors.min(0)
@@ -48,7 +54,10 @@ class _Lookup(NamedTuple):
 
 
 def _locate_pixels(fractions: Float64[np.ndarray, "H W 2"], map_size: tuple[int, ...]) -> _Lookup:
-    """Finds positions, given as fractions of the width and height, in maps of this size. All frames share the result."""
+    """Precomputes the indices and weights for nearest and bilinear sampling of an image of size `map_size`.
+
+    `fractions` holds the (x, y) sampling positions as fractions of the width and height.
+    """
 
     def to_indices(whole_xy: np.ndarray) -> np.ndarray:
         columns, rows = np.moveaxis(whole_xy.astype(np.int64), -1, 0)

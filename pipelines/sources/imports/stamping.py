@@ -24,7 +24,7 @@ _NOT_READABLE = (stamps.ABSENT, stamps.UNREACHABLE)
 
 
 class _FolderStamps:
-    """The hashed stamps of the files in one folder."""
+    """A compact lookup from the file names in a folder to a hash of each file's size and modification time."""
 
     def __init__(self, stamps_by_name: dict[str, str]) -> None:
         name_hashes = np.fromiter(map(hash, stamps_by_name), np.int64)
@@ -40,18 +40,25 @@ class _FolderStamps:
 
 
 class LabelStamper:
-    """Reads the `label_stamps` of entries. It keeps its listings, so use a new one to see later changes."""
+    """Fingerprints imported label files by size and modification time, to detect changes without reading the files.
+
+    It caches the listings of bucket folders, so use a new instance to see later changes.
+    """
 
     def __init__(self) -> None:
         self._list = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_folder)
 
     def read(self, entries: Sequence[Entry]) -> list[list[str]]:
-        """Returns a stamp for each of the `label_uris` of each entry."""
+        """Returns, for each video, a hash of the size and modification time of each of its label files.
+
+        A missing or unreachable file gets `stamps.ABSENT` or `stamps.UNREACHABLE` instead.
+        """
         uris_of_entries = [entry.label_uris for entry in entries]
         by_folder = defaultdict(list)
         for uri in itertools.chain.from_iterable(uris_of_entries):
             by_folder[uri.rpartition("/")[0]].append(uri)
 
+        # For many files in one folder of a bucket, a listing is cheaper than a request for each.
         stamp_by_uri = {}
         unlisted = []
         for folder, uris in by_folder.items():
@@ -76,7 +83,7 @@ def find_lost_file(uris: Sequence[str], earlier_stamps: Sequence[str], current_s
 
 
 def _list_folder(folder: str) -> _FolderStamps | None:
-    """Lists a folder. Returns None if the bucket does not allow that."""
+    """Lists the sizes and modification times of a folder's files, or returns None if the bucket refuses the listing."""
     try:
         return _FolderStamps(files.list_stamps(folder))
     except files.NotFound:
