@@ -1,1 +1,1 @@
-"""Keeps a dataset folder up to date: it follows its source, and `worldreel remove` takes videos and clips out of it."""
+"""Updates a dataset when its source videos are moved or changed, and removes videos and clips from it."""

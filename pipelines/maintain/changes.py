@@ -1,7 +1,9 @@
-"""Compares a dataset with its source, and brings it up to date. A video is read only if its stamp or its place is new.
+"""Compares a dataset with its source videos, and brings it up to date.
 
-* A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
-* A video with other bytes or label files is labeled again. Its old clips stay until the new ones are sound (`replacement`).
+A video is read only if its path or its stamp (size and modification time) is new.
+
+* A video with the same bytes keeps its clips, wherever it is now. Its index rows get its new path and metadata.
+* A video with other bytes or label files is labeled again. Its old clips stay until that succeeds (`replacement`).
 * A video that is missing, or whose label files are missing, keeps its clips.
 """
 
@@ -33,22 +35,22 @@ MISSING = "missing.txt"
 _MAX_NAMED = 3
 """A message names at most this many videos."""
 _MAX_PAIRS = 100
-"""Videos without hash and size are compared with each new file if that makes at most this many pairs. Each pair reads a file."""
+"""Videos without hash and size are compared with every new file only up to this many pairs. Each reads a file."""
 
 
 @dataclass(kw_only=True)
 class Changes:
-    """How the source differed from the dataset. Lists hold URIs."""
+    """The videos that were added, changed, moved or lost since the last `annotate`. Lists of strings hold URIs."""
 
     num_new: int = 0
     changed: list[str] = field(default_factory=list)
     replacing: dict[str, Entry] = field(default_factory=dict)
-    """The new entries of the changed videos that have clips, by key. The manifest gets them once their clips are replaced."""
+    """The new entries of changed videos that have clips, by key. The manifest gets them after the relabeling."""
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
     """How many videos were moved from one place to another."""
     missing: list[str] = field(default_factory=list)
     to_remove: list[str] = field(default_factory=list)
-    """What `worldreel remove` takes for each missing video: its URI, or the clips of a time range whose row has left its list."""
+    """The arguments for `worldreel remove`: the URIs of missing videos, and the clip IDs of unlisted time ranges."""
     withdrawn: list[str] = field(default_factory=list)
     """Videos that were deleted before they gave a clip."""
     unreachable: list[str] = field(default_factory=list)
@@ -67,12 +69,15 @@ class Changes:
     unproven: moves.Move | None = None
 
     def without_left_out(self, entries: Iterator[Entry]) -> Iterator[Entry]:
-        """The entries that are neither duplicates of labeled videos nor removed."""
+        """Filters out duplicates of labeled videos, and videos that the user has removed."""
         left_out = {entry.key for entry in (*self.duplicates, *self.removed)}
         return (entry for entry in entries if entry.key not in left_out)
 
     def describe_outdated(self, source: str) -> list[str]:
-        """Returns sentences on the clips that could not be compared with their metadata, which fail the command."""
+        """Returns error messages for videos whose list row, metadata file or label file can no longer be read.
+
+        Their clips keep the earlier values, and the command fails.
+        """
         sentences = []
         if self.with_bad_rows:
             sentences.append(
@@ -88,11 +93,12 @@ class Changes:
             )
         return sentences
 
-    def show(self, source: str, out: str) -> None:
-        """Reports each kind of change: as a note if it was handled, and as a warning if the user has to act."""
+    def show(self, source: str, dataset_folder: str) -> None:
+        """Tells the user how the source videos have changed since the last run, with warnings where they must act."""
         self._show_notes(source)
+
         if self.missing:
-            remove = messages.command("remove", out, "--list", files.join(out, MISSING))
+            remove = messages.command("remove", dataset_folder, "--list", files.join(dataset_folder, MISSING))
             messages.warning(
                 f"{source}: {_count(self.missing, 'missing')}; the clips are kept. To delete them, run {remove}."
             )
@@ -112,14 +118,16 @@ class Changes:
                 f"{number(len(self.other_cameras), 'video')}. "
                 "This dataset keeps the old values. To use the new values, annotate into a new folder."
             )
-        if (self.changed or self.corrected) and has_selection(out):
+        if (self.changed or self.corrected) and has_selection(dataset_folder):
             messages.warning(
-                f"{out}: clips have changed, so the training selection is out of date; run `worldreel curate` again."
+                f"{dataset_folder}: clips have changed, so the training selection is out of date; run `worldreel curate` again."
             )
 
     def _show_notes(self, source: str) -> None:
+        """Prints the changes that need no action: new, changed, skipped and moved videos, and updated metadata."""
         if self.num_new:
             messages.note(f"{source}: {number(self.num_new, 'new video')}")
+
         duplicates, removed = ([entry.uri for entry in entries] for entries in (self.duplicates, self.removed))
         for uris, what, effect in (
             (self.changed, "changed since labeling", "The old clips stay until the new clips are finished."),
@@ -129,40 +137,50 @@ class Changes:
         ):
             if uris:
                 messages.note(f"{source}: {_count(uris, what)}. {effect}")
-        for (before, now), count in self.moved.most_common(_MAX_NAMED):
-            messages.note(f"{now}: {number(count, 'video')} moved here from {before}; their clips are kept")
+
+        for (old_folder, new_folder), count in self.moved.most_common(_MAX_NAMED):
+            messages.note(f"{new_folder}: {number(count, 'video')} moved here from {old_folder}; their clips are kept")
         if more := sum(count for _, count in self.moved.most_common()[_MAX_NAMED:]):
             messages.note(f"{source}: {number(more, 'more video')} moved; their clips are kept")
+
         if self.corrected:
             count = number(len(self.corrected), "video")
             messages.note(f"{source}: updated the captions, licences, datasets, splits or scores of {count}")
 
 
 def follow(listing: Listing, target: Output) -> Changes:
-    """Brings the dataset up to date with its source, and says what changed."""
+    """Updates a dataset after its source videos were moved, changed or deleted, and reports the differences.
+
+    Changed videos are marked for relabeling. Missing ones keep their clips, and are listed in `missing.txt`.
+    """
     stored = DatasetContents(target)
-    out = target.folder
+    dataset_folder = target.folder
     if stored.current_run is None:
         return Changes()
     try:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
         return _Comparison(stored, listing).apply_without_source()
+
     changes = _Comparison(stored, listing).apply(with_stamps(entries))
     if changes.has_moved_with_other_labels:
-        later = _Comparison(DatasetContents(target), listing).apply(with_stamps(listing))
-        changes = replace(later, moved=changes.moved, corrected=changes.corrected)
+        second_pass = _Comparison(DatasetContents(target), listing).apply(with_stamps(listing))
+        changes = replace(second_pass, moved=changes.moved, corrected=changes.corrected)
+
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
-        files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
+        files.write_whole(files.join(dataset_folder, MISSING), names.encode(errors="surrogateescape"))
     else:
-        files.remove(files.join(out, MISSING))
-    changes.show(listing.source, out)
+        files.remove(files.join(dataset_folder, MISSING))
+    changes.show(listing.source, dataset_folder)
     return changes
 
 
 class _Comparison:
-    """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
+    """Compares the videos in a dataset's manifest with a fresh listing of the source, and updates the dataset.
+
+    To save memory, it holds only two hashes for each video, and full entries only for those that differ.
+    """
 
     def __init__(self, stored: DatasetContents, listing: Listing) -> None:
         self._left_out = listing.left_out
@@ -182,39 +200,57 @@ class _Comparison:
         """The entries at new places that may be known videos."""
 
     def apply(self, entries: Iterator[Entry]) -> Changes:
+        """Classifies the dataset's videos as unchanged, moved, changed or missing, and commits the updates.
+
+        `entries` is the current listing of the source. Returns a summary of the differences.
+        """
         differing = self._find_differences(entries)
         self._add_moves_by_name([video for video in differing if self._is_gone(video)])
         gone = [video for video in differing if self._is_gone(video)]
         self._refuse_lost_ranges(gone)
+
+        # A new modification time or caption does not mean that the content has changed.
         present = [video for video in differing if not self._is_gone(video)]
         with ThreadPoolExecutor(READERS) as readers:
             verdicts = list(readers.map(self._has_same_bytes, present))
         same = [video for video, is_same in zip(present, verdicts) if is_same]
         unreachable = [video for video, is_same in zip(present, verdicts) if is_same is None]
         replaced = [video for video, is_same in zip(present, verdicts) if is_same is False]
+
+        # A video that was deleted or overwritten may exist under another path.
         moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
         has_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
-        moved = {video: now for video, now in moved.items() if now.key not in has_clips or self._stored.clips(video)}
+        moved = {
+            video: new_entry
+            for video, new_entry in moved.items()
+            if new_entry.key not in has_clips or self._stored.clips(video)
+        }
+
+        # A shard that has lost a file can be labeled again only if all of its videos are available.
         located = {video: self._listed[video.entry.key] for video in same} | moved
-        complete = {video.entry.key for video, now in located.items() if not self._find_lost_labels(video, now)}
+        complete = {
+            video.entry.key for video, new_entry in located.items() if not self._find_lost_labels(video, new_entry)
+        }
         waiting = incomplete.label_again(self._stored, self._edit, complete)
         self._follow_labels({video: located[video] for video in same if video.batch not in waiting})
         for video in unreachable:
-            now = self._listed[video.entry.key]
-            self._changes.unreachable.append(now.uri)
-            self._keep(video, label_changes.with_labels_of(replace(now, stamp=video.entry.stamp), video.entry))
+            new_entry = self._listed[video.entry.key]
+            self._changes.unreachable.append(new_entry.uri)
+            self._keep(video, label_changes.with_labels_of(replace(new_entry, stamp=video.entry.stamp), video.entry))
         self._follow_labels(moved)
-        taken = {entry.key for entry in moved.values()}
-        self._changes.removed = self._find_removed(replaced, taken)
-        taken |= {entry.key for entry in self._changes.removed}
+
+        matched_keys = {entry.key for entry in moved.values()}
+        self._changes.removed = self._find_removed(replaced, matched_keys)
+        matched_keys |= {entry.key for entry in self._changes.removed}
         for video in replaced:
             if video not in moved:
-                self._replace(video, is_taken=video.entry.key in taken)
+                self._replace(video, is_taken=video.entry.key in matched_keys)
         for video in gone:
             if video not in moved:
                 self._keep_missing(video)
+
         self._commit()
-        self._count_new(replaced, moved, taken)
+        self._count_new(replaced, moved, matched_keys)
         return self._changes
 
     def apply_without_source(self) -> Changes:
@@ -223,40 +259,50 @@ class _Comparison:
         return self._changes
 
     def _commit(self) -> None:
-        """Makes the changes. A replacement that an earlier command began is given up if the source no longer asks for it."""
-        for video in self._stored.videos() if self._stored.changed else ():
-            if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
-                self._edit.cancel_change(video)
-                self._edit.reopen(video.batch)
+        """Commits the collected updates, and cancels any unfinished relabeling that is no longer needed."""
+        if self._stored.changed:
+            for video in self._stored.videos():
+                if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
+                    self._edit.cancel_change(video)
+                    self._edit.reopen(video.batch)
         self._edit.apply()
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[StoredVideo]:
-        """The recorded videos whose entry in the source has changed or is gone."""
-        recorded: dict[int, int] = {}
+        """Returns the dataset's videos that are absent from the source listing, or whose file or metadata differ.
+
+        It also counts the new files, and remembers those that may be moved, duplicated or removed videos.
+        """
+        fingerprints: dict[int, int] = {}
         batches: set[int] = set()
         for video in self._stored.videos():
-            recorded[hash(video.entry.key)] = _fingerprint(video.entry)
+            fingerprints[hash(video.entry.key)] = _fingerprint(video.entry)
             self._sizes.add(_size(video.entry))
             batches.add(video.batch)
         self._is_finished = all(map(self._stored.is_committed, batches))
+
         has_no_sizes = any(size is None for size, _ in self._sizes)
         is_same: dict[int, bool] = {}
         for entry in entries:
-            if (key := hash(entry.key)) in is_same:  # the first entry counts, as in the manifest
+            key = hash(entry.key)
+            if key in is_same:  # the first entry counts, as in the manifest
                 continue
-            is_same[key] = recorded.get(key) == _fingerprint(entry)
-            if key not in recorded:
+            is_same[key] = fingerprints.get(key) == _fingerprint(entry)
+            if key not in fingerprints:
                 self._changes.num_new += 1
                 if has_no_sizes or _size(entry) in self._sizes or self._may_be_removed(entry):
                     self._unknown.append(entry)
             elif not is_same[key]:
                 self._listed[entry.key] = entry
-        if sum(is_same.values()) == len(recorded):
+
+        if sum(is_same.values()) == len(fingerprints):
             return []
         return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
 
     def _refuse_lost_ranges(self, gone: list[StoredVideo]) -> None:
-        """Raises InputError if an unreadable table has lost the ranges of a video, which would now be labeled whole."""
+        """Raises InputError if the table that gave a video's time ranges has become unreadable.
+
+        Without the table, the whole video would be labeled as if it were new.
+        """
         unread_tables = {self._left_out.list_uri, *self._left_out.better_reasons}
         table_by_video = {}
         for video in gone:
@@ -266,16 +312,20 @@ class _Comparison:
         if table_by_video:
             raise InputError(_describe_unread_metadata(table_by_video))
 
-    def _restore_unread_values(self, before: Entry, now: Entry) -> Entry:
-        """Gives an entry back the values that it has lost, if a file with its metadata cannot be read."""
-        unread_file = self._left_out.unread_metadata.get(now.uri)
+    def _restore_unread_values(self, old_entry: Entry, new_entry: Entry) -> Entry:
+        """Keeps a video's earlier caption, licence and other metadata if its metadata file has become unreadable.
+
+        Returns `new_entry` with its empty fields filled in from `old_entry`.
+        """
+        unread_file = self._left_out.unread_metadata.get(new_entry.uri)
         if unread_file is None:
-            return now
-        values = {name: getattr(now, name) or getattr(before, name) for name in sidecars.FIELDS}
-        values["split"] = self._split_from_file(now) or self._split_from_file(before) or now.split
-        restored = replace(now, **values)
-        if restored != now:
-            self._changes.with_unread_metadata[now.uri] = unread_file
+            return new_entry
+
+        values = {name: getattr(new_entry, name) or getattr(old_entry, name) for name in sidecars.FIELDS}
+        values["split"] = self._split_from_file(new_entry) or self._split_from_file(old_entry) or new_entry.split
+        restored = replace(new_entry, **values)
+        if restored != new_entry:
+            self._changes.with_unread_metadata[new_entry.uri] = unread_file
         return restored
 
     def _split_from_file(self, entry: Entry) -> str:
@@ -283,22 +333,28 @@ class _Comparison:
         return "" if entry.split == splits.of_folders(self._source_root, entry.uri) else entry.split
 
     def _is_gone(self, video: StoredVideo) -> bool:
-        now = self._listed.get(video.entry.key)
-        return now is None or now.stamp == stamps.ABSENT
+        new_entry = self._listed.get(video.entry.key)
+        return new_entry is None or new_entry.stamp == stamps.ABSENT
 
     def _add_moves_by_name(self, gone: list[StoredVideo]) -> None:
-        """Finds the new folder of videos that have no stamp, so that they are compared like those that stayed."""
+        """Finds the new folder of missing videos for which the dataset stored no size or modification time.
+
+        They are matched by file name. If stored clips confirm the move, the videos count as present at their new paths.
+        """
         without_stamp = [video for video in gone if not video.entry.stamp]
         if not without_stamp or not self._unknown:
             return
+
         move = moves.find([entry.uri for entry in self._unknown], without_stamp, self._stored)
         if move is None or not move.is_proven:
             self._changes.unproven = move
             return
+
         keys = {video.entry.key for video in without_stamp}
         unknown = []
         for entry in self._unknown:
-            if (key := replace(entry, uri=move.uri_before(entry.uri)).key) in keys:
+            key = replace(entry, uri=move.uri_before(entry.uri)).key
+            if key in keys:
                 self._listed[key] = entry
                 self._changes.num_new -= 1
             else:
@@ -306,109 +362,138 @@ class _Comparison:
         self._unknown = unknown
 
     def _has_same_bytes(self, video: StoredVideo) -> bool | None:
-        """Whether the file is the one that was labeled; None if it cannot be read."""
-        before = video.entry
-        now = self._listed[video.entry.key]
-        if now.stamp == stamps.UNREACHABLE:
+        """Checks whether a source video's content is unchanged since it was labeled. None means it is unreadable.
+
+        The file is read only if its size and modification time do not decide.
+        """
+        old_entry = video.entry
+        new_entry = self._listed[video.entry.key]
+        if new_entry.stamp == stamps.UNREACHABLE:
             return None
-        if now.stamp == before.stamp:
+        if new_entry.stamp == old_entry.stamp:
             return True
-        if not before.stamp and now.uri == before.uri and stamps.is_older(now.stamp, self._started):
+        if not old_entry.stamp and new_entry.uri == old_entry.uri and stamps.is_older(new_entry.stamp, self._started):
             return True
-        if labeled := self._stored.sha256(video):
-            return None if (sha256 := self._hashes.read(now)) is None else sha256 == labeled
-        if before.dataset != "video" and before.stamp and _size(now) != _size(before):
+
+        if stored_sha256 := self._stored.sha256(video):
+            sha256 = self._hashes.read(new_entry)
+            return None if sha256 is None else sha256 == stored_sha256
+
+        # Without a stored hash, the clip IDs are the next best evidence.
+        if old_entry.dataset != "video" and old_entry.stamp and _size(new_entry) != _size(old_entry):
             return False  # an earlier release stored no hash, and its IDs depend on little of a scene
         if clip := self._stored.find_clip(video):
-            return moves.is_from(clip, before, now.uri, self._stored.recipes)
+            return moves.is_from(clip, old_entry, new_entry.uri, self._stored.recipes)
         if self._stored.find_incomplete(video.batch):
             return True  # its hash is missing, and it will be labeled from the bytes that it has then
-        return not before.stamp or self._stored.is_untouched(video)  # no clip depends on it
+        return not old_entry.stamp or self._stored.is_untouched(video)  # no clip depends on it
 
     @functools.cached_property
     def _started(self) -> float:
         return upgrade.start_time(self._stored.out)
 
-    def _match(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Pairs videos that left their place with the files that have their bytes. The cheapest comparison comes first."""
+    def _match(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+        """Maps videos that are gone from their paths to new files with the same content, cheapest test first."""
         moved: dict[StoredVideo, Entry] = {}
         for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
-            taken = {entry.key for entry in moved.values()}
-            files_left = [entry for entry in arrivals if entry.key not in taken and stamps.size(entry.stamp)]
-            moved |= pair(files_left, [video for video in vacated if video not in moved])
+            matched_keys = {entry.key for entry in moved.values()}
+            files_left = [entry for entry in new_files if entry.key not in matched_keys and stamps.size(entry.stamp)]
+            moved |= pair(files_left, [video for video in lost_videos if video not in moved])
         return moved
 
-    def _pair_by_hash(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+    def _pair_by_hash(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+        """Matches moved videos to their new files by SHA-256. Only files of a matching size are hashed."""
         by_hash: dict[tuple[str | None, str], list[StoredVideo]] = defaultdict(list)
-        sizes = set(map(_size, arrivals))
-        for video in vacated:
+        sizes = set(map(_size, new_files))
+        for video in lost_videos:
             if _size(video.entry) in sizes and (sha256 := self._stored.sha256(video)):
                 by_hash[sha256, video.entry.tag].append(video)
+
         sizes = {_size(video.entry) for videos in by_hash.values() for video in videos}
-        candidates = [entry for entry in arrivals if _size(entry) in sizes]
+        candidates = [entry for entry in new_files if _size(entry) in sizes]
         hashed = zip(candidates, self._hashes.read_all(candidates))
         return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
 
-    def _pair_by_clips(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Pairs moved videos by their clip IDs. Those of earlier releases have no hash, and no size until they are listed again."""
+    def _pair_by_clips(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+        """Matches moved videos to their new files, by checking whether a file reproduces a stored clip's ID.
+
+        This is for videos from earlier releases, which have no stored hash, and no size until they are listed again.
+        """
         by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
-        for entry in arrivals:
+        for entry in new_files:
             by_size[_size(entry)].append(entry)
-        are_few = len(arrivals) * sum(not video.entry.stamp for video in vacated) <= _MAX_PAIRS
+        are_few = len(new_files) * sum(not video.entry.stamp for video in lost_videos) <= _MAX_PAIRS
+
         moved: dict[StoredVideo, Entry] = {}
-        taken: set[str] = set()
-        for video in vacated:
-            before = video.entry
-            candidates = arrivals if are_few and not before.stamp else by_size[_size(before)]
-            if not candidates or not before.followed or self._stored.sha256(video):
+        matched_keys: set[str] = set()
+        for video in lost_videos:
+            old_entry = video.entry
+            candidates = new_files if are_few and not old_entry.stamp else by_size[_size(old_entry)]
+            if not candidates or not old_entry.followed or self._stored.sha256(video):
                 continue
             clip = self._stored.find_clip(video)
-            for entry in (entry for entry in candidates if entry.tag == before.tag and entry.key not in taken):
-                if clip is not None and moves.is_from(clip, before, entry.uri, self._stored.recipes):
+            if clip is None:
+                continue
+            for entry in candidates:
+                is_eligible = entry.tag == old_entry.tag and entry.key not in matched_keys
+                if is_eligible and moves.is_from(clip, old_entry, entry.uri, self._stored.recipes):
                     moved[video] = entry
-                    taken.add(entry.key)
+                    matched_keys.add(entry.key)
                     break
         return moved
 
-    def _pair_by_name(self, arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Pairs by name and size the videos whose hashes are lost with a tar or an index. They are labeled again anyway."""
+    def _pair_by_name(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+        """Matches moved videos to their new files by name and size, if their hashes were lost with a shard file.
+
+        This weak test is enough, because such videos are labeled again anyway.
+        """
 
         def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
             return entry.uri.rpartition("/")[2], _size(entry)
 
         stored = self._stored
-        unknown = (video for video in vacated if stored.find_incomplete(video.batch) and not stored.rows(video))
-        by_name = {identify(video.entry): video for video in unknown}
-        return {by_name.pop(identify(entry)): entry for entry in arrivals if identify(entry) in by_name}
+        without_hash = (
+            video for video in lost_videos if stored.find_incomplete(video.batch) and not stored.rows(video)
+        )
+        by_name = {identify(video.entry): video for video in without_hash}
+        return {by_name.pop(identify(entry)): entry for entry in new_files if identify(entry) in by_name}
 
-    def _find_removed(self, replaced: list[StoredVideo], taken: set[str]) -> list[Entry]:
-        """The removed videos among the new and changed files that no recorded video has moved to."""
-        arrivals = (*self._unknown, *(self._listed[video.entry.key] for video in replaced))
-        suspects = [each for each in arrivals if each.key not in taken and self._may_be_removed(each)]
+    def _find_removed(self, replaced: list[StoredVideo], matched_keys: set[str]) -> list[Entry]:
+        """Returns the new or changed files that hold a video which the user took out with `worldreel remove`."""
+        new_files = (*self._unknown, *(self._listed[video.entry.key] for video in replaced))
+        suspects = [entry for entry in new_files if entry.key not in matched_keys and self._may_be_removed(entry)]
         hashed = zip(suspects, self._hashes.read_all(suspects))
         return [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
 
-    def _count_new(self, replaced: list[StoredVideo], moved: dict[StoredVideo, Entry], taken: set[str]) -> None:
+    def _count_new(self, replaced: list[StoredVideo], moved: dict[StoredVideo, Entry], matched_keys: set[str]) -> None:
         """Sorts the files that are neither moved nor removed videos into duplicates and new videos."""
         changes = self._changes
-        changes.duplicates = self._find_duplicates([entry for entry in self._unknown if entry.key not in taken])
-        changes.num_new -= len(changes.duplicates) + sum(entry.key in taken for entry in self._unknown)
-        changes.num_new += sum(each in moved and self._listed[each.entry.key].key not in taken for each in replaced)
+        changes.duplicates = self._find_duplicates([entry for entry in self._unknown if entry.key not in matched_keys])
+        changes.num_new -= len(changes.duplicates) + sum(entry.key in matched_keys for entry in self._unknown)
+        changes.num_new += sum(
+            video in moved and self._listed[video.entry.key].key not in matched_keys for video in replaced
+        )
         self._hashes.save([*changes.duplicates, *changes.removed])
 
     def _find_duplicates(self, entries: list[Entry]) -> list[Entry]:
-        """The new files that have the bytes of a video which stays in the dataset.
+        """Returns the new files that are byte-identical to a video in the dataset, and are read in the same way.
 
-        While batches are unfinished, no new file counts as a duplicate: an uninterrupted `annotate` would have labeled it.
+        While annotation is unfinished, no new duplicates are detected, because an uninterrupted run would have labeled
+        them.
         """
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
         sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}
         if not sizes:
             return []
+
         stored = DatasetContents(self._stored.target)  # as it is after the edit
-        known = [video for video in stored.videos() if _size(video.entry) in sizes]
-        labeled = {(stored.sha256(each) or self._hashes.read(each.entry), _how_to_read(each.entry)) for each in known}
-        sizes = {_size(video.entry) for video in known}
+        same_size_videos = [video for video in stored.videos() if _size(video.entry) in sizes]
+        labeled = {
+            (stored.sha256(video) or self._hashes.read(video.entry), _how_to_read(video.entry))
+            for video in same_size_videos
+        }
+
+        sizes = {_size(video.entry) for video in same_size_videos}
         candidates = [entry for entry in entries if _size(entry) in sizes]
         hashed = zip(candidates, self._hashes.read_all(candidates))
         return [entry for entry, sha256 in hashed if sha256 and (sha256, _how_to_read(entry)) in labeled]
@@ -417,86 +502,120 @@ class _Comparison:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
     def _follow_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
-        """Keeps these videos, whose bytes are unchanged, or labels them again if their label files have changed."""
-        imported = {video: now for video, now in entry_by_video.items() if video.entry.label_file or now.label_file}
+        """Marks unchanged videos for relabeling if their imported pose or depth files have changed.
+
+        All other videos keep their clips, and so do those whose label files are merely missing.
+        """
+        imported = {
+            video: new_entry
+            for video, new_entry in entry_by_video.items()
+            if video.entry.label_file or new_entry.label_file
+        }
         compare = functools.partial(label_changes.has_same_labels, self._stored)
         with ThreadPoolExecutor(READERS) as readers:
             has_same_labels = dict(zip(imported, readers.map(compare, imported, imported.values())))
 
-        for video, now in entry_by_video.items():
-            before = video.entry
+        for video, new_entry in entry_by_video.items():
+            old_entry = video.entry
             if has_same_labels.get(video, True):
-                self._keep(video, now)
-            elif (lost_file := self._find_lost_labels(video, now)) and self._stored.clips(video):
+                self._keep(video, new_entry)
+            elif (lost_file := self._find_lost_labels(video, new_entry)) and self._stored.clips(video):
                 self._changes.lost_label_files.append(lost_file)
-                self._keep(video, label_changes.with_labels_of(now, before))
-            elif now.uri != before.uri:
+                self._keep(video, label_changes.with_labels_of(new_entry, old_entry))
+            elif new_entry.uri != old_entry.uri:
                 self._changes.has_moved_with_other_labels = True
-                self._keep(video, label_changes.with_labels_of(now, before))
+                self._keep(video, label_changes.with_labels_of(new_entry, old_entry))
             else:
-                self._listed[before.key] = replace(now, known_as=before.known_as)  # its clips keep their IDs
+                self._listed[old_entry.key] = replace(
+                    new_entry, known_as=old_entry.known_as
+                )  # its clips keep their IDs
                 self._replace(video, is_taken=False)
 
-    def _find_lost_labels(self, video: StoredVideo, now: Entry) -> str | None:
-        if video.entry.label_file and not now.label_file and now.uri in self._left_out.unread_metadata:
-            return self._left_out.unread_metadata[now.uri]
-        return label_changes.find_lost_file(video.entry, now)
+    def _find_lost_labels(self, video: StoredVideo, new_entry: Entry) -> str | None:
+        if video.entry.label_file and not new_entry.label_file and new_entry.uri in self._left_out.unread_metadata:
+            return self._left_out.unread_metadata[new_entry.uri]
+        return label_changes.find_lost_file(video.entry, new_entry)
 
-    def _keep(self, video: StoredVideo, now: Entry) -> None:
-        before = video.entry
-        now = self._restore_unread_values(before, now)
-        if now.uri != before.uri:
-            self._changes.moved[moves.folders(before.uri, now.uri)] += 1
-        if now.stated != before.stated:
-            self._changes.corrected.append(now.uri)
-        if (now.camera, now.fps) != (before.camera, before.fps):
-            self._changes.other_cameras.append(now.uri)
-        first_place = before.known_as or before.uri
-        now = replace(now, known_as="" if now.uri == first_place else first_place, camera=before.camera, fps=before.fps)
-        if now != before or _version(now) != _version(before):
-            self._edit.update(video, now)
+    def _keep(self, video: StoredVideo, new_entry: Entry) -> None:
+        """Updates the stored path and metadata of a video that keeps its clips, and notes changes for the report.
+
+        New intrinsics or a new frame rate are only reported, because the clips were labeled with the old values.
+        """
+        old_entry = video.entry
+        new_entry = self._restore_unread_values(old_entry, new_entry)
+        if new_entry.uri != old_entry.uri:
+            self._changes.moved[moves.folders(old_entry.uri, new_entry.uri)] += 1
+        if new_entry.stated != old_entry.stated:
+            self._changes.corrected.append(new_entry.uri)
+        if (new_entry.camera, new_entry.fps) != (old_entry.camera, old_entry.fps):
+            self._changes.other_cameras.append(new_entry.uri)
+
+        # Clip IDs depend on the URI under which the video was first labeled.
+        original_uri = old_entry.known_as or old_entry.uri
+        new_entry = replace(
+            new_entry,
+            known_as="" if new_entry.uri == original_uri else original_uri,
+            camera=old_entry.camera,
+            fps=old_entry.fps,
+        )
+        if new_entry != old_entry or _version(new_entry) != _version(old_entry):
+            self._edit.update(video, new_entry)
 
     def _replace(self, video: StoredVideo, *, is_taken: bool) -> None:
-        """Marks a changed video for replacement. `is_taken`: a labeled or a removed video is in its place, and needs no labels."""
+        """Marks a video whose file or imported labels have changed, so that its clips are replaced.
+
+        The video is dropped from the manifest instead if it has no clips to preserve, or if its path now holds another
+        labeled or removed video (`is_taken`).
+        """
         self._changes.changed.append(video.entry.uri)
-        now = self._listed[video.entry.key]
+        new_entry = self._listed[video.entry.key]
         if is_taken or not any(map(DatasetContents.is_current, self._stored.clips(video))):
             self._edit.drop_video(video)
             return
-        self._changes.replacing[now.key] = self._restore_unread_values(video.entry, now)
-        if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != _version(now):
-            self._edit.begin_change(video, _version(now))
+
+        self._changes.replacing[new_entry.key] = self._restore_unread_values(video.entry, new_entry)
+        if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != _version(new_entry):
+            self._edit.begin_change(video, _version(new_entry))
 
     def _keep_missing(self, video: StoredVideo) -> None:
-        """Keeps a missing video, which its row in a list may still correct. One that was deleted before it gave a clip is
-        forgotten."""
-        before = video.entry
+        """Reports a video that has disappeared from the source, and keeps its clips.
+
+        If a list still names the video, its row still updates the metadata. A video that was deleted before it gave a
+        clip is dropped from the manifest.
+        """
+        old_entry = video.entry
         listed = self._listed.get(video.entry.key)
-        is_range = listed is None and bool(before.tag)  # other rows may still use its file
-        # with another signature of an unknown kind, it is listed as new
-        is_renewed = f"{url_secrets.DIGEST}=" in before.uri
-        # a link that had no target, or a time range that left its list
-        is_void = before.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
+        is_range = listed is None and bool(old_entry.tag)  # other rows may still use its file
+
+        # A URL with an unknown kind of signature is listed as a new video once that signature is renewed.
+        is_renewed = f"{url_secrets.DIGEST}=" in old_entry.uri
+
+        # The entry was a broken link, or a time range that has been deleted from its list.
+        is_void = old_entry.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
+
         if listed is not None:
-            self._keep(video, label_changes.with_labels_of(replace(listed, stamp=before.stamp), before))
+            self._keep(video, label_changes.with_labels_of(replace(listed, stamp=old_entry.stamp), old_entry))
         elif (
-            self._stored.is_untouched(video) and before.dataset == "video" and stamps.read(before.uri) == stamps.ABSENT
+            self._stored.is_untouched(video)
+            and old_entry.dataset == "video"
+            and stamps.read(old_entry.uri) == stamps.ABSENT
         ):
-            self._changes.withdrawn.append(before.uri)
+            self._changes.withdrawn.append(old_entry.uri)
             self._edit.drop_video(video)
             return
         elif (is_renewed or is_void) and not self._stored.clips(video):
             self._edit.drop_video(video)
             return
-        elif before.uri in self._left_out.videos_of_bad_rows:
-            self._changes.with_bad_rows.append(before.uri)
+        elif old_entry.uri in self._left_out.videos_of_bad_rows:
+            self._changes.with_bad_rows.append(old_entry.uri)
             return
-        start = f"frame {before.start_frame}" if before.has_frame_range else f"{before.start:g} s"
-        self._changes.missing.append(f"{before.uri} from {start}" if is_range else before.uri)
+
+        start = f"frame {old_entry.start_frame}" if old_entry.has_frame_range else f"{old_entry.start:g} s"
+        self._changes.missing.append(f"{old_entry.uri} from {start}" if is_range else old_entry.uri)
         if is_range:
             self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)]
         else:
-            self._changes.to_remove.append(before.uri)
+            self._changes.to_remove.append(old_entry.uri)
 
 
 def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
@@ -509,7 +628,7 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
 
 
 def _fingerprint(entry: Entry) -> int:
-    """A hash of everything that the source says of a video."""
+    """Hashes a video's size, modification time and metadata, to find the videos that need a closer look."""
     return hash((_version(entry), entry.signed, entry.signed_label_file, repr(entry.stated), _how_to_read(entry)))
 
 
@@ -531,14 +650,17 @@ def _size(entry: Entry) -> tuple[int | None, str]:
     return stamps.size(entry.stamp), entry.tag
 
 
-def _pair_by_stamp(arrivals: list[Entry], vacated: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-    """Pairs moved files by name and stamp, which both survive renaming a folder above. Times in whole seconds prove nothing."""
+def _pair_by_stamp(new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+    """Matches moved videos to their new files by name, size and modification time, without reading them.
+
+    All three survive the renaming of a parent folder. Remote files, and times in whole seconds, are not matched.
+    """
 
     def identify(entry: Entry) -> tuple[str, str, str]:
         return entry.uri.rpartition("/")[2], entry.stamp, entry.tag
 
-    by_stamp = {identify(video.entry): video for video in vacated}
-    exact = (entry for entry in arrivals if "://" not in entry.uri and not entry.stamp.endswith("0" * 9))
+    by_stamp = {identify(video.entry): video for video in lost_videos}
+    exact = (entry for entry in new_files if "://" not in entry.uri and not entry.stamp.endswith("0" * 9))
     return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
 
 

@@ -1,6 +1,7 @@
-"""Changes the videos, rows and clips that a dataset has stored, in one commit. A tar that loses a clip is written anew beside it.
+"""Changes the videos, index rows and clips of a dataset in one commit.
 
-Waiting clips and failed attempts are changed before that commit. They are work in progress, which can be done again.
+A tar that loses a clip is rewritten under a new name. Unpacked clips and records of failed attempts are changed before
+the commit, because they are work in progress that can be done again.
 """
 
 import contextlib
@@ -23,7 +24,7 @@ from .stored import CHANGED, EVERY_ROW, DatasetContents, StoredVideo
 
 
 class Edit:
-    """Collects changes; `apply` makes them."""
+    """A transaction on a dataset: it collects changes to the manifest and the shards, and `apply` commits them."""
 
     def __init__(self, stored: DatasetContents, *, is_resumable: bool = False) -> None:
         """With `is_resumable`, rewritten tars survive an interruption, so that the same edit can use them later."""
@@ -43,31 +44,38 @@ class Edit:
         self._columns: dict[str, dict[str, ColumnValues]] = defaultdict(dict)
         """The IDs of the rows to drop, and new values by ID; both by the key of their tar."""
         self._unwanted: dict[int, set[str]] = defaultdict(set)
-        """For each batch, the keys of the videos and clips whose artifacts are deleted, and the URIs of those videos."""
+        """For each batch, the clip IDs, video keys and video URIs whose intermediate files are deleted."""
         self._moved: dict[str, ColumnValues] = {}
         """The new source of waiting clips, by the URI of their artifact."""
 
-    def update(self, video: StoredVideo, now: Entry) -> None:
-        """Gives a video another place, stamp, caption, licence or scores. Its clips stay."""
-        before = video.entry
+    def update(self, video: StoredVideo, new_entry: Entry) -> None:
+        """Updates a video's path, modification time and metadata in the manifest and in its clips' index rows.
+
+        The clips and their labels are kept.
+        """
+        old_entry = video.entry
         stored = self._stored
-        self.entries[video.batch, before.key] = now
+        self.entries[video.batch, old_entry.key] = new_entry
+
         columns: dict[str, Any] = {}
-        if now.stated != before.stated:  # a score that the source no longer has becomes null
-            columns = dict.fromkeys(before.stated) | now.stated
-        if now.uri != before.uri or (before.known_as and not before.stamp):
-            place = {"source": files.printable(now.uri), "source_sha256": stored.sha256(video)}
-            self._moved |= {row["artifact"]: place for row in stored.rows(video) if "artifact" in row}
-            columns |= place
+        if new_entry.stated != old_entry.stated:  # a score that the source no longer has becomes null
+            columns = dict.fromkeys(old_entry.stated) | new_entry.stated
+        if new_entry.uri != old_entry.uri or (old_entry.known_as and not old_entry.stamp):
+            source_columns = {"source": files.printable(new_entry.uri), "source_sha256": stored.sha256(video)}
+            self._moved |= {row["artifact"]: source_columns for row in stored.rows(video) if "artifact" in row}
+            columns |= source_columns
         if columns:
             self.correct(stored.rows(video), columns)
-        may_be_other = now.stamp != before.stamp and not stored.is_committed(video.batch) and not stored.sha256(video)
-        may_have_other_labels = now.label_stamps != before.label_stamps and stored.is_untouched(video)
-        if may_be_other or may_have_other_labels or now.uri != before.uri:
+
+        may_have_other_bytes = (
+            new_entry.stamp != old_entry.stamp and not stored.is_committed(video.batch) and not stored.sha256(video)
+        )
+        may_have_other_labels = new_entry.label_stamps != old_entry.label_stamps and stored.is_untouched(video)
+        if may_have_other_bytes or may_have_other_labels or new_entry.uri != old_entry.uri:
             self._cut_again(video)
 
     def correct(self, rows: Iterable[ColumnValues], columns: ColumnValues) -> None:
-        """Sets values in the index. Waiting clips get caption, licence and scores from the manifest when they are packed."""
+        """Sets columns of these index rows. Unpacked clips are skipped; they get their metadata from the manifest."""
         for row in rows:
             if "tar" in row:
                 self._columns[row["tar"]][row["clip_id"]] = columns
@@ -90,18 +98,23 @@ class Edit:
                 self._dropped[row["tar"]].add(row["clip_id"])
 
     def mark(self, rows: Iterable[ColumnValues], *, is_replaced: bool) -> None:
-        """Marks or unmarks these rows as waiting for a replacement. They stay current until it is committed."""
+        """Sets or clears the flag that these clips are to be replaced. They stay readable until that is committed."""
         by_tar: dict[str | None, set[str]] = defaultdict(set)
         for row in rows:
             by_tar[row.get("tar")].add(row["clip_id"])
+
         for key, clip_ids in by_tar.items():
-            if key is not None and (result := self.result(key)) is not None:
-                before = set(result.facts.get("replaced", ()))
-                self.results[key] = with_replaced(result, before | clip_ids if is_replaced else before - clip_ids)
+            if key is None:  # the clips are not packed into a shard yet
+                continue
+            result = self.result(key)
+            if result is not None:
+                marked = set(result.facts.get("replaced", ()))
+                self.results[key] = with_replaced(result, marked | clip_ids if is_replaced else marked - clip_ids)
 
     def reopen(self, batch: int) -> None:
         """Lets the scheduler work on the videos of a finished batch whose rows wait for a replacement."""
-        if self.result(key := tars.batch_key(self._stored.names(batch)[0])) is not None:
+        key = tars.batch_key(self._stored.names(batch)[0])
+        if self.result(key) is not None:
             self.results[key] = tars.REOPENED
 
     def begin_change(self, video: StoredVideo, stamp: str) -> None:
@@ -120,16 +133,19 @@ class Edit:
         if not self._changed.pop(video_key(video.entry), {}).get("was_finished", True):
             self.results[tars.batch_key(self._stored.names(video.batch)[-1])] = None
 
-    def end_change(self, video: StoredVideo, now: Entry) -> None:
+    def end_change(self, video: StoredVideo, new_entry: Entry) -> None:
         del self._changed[video_key(video.entry)]
-        self.entries[video.batch, video.entry.key] = now
+        self.entries[video.batch, video.entry.key] = new_entry
 
     def result(self, key: str) -> RecordEntry | None:
-        """A result as the changes so far leave it."""
+        """Returns an entry of the folder's record, including the changes that this edit has collected so far."""
         return self.results.get(key, self._target.results.get(key))
 
     def prepare(self) -> None:
-        """Writes the new tars and indexes of the changes so far, so that these need no memory until the commit."""
+        """Writes the new shard files for the dropped clips and index updates collected so far, without committing.
+
+        Calling it early frees the memory that those changes take.
+        """
         changes = []
         for key in sorted(self._dropped.keys() | self._columns.keys()):
             result = self.result(key)
@@ -144,12 +160,16 @@ class Edit:
         self._contents |= rewriter.staged_indexes
 
     def apply(self) -> None:
-        """Raises InputError, and changes nothing, if the rows of a changed video may be in a tar that is incomplete."""
+        """Rewrites the affected shards and manifest files, and commits all collected changes atomically.
+
+        Raises InputError, and changes nothing, if an affected shard has lost its tar or its index.
+        """
         self._check_complete()
         self._edit_artifacts()
         self.prepare()
         if self.entries or self.batches or self.run:
             self._edit_manifest()
+
         self.results[CHANGED] = RecordEntry(facts=self._changed) if self._changed else None
         self.results |= dict.fromkeys(rewriting.list_drafts(self._target))
         self._target.commit(self.results, self._contents)
@@ -165,6 +185,10 @@ class Edit:
         self._unwanted[video.batch] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
     def _edit_artifacts(self) -> None:
+        """Deletes the intermediate files and failure records of videos and clips that are dropped or cut again.
+
+        It also writes the new path of a moved video into those of its clips that are not yet packed into a shard.
+        """
         failures = self._target.uri("failures")
         batches_with_failures = set[str]()
         if self._unwanted and files.exists(failures):
@@ -180,28 +204,36 @@ class Edit:
                 for failure in failure_files(self._target.uri("failures", name)):
                     if json.loads(files.read_bytes(failure))["video"] in unwanted:
                         files.remove(failure)
-        for uri, place in self._moved.items():
+
+        for uri, source_columns in self._moved.items():
             with contextlib.suppress(InputError):  # packing removes a damaged artifact
                 clip_id, members, row = shards.read_artifact(uri)
-                shards.write_artifact(uri, clip_id, members, with_columns(row, place))
+                shards.write_artifact(uri, clip_id, members, with_columns(row, source_columns))
 
     def _edit_manifest(self) -> None:
+        """Stages a new version of each manifest file (the dataset's list of videos) that this edit changes."""
         for uri in manifest.list_files(self._stored.out):
-            before = list(manifest.read(uri))
-            if self.run or any(batch in self.batches or (batch, entry.key) in self.entries for batch, entry in before):
-                by_batch: dict[int, list[Entry]] = defaultdict(list)
-                for batch, entry in before:
-                    by_batch[batch] += filter(None, [self.entries.get((batch, entry.key), entry)])
-                videos = [(batch, entry) for batch, kept in by_batch.items() for entry in self.batches.get(batch, kept)]
-                content = manifest.encode(self.run or manifest.read_header(uri), videos)
-                self._contents[f"manifest/{uri.rpartition('/')[2]}"] = self._target.stage(content)
-                for batch in {batch for batch, _ in before} - {
-                    batch for batch, _ in videos
-                }:  # its number is free again
-                    self.results |= dict.fromkeys(map(tars.batch_key, self._stored.names(batch)))
+            old_videos = list(manifest.read(uri))
+            is_edited = any(batch in self.batches or (batch, entry.key) in self.entries for batch, entry in old_videos)
+            if not self.run and not is_edited:
+                continue
+
+            by_batch: dict[int, list[Entry]] = {batch: [] for batch, _ in old_videos}
+            for batch, entry in old_videos:
+                new_entry = self.entries.get((batch, entry.key), entry)
+                if new_entry is not None:
+                    by_batch[batch].append(new_entry)
+            videos = [(batch, entry) for batch, kept in by_batch.items() for entry in self.batches.get(batch, kept)]
+            content = manifest.encode(self.run or manifest.read_header(uri), videos)
+            self._contents[f"manifest/{uri.rpartition('/')[2]}"] = self._target.stage(content)
+
+            # The number of an empty batch may be reused, so the batch must no longer count as finished.
+            emptied_batches = {batch for batch, _ in old_videos} - {batch for batch, _ in videos}
+            for batch in emptied_batches:
+                self.results |= dict.fromkeys(map(tars.batch_key, self._stored.names(batch)))
 
 
 def with_replaced(result: RecordEntry, clip_ids: Iterable[str]) -> RecordEntry:
-    """The result of a tar in which exactly these rows wait for a replacement."""
+    """Returns a copy of a shard's record entry in which exactly these clips are marked for replacement."""
     facts = {**result.facts, "replaced": sorted(clip_ids)}
     return replace(result, facts={name: value for name, value in facts.items() if value})

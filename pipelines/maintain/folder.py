@@ -21,26 +21,30 @@ _WORKING = (
 
 
 @contextlib.contextmanager
-def write(out: str, *, keep_drafts: bool = False) -> Iterator[Output]:
-    """Locks the dataset and upgrades its layout. Tars and indexes that were replaced, and have come back, are set aside.
+def write(dataset_folder: str, *, keep_drafts: bool = False) -> Iterator[Output]:
+    """Locks a dataset folder for writing, and upgrades it if an earlier release wrote it.
 
-    The tars that an interrupted `remove` has rewritten are deleted, unless `keep_drafts` is set.
+    Outdated shard files that have reappeared, for example from a backup, are renamed. The uncommitted tars of an
+    interrupted `worldreel remove` are deleted, unless `keep_drafts` is set.
     """
-    with output.write(out, kinds.ANNOTATION, working=_WORKING) as target:
+    with output.write(dataset_folder, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_run(target)
         _check_manifest(target)
         if not keep_drafts:
             target.commit(dict.fromkeys(rewriting.list_drafts(target)))
         if moved := target.set_aside_superseded("shards"):
             messages.warning(
-                f"{out}: has {number(len(moved), 'outdated shard file')} with clips that were replaced or removed. "
+                f"{dataset_folder}: has {number(len(moved), 'outdated shard file')} with clips that were replaced or removed. "
                 f"Such files are renamed so that no reader uses them, for example to {moved[0]}. You may delete them."
             )
         yield target
 
 
 def _check_manifest(target: Output) -> None:
-    """Raises InputError if files of the manifest are missing. New videos would get the batches of finished ones."""
+    """Raises InputError if the dataset has shards, but has lost files of its manifest (its list of videos).
+
+    Without them, new videos would get the batch numbers of finished shards.
+    """
     uris = manifest.list_files(target.folder)
     is_whole = bool(uris) and uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")
     if Tars(target).by_batch and not is_whole:

@@ -14,22 +14,30 @@ READERS = 8
 
 
 class Hashes:
-    """The hashes of files in the source. Those of files that are left out are kept in the dataset, because no index has them."""
+    """Caches the SHA-256 of source videos for as long as their size and modification time stay the same.
 
-    def __init__(self, out: str) -> None:
-        self._uri = files.join(out, "manifest", "left_out.json")
+    The hashes of skipped videos (duplicates and removed ones) are saved in the dataset folder, because no shard index
+    holds them.
+    """
+
+    def __init__(self, dataset_folder: str) -> None:
+        self._uri = files.join(dataset_folder, "manifest", "left_out.json")
         self._saved: dict[str, list] = json.loads(files.read_bytes(self._uri)) if files.exists(self._uri) else {}
         """Stamp and hash by URI."""
         self._known = dict(self._saved)
 
     def read(self, entry: Entry) -> str | None:
-        """The hash of a video; None if it cannot be read, or is a scene of a dataset."""
+        """Returns a video's SHA-256, from the cache if the file's size and modification time are unchanged.
+
+        The result is None for an unreadable file, and for a dataset scene without files of its own.
+        """
         stamp, sha256 = self._known.get(entry.uri, (None, None))
         if stamp == entry.stamp:
             return sha256
         if entry.followed:
             with contextlib.suppress(InputError):
-                self._known[entry.uri] = [entry.stamp, sha256 := entry.hash_content()]
+                sha256 = entry.hash_content()
+                self._known[entry.uri] = [entry.stamp, sha256]
                 return sha256
         return None
 
@@ -41,6 +49,6 @@ class Hashes:
         return entry.uri in self._saved
 
     def save(self, left_out: Iterable[Entry]) -> None:
-        known = {entry.uri: self._known[entry.uri] for entry in left_out if entry.uri in self._known}
-        if known != self._saved:
-            files.write_whole(self._uri, json.dumps(known).encode())
+        to_save = {entry.uri: self._known[entry.uri] for entry in left_out if entry.uri in self._known}
+        if to_save != self._saved:
+            files.write_whole(self._uri, json.dumps(to_save).encode())

@@ -1,7 +1,7 @@
-"""Decides what becomes of a tar that lacks one of its two files: the tar itself, or its index.
+"""Handles incomplete shards, which have lost their tar or their index.
 
-Its batch is labeled again only if all its videos can be read, and what is left of the tar stays until the new clips are sound.
-Otherwise the batch stays as it is, because the missing file may return.
+The shard's batch of videos is labeled again only if all of them can be read, and the remaining file stays until that
+has succeeded. Otherwise nothing changes, because the missing file may return.
 """
 
 import contextlib
@@ -23,25 +23,36 @@ log = logging.getLogger(__name__)
 
 
 def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
-    """For each batch with an incomplete tar, the videos that cannot be read at their recorded places."""
-    found: dict[int, list[StoredVideo]] = {batch: [] for batch in stored.by_batch if stored.find_incomplete(batch)}
-    if not found:
+    """Finds the unreadable source videos that prevent rebuilding shards which have lost their tar or index.
+
+    Returns a possibly empty list for each affected batch of videos. A video with a lost label file counts too.
+    """
+    unreadable_by_batch: dict[int, list[StoredVideo]] = {
+        batch: [] for batch in stored.by_batch if stored.find_incomplete(batch)
+    }
+    if not unreadable_by_batch:
         return {}
-    videos = [video for video in stored.videos() if video.batch in found and video.entry.followed]
+
+    videos = [video for video in stored.videos() if video.batch in unreadable_by_batch and video.entry.followed]
     uris = [video.entry.signed or video.entry.uri for video in videos]
     all_label_stamps = stamping.LabelStamper().read([video.entry for video in videos])
     for video, stamp, label_stamps in zip(videos, stamps.Reader().read(uris), all_label_stamps):
         lost_label_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
         if lost_label_file or stamp in (stamps.ABSENT, stamps.UNREACHABLE):
-            found[video.batch].append(video)
-    return found
+            unreadable_by_batch[video.batch].append(video)
+    return unreadable_by_batch
 
 
 def label_again(stored: DatasetContents, edit: Edit, located: Collection[str]) -> list[int]:
-    """Reopens each batch with an incomplete tar whose videos are all there, and returns the other such batches.
+    """Schedules the videos of shards that have lost their tar or index to be labeled again.
 
-    `located` has the keys of videos that the source has elsewhere. Raises InputError for a batch that is unfinished and lacks
-    a video: it cannot stay as it is, and its clips in the incomplete tar are not known.
+    This needs all videos of the shard's batch. `located` has the keys of those that were found under a new path.
+
+    Returns:
+        The numbers of the batches that are left as they are, because one of their videos is missing.
+
+    Raises:
+        InputError: If such a batch is unfinished. It cannot be resumed, because its stored clips are not known.
     """
     reopened = []
     kept = []
@@ -55,6 +66,7 @@ def label_again(stored: DatasetContents, edit: Edit, located: Collection[str]) -
             kept.append(batch)
         else:
             raise InputError(stored.describe_incomplete(batch))
+
     if reopened:
         _warn(stored, reopened, "Their videos will be labeled again.")
     if kept:
@@ -63,17 +75,17 @@ def label_again(stored: DatasetContents, edit: Edit, located: Collection[str]) -
 
 
 def is_blocked_by(stored: DatasetContents, videos: Collection[StoredVideo]) -> bool:
-    """Whether there are incomplete tars, and only the absence of these videos keeps them from being labeled again."""
+    """Checks whether there are incomplete shards, and only the absence of these videos prevents rebuilding them."""
     places = {video.entry.uri for video in videos}
     blockers = [{video.entry.uri for video in unreadable} for unreadable in find_unreadable(stored).values()]
     return bool(blockers) and all(uris and uris <= places for uris in blockers)
 
 
 def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVideo]) -> list[IndexRow]:
-    """Drops the rows of these videos from all incomplete tars, and returns those rows.
+    """Drops these videos' clips from the shards that have lost their tar or index, and returns the dropped rows.
 
-    The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index has
-    clips of other videos, because rewriting the tar would lose what only the index knows about them.
+    The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index
+    has clips of other videos, because rewriting the tar would lose what only the index knows about them.
     """
     sources = {files.printable(video.entry.uri) for video in videos}
     dropped = []
@@ -82,16 +94,18 @@ def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVi
             result = stored.target.results[key]
             index, tar = map(stored.target.uri, result.files)
             rows = _read_remaining_rows(index, tar)
-            of_videos = [row | {"tar": key} for row in rows if url_secrets.public(row["source"]) in sources]
-            if files.exists(tar) and 0 < len(of_videos) < len(rows):
+            rows_to_drop = [row | {"tar": key} for row in rows if url_secrets.public(row["source"]) in sources]
+            if files.exists(tar) and 0 < len(rows_to_drop) < len(rows):
                 raise InputError(
-                    f"{index}: is missing, and its tar also holds {number(len(rows) - len(of_videos), 'clip')} of other "
+                    f"{index}: is missing, and its tar also holds {number(len(rows) - len(rows_to_drop), 'clip')} of other "
                     "videos, so nothing was removed. Restore this index. If it is lost for good, move the tar out of the "
                     "folder and repeat this command; `worldreel annotate` then labels the other videos again."
                 )
+
             edit.results[key] = with_replaced(result, [EVERY_ROW]) if rows else None
             _reopen(stored, edit, batch)
-            dropped += of_videos
+            dropped += rows_to_drop
+
     edit.drop_rows(dropped)
     return dropped
 
@@ -104,18 +118,18 @@ def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
     return table.to_pylist()
 
 
-def drop_replaced(stored: DatasetContents, edit: Edit, batch: int, new: list[StoredRow]) -> None:
-    """Drops the incomplete tars of a batch that was labeled again into the rows `new`.
+def drop_replaced(stored: DatasetContents, edit: Edit, batch: int, new_rows: list[StoredRow]) -> None:
+    """Drops the shards that had lost their tar or index, after their videos were labeled again into `new_rows`.
 
-    Raises InputError if trouble has left fewer clips than those tars still hold.
+    Raises InputError if failures have left fewer new clips than the old tars still hold.
     """
     keys = [key for key in stored.find_incomplete(batch) if stored.is_replaced_whole(key)]
-    troubles = [row["reason"] if row["status"] == "failed" else row["unused"] for row in new]
-    num_new = sum(row["status"] == "annotated" for row in new)
-    if keys and any(troubles) and num_new < sum(_count_clips(stored, key) for key in keys):
-        found = f"its clips could not be labeled again ({next(filter(None, troubles))}), so its tar is kept"
+    failures = [row["reason"] if row["status"] == "failed" else row["unused"] for row in new_rows]
+    num_new = sum(row["status"] == "annotated" for row in new_rows)
+    if keys and any(failures) and num_new < sum(_count_clips(stored, key) for key in keys):
+        problem = f"its clips could not be labeled again ({next(filter(None, failures))}), so its tar is kept"
         advice = "Restore this index, or add `--retry failed` to try again."
-        raise InputError(f"{stored.find_missing_file(batch)}: is missing, and {found}. {advice}")
+        raise InputError(f"{stored.find_missing_file(batch)}: is missing, and {problem}. {advice}")
     edit.results |= dict.fromkeys(keys)
 
 
@@ -133,5 +147,7 @@ def _reopen(stored: DatasetContents, edit: Edit, batch: int) -> None:
 
 def _warn(stored: DatasetContents, batches: list[int], effect: str) -> None:
     num_tars = sum(len(stored.find_incomplete(batch)) for batch in batches)
-    found = f"lacks the tar or the index of {number(num_tars, 'shard')}, such as {stored.find_missing_file(batches[0])}"
-    log.warning(terminal.plain(f"{stored.out}: {found}. {effect}"))
+    problem = (
+        f"lacks the tar or the index of {number(num_tars, 'shard')}, such as {stored.find_missing_file(batches[0])}"
+    )
+    log.warning(terminal.plain(f"{stored.out}: {problem}. {effect}"))

@@ -12,42 +12,49 @@ HASH_SEPARATOR = "-"
 """The `work_key` of a clip with imported labels ends with this character and the hash of its label files."""
 
 
-def has_same_labels(stored: DatasetContents, video: StoredVideo, now: Entry) -> bool:
-    """Tells whether the source still gives a video the same labels. Files are read only if their stamps differ."""
-    before = video.entry
-    if not before.label_file or not now.label_file:
-        return before.label_file == now.label_file
-    if (before.poses_start, before.poses_step, before.camera) != (now.poses_start, now.poses_step, now.camera):
+def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entry) -> bool:
+    """Checks whether a video's imported pose and depth files, and their options, are unchanged since labeling.
+
+    The files are hashed only if their path, size or modification time differs.
+    """
+    old_entry = video.entry
+    if not old_entry.label_file or not new_entry.label_file:
+        return old_entry.label_file == new_entry.label_file
+    if (old_entry.poses_start, old_entry.poses_step, old_entry.camera) != (
+        new_entry.poses_start,
+        new_entry.poses_step,
+        new_entry.camera,
+    ):
         return False
-    if not before.label_uris and not now.label_uris:  # the labels are in the video's own file
+    if not old_entry.label_uris and not new_entry.label_uris:  # the labels are in the video's own file
         return True
-    if (before.label_file, before.label_stamps) == (now.label_file, now.label_stamps):
+    if (old_entry.label_file, old_entry.label_stamps) == (new_entry.label_file, new_entry.label_stamps):
         return True
 
     clips = stored.clips(video)
     if not clips:
         return stored.is_untouched(video)  # a video that has failed is tried again
     try:
-        ending = HASH_SEPARATOR + now.hash_labels()
+        ending = HASH_SEPARATOR + new_entry.hash_labels()
     except InputError:
         return False
     current_clips = list(filter(DatasetContents.is_current, clips)) or clips
     return any(clip["work_key"].endswith(ending) for clip in current_clips)
 
 
-def find_lost_file(before: Entry, now: Entry) -> str | None:
+def find_lost_file(old_entry: Entry, new_entry: Entry) -> str | None:
     """Returns a label file that a video was labeled with, and that has since been deleted or become unreadable.
 
     Labeling the video again would replace its imported labels with estimates, just because a file is absent.
     """
-    if not before.label_file:
+    if not old_entry.label_file:
         return None
-    if now.label_file:
-        return stamping.find_lost_file(now.label_uris, before.label_stamps, now.label_stamps)
+    if new_entry.label_file:
+        return stamping.find_lost_file(new_entry.label_uris, old_entry.label_stamps, new_entry.label_stamps)
 
     # If the file is intact, then the user has taken it out of the list.
-    is_intact = stamps.size(stamps.read(before.signed_label_file or before.label_file))
-    return None if is_intact else before.label_file
+    is_intact = stamps.size(stamps.read(old_entry.signed_label_file or old_entry.label_file))
+    return None if is_intact else old_entry.label_file
 
 
 def with_labels_of(entry: Entry, other: Entry) -> Entry:

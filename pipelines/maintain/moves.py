@@ -28,7 +28,7 @@ _MAX_SAME_NAME = 10_000
 
 @dataclass(frozen=True, kw_only=True)
 class Move:
-    """Videos that are gone from one folder, and others of the same names in another."""
+    """A suspected move of source videos from the folder `before` to the folder `now`, inferred from file names."""
 
     before: str
     now: str
@@ -40,32 +40,42 @@ class Move:
         return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
 
 
-def find(unknown: list[str], known: Iterable[StoredVideo], stored: DatasetContents) -> Move | None:
-    """Looks for earlier videos with the names of unknown ones."""
-    by_name = _by_name(unknown)
+def find(new_uris: list[str], missing_videos: Iterable[StoredVideo], stored: DatasetContents) -> Move | None:
+    """Detects whether missing videos were moved to another folder, by matching their names with those of new files.
+
+    Returns the most common pair of old and new folder, or None if no names match or the old file still exists. The move
+    is verified against the stored clips of a few videos.
+    """
+    by_name = _by_name(new_uris)
     depth = next(iter(by_name)).count("/")
-    pairs = ((each, by_name[name]) for each in known if (name := _end(each.entry.uri, depth)) in by_name)
+    named_videos = ((missing, _end(missing.entry.uri, depth)) for missing in missing_videos)
+    pairs = ((missing, by_name[name]) for missing, name in named_videos if name in by_name)
     same_name = list(itertools.islice(pairs, _MAX_SAME_NAME))
     if not same_name:
         return None
-    (before, now), _ = Counter(folders(each.entry.uri, uri) for each, uri in same_name).most_common(1)[0]
-    moved = [(each, uri) for each, uri in same_name if folders(each.entry.uri, uri) == (before, now)]
+
+    (before, now), _ = Counter(folders(missing.entry.uri, uri) for missing, uri in same_name).most_common(1)[0]
+    moved = [(missing, uri) for missing, uri in same_name if folders(missing.entry.uri, uri) == (before, now)]
     if files.exists(moved[0][0].entry.uri):
         return None
-    clips = ((stored.find_clip(each), each.entry, uri) for each, uri in moved)
+
+    clips = ((stored.find_clip(missing), missing.entry, uri) for missing, uri in moved)
     compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _NUM_COMPARED)
     matches = [is_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
     return Move(before=before, now=now, is_proven=bool(matches) and all(matches))
 
 
 def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:
-    """Whether the video or scene at this URI would give the clip under one of the recipes."""
+    """Checks whether a stored clip was cut from the video or scene at `uri`, with one of these recipes."""
     names = {entry.known_as or entry.uri, clip["source"]}
     return any(_has_id(clip, replace(entry, known_as=name), uri, recipe) for recipe in recipes for name in names)
 
 
 def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
-    """Whether cutting the video at `uri` by this recipe gives the clip's ID, which hashes what is cut, and how."""
+    """Checks whether a stored clip came from the video at `uri`, by computing the clip's ID again.
+
+    The ID is a hash of the source video, the clip's frames and the recipe's cutting options.
+    """
     cut = Cut.model_validate(recipe["cut"])
     known_as = entry.known_as
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
@@ -73,30 +83,30 @@ def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]
         if isinstance(dataset, Dataset):
             from ...annotate.datasets.importing import clips as importing  # it imports torch
 
-            whole = importing.as_video(open_for_cutting(dataset, uri, cut).facts, cut.fps, known_as)
+            source_video = importing.as_video(open_for_cutting(dataset, uri, cut).facts, cut.fps, known_as)
         else:
-            whole = video.probe(uri, known_as=known_as)
+            source_video = video.probe(uri, known_as=known_as)
         mapping = SourceMap.from_json(clip["source_map"]) if "source_map" in clip else None
-        return clip["id"].startswith(cutting.clip_id(whole, clip["frames"], clip["fps"], cut, mapping))
+        return clip["id"].startswith(cutting.clip_id(source_video, clip["frames"], clip["fps"], cut, mapping))
     except InputError:
         return False
 
 
 def _by_name(uris: list[str]) -> dict[str, str]:
-    """URIs by name; if names repeat, with as many of their folders as tell most of them apart."""
+    """Maps file names to URIs. If names repeat, they include up to two parent folders to tell them apart."""
     return max(({_end(uri, depth): uri for uri in uris} for depth in range(3)), key=len)
 
 
 def _end(uri: str, folders: int) -> str:
-    """The end of a URI: its name, and this number of folders before it."""
+    """Returns the file name of a URI together with this number of parent folders."""
     return "/".join(uri.split("/")[-1 - folders :])
 
 
-def folders(before: str, now: str) -> tuple[str, str]:
-    """Both URIs without their common ending."""
-    parts = before.split("/")
-    other = now.split("/")
-    while parts and other and parts[-1] == other[-1]:
-        parts.pop()
-        other.pop()
-    return "/".join(parts), "/".join(other)
+def folders(old_uri: str, new_uri: str) -> tuple[str, str]:
+    """Removes the trailing components that two paths share: `/a/x/1.mp4` and `/b/x/1.mp4` give `/a` and `/b`."""
+    old_parts = old_uri.split("/")
+    new_parts = new_uri.split("/")
+    while old_parts and new_parts and old_parts[-1] == new_parts[-1]:
+        old_parts.pop()
+        new_parts.pop()
+    return "/".join(old_parts), "/".join(new_parts)

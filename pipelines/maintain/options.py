@@ -12,10 +12,9 @@ if TYPE_CHECKING:
 
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
-    """The options of a recipe that affect labels."""
-    options = without_secrets(recipe.model_dump(mode="json")) | {
-        name: one.label_options() for name, one in recipe if isinstance(one, Annotator)
-    }
+    """Returns those options of an annotation recipe that affect the labels, without secrets or worker settings."""
+    options = without_secrets(recipe.model_dump(mode="json"))
+    options = options | {name: section.label_options() for name, section in recipe if isinstance(section, Annotator)}
     if isinstance(recipe.source, VipeFolder):
         del options["source"]["videos"]  # videos may be moved
     elif recipe.source == VideosWithPoses():
@@ -24,7 +23,7 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
 
 
 def stored_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Stored options as `label_options` gives them today: new ones with their defaults, old ones replaced."""
+    """Upgrades a dataset's stored options to this release, so that they can be compared with `label_options`."""
     from ..recipes import AnnotateRecipe  # not at the top: `remove` needs no annotator
 
     return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))

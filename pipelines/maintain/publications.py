@@ -9,9 +9,9 @@ def conversions_folder(publication_folder: str) -> str:
     return files.join(record.place(publication_folder, kinds.PUBLICATION), "converted")
 
 
-def clear_hub_copies(out: str, removed_ids: set[str]) -> None:
-    """Empties the local copies of datasets on the hub that hold one of these clips. `publish` writes them again."""
-    copies_folder = files.join(out, "published")
+def clear_hub_copies(dataset_folder: str, removed_ids: set[str]) -> None:
+    """Empties each local copy of a Hugging Face upload that holds a removed clip. `publish` writes it again."""
+    copies_folder = files.join(dataset_folder, "published")
     if not files.exists(copies_folder):
         return
 
@@ -26,7 +26,10 @@ def clear_hub_copies(out: str, removed_ids: set[str]) -> None:
 
 
 def discard_unfinished(folder: str, removed_ids: set[str]) -> None:
-    """Deletes the work of an interrupted `publish` that may hold one of these clips. The current shards stay."""
+    """Deletes the leftovers of an interrupted `worldreel publish` that may hold removed clips.
+
+    The shards of the last finished publication are kept.
+    """
     if not removed_ids or kinds.recorded_kind(folder) is not kinds.PUBLICATION:
         return
 

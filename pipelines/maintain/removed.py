@@ -1,4 +1,4 @@
-"""The file removed.jsonl: the videos and clips that were removed for good, one on each line. Deleting a line revokes it."""
+"""Reads and writes `removed.jsonl`, which lists the removed videos and clips. Deleting a line revokes it."""
 
 import json
 from collections import defaultdict
@@ -14,7 +14,10 @@ from ...shared.shards.removals import read, removed_uri
 
 @dataclass(frozen=True, kw_only=True)
 class Removal:
-    """A video, or one clip of it. The video is known by its content, or by its place if that could not be read."""
+    """A blocklist entry for a video or clip that the user has removed, so that it is never labeled again.
+
+    The video is identified by its SHA-256, or by its URI if it could not be read.
+    """
 
     video: str
     sha256: str | None = None
@@ -30,7 +33,7 @@ class Removal:
     @classmethod
     def from_json(cls, values: dict[str, Any]) -> "Removal":
         fields: dict[str, Any] = {
-            name: tuple(each) if isinstance(each, list) else each for name, each in values.items()
+            name: tuple(value) if isinstance(value, list) else value for name, value in values.items()
         }
         fields["video"] = url_secrets.public(fields["video"])  # earlier releases knew fewer secrets
         return cls(**fields)
@@ -47,21 +50,24 @@ class Removal:
 
 
 class Removed:
-    """What was removed from the dataset; nothing if `out` is None. Raises InputError for a line that is no removal."""
+    """The videos and clips that `worldreel remove` has taken out of a dataset, which `annotate` must skip.
 
-    def __init__(self, out: str | None) -> None:
-        self.all = read(out, Removal.from_json) if out else []
+    It is read from `removed.jsonl`, and is empty if `dataset_folder` is None. An invalid line raises InputError.
+    """
+
+    def __init__(self, dataset_folder: str | None) -> None:
+        self.all = read(dataset_folder, Removal.from_json) if dataset_folder else []
         self._by_video: dict[str, list[Removal]] = defaultdict(list)
         for removal in self.all:
             self._by_video[removal.sha256 or removal.video].append(removal)
         self.sizes = {removal.size for removal in self.all if removal.clip is None and removal.size is not None}
         """The sizes of removed videos. Only files of these sizes can be copies of them."""
         self._unhashed_clips = {removal.clip for removal in self.all if removal.sha256 is None}
-        """The IDs of removed clips without a source hash, as those of datasets are. These IDs survive a move of the dataset."""
+        """The IDs of removed clips without a source hash, such as those of dataset scenes. IDs survive a move."""
         self.places = {removal.video for removal in self.all if removal.clip is None}
 
     def has_video(self, uri: str, sha256: str | None) -> bool:
-        """Whether this video was removed. A file at its place counts as the same, unless its content is known to differ."""
+        """Checks whether a video was removed. A file at the same URI counts, unless its hash is known to differ."""
         if sha256 is None:
             return uri in self.places
         return any(removal.clip is None for removal in self._of_video(uri, sha256))
@@ -69,16 +75,19 @@ class Removed:
     def clip_filter(self, uri: str, sha256: str | None) -> Callable[[Span], bool]:
         """A function that is True for the clips of this video that were not removed."""
         removals = self._of_video(uri, sha256)
-        return lambda span: span.id not in self._unhashed_clips and not any(each.covers(span) for each in removals)
+        return lambda span: (
+            span.id not in self._unhashed_clips and not any(removal.covers(span) for removal in removals)
+        )
 
     def _of_video(self, uri: str, sha256: str | None) -> list[Removal]:
         return [*self._by_video.get(uri, ()), *self._by_video.get(sha256 or "", ())]
 
 
-def add(out: str, removals: Iterable[Removal]) -> None:
+def add(dataset_folder: str, removals: Iterable[Removal]) -> None:
     """Adds the removals that the file does not have yet."""
-    every = dict.fromkeys([*Removed(out).all, *removals])
+    all_removals = dict.fromkeys([*Removed(dataset_folder).all, *removals])
     lines = (
-        json.dumps({name: value for name, value in vars(each).items() if value not in (None, ())}) for each in every
+        json.dumps({name: value for name, value in vars(removal).items() if value not in (None, ())})
+        for removal in all_removals
     )
-    files.write_whole(removed_uri(out), "".join(f"{line}\n" for line in lines).encode())
+    files.write_whole(removed_uri(dataset_folder), "".join(f"{line}\n" for line in lines).encode())

@@ -1,7 +1,8 @@
-"""Replaces rows of a dataset, for `--retry`, `--redo` and changed videos. No clip is deleted before its replacement is sound.
+"""Replaces clips for `--retry`, `--redo` and changed videos, and deletes none before its replacement exists.
 
-All three take one path. Rows are marked as replaced, and stay current. The scheduler labels their videos into staged tars. Then
-`commit` makes those current in one step, and drops the marked rows, except clips whose replacement has failed.
+All three work alike. Old rows are marked for replacement, but stay readable. The scheduler labels their videos into
+staged tars, which readers do not see. Then `commit` makes those current in one step, and drops the marked rows, except
+clips whose replacement has failed.
 """
 
 import itertools
@@ -27,7 +28,10 @@ log = logging.getLogger(__name__)
 
 
 def begin_retry(target: Output, retry: str) -> None:
-    """Marks the rows that failed, and forgets their attempts. With `failed`, videos that were used only in part are cut again."""
+    """Prepares `annotate --retry`: marks the failed clips for relabeling, and resets their attempt counts.
+
+    Only `retry="failed"` also includes videos that were rejected as invalid input, or were only partly readable.
+    """
     stored = DatasetContents(target)
     edit = Edit(stored)
 
@@ -39,12 +43,15 @@ def begin_retry(target: Output, retry: str) -> None:
         failed = [row for row in rows if row["status"] != "screened" and is_retried(row["reason"])]
         if (failed or retry == "failed") and any(row["unused"] for row in rows):
             failed = rows
-        if failed and (gone := _find_irreplaceable(stored, [video])):
-            why = "cannot be read, so it is not retried; restore it, or delete its clips with `worldreel remove`"
-            log.warning(terminal.plain(f"{gone}: {why}"))
-        elif failed:
+        if not failed:
+            continue
+        if unreadable_uri := _find_irreplaceable(stored, [video]):
+            problem = "cannot be read, so it is not retried; restore it, or delete its clips with `worldreel remove`"
+            log.warning(terminal.plain(f"{unreadable_uri}: {problem}"))
+        else:
             edit.mark(failed, is_replaced=True)
             edit.reopen(video.batch)
+
     for uri in failure_files(target.uri("failures")):
         if is_retried(read_failures(uri)[-1].kind):
             files.remove(uri)
@@ -52,9 +59,10 @@ def begin_retry(target: Output, retry: str) -> None:
 
 
 def begin_run(target: Output, run: LabelingSetup) -> None:
-    """Records the setup in progress. If it is not the manifest's, all current rows count as replaced.
+    """Records the recipe and source (`run`) with which the dataset is being labeled from now on.
 
-    What was staged under another setup is dropped, and its batches are reopened.
+    If they differ from those of the existing clips, all of those count as outdated. Uncommitted shards of an
+    interrupted run with other settings are dropped, and their batches of videos are scheduled again.
     """
     stored = DatasetContents(target)
     results: dict[str, RecordEntry | None] = {tars.RUN: tars.run_result(run)}
@@ -70,87 +78,104 @@ def begin_run(target: Output, run: LabelingSetup) -> None:
 
 
 def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
-    """Raises InputError if a video with clips is unreadable, because `--redo` cuts every video again and would lose them."""
+    """Raises InputError if a labeled video is no longer readable, because `--redo` would then lose its clips."""
     stored = DatasetContents(target)
     for batch, unreadable in incomplete.find_unreadable(stored).items():
         if unreadable:
             raise InputError(stored.describe_incomplete(batch))
-    to_cut = (each for each in stored.videos() if not stored.is_finished(batch_name(run.name, each.batch)))
-    if gone := _find_irreplaceable(stored, to_cut):
+
+    to_cut = (video for video in stored.videos() if not stored.is_finished(batch_name(run.name, video.batch)))
+    if unreadable_uri := _find_irreplaceable(stored, to_cut):
         raise InputError(
-            f"{files.printable(gone)}: cannot be read, so --redo would lose its clips; restore it, "
+            f"{files.printable(unreadable_uri)}: cannot be read, so --redo would lose its clips; restore it, "
             "or delete its clips with `worldreel remove`"
         )
 
 
 def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
-    """Puts the staged tars in place of the marked rows. Call it when all batches are finished.
+    """Atomically swaps the relabeled clips in for the old ones, once all labeling has finished.
 
-    `changed` has the new entry of each changed video, by its key. Returns a sentence for each one that keeps its old clips.
+    `changed` has the new manifest entry of each video whose file has changed, by its key. Returns an error message for
+    each such video that could not be labeled, and therefore keeps its old clips.
     """
     stored = DatasetContents(target)
-    troubles = []
+    errors = []
     edit = Edit(stored)
     for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
         if not stored.is_replacing(batch):
             continue
+
         staged: list[StoredRow] = []
         for video in videos:
             rows = [row for row in stored.rows(video) if "tar" in row]
-            old, new = ([row for row in rows if row["is_replaced"] == side] for side in (True, False))
-            staged += (row for row in new if not row["is_current"])
-            if video_key(video.entry) in stored.changed and (why := _why_unsound(old, new)):
+            old_rows = [row for row in rows if row["is_replaced"]]
+            new_rows = [row for row in rows if not row["is_replaced"]]
+            staged += (row for row in new_rows if not row["is_current"])
+            if video_key(video.entry) in stored.changed and (problem := _why_unsound(old_rows, new_rows)):
                 edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
-                edit.correct(_annotated(old) if stored.is_redo else (), {"reason": f"refused: {why}"})
+                edit.correct(_annotated(old_rows) if stored.is_redo else (), {"reason": f"refused: {problem}"})
                 advice = "so its old clips are kept; restore the earlier file, or give the new file another name"
-                troubles.append(f"{video.entry.uri}: has changed and cannot be labeled ({why}), {advice}")
+                errors.append(f"{video.entry.uri}: has changed and cannot be labeled ({problem}), {advice}")
                 continue
             if video_key(video.entry) in stored.changed:
                 edit.end_change(video, changed[video.entry.key])
-            _replace_rows(edit, old, new)
+            _replace_rows(edit, old_rows, new_rows)
+
         for key in stored.by_batch.get(batch, ()):
             edit.results[key] = replace(with_replaced(target.results[key], ()), is_current=True)
         incomplete.drop_replaced(stored, edit, batch, staged)
         if stored.is_redo:
             edit.results[tars.batch_key(stored.names(batch)[-1])] = None
         edit.prepare()
+
     if stored.is_redo and stored.run is not None:
         edit.run = stored.run
         name = stored.run.name
         remove_leftovers(target.uri("failures"), keep=lambda batch: batch.startswith(name))
     edit.apply()
-    return troubles
+    return errors
 
 
-def _replace_rows(edit: Edit, old: list[StoredRow], new: list[StoredRow]) -> None:
-    """Drops the old rows of a video, except clips that are still valid or whose replacement failed. The latter get the reason."""
-    by_id = {row["clip_id"]: row for row in new}
-    failed = [row for row in new if row["status"] == "failed"]
-    for row in old:
-        successor = by_id.get(row["clip_id"])
+def _replace_rows(edit: Edit, old_rows: list[StoredRow], new_rows: list[StoredRow]) -> None:
+    """Decides for each old clip of a relabeled video whether it is dropped in favor of the new clips.
+
+    An old clip is kept if its labels are still valid, or if its relabeling failed. In the latter case, its index row
+    gets the reason for the failure.
+    """
+    new_by_id = {row["clip_id"]: row for row in new_rows}
+    failed_rows = [row for row in new_rows if row["status"] == "failed"]
+
+    for row in old_rows:
+        successor = new_by_id.get(row["clip_id"])
         if row["status"] != "annotated":
             edit.drop_rows([row])
-        elif successor and (
-            successor["status"] == "failed" or (row["is_valid"] and successor["status"] == "annotated")
-        ):
+        elif successor is None:
+            # Clips that are cut in another way have other IDs, so compare their frame ranges.
+            failure = next((failed for failed in failed_rows if _overlap(row, failed)), None)
+            if failure:
+                edit.correct([row], {"reason": failure["reason"]})
+            else:
+                edit.drop_rows([row])
+        elif successor["status"] == "failed" or (row["is_valid"] and successor["status"] == "annotated"):
             edit.correct([row], {name: successor[name] for name in ("reason", "unused")})
             edit.drop_rows([successor])
-        elif not successor and (failure := next((each for each in failed if _overlap(row, each)), None)):
-            edit.correct([row], {"reason": failure["reason"]})  # clips that are cut in another way have other IDs
         else:
             edit.drop_rows([row])
 
 
-def _why_unsound(old: list[StoredRow], new: list[StoredRow]) -> str:
-    """Why the rows of a changed file must not replace those of the earlier one: it gives no clip, or it has lost more frames."""
+def _why_unsound(old_rows: list[StoredRow], new_rows: list[StoredRow]) -> str:
+    """Returns why the clips of a changed video file must not replace its old clips, or "" if they may.
+
+    The new file is rejected if it gives no clip, or if it is more damaged than the old one.
+    """
 
     def count_frames(rows: list[StoredRow]) -> int:
         return sum(row["last_frame"] - row["first_frame"] + 1 for row in rows if row["first_frame"] is not None)
 
-    damage = next((row["unused"] for row in new if row["unused"]), "")
-    if damage and (not any(row["unused"] for row in old) or count_frames(new) < count_frames(old)):
+    damage = next((row["unused"] for row in new_rows if row["unused"]), "")
+    if damage and (not any(row["unused"] for row in old_rows) or count_frames(new_rows) < count_frames(old_rows)):
         return damage
-    return "" if _annotated(new) else next((row["reason"] for row in new), "it gives no clip")
+    return "" if _annotated(new_rows) else next((row["reason"] for row in new_rows), "it gives no clip")
 
 
 def _annotated(rows: list[StoredRow]) -> list[StoredRow]:
@@ -164,7 +189,7 @@ def _overlap(clip: StoredRow, other: StoredRow) -> bool:
 
 
 def _find_irreplaceable(stored: DatasetContents, videos: Iterable[StoredVideo]) -> str | None:
-    """Returns the URI of the first video or label file that has given clips, and cannot be read any more."""
+    """Returns the URI of the first source video or label file that has clips in the dataset but is now unreadable."""
     videos = (video for video in videos if video.entry.dataset == "video")
     reader = stamps.Reader()
     label_stamper = stamping.LabelStamper()

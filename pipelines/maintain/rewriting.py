@@ -1,7 +1,7 @@
 """Writes the new tars and indexes of an edit, several shards at a time. The edit commits them all in one step.
 
-Until then, a rewritten tar can be kept as a *draft*: a result in the folder's record that no reader sees. If the command
-is interrupted and repeated, it uses its drafts instead of copying their clips again.
+Until then, a rewritten tar can be kept as a *draft*: an entry in the folder's record that no reader sees. If the
+command is interrupted and repeated, it uses its drafts instead of copying their clips again.
 """
 
 import shutil
@@ -29,7 +29,7 @@ _MAX_SHOWN_ERRORS = 10
 
 @dataclass(frozen=True)
 class ShardChange:
-    """What an edit changes in one shard."""
+    """The clips to drop from one shard, and the values to update in its index."""
 
     key: str
     """The shard's key in the folder's record."""
@@ -50,7 +50,7 @@ class _UnreadableClip(InputError):
 
 
 class ShardRewriter:
-    """Writes new files beside the current ones, which it never changes."""
+    """Writes updated copies of shards, for a later atomic commit. The current files are never changed."""
 
     def __init__(self, target: Output, *, is_resumable: bool) -> None:
         self.staged_indexes: dict[str, str] = {}
@@ -62,9 +62,10 @@ class ShardRewriter:
         self._is_stopping = threading.Event()
 
     def rewrite(self, changes: Sequence[ShardChange]) -> dict[str, RecordEntry | None]:
-        """Returns the result to commit for each shard, or None for a shard that has no row left.
+        """Writes updated copies of the shards in parallel, without committing them.
 
-        Raises InputError if a clip that should stay is truncated, but only after all other shards are written.
+        Returns the entry to commit for each shard, or None for a shard that has become empty. Raises InputError if a
+        clip that should stay is truncated, but only after all other shards are written.
         """
         if len(changes) < 2:
             return {change.key: self._rewrite_shard(change) for change in changes}
@@ -99,6 +100,10 @@ class ShardRewriter:
         return max(1, min(_MAX_THREADS, usable_bytes // largest_tar_bytes))
 
     def _rewrite_shard(self, change: ShardChange) -> RecordEntry | None:
+        """Drops clips from one shard and updates its index. The tar is copied only if it loses data.
+
+        Returns the entry to commit for the shard, or None if the shard has become empty.
+        """
         name = current.name_of(change.result) or ""
         index_file, tar_file = change.result.files
         rows = shards.read_index(self._target.uri(tar_file)).to_pylist()
@@ -120,7 +125,7 @@ class ShardRewriter:
         return replace(result, files=current.files_of(new_name))
 
     def _write_tar(self, name: str, rows: list[IndexRow], change: ShardChange) -> None:
-        """Writes a tar with the clips of these rows and its index, unless a draft already has exactly that content."""
+        """Copies the clips of `rows` into a new tar with its index, unless an interrupted run has already done so."""
         draft_key = _DRAFT_PREFIX + name
         fingerprint = digest(repr((change.result.fingerprint, rows, change.columns)))
         with self._record_lock:
@@ -139,6 +144,7 @@ class ShardRewriter:
                 self._target.commit({draft_key: current.result_of(name, fingerprint, is_current=False)})
 
     def _read_clips(self, rows: list[IndexRow]) -> Iterator[Item]:
+        """Yields the ID, the files and the index row of each clip, in order to copy it into a new tar."""
         for row in rows:
             if self._is_stopping.is_set():
                 raise CancelledError

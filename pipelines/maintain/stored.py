@@ -1,4 +1,4 @@
-"""Finds what a dataset holds of each video: rows in committed tars, and finished clips that wait for their tar."""
+"""Looks up the clips of each source video in a dataset, both in shards and among those not yet packed."""
 
 import contextlib
 import functools
@@ -60,7 +60,7 @@ class StoredVideo:
 
 
 class DatasetContents(Tars):
-    """A snapshot of the videos, rows and artifacts of a locked dataset."""
+    """A snapshot of a locked dataset, for looking up its source videos and the clips of each."""
 
     def __init__(self, target: Output) -> None:
         super().__init__(target)
@@ -98,7 +98,7 @@ class DatasetContents(Tars):
         return not self.is_committed(video.batch) and not self.rows(video)
 
     def find_incomplete(self, batch: int) -> list[str]:
-        """The keys of a batch's tars that lack the tar itself or its index. They give no rows."""
+        """Returns the keys of the batch's shards that have lost their tar or their index, and so give no rows."""
         return [key for key in self.by_batch.get(batch, ()) if not self.target.is_whole(self.target.results[key])]
 
     def is_replaced_whole(self, key: str) -> bool:
@@ -120,18 +120,20 @@ class DatasetContents(Tars):
         return [folder for name in self.names(batch) for folder in self._open.get(name, ())]
 
     def rows(self, video: StoredVideo, *, with_waiting: bool = True) -> list[StoredRow]:
-        """The rows of a video's clips, or of its failure, the current ones first."""
+        """Returns the index rows of a video, committed ones first. `with_waiting` includes unpacked clips."""
         rows = self._find_rows(video, with_waiting)
         if video_key(video.entry) in self.changed:
             return [with_columns(row, {"is_valid": False}) for row in rows]
         return rows
 
     def _find_rows(self, video: StoredVideo, with_waiting: bool) -> list[StoredRow]:
+        """Looks up the index rows of a video's clips by its path, or by its file name if it has been moved."""
         by_source = self._rows(video.batch, with_waiting)
         entry = video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
             return rows
-        # earlier releases left a former place of a moved video in the index; they knew only moves that keep the name
+
+        # Earlier releases left a moved video's old path in the index. They knew only moves that keep the name.
         name = files.printable(entry.uri).rpartition("/")[2]
         former = [
             source
@@ -142,8 +144,8 @@ class DatasetContents(Tars):
         return by_source.get((closest, entry.tag), [])
 
     def find_rows(self, batch: manifest.VideoBatch, entry: Entry) -> list[StoredRow]:
-        """The rows in tars, for the engine. The old clips of a changed video are left out, so that no label of them is reused."""
-        video = StoredVideo(batch_number(batch.name), entry, frozenset(each.uri for each in batch.entries))
+        """Returns a video's rows in shards, except the old clips of a changed file, whose labels are outdated."""
+        video = StoredVideo(batch_number(batch.name), entry, frozenset(other.uri for other in batch.entries))
         rows = self.rows(video, with_waiting=False)
         return [row for row in rows if not (row["is_replaced"] and video_key(entry) in self.changed)]
 
@@ -152,9 +154,13 @@ class DatasetContents(Tars):
         return [row for row in self.rows(video) if row["status"] == "annotated"]
 
     def sha256(self, video: StoredVideo) -> str | None:
-        """The hash that a video had when it was cut. It is None if it was not cut yet, or by an earlier release."""
+        """Returns the SHA-256 that a source video had when it was cut into clips.
+
+        It is None if the video has not been cut yet, or if an earlier release stored no hash.
+        """
         rows = [row for row in self.rows(video) if self.is_current(row) or video_key(video.entry) not in self.changed]
-        rows.sort(key=lambda row: row["status"] == "annotated" and bool(row["reason"]))  # it may be of earlier bytes
+        # A clip whose relabeling failed comes last, because it may stem from an earlier version of the file.
+        rows.sort(key=lambda row: row["status"] == "annotated" and bool(row["reason"]))
         in_rows = next(filter(None, (row.get("source_sha256") for row in rows)), None)
         if video_key(video.entry) in self.changed:
             return in_rows
@@ -162,17 +168,20 @@ class DatasetContents(Tars):
         return in_rows or next(filter(None, in_artifacts), None)
 
     def find_clip(self, video: StoredVideo) -> dict[str, Any] | None:
-        """The `json` member of an annotated clip of this video."""
+        """Returns the JSON metadata of the first readable clip of a video, or None if it has no such clip."""
         for row in self.clips(video):
             with contextlib.suppress(InputError):  # another one may be intact
                 if "artifact" in row:
                     return json.loads(shards.read_artifact(row["artifact"])[1]["json"])
-                (found,) = index_rows(self.folder, [row]).values()
-                return json.loads(shards.read_members(self.folder, found, ())["json"])
+                (full_row,) = index_rows(self.folder, [row]).values()
+                return json.loads(shards.read_members(self.folder, full_row, ())["json"])
         return None
 
     def count(self) -> Progress:
-        """Counts the videos and clips in the finished batches of the setup in progress."""
+        """Computes the annotation progress, such as the numbers of videos and clips, from the finished shards.
+
+        Clips that are about to be replaced do not count.
+        """
         progress = Progress()
         prefix = batch_key(f"{self.run.name}-" if self.run else "")
         finished = [
@@ -180,43 +189,52 @@ class DatasetContents(Tars):
             for key, result in self.target.results.items()
             if key.startswith(prefix) and not result.facts
         ]
+
         self._add_missing_sums()
         for batch in sorted(finished):
             results = [self.target.results[key] for key in self.by_batch.get(batch, ())]
             if any(result.facts.get("replaced") for result in results):
-                tars = [shard_statistics.of_rows([row for row in self._read_tars(batch) if not row["is_replaced"]])]
+                statistics = [
+                    shard_statistics.of_rows([row for row in self._read_tars(batch) if not row["is_replaced"]])
+                ]
             else:
-                tars = [
+                statistics = [
                     result.facts[shard_statistics.FACT]
                     for result in results
                     if not (self.is_redo and result.is_current)
                 ]
-            shard_statistics.add_batch(progress, tars)
+            shard_statistics.add_batch(progress, statistics)
+
         progress.shards_committed = len(finished)
         if progress.shards_committed:
             progress.keep_timing(self.out)
         return progress
 
     def _add_missing_sums(self) -> None:
-        keys = [key for of_batch in self.by_batch.values() for key in of_batch]
+        """Computes and saves the summary statistics of every shard that has none yet."""
+        keys = [key for batch_keys in self.by_batch.values() for key in batch_keys]
         results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
         lacking = {key: result for key, result in results.items() if shard_statistics.FACT not in result.facts}
-        for (key, result), found in zip(lacking.items(), shard_statistics.of_tars(self.out, list(lacking.values()))):
-            lacking[key] = replace(result, facts={**result.facts, shard_statistics.FACT: found})
+        for (key, result), statistics in zip(
+            lacking.items(), shard_statistics.of_tars(self.out, list(lacking.values()))
+        ):
+            lacking[key] = replace(result, facts={**result.facts, shard_statistics.FACT: statistics})
         self.target.commit(lacking)
 
     def count_again(self) -> Progress:
-        """Corrects the counts that `status` shows of a complete dataset."""
+        """Recounts the videos and clips of a finished dataset, and saves the counts for `worldreel status`."""
         progress = self.count()
-        progress.videos, progress.shards, progress.complete = (
-            sum(1 for _ in self.videos()),
-            progress.shards_committed,
-            True,
-        )
+        progress.videos = sum(1 for _ in self.videos())
+        progress.shards = progress.shards_committed
+        progress.complete = True
         progress.write(self.out)
         return progress
 
     def _read_tars(self, batch: int) -> list[StoredRow]:
+        """Reads the index rows of all intact shards of a batch of videos, those that readers see first.
+
+        Each row also gets the key of its shard, and flags that say whether the clip is being replaced.
+        """
         keys = [key for key in self.by_batch.get(batch, ()) if self.target.is_whole(self.target.results[key])]
         uris = [self.target.uri(self.target.results[key].files[1]) for key in keys]
         tables = files.for_each(lambda uri: next(shards.iter_index(uri, _COLUMNS)), uris)
@@ -238,14 +256,20 @@ class DatasetContents(Tars):
         return sorted(rows, key=lambda row: not row["is_current"])
 
     def _read_rows(self, batch: int, with_waiting: bool) -> dict[tuple[str, str], list[StoredRow]]:
-        """The rows of a batch by their source and the tag of their time range."""
+        """Reads the index rows of a batch of videos, grouped by source video and time range.
+
+        `with_waiting` includes the clips that are labeled but not yet packed into a shard.
+        """
         rows = self._read_tars(batch)
-        for folder in self.artifact_folders(batch) if with_waiting else ():
-            for uri in (files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")):
-                with contextlib.suppress(InputError):  # packing removes a damaged artifact
-                    row = shards.read_artifact_row(uri)
-                    columns = {name: row.get(name) for name in _COLUMNS}
-                    rows.append(cast(StoredRow, columns | {"artifact": uri}))
+        if with_waiting:
+            for folder in self.artifact_folders(batch):
+                uris = [files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")]
+                for uri in uris:
+                    with contextlib.suppress(InputError):  # packing removes a damaged artifact
+                        row = shards.read_artifact_row(uri)
+                        columns = {name: row.get(name) for name in _COLUMNS}
+                        rows.append(cast(StoredRow, columns | {"artifact": uri}))
+
         by_source = defaultdict(list)
         for row in rows:
             by_source[url_secrets.public(row["source"]), tag_of(row["clip_id"])].append(row)
