@@ -1,4 +1,4 @@
-"""A property: no label of a dataset is lost because a file goes away for a while. What comes back is used or set aside."""
+"""A dataset loses no labels while some of its files are temporarily missing."""
 
 import contextlib
 import os
@@ -47,6 +47,7 @@ def out(source: Path, tmp_path: Path) -> Path:
 
 
 def take_away(folder: Path, patterns: list[str]) -> Path:
+    """Moves the files that match the glob patterns to a sibling folder, and returns that folder."""
     away = folder.with_name(f"away from {folder.name}")
     away.mkdir()
     for path in [path for pattern in patterns for path in folder.glob(pattern)]:
@@ -61,7 +62,7 @@ def of_videos(clips: dict, names: str) -> dict:
 
 @pytest.mark.parametrize("videos", slow_except(["a.mp4", "none"], "a.mp4"))
 @pytest.mark.parametrize("case", slow_except(AWAY, "the index", "all shards"))
-def test_what_goes_away_and_comes_back_loses_no_label(
+def test_annotate_loses_no_clips_when_dataset_files_are_temporarily_missing(
     case: str, videos: str, source: Path, out: Path, fresh: dict
 ) -> None:
     living.curate(out)
@@ -77,6 +78,7 @@ def test_what_goes_away_and_comes_back_loses_no_label(
     expected = ("ab" if had_tar or videos == "none" else "") + ("" if is_refused else "c")
     assert read_pixels(out) == of_videos(fresh, expected)
 
+    # Restore the files.
     shutil.copytree(videos_away, source, dirs_exist_ok=True)
     new_record = shutil.ignore_patterns(".worldreel")  # it has taken the place of the one that was away
     shutil.copytree(away, out, dirs_exist_ok=True, ignore=new_record)
@@ -88,63 +90,78 @@ def test_what_goes_away_and_comes_back_loses_no_label(
         assert {path.read_bytes() for path in away.glob("shards/*")} <= set(living.stored_bytes(out).values())
 
 
-def test_a_tar_without_its_index_stays_until_its_clips_are_labeled_again(source: Path, out: Path, fresh: dict) -> None:
+def test_annotate_keeps_a_tar_without_index_until_relabeling_succeeds(source: Path, out: Path, fresh: dict) -> None:
     take_away(out, ["shards/*.parquet"])
+
     with pytest.raises(InputError, match=r"bad luck.*its tar is kept"):
         run_annotate(source, out, start_pool=failing(quick.recipe(), "annotate", 1))
     assert read_pixels(out) == of_videos(fresh, "ab")
+
     run_annotate(source, out, retry="failed")
     assert read_pixels(out) == of_videos(fresh, "ab")
     assert all(tar.with_suffix(".parquet").exists() for tar in out.glob("shards/*.tar"))
 
 
-def test_a_missing_recipe_is_no_permission_to_replace_the_clips(source: Path, out: Path) -> None:
+def test_annotate_rejects_new_options_if_the_stored_recipe_is_missing(source: Path, out: Path) -> None:
     take_away(out, ["recipe.yaml"])
     with pytest.raises(InputError, match=r"recipe\.yaml: is missing"):
         run_annotate(source, out, quick.recipe().changed(cut={"frames": 5, "fps": 8.0, "height": 32, "width": 48}))
 
 
 @pytest.mark.slow
-def test_a_lost_shard_is_labeled_again_from_moved_videos(source: Path, out: Path, fresh: dict) -> None:
+def test_annotate_rebuilds_a_deleted_shard_from_videos_that_were_moved(source: Path, out: Path, fresh: dict) -> None:
     take_away(out, ["shards"])
     os.rename(source, moved := source.with_name("moved"))
     for video in moved.iterdir():
         video.touch()
+
     run_annotate(moved, out)
+
     assert read_pixels(out) == of_videos(fresh, "ab")
 
 
 @pytest.mark.slow
-def test_a_video_that_is_lost_with_its_tar_can_be_removed(source: Path, out: Path, fresh: dict) -> None:
+def test_removing_a_missing_video_unblocks_rebuilding_its_missing_shard(source: Path, out: Path, fresh: dict) -> None:
     take_away(out, ["shards/*.tar"])
     take_away(source, ["a.mp4"])
+
+    # Without the video, the shard cannot be rebuilt, so other changes are rejected.
     with pytest.raises(InputError, match="worldreel remove"):
         run_annotate(source, out, quick.recipe().changed(cut={"frames": 9, "fps": 8.0}), redo=True)
     with pytest.raises(InputError, match="fetch or restore"):
         remove(str(out), [str(source / "b.mp4")])
+
     remove(str(out), [str(source / "a.mp4")])
     run_annotate(source, out)
     assert read_pixels(out) == of_videos(fresh, "b")
 
 
-def test_remove_keeps_the_other_videos_of_a_tar_without_its_index(source: Path, out: Path, fresh: dict) -> None:
+def test_remove_refuses_a_tar_without_index_unless_all_its_videos_are_removed(
+    source: Path, out: Path, fresh: dict
+) -> None:
     take_away(out, ["shards/*.parquet"])
     take_away(source, ["a.mp4"])
+
     with pytest.raises(InputError, match=r"parquet: is missing.*of other videos"):
         remove(str(out), [str(source / "a.mp4")])
     assert read_pixels(out) == of_videos(fresh, "ab")
+
     remove(str(out), [str(source / "a.mp4"), str(source / "b.mp4")])
     assert not any(out.glob("shards/*"))
 
 
 @pytest.mark.slow
-def test_remove_keeps_the_other_videos_of_a_tar_that_comes_back(source: Path, out: Path, fresh: dict) -> None:
+def test_restoring_a_missing_tar_brings_back_all_clips_except_removed_ones(
+    source: Path, out: Path, fresh: dict
+) -> None:
     living.curate(out)
     away = take_away(out, ["shards/*.tar"])
     take_away(source, ["a.mp4"])
     remove(str(out), [str(source / "a.mp4")])
+
     shutil.copytree(away, out, dirs_exist_ok=True)
     assert read_pixels(out) == of_videos(fresh, "b")
+
     run_annotate(source, out)
     assert read_pixels(out) == of_videos(fresh, "b")
     assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}

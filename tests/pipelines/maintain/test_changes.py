@@ -1,4 +1,4 @@
-"""A run follows its source: videos that are new, changed, moved, copied or missing."""
+"""Repeating `annotate` updates a dataset whose source videos were added, changed, moved, copied or deleted."""
 
 import json
 import os
@@ -45,18 +45,21 @@ def check_sources(out: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
-def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
+def test_annotate_relabels_an_overwritten_video_with_the_same_size_and_mtime(
     source: Path, out: Path, tmp_path: Path, capsys: Capture, is_earlier: bool
 ) -> None:
     if is_earlier:
         living.as_earlier_release(out)
     living.curate(out)
     before = living.clips(out)
+
     times = (source / "a.mp4").stat()
     (source / "a.mp4").write_bytes(living.footage(2))
     os.utime(source / "a.mp4", ns=(times.st_atime_ns, times.st_mtime_ns))
+
     assert run_annotate(source, out).videos == 2
     assert f"1 video changed since labeling ({source}/a.mp4)" in capsys.readouterr().err
+
     run_annotate(source, tmp_path / "fresh")
     assert living.clips(out) == living.clips(tmp_path / "fresh") != before
     assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
@@ -64,61 +67,79 @@ def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
         selection.check_current(out)
 
 
-def test_a_new_licence_never_reaches_the_old_pixels(source: Path, tmp_path: Path) -> None:
+def test_changing_a_video_and_its_licence_together_replaces_the_old_clips(source: Path, tmp_path: Path) -> None:
+    """The new licence must never be applied to clips of the old footage."""
     out = tmp_path / "out"
     listed = source / "metadata.csv"
     listed.write_text("file_name,licence\na.mp4,CC-BY-NC-4.0\n")
     run_annotate(source, out)
-    old = living.clips(out)["a", 0][0]
+    old_clip_id = living.clips(out)["a", 0][0]
+
     listed.write_text("file_name,licence\na.mp4,CC0-1.0\n")
     living.put(source, a=2)
     run_annotate(source, out)
-    free = [clip for clip in shards.read_clips(out) if clip.licence == "CC0-1.0"]
-    assert len(free) == 2
-    assert old not in living.ids_in_tars(out)
+
+    cc0_clips = [clip for clip in shards.read_clips(out) if clip.licence == "CC0-1.0"]
+    assert len(cc0_clips) == 2
+    assert old_clip_id not in living.ids_in_tars(out)
 
 
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
-def test_the_same_bytes_are_not_labeled_again(source: Path, out: Path, capsys: Capture, is_earlier: bool) -> None:
+def test_annotate_does_not_relabel_rewritten_or_copied_videos_with_identical_bytes(
+    source: Path, out: Path, capsys: Capture, is_earlier: bool
+) -> None:
     if is_earlier:
         living.as_earlier_release(out)
     before = living.clips(out)
+
     living.put(source, a=0, copy=1)
     resume_without_labels(source, out)
     assert living.clips(out) == before
     assert f"{source}/copy.mp4). The dataset already has an identical file" in capsys.readouterr().err
 
+    # Once the original is deleted, its duplicate inherits the clips.
     (source / "b.mp4").unlink()
     resume_without_labels(source, out)
     assert living.clips(out)["copy", 0] == before["b", 0]
 
 
-def test_no_video_is_read_unless_it_differs(source: Path, out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_annotate_opens_no_video_if_the_source_folder_is_unchanged_or_only_renamed(
+    source: Path, out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     living.put(source, a=0, copy=1)
     resume_without_labels(source, out)
+
     opened = []
     open_input = files.open_input
     for module in (files, files.reading):
         monkeypatch.setattr(module, "open_input", lambda uri: opened.append(str(uri)) or open_input(uri))
+
     resume_without_labels(source, out)
     (source / "copy.mp4").unlink()
     resume_without_labels(source.rename(source.with_name("renamed")), out)
+
     assert [uri for uri in opened if uri.endswith(".mp4")] == []
 
 
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
-def test_renamed_and_swapped_videos_keep_their_clips(source: Path, out: Path, is_earlier: bool) -> None:
+def test_renamed_videos_keep_their_clips_even_if_one_takes_the_name_of_another(
+    source: Path, out: Path, is_earlier: bool
+) -> None:
     if is_earlier:
         living.as_earlier_release(out)
     before = living.clips(out)
+
     (source / "b.mp4").rename(source / "c.mp4")
     (source / "a.mp4").rename(source / "b.mp4")
     resume_without_labels(source, out)
+
     assert living.clips(out) == {({"a": "b", "b": "c"}[name], first): clip for (name, first), clip in before.items()}
     check_sources(out)
 
 
-def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, capsys: Capture) -> None:
+def test_export_warns_about_moved_source_videos_until_annotate_records_their_new_path(
+    source: Path, out: Path, tmp_path: Path, capsys: Capture
+) -> None:
     def export() -> str:
         export_all(str(out), str(tmp_path / "x"), "npz", workers=1)
         return "".join(capsys.readouterr())
@@ -126,8 +147,12 @@ def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, cap
     elsewhere = source.rename(tmp_path / "elsewhere")
     assert "no such file" in export()
     assert "4 already there" in export()
+
+    # Once the videos are back, the clips are exported again.
     elsewhere.rename(source)
     assert "Exported 4 clips" in export()
+
+    # This time, `annotate` records the move.
     resume_without_labels(source.rename(elsewhere), out)
     assert "no such file" not in export()
     records = [json.loads(path.read_text())["sequences"][0] for path in (tmp_path / "x" / "exported").iterdir()]
@@ -135,26 +160,31 @@ def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, cap
 
 
 @pytest.mark.parametrize("rows", [None, "a.mp4\n", "a.mp4\nb.mp4\n"], ids=["folder", "row deleted", "row left"])
-def test_a_missing_video_is_reported_and_keeps_its_clips(source: Path, out: Path, capsys: Capture, rows: str) -> None:
+def test_annotate_reports_a_deleted_video_and_keeps_its_clips(
+    source: Path, out: Path, capsys: Capture, rows: str
+) -> None:
     before = living.clips(out)
     listed = source / "list.txt"
     (source / "b.mp4").unlink()
     listed.write_text(rows or "")
+
     for _ in range(2):
         resume_without_labels(listed if rows else source, out)
         assert f"1 video missing ({source}/b.mp4); the clips are kept" in capsys.readouterr().err
     assert (out / "missing.txt").read_text() == f"{source}/b.mp4\n"
     assert living.clips(out) == before
+
+    # Restoring the video ends the report.
     living.put(source, b=1)
     resume_without_labels(source, out)
     assert not (out / "missing.txt").exists()
 
 
 @pytest.mark.parametrize("name", ["list.csv", "metadata.csv"])
-def test_a_row_that_leaves_its_list_is_missing_and_can_be_removed_alone(
+def test_time_range_deleted_from_the_video_list_is_reported_as_missing_and_can_be_removed(
     tmp_path: Path, capsys: Capture, name: str
 ) -> None:
-    """The two time ranges overlap."""
+    """Removing its clip must not affect the other, overlapping time range of the same video."""
     video = quick.video(tmp_path / "in" / "a.mp4", 0)
     out = tmp_path / "out"
     listed = video.with_name(name)
@@ -162,9 +192,11 @@ def test_a_row_that_leaves_its_list_is_missing_and_can_be_removed_alone(
     source = listed if name == "list.csv" else listed.parent
     listed.write_text(f"{rows}a.mp4,0,0.75\n")
     run_annotate(source, out)
+
     listed.write_text(rows)
     resume_without_labels(source, out)
     assert f"1 video missing ({video} from 0 s); the clips are kept" in capsys.readouterr().err
+
     remove(str(out), listed=str(out / "missing.txt"))
     run_annotate(source, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}), redo=True)
     assert set(living.clips(out)) == {("a", 2)}
@@ -178,28 +210,33 @@ def test_redo_and_retry_do_not_lose_the_clips_of_a_missing_video(source: Path, t
     run_annotate(source, out, start_pool=failing(recipe, "annotate", 1))
     before = living.clips(out)
     (source / "a.mp4").unlink()
+
     with pytest.raises(InputError, match=r"a\.mp4: cannot be read, so --redo would lose its clips"):
         run_annotate(source, out, recipe.changed(cut=recipe.cut.changed(height=32)), redo=True)
+
     run_annotate(source, out, retry="failed")
     assert "a.mp4: cannot be read, so it is not retried" in capsys.readouterr().err
     assert living.clips(out) == before
 
 
-def test_a_broken_video_that_is_replaced_is_labeled(source: Path, tmp_path: Path) -> None:
+def test_annotate_labels_a_corrupt_video_once_its_file_is_replaced(source: Path, tmp_path: Path) -> None:
     (source / "b.mp4").write_bytes(b"no video")
     assert run_annotate(source, tmp_path / "out").failed == 1
+
     living.put(source, b=1)
     summary = run_annotate(source, tmp_path / "out")
+
     assert (summary.videos, summary.annotated, summary.failed) == (2, 4, 0)
     assert not list((tmp_path / "out" / "failures").rglob("*.json"))
 
 
-def test_uncompressed_frames_that_are_replaced_get_other_labels(tmp_path: Path) -> None:
-    """Their sizes stay the same, and so does the ID of their clip."""
+def test_annotate_relabels_a_frame_folder_whose_images_change_but_keep_their_file_sizes(tmp_path: Path) -> None:
+    """The clip ID depends on the file sizes and stays the same, so only the content hash shows the change."""
     folder = tmp_path / "in" / "walk"
     out = tmp_path / "out"
     keys = set()
     folder.mkdir(parents=True)
+
     for frames in (panning(5, 48, 64), panning(5, 48, 64)[::-1]):
         for number, rgb in enumerate(frames):
             cv2.imwrite(str(folder / f"{number}.bmp"), rgb[..., ::-1])
@@ -207,10 +244,11 @@ def test_uncompressed_frames_that_are_replaced_get_other_labels(tmp_path: Path) 
         (row,) = shards.read_index(out).to_pylist()
         assert row["source_sha256"] == video.hash_content(str(folder))
         keys.add(row["work_key"])
+
     assert len(keys) == 2
 
 
-def test_videos_in_a_tar_that_is_packed_again_keep_their_clips(source: Path, tmp_path: Path) -> None:
+def test_reordering_the_videos_in_a_source_tar_causes_no_relabeling(source: Path, tmp_path: Path) -> None:
     def pack(*names: str) -> None:
         with tarfile.open(tmp_path / "set.tar", "w") as tar:
             for name in names:
@@ -218,36 +256,47 @@ def test_videos_in_a_tar_that_is_packed_again_keep_their_clips(source: Path, tmp
 
     pack("a", "b")
     run_annotate(tmp_path / "set.tar", tmp_path / "out")
+
     pack("b", "a")
     resume_without_labels(tmp_path / "set.tar", tmp_path / "out")
     check_sources(tmp_path / "out")
 
 
 @pytest.mark.slow
-def test_a_change_that_is_killed_at_any_point_is_finished(source: Path, out: Path, tmp_path: Path) -> None:
-    """The two videos swap their places, which must not happen twice."""
+def test_annotate_recovers_from_a_kill_at_any_write_while_recording_swapped_videos(
+    source: Path, out: Path, tmp_path: Path
+) -> None:
+    """Two videos swap their file names. The resumed command must not apply the swap a second time."""
     before = living.clips(out)
     living.put(source, a=1, b=0)
-    for changes in range(100):
-        copy = shutil.copytree(out, tmp_path / str(changes))
-        with living.killed_after(changes) as kills:
+
+    for num_writes in range(100):
+        copy = shutil.copytree(out, tmp_path / str(num_writes))
+        with living.killed_after(num_writes) as kills:
             resume_without_labels(source, copy)
         resume_without_labels(source, copy)
-        assert living.clips(copy) == {({"a": "b", "b": "a"}[name], first): c for (name, first), c in before.items()}
+        assert living.clips(copy) == {
+            ({"a": "b", "b": "a"}[name], first): clip for (name, first), clip in before.items()
+        }
         if not kills:
             break
-    assert 5 < changes < 99
+    assert 5 < num_writes < 99
 
 
 @pytest.mark.slow
-def test_a_bucket_without_changes_is_only_listed(bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_annotate_lists_an_unchanged_bucket_once_and_requests_no_video(
+    bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(buckets, "_COARSE_NS", 0)  # as if the videos were old
     living.put(f"{bucket}/in", a=0, b=1)
     run_annotate(f"{bucket}/in", tmp_path / "out")
+
     listed = []
     list_remote = files.listing._list_remote
     monkeypatch.setattr(files.listing, "_list_remote", lambda uri, **how: listed.append(uri) or list_remote(uri, **how))
     monkeypatch.setattr(files.reading, "_open_remote", lambda uri: pytest.fail(f"{uri} is read"))
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"{uri} costs a request"))
+
     resume_without_labels(f"{bucket}/in", tmp_path / "out")
+
     assert listed == [f"{bucket}/in"]

@@ -1,4 +1,4 @@
-"""After any history of changes and kills, a run has the clips and the selection of a fresh run of the final state."""
+"""After random edits and kills, a dataset has the same clips and selection as one built from scratch."""
 
 import itertools
 import json
@@ -21,7 +21,7 @@ RECIPE = quick.recipe(videos_per_shard=2, clips_per_shard=3)
 
 
 class History:
-    """A source and its run, and what a person did to them."""
+    """Applies random user actions to a video folder and its dataset, and tracks the expected state."""
 
     def __init__(self, root: str, reviews: Path, seed: int) -> None:
         self.source = f"{root}/in"
@@ -76,7 +76,7 @@ class History:
         self.curate(self.out)
 
     def misplace(self) -> None:
-        """A tar or an index goes away while the source changes, and comes back."""
+        """Deletes a shard's tar or index, runs `annotate` on a changed source, and then restores the file."""
         self.annotate()
         uri = self._random.choice(list(files.list_files(f"{self.out}/shards", (".tar", ".parquet"))))
         content = files.read_bytes(uri)
@@ -102,7 +102,10 @@ class History:
 
     def selected(self, out: str) -> dict[tuple[str, int], dict[str, Any]]:
         verdicts = living.selected(out).items()
-        return {clip: each | {"split": None} if self.seeds[clip[0]] in self.heirs else each for clip, each in verdicts}
+        return {
+            clip: verdict | {"split": None} if self.seeds[clip[0]] in self.heirs else verdict
+            for clip, verdict in verdicts
+        }
 
     def ids(self, out: str) -> dict[tuple[str, int], str]:
         rows = shards.read_index(out).to_pylist()
@@ -122,6 +125,7 @@ class History:
 
 
 def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
+    """Applies random edits and kills to a dataset, and asserts that it ends up like one built from scratch."""
     history = History(root, tmp_path / "reviews.json", seed)
     changes = ["add", "replace", "move", "swap", "remove_video", "remove_clip", "review", "misplace", "kill", "kill"]
     changes *= rounds
@@ -132,6 +136,7 @@ def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
     history.annotate()
     history.curate(history.out)
 
+    # Build the reference dataset from the final state of the videos.
     for name, video in history.seeds.items():
         if video in history.removed:
             files.remove(f"{history.source}/{name}.mp4")
@@ -141,16 +146,19 @@ def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
     if unwanted := [ids[name, first] for name, first in ids if (history.seeds[name], first) in history.removed_clips]:
         remove(fresh, unwanted)
     history.curate(fresh)
+
     assert set(history.ids(history.out)) == set(history.ids(fresh)), changes
     assert history.selected(history.out) == history.selected(fresh), changes
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(3, 9))])
-def test_a_history_in_a_folder(tmp_path: Path, seed: int) -> None:
+def test_randomly_edited_dataset_equals_a_fresh_one_on_disk(tmp_path: Path, seed: int) -> None:
     check_history(str(tmp_path), tmp_path, seed, rounds=2)
 
 
 @pytest.mark.slow
-def test_a_history_in_a_bucket(bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_randomly_edited_dataset_equals_a_fresh_one_in_a_bucket(
+    bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     check_history(bucket, tmp_path, 2, rounds=1)

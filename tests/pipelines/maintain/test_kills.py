@@ -1,6 +1,6 @@
-"""If a change of a dataset is killed at any write, every reader gets each clip exactly once, and the command then finishes.
+"""If an update of a dataset is killed at any write, readers get each clip exactly once, and a repeat finishes it.
 
-Each case states the clips before and after it from the videos alone. `test_output.py` kills the record alone at every write.
+Each case derives its expected clips from the videos alone. `test_output.py` tests the folder's record in the same way.
 """
 
 import contextlib
@@ -34,6 +34,8 @@ Clips = list[tuple[str, int, int, str]]
 
 @dataclass
 class Case:
+    """A command that changes a dataset, and the clips that are expected before and after it."""
+
     before: Clips
     command: Callable[[Path], object]
     after: Clips
@@ -69,7 +71,10 @@ def changed_video(source: Path, out: Path) -> Case:
 
 
 def half_copied_video(source: Path, out: Path) -> Case:
-    """Its time range ends after the video, so the whole file was used only in part too."""
+    """Prepares a case in which a labeled video is overwritten with a truncated copy, which must change no clip.
+
+    The listed time range ends after the video, so even the complete file counts as only partly usable.
+    """
     quick.video(source / "a.mp4", 0, frames=30)
     (listed := source / "list.csv").write_text("video,start,end\na.mp4,0,10\n")
     run_annotate(listed, out, RECIPE)
@@ -110,7 +115,7 @@ def read_plainly(out: Path) -> list[str]:
 
 
 def decisive_points(changed: list[str]) -> Iterable[int]:
-    """Halfway to the last commit, just before and after it, after the first change of a tar, and before the first move."""
+    """Picks the writes at which to kill: midway, around the last commit, after the first tar, at the first move."""
     commit = max(changed.index(uri) for uri in changed if re.search(r"/annotation/\d+\.json$", uri))
     after_tars = [number + 1 for number, uri in enumerate(changed) if uri.endswith(".tar")]
     moves = [number for number, uri in enumerate(changed) if "/staged/" in uri and uri in changed[:number]]
@@ -125,9 +130,10 @@ def all_points(changed: list[str]) -> Iterable[int]:
 @pytest.mark.parametrize(
     "prepare", slow_except([retry, redo, changed_video, half_copied_video, corrected_captions, removal], redo, removal)
 )
-def test_a_killed_change_shows_each_clip_once_and_is_finished(
+def test_dataset_update_is_atomic_when_killed_and_finishes_when_repeated(
     tmp_path: Path, prepare: Callable[[Path, Path], Case], choose: Callable[[list[str]], Iterable[int]]
 ) -> None:
+    """After a kill, readers see either all the old clips or all the new ones, each exactly once."""
     living.put(tmp_path / "in", a=0, b=1)
     case = prepare(tmp_path / "in", tmp_path / "out")
 
@@ -141,6 +147,7 @@ def test_a_killed_change_shows_each_clip_once_and_is_finished(
         if prepare is removal:
             assert set(living.selected(out)) == {clip[:2] for clip in case.after}
 
+    # An uninterrupted run shows which writes the command makes.
     changed: list[str] = []
     uninterrupted = shutil.copytree(tmp_path / "out", tmp_path / "uninterrupted")
     with living.before_each_change(changed.append):

@@ -48,7 +48,7 @@ def tar_times(out) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("place", ["results", "moved"])
-def test_changed_labels_replace_those_of_the_same_clip(results, out, place):
+def test_changed_vipe_results_are_imported_again_under_the_same_clip_id(results, out, place):
     (before,) = index_rows(out)
     folder = results.rename(results.with_name(place))
     write_vipe(folder, unit=2, with_video=False)
@@ -61,7 +61,7 @@ def test_changed_labels_replace_those_of_the_same_clip(results, out, place):
     assert after["work_key"] != before["work_key"]
 
 
-def test_copied_labels_and_videos_are_not_labeled_again(results, out, tmp_path):
+def test_copying_vipe_results_to_another_folder_causes_no_relabeling(results, out, tmp_path):
     before = tar_times(out)
     shutil.copytree(results, tmp_path / "copy")
     (tmp_path / "copy/rgb").rename(tmp_path / "videos")
@@ -73,7 +73,7 @@ def test_copied_labels_and_videos_are_not_labeled_again(results, out, tmp_path):
 
 
 @pytest.mark.parametrize("options", [(), ("--redo", "--set=source.refine=true")])
-def test_deleted_depth_is_not_replaced_with_an_estimate(results, out, options):
+def test_annotate_fails_and_keeps_imported_depth_if_the_depth_file_is_deleted(results, out, options):
     before = tar_times(out)
     (results / "depth/walk.zip").unlink()
 
@@ -83,7 +83,7 @@ def test_deleted_depth_is_not_replaced_with_an_estimate(results, out, options):
     assert tar_times(out) == before
 
 
-def test_clips_stay_until_a_damaged_label_file_is_repaired(results, out):
+def test_imported_labels_are_kept_until_a_corrupt_pose_file_is_repaired(results, out):
     (results / "pose/walk.npz").write_bytes(b"half a copy")
     assert "pose/walk.npz" in annotate(f"vipe:{results}", out, code=1)
     assert stored_unit(out) == 1
@@ -94,7 +94,7 @@ def test_clips_stay_until_a_damaged_label_file_is_repaired(results, out):
     assert stored_unit(out) == 2
 
 
-def test_a_removed_video_stays_out_when_its_labels_change(results, out):
+def test_removed_video_is_not_imported_again_when_its_vipe_results_change(results, out):
     worldreel("remove", out, results / "rgb/walk.mp4")
     write_vipe(results, unit=2, with_video=False)
 
@@ -104,7 +104,7 @@ def test_a_removed_video_stays_out_when_its_labels_change(results, out):
     assert not tar_times(out)
 
 
-def test_a_deleted_pose_file_beside_a_video_leaves_its_cameras(tmp_path, out):
+def test_annotate_fails_and_keeps_imported_cameras_if_the_pose_file_is_deleted(tmp_path, out):
     pose_file = write_video_with_pose_file(tmp_path / "videos")
     annotate(tmp_path / "videos", out)
     pose_file.unlink()
@@ -115,7 +115,7 @@ def test_a_deleted_pose_file_beside_a_video_leaves_its_cameras(tmp_path, out):
     assert only_clip(out).cameras.source == "realestate10k"
 
 
-def test_a_folder_that_began_without_pose_files_imports_them_only_on_request(tmp_path, out):
+def test_dataset_created_with_import_labels_off_ignores_pose_files_until_it_is_turned_on(tmp_path, out):
     write_video_with_pose_file(tmp_path / "videos")
     annotate(tmp_path / "videos", out, "--set=cut.import_labels=false", "--set=cameras.horizontal_fov_deg=56")
     annotate(tmp_path / "videos", out)
@@ -126,7 +126,7 @@ def test_a_folder_that_began_without_pose_files_imports_them_only_on_request(tmp
     assert only_clip(out).cameras.source == "realestate10k"
 
 
-def test_another_start_in_the_list_matches_the_poses_again(tmp_path, out):
+def test_failed_pose_import_is_retried_after_poses_start_is_corrected(tmp_path, out):
     write_vipe(tmp_path)
     table = tmp_path / "list.csv"
     table.write_text("video,poses,poses_start\nrgb/walk.mp4,pose/walk.npz,99\n")

@@ -34,7 +34,9 @@ def without(clips: dict, *keys: tuple[str, int]) -> dict:
 
 
 @pytest.mark.slow
-def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: Path) -> None:
+def test_remove_deletes_a_videos_clips_from_shards_selection_report_and_publication(
+    source: Path, out: Path, tmp_path: Path
+) -> None:
     worldreel("curate", out)
     export_all(str(out), str(tmp_path / "x"), "npz", workers=1)
     publish(str(out), str(out / "published" / "me--set"))
@@ -45,9 +47,10 @@ def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: P
 
     assert "1 video and 2 clips would be removed" in worldreel("remove", out, source / "a.mp4", "--dry-run")
     assert living.clips(out) == clips
-    said = terminal_output("remove", out, source / "a.mp4")
-    assert "1 video and 2 clips removed" in said
-    assert f"exported to {tmp_path}/x" in said
+
+    printed = terminal_output("remove", out, source / "a.mp4")
+    assert "1 video and 2 clips removed" in printed
+    assert f"exported to {tmp_path}/x" in printed
     assert living.files_with(clip_id, out) == {"removed.jsonl", "journal.jsonl"}
     assert living.clips(out) == without(clips, ("a", 0), ("a", 5))
     assert living.selected(out) == without(selected, ("a", 0), ("a", 5))
@@ -56,44 +59,53 @@ def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_removed_video_does_not_come_back_until_that_is_revoked(source: Path, out: Path) -> None:
+def test_annotate_skips_a_removed_video_by_content_until_removed_jsonl_is_cleared(source: Path, out: Path) -> None:
     remove(str(out), [str(source / "a.mp4")])
-    left = living.clips(out)
+    remaining_clips = living.clips(out)
+
     living.put(source, a=0, renamed=0)
     assert run_annotate(source, out, retry="failed").videos == 2
-    assert living.clips(out) == left
+    assert living.clips(out) == remaining_clips
 
     living.put(source, a=7)  # another video under the same name
     assert run_annotate(source, out).videos == 3
+
     (out / "removed.jsonl").write_text("")
     assert run_annotate(source, out).videos == 4
 
 
-def test_a_removed_clip_does_not_come_back_under_another_name_or_recipe(source: Path, out: Path) -> None:
+def test_removed_clip_stays_removed_after_its_video_is_renamed_and_cut_at_another_size(source: Path, out: Path) -> None:
     clips = living.clips(out)
     assert "0 videos and 1 clip removed" in worldreel("remove", out, clips["a", 0][0])
     assert living.clips(out) == without(clips, ("a", 0))
+
     (source / "a.mp4").rename(source / "z.mp4")
     recipe = quick.recipe()
     run_annotate(source, out, recipe.changed(cut=recipe.cut.changed(height=32)), redo=True)
+
     assert set(living.clips(out)) == {("z", 5), ("b", 0), ("b", 5), ("c", 0), ("c", 5)}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
-def test_missing_videos_are_removed_by_their_list(source: Path, out: Path, is_earlier: bool) -> None:
+def test_remove_accepts_the_list_of_missing_videos_that_annotate_writes(
+    source: Path, out: Path, is_earlier: bool
+) -> None:
     if is_earlier:
         living.as_earlier_release(out)
     for name in "ab":
         (source / f"{name}.mp4").unlink()
     run_annotate(source, out)
+
     worldreel("remove", out, "--list", out / "missing.txt")
+
+    # The video stays removed even if its file returns.
     living.put(source, a=0)
     assert run_annotate(source, out).videos == 1
     assert {name for name, _ in living.clips(out)} == {"c"}
 
 
-def test_a_name_that_the_run_never_had_removes_nothing(source: Path, out: Path, tmp_path: Path) -> None:
+def test_remove_rejects_invalid_arguments_and_removes_nothing(source: Path, out: Path, tmp_path: Path) -> None:
     clips = living.clips(out)
     assert "d.mp4: is neither a video nor a clip" in refusal("remove", out, source / "a.mp4", source / "d.mp4")
     assert "there is nothing to remove" in refusal("remove", out)
@@ -101,7 +113,7 @@ def test_a_name_that_the_run_never_had_removes_nothing(source: Path, out: Path, 
     assert living.clips(out) == clips
 
 
-def test_clips_that_wait_for_their_shard_are_removed_too(source: Path, tmp_path: Path) -> None:
+def test_remove_also_deletes_clips_that_were_labeled_but_not_yet_packed(source: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(shards, "write_shard", lambda *_: (_ for _ in ()).throw(KeyboardInterrupt))
@@ -109,16 +121,18 @@ def test_clips_that_wait_for_their_shard_are_removed_too(source: Path, tmp_path:
             run_annotate(source, out)
     rows = [shards.read_artifact(path)[2] for path in (out / "artifacts").rglob("*.clip")]
     ids = {(Path(row["source"]).stem, row["first_frame"]): row["clip_id"] for row in rows}
+
     remove(str(out), [str(source / "a.mp4"), ids["b", 5]])
     assert (
         living.files_with(ids["a", 0], out / "artifacts") | living.files_with(ids["b", 5], out / "artifacts") == set()
     )
+
     run_annotate(source, out)
     assert set(living.clips(out)) == {("b", 0), ("c", 0), ("c", 5)}
 
 
 @pytest.mark.slow
-def test_a_prefix_removes_its_clip_and_can_be_repeated(out: Path) -> None:
+def test_remove_accepts_an_abbreviated_clip_id_and_is_idempotent(out: Path) -> None:
     clips = living.clips(out)
     clip_id = clips["a", 0][0]
 
@@ -128,7 +142,9 @@ def test_a_prefix_removes_its_clip_and_can_be_repeated(out: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_line_of_a_list_or_the_name_of_a_file_is_no_prefix(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remove_does_not_expand_a_clip_id_prefix_from_a_list_file_or_an_existing_path(
+    out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(out.parent)
     prefix = living.clips(out)["a", 0][0][:6]
 

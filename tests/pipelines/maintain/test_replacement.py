@@ -27,14 +27,14 @@ def out(source: Path, tmp_path: Path) -> Path:
 
 
 def labels(out: Path) -> dict[tuple[str, int], tuple[str, dict[str, bytes]]]:
-    """Work key and members of every clip, by the name of its video and its first frame."""
+    """Returns the cache key and the stored files of each clip, by its video's name and its first frame."""
     rows = [row for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"]
-    found = {
+    labels_by_clip = {
         (Path(row["source"]).stem, row["first_frame"]): (row["work_key"], shards.read_members(out / "shards", row))
         for row in rows
     }
-    assert len(found) == len(rows)
-    return found
+    assert len(labels_by_clip) == len(rows)
+    return labels_by_clip
 
 
 @pytest.mark.slow
@@ -43,16 +43,19 @@ def labels(out: Path) -> dict[tuple[str, int], tuple[str, dict[str, bytes]]]:
     [(RELABELED, ("annotate", 1), {5}), (RECUT, ("annotate", 1), {5}), (RECUT, ("cut",), {0, 5})],
     ids=["a clip", "a clip with another ID", "a video"],
 )
-def test_a_redo_keeps_the_clips_that_it_fails(
+def test_annotate_redo_keeps_the_old_labels_of_clips_whose_relabeling_fails(
     source: Path, out: Path, tmp_path: Path, recipe: AnnotateRecipe, task: tuple[Any, ...], kept: set[int]
 ) -> None:
     before = labels(out)
-    for how in ({"redo": True}, {}, {"retry": "failed"}):
+
+    for options in ({"redo": True}, {}, {"retry": "failed"}):
         with pytest.raises(InputError, match=rf"{len(kept)} finished clips? could not be labeled again"):
-            run_annotate(source, out, recipe, start_pool=failing(recipe, *task), **how)
+            run_annotate(source, out, recipe, start_pool=failing(recipe, *task), **options)
         after = labels(out)
         assert after.keys() == before.keys()
         assert {key for key in after if after[key] == before[key]} == {("a", first) for first in kept}
+
+    # A successful retry gives the same result as a fresh dataset.
     assert run_annotate(source, out, recipe, retry="failed").failed == 0
     assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
     run_annotate(source, tmp_path / "fresh", recipe)
@@ -60,7 +63,7 @@ def test_a_redo_keeps_the_clips_that_it_fails(
     assert labels(out)["a", 5] == labels(tmp_path / "fresh")["a", 5]
 
 
-def test_a_redo_that_gives_no_clip_deletes_none(source: Path, out: Path) -> None:
+def test_annotate_redo_deletes_nothing_if_the_new_recipe_yields_no_clips(source: Path, out: Path) -> None:
     before = living.stored_bytes(out)
     with pytest.raises(InputError, match="gave no annotated clip"):
         run_annotate(source, out, RECIPE.changed(cut=RECIPE.cut.changed(frames=49, min_frames=49)), redo=True)
@@ -68,17 +71,19 @@ def test_a_redo_that_gives_no_clip_deletes_none(source: Path, out: Path) -> None
     assert living.stored_bytes(out) == before
 
 
-def test_a_retry_keeps_the_clips_of_a_video_that_cannot_be_cut_again(source: Path, tmp_path: Path) -> None:
+def test_annotate_retry_keeps_existing_clips_if_cutting_their_video_fails(source: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
     before = labels(out)
+
     assert run_annotate(source, out, RECIPE, retry="failed", start_pool=failing(RECIPE, "cut")).failed == 1
     assert labels(out) == before
+
     assert run_annotate(source, out, RECIPE, retry="failed").failed == 0
     assert labels(out).keys() - before.keys() == {("a", 5)}
 
 
-def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tmp_path: Path) -> None:
+def test_interrupted_retry_loses_no_clips_if_the_scratch_folder_is_deleted(source: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     scratch = tmp_path / "scratch"
     recipe = quick.recipe(scratch=str(scratch))
@@ -92,6 +97,7 @@ def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tm
     with pytest.raises(living.Killed):
         run_annotate(source, out, recipe, retry="failed", start_pool=interrupt)
     shutil.rmtree(scratch, ignore_errors=True)
+
     assert run_annotate(source, out, recipe, start_pool=failing(recipe, "annotate")).annotated == len(before)
     assert labels(out) == before
     assert not (out / "artifacts").exists()
@@ -99,27 +105,32 @@ def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tm
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("damage", "redo"), [("empty", False), ("half", True), ("zeros", False)])
-def test_a_copy_in_progress_costs_no_clip(tmp_path: Path, damage: str, redo: bool) -> None:
+def test_annotate_keeps_old_clips_if_their_video_is_overwritten_by_an_incomplete_copy(
+    tmp_path: Path, damage: str, redo: bool
+) -> None:
     video = quick.video(tmp_path / "in" / "a.mp4", 0, frames=32)
     out = tmp_path / "out"
     run_annotate(video.parent, out, RECIPE)
     before = labels(out)
-    whole = video.read_bytes()
+    original_bytes = video.read_bytes()
     recipe = RELABELED if redo else RECIPE
+
     if damage == "zeros":
         blank(video, 0.6, 0.7)
     else:
-        video.write_bytes(whole[: len(whole) // 2 * (damage == "half")])
+        video.write_bytes(original_bytes[: len(original_bytes) // 2 * (damage == "half")])
     with pytest.raises(InputError, match=r"a\.mp4: has changed and cannot be labeled .* its old clips are kept"):
         run_annotate(video.parent, out, recipe, redo=redo)
     assert labels(out) == before
-    video.write_bytes(whole)
-    how = {"retry": "failed"} if redo else {"start_pool": lambda: pytest.fail("it is labeled again")}
-    summary = run_annotate(video.parent, out, recipe, **how)
+
+    # The copy finishes.
+    video.write_bytes(original_bytes)
+    options = {"retry": "failed"} if redo else {"start_pool": lambda: pytest.fail("it is labeled again")}
+    summary = run_annotate(video.parent, out, recipe, **options)
     assert (summary.videos, summary.annotated, summary.failed) == (1, len(before), 0)
 
 
-def test_a_removed_video_that_takes_the_place_of_another_leaves_no_clip_there(source: Path, out: Path) -> None:
+def test_overwriting_a_video_with_a_removed_one_drops_the_clips_of_both(source: Path, out: Path) -> None:
     remove(str(out), [str(source / "a.mp4")])
     (source / "a.mp4").replace(source / "b.mp4")
     living.put(source, c=5)
@@ -128,12 +139,16 @@ def test_a_removed_video_that_takes_the_place_of_another_leaves_no_clip_there(so
 
 
 @pytest.mark.parametrize("repair", ["retry", "remove"])
-def test_an_old_clip_stays_while_its_frames_fail_in_the_new_video(source: Path, out: Path, repair: str) -> None:
+def test_old_clip_of_a_changed_video_is_kept_until_its_failed_replacement_is_retried_or_it_is_removed(
+    source: Path, out: Path, repair: str
+) -> None:
     before = living.clips(out)
     living.put(source, a=2)
+
     with pytest.raises(InputError, match="1 finished clip could not be labeled again"):
         run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
     assert {key for key, clip in living.clips(out).items() if clip != before[key]} == {("a", 0)}
+
     if repair == "remove":
         remove(str(out), [before["a", 5][0]])
     summary = run_annotate(source, out, RECIPE, retry="failed" if repair == "retry" else None)

@@ -39,6 +39,7 @@ def read_shard_files(out: Path) -> dict[str, bytes]:
 
 
 def remove_until_the_commit(out: Path, clip_ids: list[str]) -> None:
+    """Runs `remove`, and kills it after it has rewritten the tars but before it commits them."""
     prepare = Edit.prepare
 
     def prepare_and_die(edit: Edit) -> None:
@@ -49,7 +50,7 @@ def remove_until_the_commit(out: Path, clip_ids: list[str]) -> None:
         remove(str(out), clip_ids)
 
 
-def test_tars_are_rewritten_at_the_same_time(out: Path) -> None:
+def test_remove_rewrites_tars_in_parallel(out: Path) -> None:
     both_tars = threading.Barrier(2)
 
     with living.before_each_change(lambda uri: uri.endswith(".1.tar") and both_tars.wait(timeout=60)):
@@ -58,7 +59,7 @@ def test_tars_are_rewritten_at_the_same_time(out: Path) -> None:
     assert len(list(out.glob("shards/*.1.tar"))) == 2
 
 
-def test_a_resumed_removal_does_not_write_its_tars_again(out: Path, tmp_path: Path) -> None:
+def test_resumed_remove_reuses_the_tars_that_it_rewrote_before_the_interruption(out: Path, tmp_path: Path) -> None:
     clip_ids = one_clip_of_each_tar(out)
     uninterrupted = shutil.copytree(out, tmp_path / "uninterrupted")
     remove(str(uninterrupted), clip_ids)
@@ -72,7 +73,7 @@ def test_a_resumed_removal_does_not_write_its_tars_again(out: Path, tmp_path: Pa
     assert read_shard_files(out) == read_shard_files(uninterrupted)
 
 
-def test_another_removal_leaves_no_tar_of_an_interrupted_one(out: Path, tmp_path: Path) -> None:
+def test_remove_discards_the_uncommitted_tars_of_a_different_interrupted_remove(out: Path, tmp_path: Path) -> None:
     other_ids = one_clip_of_each_tar(out, position=1)[:1]
     uninterrupted = shutil.copytree(out, tmp_path / "uninterrupted")
     remove(str(uninterrupted), other_ids)
@@ -91,7 +92,7 @@ def test_annotate_leaves_only_current_tars_after_an_interrupted_removal(original
     assert {path.name for path in out.glob("shards/*.tar")} == set(shards.read_index(out)["shard"].to_pylist())
 
 
-def test_a_truncated_neighbor_is_reported_and_can_be_removed_too(out: Path) -> None:
+def test_remove_fails_on_a_truncated_clip_in_the_same_tar_unless_it_is_removed_too(out: Path) -> None:
     clip_ids = one_clip_of_each_tar(out)
     truncated = next(shards.iter_index(out)).to_pylist()[-1]
     os.truncate(out / "shards" / truncated["shard"], truncated["parts"][-1]["offset"])

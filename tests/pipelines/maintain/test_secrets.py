@@ -1,4 +1,4 @@
-"""The secrets of an address reach nothing but the manifest."""
+"""Signatures and passwords in URLs are stored only in the manifest, and are never printed."""
 
 import base64
 import json
@@ -26,7 +26,7 @@ from worldreel.shared.files import url_secrets, web
 
 
 class Signed(SimpleHTTPRequestHandler):
-    """Serves `/get?id=NAME`, `/get?item=NAME` and `/NAME` to those who have the server's `signature`, or it as their password."""
+    """Serves files only to requests that carry the server's current `signature`, in the URL or as their password."""
 
     def do_GET(self) -> None:
         login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
@@ -43,6 +43,7 @@ class Signed(SimpleHTTPRequestHandler):
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
+    """Starts a local web server with two videos, which requires signed URLs."""
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     monkeypatch.setattr(url_secrets, "_signed", {})
     living.put(tmp_path / "site", a=0, b=1)
@@ -64,7 +65,10 @@ FORMS = {
 
 
 def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, form: str = "s3") -> Path:
-    """Lets earlier signatures expire, forgets them as a new process would, and writes a list with the new one."""
+    """Writes a list of video URLs with a new signature, and makes the server reject earlier signatures.
+
+    It also clears the cached signatures and connections, as a new process would.
+    """
     site.signature = signature
     url_secrets._signed.clear()
     web.open_file.cache_clear()
@@ -77,102 +81,118 @@ def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, f
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
-def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
+def test_url_signature_is_stored_only_in_the_manifest_and_can_be_renewed(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str], form: str
 ) -> None:
-    made = tmp_path / "made"
-    out = made / "out"
+    outputs = tmp_path / "made"
+    dataset_folder = outputs / "out"
     listed = tmp_path / "list.txt"
-    assert run_annotate(sign(site, listed, "SECRET/SECRET1", "a", "b", "gone", form=form), out).failed == 1
-    ids = living.ids_in_tars(out)
+    assert run_annotate(sign(site, listed, "SECRET/SECRET1", "a", "b", "gone", form=form), dataset_folder).failed == 1
+    ids = living.ids_in_tars(dataset_folder)
     assert len(ids) == 4
-    assert len({clip.source for clip in shards.read_clips(out)}) == 2
+    assert len({clip.source for clip in shards.read_clips(dataset_folder)}) == 2
 
     site.signature = "expired"
-    run_annotate(listed, out)
+    run_annotate(listed, dataset_folder)
     no_work = {} if form == "unknown" else {"start_pool": lambda: pytest.fail("labeled again")}
-    assert run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone", form=form), out, **no_work).failed == 1
-    assert living.ids_in_tars(out) == ids
+    assert (
+        run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone", form=form), dataset_folder, **no_work).failed == 1
+    )
+    assert living.ids_in_tars(dataset_folder) == ids
 
     url_secrets._signed.clear()
-    export_all(str(out), str(made / "x"), "realestate10k", workers=1)
-    publish(str(out), str(made / "set"))
-    living.curate(out)
-    said = "".join(capsys.readouterr())
-    assert "3 videos could not be reached" in said
-    assert "cannot be read again" not in said
-    assert "SECRET" not in said + worldreel("status", out)
-    assert {Path(name).parent.name for name in living.files_with("SECRET", made)} == {"manifest"}
+    export_all(str(dataset_folder), str(outputs / "x"), "realestate10k", workers=1)
+    publish(str(dataset_folder), str(outputs / "set"))
+    living.curate(dataset_folder)
+    printed = "".join(capsys.readouterr())
+    assert "3 videos could not be reached" in printed
+    assert "cannot be read again" not in printed
+    assert "SECRET" not in printed + worldreel("status", dataset_folder)
+    assert {Path(name).parent.name for name in living.files_with("SECRET", outputs)} == {"manifest"}
 
 
-def test_an_unknown_signature_may_be_renewed_before_its_video_was_read(
+def test_video_with_an_expired_url_of_unknown_format_is_labeled_once_the_url_is_renewed(
     site: ThreadingHTTPServer, tmp_path: Path
 ) -> None:
-    out = tmp_path / "out"
+    dataset_folder = tmp_path / "out"
     listed = sign(site, tmp_path / "list.txt", "SECRET1", "a", "b", form="unknown")
     listed.write_text("expired".join(listed.read_text().rsplit("SECRET1", 1)))
-    assert run_annotate(listed, out).failed == 1
-    summary = run_annotate(sign(site, listed, "SECRET2", "a", "b", form="unknown"), out)
+    assert run_annotate(listed, dataset_folder).failed == 1
+
+    summary = run_annotate(sign(site, listed, "SECRET2", "a", "b", form="unknown"), dataset_folder)
     assert (summary.videos, summary.annotated, summary.failed) == (2, 4, 0)
 
 
-def test_a_list_that_is_refused_is_quoted_without_secrets(tmp_path: Path) -> None:
+def test_error_for_an_invalid_video_list_hides_url_secrets(tmp_path: Path) -> None:
     for name, text in {"a.csv": "https://me:SECRET@host/a?t=SECRET,x", "b.json": '["https://host/a?t=SECRET"]'}.items():
         (tmp_path / name).write_text(text)
-        said = refusal("annotate", tmp_path / name, tmp_path / "out", "--recipe=embedded")
-        assert "https://host/a" in said
-        assert "SECRET" not in said
+        printed = refusal("annotate", tmp_path / name, tmp_path / "out", "--recipe=embedded")
+        assert "https://host/a" in printed
+        assert "SECRET" not in printed
 
 
-def test_a_video_that_is_replaced_or_deleted_on_its_server_is_noticed(
+def test_annotate_detects_videos_that_were_changed_or_deleted_on_a_web_server(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out = tmp_path / "out"
+    dataset_folder = tmp_path / "out"
     listed = sign(site, tmp_path / "list.txt", "SECRET", "a", "b")
-    run_annotate(listed, out)
-    before = living.ids_in_tars(out)
+    run_annotate(listed, dataset_folder)
+    before = living.ids_in_tars(dataset_folder)
+
     living.put(tmp_path / "site", a=2)
     (tmp_path / "site" / "b.mp4").unlink()
-    run_annotate(sign(site, listed, "SECRET", "a", "b"), out)
-    said = capsys.readouterr().err
-    assert f"1 video changed since labeling ({site.address}/get?id=a.mp4)" in said
-    assert f"1 video missing ({site.address}/get?id=b.mp4)" in said
-    assert len(before - living.ids_in_tars(out)) == 2
+    run_annotate(sign(site, listed, "SECRET", "a", "b"), dataset_folder)
+
+    printed = capsys.readouterr().err
+    assert f"1 video changed since labeling ({site.address}/get?id=a.mp4)" in printed
+    assert f"1 video missing ({site.address}/get?id=b.mp4)" in printed
+    assert len(before - living.ids_in_tars(dataset_folder)) == 2
 
 
 @pytest.mark.parametrize("form", ["s3", "unknown"])
-def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tmp_path: Path, form: str) -> None:
-    out = tmp_path / "out"
+def test_url_secrets_stored_by_an_earlier_release_are_hidden_in_exports_and_the_index(
+    site: ThreadingHTTPServer, tmp_path: Path, form: str
+) -> None:
+    dataset_folder = tmp_path / "out"
     listed = tmp_path / "list.txt"
-    made = tmp_path / "made"
+    outputs = tmp_path / "made"
 
-    def share() -> None:
-        export_all(str(out), str(made / "x"), "realestate10k", workers=1)
-        publish(str(out), str(made / "set"))
+    def export_and_publish() -> None:
+        export_all(str(dataset_folder), str(outputs / "x"), "realestate10k", workers=1)
+        publish(str(dataset_folder), str(outputs / "set"))
 
     with pytest.MonkeyPatch.context() as earlier:
         earlier.setattr(url_secrets, "public", lambda uri: uri)
-        run_annotate(sign(site, listed, "SECRET1", "a", "gone", form=form), out)
-        living.as_earlier_release(out)
-        share()
-    assert len(living.files_with("SECRET", made)) >= 4
-    ids = living.ids_in_tars(out)
-    share()
-    assert living.files_with("SECRET", made) == set()
-    assert "SECRET" not in json.dumps(shards.read_index(out).select(["source", "reason"]).to_pylist())
+        run_annotate(sign(site, listed, "SECRET1", "a", "gone", form=form), dataset_folder)
+        living.as_earlier_release(dataset_folder)
+        export_and_publish()
+    assert len(living.files_with("SECRET", outputs)) >= 4
+
+    ids = living.ids_in_tars(dataset_folder)
+    export_and_publish()
+    assert living.files_with("SECRET", outputs) == set()
+    assert "SECRET" not in json.dumps(shards.read_index(dataset_folder).select(["source", "reason"]).to_pylist())
+
+    # The videos are still recognized, so nothing is labeled again.
     secret = "SECRET2" if form == "s3" else "SECRET1"
     run_annotate(
-        sign(site, listed, secret, "a", "gone", form=form), out, start_pool=lambda: pytest.fail("labeled again")
+        sign(site, listed, secret, "a", "gone", form=form),
+        dataset_folder,
+        start_pool=lambda: pytest.fail("labeled again"),
     )
-    assert living.ids_in_tars(out) == ids
+    assert living.ids_in_tars(dataset_folder) == ids
 
 
-def test_a_source_that_is_signed_is_named_without_its_secrets(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+def test_signed_source_url_keeps_its_secret_out_of_messages_and_all_files_but_the_manifest(
+    site: ThreadingHTTPServer, tmp_path: Path
+) -> None:
     site.signature = "SECRET"
     run_annotate(f"{site.address}/a.mp4?X-Amz-Signature=SECRET", tmp_path / "out")
     assert {Path(name).parent.name for name in living.files_with("SECRET", tmp_path / "out")} == {"manifest"}
-    said = refusal("annotate", f"{site.address}/gone.mp4?X-Amz-Signature=SECRET", tmp_path / "new", "--recipe=embedded")
-    assert said.startswith(f"worldreel: {site.address}/gone.mp4: the server answers 404")
+    printed = refusal(
+        "annotate", f"{site.address}/gone.mp4?X-Amz-Signature=SECRET", tmp_path / "new", "--recipe=embedded"
+    )
+    assert printed.startswith(f"worldreel: {site.address}/gone.mp4: the server answers 404")
 
 
 ADDRESS_OPTIONS = {
@@ -184,7 +204,7 @@ ADDRESS_OPTIONS = {
 
 
 @pytest.mark.parametrize("kind", ADDRESS_OPTIONS)
-def test_the_signature_in_an_option_is_not_stored_and_may_be_renewed(tmp_path: Path, kind: str) -> None:
+def test_signature_of_a_weights_url_is_not_stored_and_can_change_between_runs(tmp_path: Path, kind: str) -> None:
     living.put(tmp_path / "videos", a=0)
     for signature in ("SECRET1", "SECRET2"):
         option = ADDRESS_OPTIONS[kind] % f"http://127.0.0.1:9/model.pt?X-Amz-Signature={signature}"
@@ -193,7 +213,7 @@ def test_the_signature_in_an_option_is_not_stored_and_may_be_renewed(tmp_path: P
         assert not living.files_with("SECRET", tmp_path / "out")
 
 
-def test_signed_weights_are_fetched_once_and_named_without_their_secret(
+def test_weights_from_a_signed_url_are_downloaded_once_and_errors_hide_the_signature(
     site: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
@@ -208,12 +228,13 @@ def test_signed_weights_are_fetched_once_and_named_without_their_secret(
     with pytest.raises(InputError, match="signature of a URL is never stored") as refused:
         get("?signature=SECRET0")
     assert "SECRET" not in str(refused.value)
+
     path = get("?signature=SECRET1")
     assert path.read_bytes() == (tmp_path / "site" / "a.mp4").read_bytes()
     assert get("?signature=SECRET2") == get("") == path
 
 
-def test_a_driver_is_not_given_an_address_that_lost_its_parameters() -> None:
+def test_external_model_command_with_a_redacted_url_is_rejected() -> None:
     option = ADDRESS_OPTIONS["external"] % url_secrets.public("http://127.0.0.1:9/get?item=model")
     with pytest.raises(InputError, match=r"give it again with --set depth\.command="):
         recipes.annotate_recipe("embedded", [option])

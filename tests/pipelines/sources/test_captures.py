@@ -46,18 +46,20 @@ def write(root: Path, name: str, images: np.ndarray) -> str:
         ("masks/{}.jpg", MASKS, False),
     ],
 )
-def test_labels_are_told_from_footage(tmp_path: Path, name: str, images: np.ndarray, expected: bool) -> None:
+def test_is_footage_distinguishes_video_frames_from_depth_maps_and_masks(
+    tmp_path: Path, name: str, images: np.ndarray, expected: bool
+) -> None:
     folder = write(tmp_path, name, images)
     assert captures.is_footage(folder, list(frame_folder.list_frames(folder))) == expected
 
 
-def test_depth_beside_the_frames_is_no_frame(tmp_path: Path) -> None:
+def test_frame_listing_skips_depth_images_in_the_same_folder(tmp_path: Path) -> None:
     write(tmp_path, "frame-{}.depth.png", MILLIMETERS)
     folder = write(tmp_path, "frame-{}.color.png", RGB)
     assert list(frame_folder.list_frames(folder)) == [f"frame-{number}.color.png" for number in range(len(RGB))]
 
 
-def test_the_folders_of_a_capture_give_one_entry(tmp_path: Path) -> None:
+def test_find_capture_maps_rgb_and_depth_folders_to_the_same_capture(tmp_path: Path) -> None:
     capture.write(tmp_path / "room")
     entry = captures.find_capture(f"{tmp_path}/room/rgb", str(tmp_path))
     assert (entry.uri, entry.dataset) == (f"{tmp_path}/room", "capture")
@@ -67,7 +69,9 @@ def test_the_folders_of_a_capture_give_one_entry(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["transforms_train.json", "model/cameras.bin", "calibration/points3D.txt"])
-def test_cameras_in_another_layout_are_reported(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_camera_files_in_an_unsupported_layout_are_reported_as_skipped(
+    tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     capture.write(tmp_path / "read")
     write(tmp_path, "other/images/{}.png", RGB)
     drawing.text(tmp_path / "other" / name, "")
@@ -77,7 +81,7 @@ def test_cameras_in_another_layout_are_reported(tmp_path: Path, name: str, capsy
 
 @pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "capture:"])
-def test_a_replaced_capture_is_labeled_again_and_a_moved_one_is_not(
+def test_nerfstudio_capture_is_relabeled_only_if_its_images_or_cameras_change(
     tmp_path: Path, prefix: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = tmp_path / "out"
@@ -93,13 +97,19 @@ def test_a_replaced_capture_is_labeled_again_and_a_moved_one_is_not(
     capture.write(room)
     drawing.text(room / "notes.txt", "the same bytes, and a file that is not read")
     assert not annotate()[0]
+
+    # Change an image.
     drawing.image(room / "rgb/8.png", 255 - RGB[0])
     is_changed, second = annotate()
     assert is_changed
     assert not np.array_equal(first.rgb[0], second.rgb[0])
+
+    # Change the intrinsics.
     poses = room / "transforms.json"
     poses.write_text(poses.read_text().replace('"cx": 32.0', '"cx": 32.1'))
     assert annotate()[0]
+
+    # Move the capture.
     shutil.copytree(tmp_path / "in", tmp_path / "moved")
     shutil.rmtree(tmp_path / "in")
     is_changed, moved = annotate("moved")

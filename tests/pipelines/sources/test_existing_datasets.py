@@ -40,7 +40,9 @@ def test_annotate_restores_a_lost_caption_and_a_garbled_licence(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("cells", [{"start_frame": 2, "end_frame": 8}, {"timestamp": [0, 1]}, {"start_ms": "soon"}])
-def test_a_range_that_was_not_read_at_first_adds_no_clips(tmp_path: Path, cells: dict[str, Any]) -> None:
+def test_adding_a_time_range_to_an_already_labeled_video_changes_no_clips(
+    tmp_path: Path, cells: dict[str, Any]
+) -> None:
     clips_before = annotate_row(tmp_path, caption="one")
 
     assert annotate_row(tmp_path, caption="one", **cells) == clips_before
@@ -53,7 +55,7 @@ def test_a_moved_video_that_was_labeled_whole_is_not_labeled_in_parts(tmp_path: 
     assert annotate_row(moved_folder, timestamps=TWO_RANGES) == clips_before
 
 
-def test_metadata_that_was_ignored_at_first_adds_captions_but_no_clips(tmp_path: Path) -> None:
+def test_adding_metadata_json_with_a_time_range_captions_existing_clips_and_adds_none(tmp_path: Path) -> None:
     quick.video(tmp_path / "in" / "a.mp4", 0)
     run_annotate(tmp_path / "in", tmp_path / "out")
     (tmp_path / "in" / "metadata.json").write_text('[{"video": "a.mp4", "end": 1, "text": "one"}]')
@@ -63,7 +65,7 @@ def test_metadata_that_was_ignored_at_first_adds_captions_but_no_clips(tmp_path:
     assert [clip.caption for clip in shards.read_clips(str(tmp_path / "out"))] == ["one", "one"]
 
 
-def test_a_labeled_video_whose_row_breaks_keeps_its_clips_and_fails_the_command(tmp_path: Path) -> None:
+def test_annotate_fails_but_keeps_the_clips_of_a_video_whose_csv_row_becomes_malformed(tmp_path: Path) -> None:
     source = quick.video(tmp_path / "in" / "a.mp4", 0).parent
     quick.video(source / "b.mp4", 1)
     (source / "metadata.csv").write_text("video,caption\na.mp4,A\nb.mp4,B\n")
@@ -98,7 +100,9 @@ def annotate_folder(folder: Path, name: str, text: str) -> None:
         ("metadata.json", '[{"video": "a.mp4", "end": 1}]', ""),
     ],
 )
-def test_a_file_that_becomes_unreadable_changes_no_clip(tmp_path: Path, name: str, text: str, broken_text: str) -> None:
+def test_annotate_fails_and_keeps_the_index_if_a_metadata_file_becomes_unreadable(
+    tmp_path: Path, name: str, text: str, broken_text: str
+) -> None:
     quick.video(tmp_path / "in" / "b.mp4", 1)
     annotate_folder(tmp_path, name, text)
     index_before = shards.read_index(str(tmp_path / "out"))
@@ -110,7 +114,7 @@ def test_a_file_that_becomes_unreadable_changes_no_clip(tmp_path: Path, name: st
 
 
 @pytest.mark.parametrize("name", ["a.json", "metadata.json"])
-def test_a_file_that_was_never_readable_does_not_block_a_correction(tmp_path: Path, name: str) -> None:
+def test_caption_update_succeeds_beside_a_json_file_that_was_always_invalid(tmp_path: Path, name: str) -> None:
     annotate_folder(tmp_path, "a.txt", "Old")
     annotate_folder(tmp_path, name, "{")
 
@@ -132,7 +136,7 @@ def test_an_unrelated_table_does_not_block_a_corrected_split(tmp_path: Path) -> 
     assert read_splits(tmp_path) == {"test"}
 
 
-def test_an_unrelated_table_does_not_block_a_move_to_another_split(tmp_path: Path) -> None:
+def test_moving_a_video_from_train_to_test_updates_its_split_despite_an_unrelated_metadata_json(tmp_path: Path) -> None:
     source = tmp_path / "in"
     quick.video(source / "train" / "a.mp4", 0)
     (source / "metadata.json").write_text('{"version": 2}')
@@ -144,7 +148,8 @@ def test_an_unrelated_table_does_not_block_a_move_to_another_split(tmp_path: Pat
     assert read_splits(tmp_path) == {"test"}
 
 
-def test_a_folder_name_does_not_replace_the_split_of_an_unreadable_file(tmp_path: Path) -> None:
+def test_video_keeps_the_split_from_its_json_file_when_that_file_becomes_unreadable(tmp_path: Path) -> None:
+    """The test video lies in `train/`, and must not fall back to the split of its folder."""
     source = tmp_path / "in"
     quick.video(source / "train" / "a.mp4", 0)
     (source / "train" / "a.json").write_text('{"split": "test"}')

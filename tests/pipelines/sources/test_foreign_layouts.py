@@ -33,6 +33,7 @@ PARTS = {
 
 
 def write_list(path: Path, **cells: Any) -> str:
+    """Writes a video list with one row for `a.mp4`, in the format that the path's suffix names."""
     path.with_name("a.mp4").touch()
     row = {"video": "a.mp4", **cells}
     if path.suffix == ".parquet":
@@ -47,7 +48,9 @@ def write_list(path: Path, **cells: Any) -> str:
 
 @pytest.mark.parametrize("name", ["list.csv", "list.jsonl", "list.parquet"])
 @pytest.mark.parametrize("times", [{}, {"timestamp": None, "start": [0, 2.1], "end": [1.3, 3.4]}])
-def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, times: dict[str, Any]) -> None:
+def test_list_row_with_several_time_ranges_gives_each_its_own_caption_and_score(
+    tmp_path: Path, name: str, times: dict[str, Any]
+) -> None:
     entries = sources.entries(write_list(tmp_path / name, **PARTS | times))
     assert [(entry.start, entry.end, entry.caption, entry.scores) for entry in entries] == [
         (0, 1.3, "A sofa, by a window.", {"match": 0.5}),
@@ -74,7 +77,9 @@ def test_each_part_of_a_row_gets_its_own_caption(tmp_path: Path, name: str, time
         ('{"subject": "a dog"}', '{"subject": "a dog"}'),
     ],
 )
-def test_only_text_becomes_a_caption(tmp_path: Path, name: str, cell: Any, text: str) -> None:
+def test_caption_is_extracted_from_lists_and_objects_and_other_values_count_as_empty(
+    tmp_path: Path, name: str, cell: Any, text: str
+) -> None:
     (entry,) = sources.entries(write_list(tmp_path / name, caption=cell, timestamp="2024-05-01"))
     assert (entry.caption, entry.end) == (text, None)
 
@@ -84,7 +89,7 @@ def test_a_binary_caption_is_decoded(tmp_path: Path) -> None:
     assert entry.caption == "A café"
 
 
-def test_lists_of_different_lengths_in_one_row_are_refused(tmp_path: Path) -> None:
+def test_list_row_with_more_captions_than_time_ranges_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(InputError, match=r"line 2: .*2 time ranges, but .* caption has 3"):
         sources.entries(write_list(tmp_path / "list.csv", **PARTS | {"caption": ["a", "b", "c"]}))
 
@@ -98,7 +103,7 @@ def write_tar(path: Path, members: Any) -> str:
     return str(path)
 
 
-def test_the_order_of_a_tars_members_does_not_matter(tmp_path: Path) -> None:
+def test_tar_captions_and_metadata_are_found_in_any_file_order(tmp_path: Path) -> None:
     members = {"a.mp4": b"x", "./a.txt": b"A", "a.json": b'{"licence": "MIT"}', "b.v2.mp4": b"x", "b.v2.txt": b"B"}
     for order in itertools.permutations(members.items()):
         listing = sources.Listing(write_tar(tmp_path / "0.tar", order))
@@ -138,16 +143,19 @@ def test_the_footage_of_a_sample_is_preferred_to_its_depth(tmp_path: Path) -> No
         "take3_{index}_{second}s_cam1.png",
     ],
 )
-def test_frames_with_several_numbers_in_their_names_are_one_video(tmp_path: Path, name: str) -> None:
+def test_frames_named_with_dates_or_several_numbers_are_read_as_one_video_in_order(tmp_path: Path, name: str) -> None:
+    """Frame 4 is missing, which must leave a gap in the timestamps."""
     for index, frame in enumerate(FOOTAGE):
         seconds, ms = divmod(59_000 + 125 * index, 1000)
         clock = {"minute": seconds // 60, "second": seconds % 60, "ms": ms, "epoch": 1_700_000_000 + seconds}
         if index != 4:
             drawing.image(tmp_path / name.format(index=index, **clock), frame)
+
     (entry,) = sources.entries(str(tmp_path))
-    found = video.probe(entry.uri, folder_fps=1.0)
-    assert found.seconds.tolist() == [0, 1, 2, 3, *range(5, 12)]
-    assert np.array_equal(video.read(found, np.arange(11)), np.delete(FOOTAGE, 4, 0))
+    probed = video.probe(entry.uri, folder_fps=1.0)
+
+    assert probed.seconds.tolist() == [0, 1, 2, 3, *range(5, 12)]
+    assert np.array_equal(video.read(probed, np.arange(11)), np.delete(FOOTAGE, 4, 0))
 
 
 @pytest.mark.parametrize(
@@ -160,6 +168,7 @@ def test_the_frames_of_two_cameras_are_not_mixed(name: str) -> None:
 
 
 def write_videos(folder: Path, **contents: str) -> None:
+    """Writes a two-frame video for each name, which shows `footage`, its `gray` version, or a color `map`."""
     ramp = np.add.outer(np.arange(48), 2 * np.arange(64)).astype(np.uint8)
     frames = {
         "footage": FOOTAGE[0],
@@ -180,26 +189,30 @@ def write_videos(folder: Path, **contents: str) -> None:
         ("a/video", "a/flow", "map"),
     ],
 )
-def test_videos_of_labels_are_left_out_and_reported(tmp_path: Path, footage: str, labels: str, content: str) -> None:
+def test_depth_flow_and_mask_videos_beside_their_original_are_skipped_and_reported(
+    tmp_path: Path, footage: str, labels: str, content: str
+) -> None:
     write_videos(tmp_path, **{footage: "footage", labels: content})
     listing = sources.Listing(str(tmp_path))
     assert [entry.uri for entry in listing] == [f"{tmp_path}/{footage}.mp4"]
     assert f"{labels}.mp4".encode() in listing.left_out_table()
 
 
-def test_a_label_video_without_its_footage_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_depth_video_without_an_original_is_kept_with_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     write_videos(tmp_path, depth_0007="map", river_flow="footage")
     assert len(list(sources.entries(str(tmp_path)))) == 2
     assert "depth_0007.mp4" in caplog.text
     assert "river_flow" not in caplog.text
 
 
-def test_footage_may_be_named_like_labels(tmp_path: Path) -> None:
+def test_real_videos_with_flow_or_depth_in_their_path_are_kept(tmp_path: Path) -> None:
     write_videos(tmp_path / "depth", river="footage", river_flow="footage", traffic_flow="gray", fog="map")
     assert len(list(sources.entries(str(tmp_path / "depth")))) == 4
 
 
-def test_a_label_video_stays_if_the_user_names_it_or_the_dataset_has_it(tmp_path: Path) -> None:
+def test_depth_video_is_kept_if_named_explicitly_or_already_in_the_dataset(tmp_path: Path) -> None:
     write_videos(tmp_path, walk="footage", walk_depth="map")
     depth = f"{tmp_path}/walk_depth.mp4"
     assert len(list(sources.Listing(str(tmp_path), recorded_keys=lambda: [depth]))) == 2
@@ -208,17 +221,18 @@ def test_a_label_video_stays_if_the_user_names_it_or_the_dataset_has_it(tmp_path
 
 
 @pytest.mark.slow
-def test_annotate_does_not_report_the_label_video_of_an_existing_dataset_as_missing(tmp_path: Path) -> None:
+def test_already_annotated_depth_video_is_not_reported_missing_when_its_original_is_added(tmp_path: Path) -> None:
     write_videos(tmp_path / "in", walk_depth="map")
     quick.video(tmp_path / "in" / "other.mp4", 0)
     run_annotate(tmp_path / "in", tmp_path / "out")
+
     quick.video(tmp_path / "in" / "walk.mp4", 1)
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
     assert not (tmp_path / "out" / "missing.txt").exists()
 
 
 @pytest.mark.parametrize("days", [("31-05", "01-06"), ("05-06", "06-06"), ("06-05", "06-06")])
-def test_frames_with_the_year_last_continue_over_midnight(days: tuple[str, str]) -> None:
+def test_timestamps_in_frame_names_with_the_year_last_stay_evenly_spaced_across_midnight(days: tuple[str, str]) -> None:
     seconds = (f"{days[0]}-2024_23-59-59", f"{days[1]}-2024_00-00-00")
     names = [f"{second}-{ms:03d}.jpg" for second in seconds for ms in range(0, 1000, 125)]
 
@@ -227,7 +241,7 @@ def test_frames_with_the_year_last_continue_over_midnight(days: tuple[str, str])
     assert set(np.diff([times[name] for name in names])) == {125}
 
 
-def test_stray_images_are_no_second_sequence() -> None:
+def test_choose_frames_ignores_stray_thumbnails() -> None:
     frames = [f"{index:04d}.png" for index in range(20)]
     assert frame_folder.choose_frames("frames", [*frames, "thumb_64x48.png", "thumb_128x96.png"]) == frames
 
@@ -238,7 +252,7 @@ def test_two_cameras_with_their_own_clocks_are_not_mixed() -> None:
         frame_folder.choose_frames("frames", names)
 
 
-def test_no_licence_of_a_list_is_lost(tmp_path: Path) -> None:
+def test_several_licences_in_one_cell_are_joined_with_and(tmp_path: Path) -> None:
     (entry,) = sources.entries(write_list(tmp_path / "list.csv", licence=["CC-BY-4.0", "CC-BY-NC-4.0"]))
     assert entry.licence == "CC-BY-4.0 AND CC-BY-NC-4.0"
 

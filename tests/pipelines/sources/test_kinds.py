@@ -35,7 +35,9 @@ def entry_of(folder: Path, header: str, row: str) -> sources.Entry:
 
 
 @pytest.mark.slow
-def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_list_rows_with_different_time_ranges_of_one_video_give_separately_captioned_clips(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=24)
     listed = tmp_path / "list.csv"
     out = tmp_path / "out"
@@ -43,6 +45,7 @@ def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytes
         "video,start,end,caption\na.mp4,0,1,one\na.mp4,0:01,2,two\na.mp4,1,24,rest\na.mp4,9,10,late\na.mp4,0,1,again\n"
     )
     listed.write_text(text)
+
     assert run_annotate(listed, out).videos == 4
     expected = [(0, "one"), (8, "two"), (8, "rest"), (13, "rest"), (18, "rest"), (None, "late")]
     assert rows_of(out, "first_frame", "caption") == expected
@@ -51,29 +54,32 @@ def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytes
     assert "has no frame from 9 s to 10 s" in rows_of(out, "reason")[-1][0]
     assert "1 row left out, because an earlier row has the same video and time range" in capsys.readouterr().err
 
+    # Correcting one row changes only its own clip.
     listed.write_text(text.replace("two", "second"))
     run_annotate(listed, out)
     assert [caption for (caption,) in rows_of(out, "caption")] == ["one", "second", "rest", "rest", "rest", "late"]
     assert "4 found, 3 cut into clips, 1 failed" in worldreel("status", out)
 
 
-def test_a_folders_list_of_ranges_does_not_add_the_whole_video(tmp_path: Path) -> None:
+def test_video_with_a_time_range_in_metadata_csv_is_not_also_listed_whole(tmp_path: Path) -> None:
     for name in ("a.mp4", "b.mp4"):
         (tmp_path / name).touch()
     (tmp_path / "metadata.csv").write_text("file_name,start,end\na.mp4,1,2\n")
+
     assert [(Path(entry.uri).name, entry.end) for entry in sources.entries(str(tmp_path))] == [
         ("a.mp4", 2),
         ("b.mp4", None),
     ]
 
 
-def test_a_range_is_decoded_without_the_rest_and_around_damage(tmp_path: Path) -> None:
+def test_scan_range_decodes_only_the_requested_frames_and_reports_only_damage_among_them(tmp_path: Path) -> None:
     path = tmp_path / "a.mp4"
     videos.write(path, panning(48), options={"g": "12", "x264-params": "scenecut=0"})
     whole = []
     part = []
     video.scan(video.probe(str(path)), whole.append)
     videos.blank(path, 0.4, 0.42)
+
     assert video.scan_range(video.probe(str(path)), range(38, 44), part.append).unused == ""
     assert "damaged" in video.scan_range(video.probe(str(path)), range(6, 30), part.append).unused
     assert [thumbnail.number for thumbnail in (part[0], part[5], part[6], part[-1])] == [38, 43, 6, 29]
@@ -81,7 +87,7 @@ def test_a_range_is_decoded_without_the_rest_and_around_damage(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("cell", "seconds"), [("1.5", 1.5), ("1:02.5", 62.5), ('"01:00:02,250"', 3602.25), ("7 s", 7)])
-def test_times_are_read_as_people_write_them(cell: str, seconds: float, tmp_path: Path) -> None:
+def test_start_time_is_parsed_from_seconds_or_clock_notation(cell: str, seconds: float, tmp_path: Path) -> None:
     assert entry_of(tmp_path, "Start Time", cell).start == seconds
 
 
@@ -96,7 +102,9 @@ def test_times_are_read_as_people_write_them(cell: str, seconds: float, tmp_path
         ("fov,camera_model,k3", "190,OPENCV_FISHEYE,0.1", {"fov": 190, "model": "fisheye", "distortion": [0, 0, 0.1]}),
     ],
 )
-def test_cameras_are_read(header: str, row: str, camera: dict, tmp_path: Path) -> None:
+def test_intrinsics_and_distortion_are_parsed_from_csv_columns(
+    header: str, row: str, camera: dict, tmp_path: Path
+) -> None:
     assert entry_of(tmp_path, header, row).camera == camera
 
 
@@ -113,15 +121,18 @@ def test_cameras_are_read(header: str, row: str, camera: dict, tmp_path: Path) -
         ("fx,distortion", "500,strong", "expected the numbers k1 k2 p1"),
     ],
 )
-def test_a_wrong_cell_is_refused_with_its_line(header: str, row: str, message: str, tmp_path: Path) -> None:
+def test_invalid_time_or_camera_value_in_a_csv_is_rejected_with_its_line_number(
+    header: str, row: str, message: str, tmp_path: Path
+) -> None:
     with pytest.raises(InputError, match=f"list.csv, line 2: .*{message}"):
         entry_of(tmp_path, header, row)
 
 
-def test_known_intrinsics_reach_the_clips_and_a_later_change_is_reported(
+def test_fov_from_the_video_list_sets_the_intrinsics_and_a_later_change_only_warns(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=5)
+
     for fov in (90, 60):
         (tmp_path / "list.csv").write_text(f"video,fov\na.mp4,{fov}\n")
         run_annotate(tmp_path / "list.csv", tmp_path / "out")
@@ -130,7 +141,7 @@ def test_known_intrinsics_reach_the_clips_and_a_later_change_is_reported(
         assert ("gives different intrinsics" in capsys.readouterr().err) == (fov == 60)
 
 
-def test_an_empty_caption_leaves_a_models_and_a_given_one_replaces_it(tmp_path: Path) -> None:
+def test_generated_caption_is_overwritten_only_by_a_nonempty_caption_in_the_video_list(tmp_path: Path) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=5)
     listed = tmp_path / "list.csv"
     out = tmp_path / "out"
@@ -139,6 +150,7 @@ def test_an_empty_caption_leaves_a_models_and_a_given_one_replaces_it(tmp_path: 
     ((clip_id, tar),) = rows_of(out, "clip_id", "shard")
     written = {"caption": "by a model", "caption_source": "model"}
     living.correct_index(out, tar.removesuffix(".tar"), {clip_id: written})
+
     for caption, expected in (("", ("by a model", "model", "MIT")), ("mine", ("mine", "", "MIT"))):
         listed.write_text(f"video,caption,licence\na.mp4,{caption},MIT\n")
         run_annotate(listed, out)
@@ -152,34 +164,43 @@ def write_frames(folder: Path, frames: np.ndarray, pattern: str = "frame_{}.png"
 
 
 @pytest.mark.slow
-def test_a_folder_of_numbered_images_is_a_video(tmp_path: Path) -> None:
+def test_annotate_reads_a_folder_of_numbered_images_as_one_video(tmp_path: Path) -> None:
     frames = panning(5, 48, 64)
     write_frames(tmp_path / "in" / "walk", frames)
     write_frames(tmp_path / "in" / "videos", frames[:2], "{}.jpg")  # thumbnails
     quick.video(tmp_path / "in" / "videos" / "7.mp4", 0, frames=5)
     (tmp_path / "in" / "walk.txt").write_text("A walk")
+
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 2
     (clip,) = (clip for clip in shards.read_clips(str(tmp_path / "out")) if clip.source.endswith("walk"))
     assert (clip.caption, clip.fps) == ("A walk", 24)
     assert np.array_equal(load_frames(clip), frames)
 
+    # A list can set the folder's frame rate.
     (tmp_path / "list.csv").write_text("path,fps\nin/walk,5\n")
     run_annotate(tmp_path / "list.csv", tmp_path / "slow")
     assert rows_of(tmp_path / "slow", "status", "fps") == [("annotated", 5)]
 
 
-def test_a_damaged_image_and_two_sequences_are_refused_by_name(tmp_path: Path) -> None:
+def test_frame_folder_error_names_the_corrupt_image(tmp_path: Path) -> None:
     write_frames(tmp_path, panning(3, 48, 64))
     (tmp_path / "frame_8.png").write_bytes(b"")
     with pytest.raises(InputError, match=r"frame_8\.png: cannot be decoded"):
         list(video.frames(video.probe(str(tmp_path))))
+
+
+def test_frame_folder_with_two_image_sequences_is_rejected(tmp_path: Path) -> None:
+    write_frames(tmp_path, panning(3, 48, 64))
     write_frames(tmp_path, panning(3, 48, 64), "a_{}.png")
     with pytest.raises(InputError, match=r"holds images named a_\* and frame_\*"):
         video.probe(str(tmp_path))
 
 
 class Site(BaseHTTPRequestHandler):
-    """Serves the server's `folder`, with ranges if it has `ranges`. Its `troubles` come first: statuses, or None to break off."""
+    """Serves the files in `server.folder`, with range requests if `server.ranges` is set.
+
+    `server.troubles` scripts the next responses: each is an HTTP status, or None to cut the response off halfway.
+    """
 
     def do_GET(self) -> None:
         path = self.server.folder / unquote(self.path.partition("?")[0]).lstrip("/")
@@ -205,6 +226,7 @@ class Site(BaseHTTPRequestHandler):
 def site(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[ThreadingHTTPServer]:
+    """Starts a local web server for `tmp_path`, once with and once without support for range requests."""
     monkeypatch.setattr(buckets, "FIRST_WAIT_SECONDS", 0.001)
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     with ThreadingHTTPServer(("127.0.0.1", 0), Site) as server:
@@ -219,11 +241,15 @@ def site(
 
 
 @pytest.mark.slow
-def test_addresses_are_read_and_a_dead_link_costs_only_its_row(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+def test_annotate_reads_urls_despite_transient_errors_and_fails_only_the_dead_link(
+    site: ThreadingHTTPServer, tmp_path: Path
+) -> None:
     path = quick.video(tmp_path / "a café.mp4", 0, frames=5)
     (tmp_path / "list.csv").write_text(f"url\n{site.address}/a café.mp4?key=1\n{site.address}/gone.mp4\n", "utf-8")
     site.troubles += [503, 429, 200, None]
+
     run_annotate(tmp_path / "list.csv", tmp_path / "out")
+
     done, gone = rows_of(tmp_path / "out", "status", "reason")
     assert (done[0], gone[0]) == ("annotated", "failed")
     assert "gone.mp4: the server answers 404" in gone[1]
@@ -231,7 +257,7 @@ def test_addresses_are_read_and_a_dead_link_costs_only_its_row(site: ThreadingHT
     assert np.array_equal(load_frames(clip), video.read(video.probe(str(path)), np.arange(5)))
 
 
-def test_an_address_can_be_the_source_but_not_the_output(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+def test_http_url_can_be_read_as_a_source_but_not_written(site: ThreadingHTTPServer, tmp_path: Path) -> None:
     (tmp_path / "a.mp4").write_bytes(b"video")
     (tmp_path / "list.csv").write_text("video\na.mp4\n")
     for name in ("list.csv", "a.mp4"):
@@ -240,12 +266,13 @@ def test_an_address_can_be_the_source_but_not_the_output(site: ThreadingHTTPServ
         files.write_whole(f"{site.address}/out", b"")
 
 
-def test_a_server_in_trouble_is_no_verdict_on_the_video(
+def test_unavailable_server_raises_a_storage_error_instead_of_blaming_the_video(
     site: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     quick.video(tmp_path / "a.mp4", 0)
     monkeypatch.setattr(buckets, "patience_seconds", 0.0)
     site.troubles += [503, None] if not site.ranges else [503, 200, None]
+
     for _ in range(2):
         with pytest.raises(files.StorageError, match="the server is unavailable"):
             video.probe(f"{site.address}/a.mp4")

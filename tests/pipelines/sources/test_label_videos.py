@@ -51,7 +51,7 @@ def test_footage_that_is_named_like_a_label_is_kept(kind: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("kind", LABELS)
-def test_a_label_is_left_out_although_much_of_it_is_blank(kind: str, tmp_path: Path) -> None:
+def test_mostly_blank_depth_mask_or_skeleton_video_is_skipped(kind: str, tmp_path: Path) -> None:
     assert list_videos(tmp_path, {"walk": ORIGINAL, "walk_labels": LABELS[kind]}) == {"walk"}
 
 
@@ -64,5 +64,5 @@ def test_a_label_is_left_out_although_much_of_it_is_blank(kind: str, tmp_path: P
         ("remote_control", "remote_control_depth"),
     ],
 )
-def test_the_control_videos_of_trainers_are_left_out(footage: str, label: str, tmp_path: Path) -> None:
+def test_controlnet_style_conditioning_videos_are_skipped(footage: str, label: str, tmp_path: Path) -> None:
     assert list_videos(tmp_path, {footage: ORIGINAL, label: DEPTH}) == {footage}

@@ -1,4 +1,4 @@
-"""The law of sources: every path under SOURCE is used, or named with a reason. The tree's builder knows which."""
+"""Every path in a source folder is either used, or reported with the reason why it was skipped."""
 
 import csv
 import io
@@ -32,7 +32,7 @@ def write_frames(folder: Path, numbers: list[int], name: str = "{:04d}.png") -> 
 
 
 class Tree:
-    """A random tree, with what must become of each path in it."""
+    """Writes a random folder tree, and records which of its paths should be used, fail, or be skipped."""
 
     def __init__(self, root: Path, seed: int) -> None:
         self.used: dict[Path, str] = {}
@@ -116,9 +116,12 @@ class Tree:
 
 
 @pytest.mark.parametrize("seed", slow_except(range(12), 0, 1, 2))
-def test_every_path_is_used_or_reported(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_file_in_a_random_source_folder_is_used_or_reported_with_a_reason(
+    tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     tree = Tree(tmp_path / "in", seed)
     listing = sources.Listing(str(tmp_path / "in"))
+
     used = {}
     failed = set()
     for entry in listing:
@@ -128,9 +131,12 @@ def test_every_path_is_used_or_reported(tmp_path: Path, seed: int, capsys: pytes
             used[Path(entry.uri)] = entry.caption
         except InputError as error:
             failed.add(Path(entry.uri) if str(error).startswith(entry.uri) else None)
+
     rows = list(csv.DictReader(io.StringIO(listing.left_out_table().decode())))
     assert (used, failed) == (tree.used, tree.failed)
     assert sorted(Path(row["path"]) for row in rows if row["reason"]) == sorted(tree.left_out)
+
+    # The warnings count all skipped paths too.
     counts = [
         int(line.split(": ")[2].split()[0]) for line in capsys.readouterr().err.splitlines() if "left out" in line
     ]
@@ -138,33 +144,39 @@ def test_every_path_is_used_or_reported(tmp_path: Path, seed: int, capsys: pytes
 
 
 @pytest.mark.slow
-def test_links_without_a_target_fail_until_their_disk_is_mounted(tmp_path: Path) -> None:
+def test_broken_symlinks_fail_and_are_annotated_once_their_targets_exist(tmp_path: Path) -> None:
     quick.video(tmp_path / "in" / "plain.mp4", 0)
     (tmp_path / "in" / "dangling.mp4").symlink_to(tmp_path / "disk" / "x.mp4")
     (tmp_path / "in" / "disk2").symlink_to(tmp_path / "disk" / "more")
+
     assert run_annotate(tmp_path / "in", tmp_path / "out").failed == 2
     reasons = [reason for table in shards.iter_index(tmp_path / "out") for reason in table["reason"].to_pylist()]
     assert sum("which does not exist; mount its disk" in reason for reason in reasons) == 2
+
     quick.video(tmp_path / "disk" / "x.mp4", 1)
     quick.video(tmp_path / "disk" / "more" / "y.mp4", 2)
     assert run_annotate(tmp_path / "in", tmp_path / "out").annotated == 6
 
 
-def test_a_pattern_names_the_broken_links_that_it_would_enter(
+def test_glob_source_reports_a_broken_symlink_that_matches_a_folder_wildcard(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     quick.video(tmp_path / "disk1" / "a.mp4", 0)
     (tmp_path / "disk1" / "notes.pdf").touch()
     (tmp_path / "disk2").symlink_to(tmp_path / "unmounted")
+
     assert len(list(sources.entries(f"{tmp_path}/*/*.mp4"))) == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert f"1 path left out ({tmp_path}/disk2): a link without a target" in line
 
 
-def test_what_a_tar_holds_besides_videos_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tar_source_reports_extra_videos_of_a_sample_and_samples_without_a_video(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     with tarfile.open(tmp_path / "a.tar", "w") as tar:
         for name in ("1.mp4", "1.side.mp4", "2.gif"):
             tar.addfile(tarfile.TarInfo(name))
+
     assert len(list(sources.entries(str(tmp_path)))) == 1
     assert [line.partition("#")[2].partition(")")[0] for line in capsys.readouterr().err.splitlines()] == [
         "1.side.mp4",
@@ -172,38 +184,48 @@ def test_what_a_tar_holds_besides_videos_is_reported(tmp_path: Path, capsys: pyt
     ]
 
 
-def test_lost_scenes_of_a_dataset_are_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dataset_listing_reports_empty_scene_folders_and_broken_symlinks(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     extra_sets.spring(tmp_path, world.World(num_frames=2, width=32, height=24))
     (scene,) = (Path(entry.uri) for entry in sources.entries(f"spring:{tmp_path}"))
     assert not capsys.readouterr().err
+
     (scene.parent / "half_downloaded").mkdir()
     (tmp_path / "disk2").symlink_to(tmp_path / "unmounted")
+
     assert len(list(sources.entries(f"spring:{tmp_path}"))) == 1
-    said = capsys.readouterr().err
-    assert f"({scene.parent}/half_downloaded): holds no scene" in said
-    assert f"({tmp_path}/disk2): a link without a target" in said
+    printed = capsys.readouterr().err
+    assert f"({scene.parent}/half_downloaded): holds no scene" in printed
+    assert f"({tmp_path}/disk2): a link without a target" in printed
 
 
-def test_annotate_prints_once_that_a_frame_lacks_a_label(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_annotate_warns_only_once_about_ground_truth_files_missing_for_some_frames(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     extra_sets.sintel(tmp_path / "in", world.World(num_frames=10, width=64, height=48))
     for name in ("frame_0002.flo", "frame_0007.flo", "occlusions/*/frame_0001.png"):
         next(tmp_path.rglob(name)).unlink()
     recipe = quick.recipe()
+
     summary = run_annotate(
         f"sintel:{tmp_path / 'in'}", tmp_path / "out", recipe.changed(cut=recipe.cut.changed(fps=24))
     )
+
     assert summary.annotated == 2
-    said = "".join(capsys.readouterr())
-    assert said.count("alley_1: only some frames have the label `flow`") == 1
-    assert said.count("alley_1: some frames lack their mask in occlusions/") == 1
+    printed = "".join(capsys.readouterr())
+    assert printed.count("alley_1: only some frames have the label `flow`") == 1
+    assert printed.count("alley_1: some frames lack their mask in occlusions/") == 1
 
 
-def test_what_is_sampled_of_a_dataset_is_announced(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_source_check_announces_spot_checks_and_the_limit_on_point_tracks(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     paper_sets.point_odyssey(tmp_path, world.World(num_frames=2, width=32, height=24))
     sources.check(sources.Listing(f"pointodyssey:{tmp_path}", PointOdyssey(max_tracks=7)), writes_captions=False)
-    said = capsys.readouterr().err
-    assert "checked in a few frames of each scene" in said
-    assert "at most 7 point tracks" in said
+    printed = capsys.readouterr().err
+    assert "checked in a few frames of each scene" in printed
+    assert "at most 7 point tracks" in printed
 
 
 @pytest.mark.parametrize(
@@ -217,7 +239,9 @@ def test_what_is_sampled_of_a_dataset_is_announced(tmp_path: Path, capsys: pytes
         ("20240131_{}.png", [115958, 115959, 120000, 120001, 120002], [range(5)]),
     ],
 )
-def test_no_clip_crosses_a_gap_in_the_numbers(tmp_path: Path, name: str, numbers: list, stretches: list[range]) -> None:
+def test_clips_do_not_span_gaps_in_the_numbering_of_frame_files(
+    tmp_path: Path, name: str, numbers: list, stretches: list[range]
+) -> None:
     write_frames(tmp_path / "in", numbers, name)
     recipe = quick.recipe()
     run_annotate(tmp_path / "in", tmp_path / "out", recipe.changed(cut=recipe.cut.changed(folder_fps=8)))
@@ -226,24 +250,27 @@ def test_no_clip_crosses_a_gap_in_the_numbers(tmp_path: Path, name: str, numbers
 
 
 @pytest.mark.parametrize("white", [1, 255, 65535])
-def test_frames_of_floats_have_their_real_range(tmp_path: Path, white: int) -> None:
+def test_float_tiff_frames_are_scaled_to_8_bits_whatever_their_white_level(tmp_path: Path, white: int) -> None:
     for number in range(2):
         cv2.imwrite(
             str(tmp_path / f"{number}.tif"),
             TEXTURE[..., ::-1] * np.float32(white / 255),
             (cv2.IMWRITE_TIFF_COMPRESSION, 1),
         )
+
     np.testing.assert_array_equal(video.read(video.probe(str(tmp_path)), np.arange(1))[0], TEXTURE)
 
 
 @pytest.mark.slow
-def test_a_run_keeps_the_table_until_nothing_is_left_out(tmp_path: Path) -> None:
+def test_annotate_lists_skipped_files_in_a_csv_and_deletes_it_when_none_remain(tmp_path: Path) -> None:
     source = quick.video(tmp_path / "in" / "a.mp4", 0).parent
-    out = tmp_path / "out"
+    dataset_folder = tmp_path / "out"
     (source / "notes.xyz").write_text("no video")
-    run_annotate(source, out)
-    assert "notes.xyz" in (out / "left_out.csv").read_text()
-    assert "notes.xyz" in worldreel("status", out)
+
+    run_annotate(source, dataset_folder)
+    assert "notes.xyz" in (dataset_folder / "left_out.csv").read_text()
+    assert "notes.xyz" in worldreel("status", dataset_folder)
+
     (source / "notes.xyz").unlink()
-    run_annotate(source, out)
-    assert not (out / "left_out.csv").exists()
+    run_annotate(source, dataset_folder)
+    assert not (dataset_folder / "left_out.csv").exists()

@@ -1,4 +1,4 @@
-"""What SOURCE may be, and the manifest that keeps it."""
+"""Listing the videos of each kind of source, and recording them in the manifest."""
 
 import shutil
 from pathlib import Path
@@ -28,7 +28,7 @@ def _names(source: str, root: Path) -> list[str]:
     return [entry.uri.removeprefix(f"{root}/") for entry in sources.entries(source)]
 
 
-def test_a_folder_a_file_and_a_glob(folder: Path) -> None:
+def test_source_can_be_a_folder_a_file_or_a_glob(folder: Path) -> None:
     assert _names(str(folder), folder) == ["a.MOV", "b.mp4", "deep/c.webm"]
     assert _names(f"file://{folder}", folder) == ["a.MOV", "b.mp4", "deep/c.webm"]
     assert _names(str(folder / "b.mp4"), folder) == ["b.mp4"]
@@ -36,15 +36,17 @@ def test_a_folder_a_file_and_a_glob(folder: Path) -> None:
     assert _names(f"{folder}/**", folder) == ["a.MOV", "b.mp4", "deep/c.webm"]
 
 
-def test_lists_keep_their_order_captions_and_licences(folder: Path) -> None:
+def test_txt_csv_and_parquet_video_lists_keep_their_order_captions_and_licences(folder: Path) -> None:
     (folder / "list.txt").write_text("# mine\n\nb.mp4\ndeep/c.webm\n")
     assert _names(f"{folder}/list.txt", folder) == ["b.mp4", "deep/c.webm"]
+
     (folder / "list.csv").write_text(f'path,caption,license\nb.mp4,"a, b",CC0\n{folder}/a.MOV,,\n')
     rows = list(sources.entries(f"{folder}/list.csv"))
     assert rows == [
         sources.Entry(uri=f"{folder}/b.mp4", caption="a, b", licence="CC0"),
         sources.Entry(uri=f"{folder}/a.MOV"),
     ]
+
     pq.write_table(
         pa.table({"uri": ["b.mp4"], "caption": ["c"], "licence": ["MIT"], "other": [1]}), folder / "list.parquet"
     )
@@ -53,8 +55,8 @@ def test_lists_keep_their_order_captions_and_licences(folder: Path) -> None:
     ]
 
 
-def test_lists_carry_scores_of_other_models(folder: Path) -> None:
-    """Three by name and any by prefix; an empty cell gives none, a NaN neither."""
+def test_score_columns_of_a_parquet_list_are_read_without_null_and_nan_values(folder: Path) -> None:
+    """A score column has a known name, such as `aesthetic`, or the prefix `score.`."""
     table = pa.table(
         {
             "uri": ["b.mp4", "deep/c.webm"],
@@ -65,11 +67,19 @@ def test_lists_carry_scores_of_other_models(folder: Path) -> None:
         }
     )
     pq.write_table(table, folder / "list.parquet")
+
     first, second = sources.entries(f"{folder}/list.parquet")
+
     assert first.scores == {"aesthetic": 5.25, "text_area": 0.25, "vlm_static": 1.0}
     assert second.scores == {"vlm_static": 0.0}
+
+
+def test_score_column_of_a_csv_list_is_read_without_empty_cells(folder: Path) -> None:
     (folder / "list.csv").write_text("path,clip_score\nb.mp4,0.31\na.MOV,\n")
     assert [entry.scores for entry in sources.entries(f"{folder}/list.csv")] == [{"clip_score": 0.31}, {}]
+
+
+def test_non_numeric_score_is_rejected(folder: Path) -> None:
     (folder / "list.csv").write_text("path,clip_score\nb.mp4,good\n")
     with pytest.raises(InputError, match="column clip_score holds 'good', expected a number"):
         list(sources.entries(f"{folder}/list.csv"))
@@ -86,19 +96,20 @@ def test_lists_carry_scores_of_other_models(folder: Path) -> None:
         ("x/*.mp4", None, "no such folder"),
     ],
 )
-def test_what_holds_nothing_is_refused_with_a_message(
+def test_source_without_videos_is_rejected_with_a_one_line_error(
     tmp_path: Path, name: str, content: str | None, message: str
 ) -> None:
     if content == "folder":
         (tmp_path / name).mkdir()
     elif content is not None:
         (tmp_path / name).write_text(content)
+
     with pytest.raises(InputError, match=message) as refusal:
         sources.entries(str(tmp_path / name))
     assert "\n" not in str(refusal.value)
 
 
-def test_a_bucket_is_listed_as_a_folder_is(bucket: str) -> None:
+def test_source_in_a_bucket_can_be_a_folder_a_glob_or_a_list(bucket: str) -> None:
     for name in ("b.mp4", "a/x.mp4", "readme.md"):
         files.write_whole(f"{bucket}/in/{name}", b"x")
     assert [entry.uri for entry in sources.entries(f"{bucket}/in")] == [f"{bucket}/in/a/x.mp4", f"{bucket}/in/b.mp4"]
@@ -113,7 +124,7 @@ def _shards(out: Path, source: Path, limit: int | None = None) -> list[tuple[str
     return [(batch.name, [Path(entry.uri).name for entry in batch.entries]) for batch in listed.batches()]
 
 
-def test_a_manifest_keeps_what_it_has_and_grows_only_at_its_end(folder: Path, tmp_path: Path) -> None:
+def test_manifest_keeps_existing_batches_and_appends_new_videos(folder: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = [("run-000000", ["a.MOV", "b.mp4"]), ("run-000001", ["c.webm"])]
     assert _shards(out, folder) == first
@@ -142,13 +153,13 @@ def test_a_video_listed_twice_is_taken_once(folder: Path, tmp_path: Path) -> Non
     assert _shards(tmp_path / "out", folder / "list.txt") == [("run-000000", ["b.mp4", "a.MOV"])]
 
 
-def test_a_limit_counts_what_is_there_already(folder: Path, tmp_path: Path) -> None:
+def test_video_limit_includes_videos_already_in_the_manifest(folder: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     assert _shards(out, folder, limit=1) == [("run-000000", ["a.MOV"])]
     assert _shards(out, folder, limit=2) == [("run-000000", ["a.MOV"]), ("run-000001", ["b.mp4"])]
 
 
-def test_long_listings_are_written_piece_by_piece(
+def test_long_manifest_is_split_into_several_files(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(manifest, "FILE_VIDEOS", 2)
@@ -156,12 +167,20 @@ def test_long_listings_are_written_piece_by_piece(
     assert len(list((tmp_path / "out" / "manifest").iterdir())) == 2
 
 
-def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """These folders are of earlier releases, and have no record."""
-    ours = ["out/report/clips/a.mp4", "out/selection.parquet", "run/recipe.yaml", "run/events.jsonl", "run/p/1.mp4"]
-    ours += ["x/export.json", "x/exported/a.json", "x/rgb/a.mp4", "x/a/images/0.png", "x/a/images/1.png"]
-    ours += ["one/transforms.json", "one/depth_exr/0.exr", "one/images/0.png", "one/images/1.png"]
-    theirs = [
+def test_listing_skips_reports_runs_and_exports_of_earlier_releases_inside_the_source(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """These output folders have no `.worldreel` record, so they must be recognized by their file names."""
+    worldreel_files = [
+        "out/report/clips/a.mp4",
+        "out/selection.parquet",
+        "run/recipe.yaml",
+        "run/events.jsonl",
+        "run/p/1.mp4",
+    ]
+    worldreel_files += ["x/export.json", "x/exported/a.json", "x/rgb/a.mp4", "x/a/images/0.png", "x/a/images/1.png"]
+    worldreel_files += ["one/transforms.json", "one/depth_exr/0.exr", "one/images/0.png", "one/images/1.png"]
+    user_files = [
         "a.mp4",
         "other/export.json",
         "other/report/b.mp4",
@@ -169,18 +188,23 @@ def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pyt
         "web/shards/0.parquet",
         "web/shards/d.mp4",
     ]
-    for name in ours + theirs:
+    for name in worldreel_files + user_files:
         files.write_whole(tmp_path / name, b"")
+
     for source in (tmp_path, tmp_path / "**/*.mp4"):
-        found = [entry.uri.removeprefix(f"{tmp_path}/") for entry in sources.entries(str(source))]
-        assert found == [name for name in theirs if name.endswith(".mp4")]
-    said = capsys.readouterr().err
-    assert f"({tmp_path}/x): holds an export, which worldreel wrote" in said
-    assert f"({tmp_path}/one): holds the export of one clip" in said
+        listed = [entry.uri.removeprefix(f"{tmp_path}/") for entry in sources.entries(str(source))]
+        assert listed == [name for name in user_files if name.endswith(".mp4")]
+    stderr = capsys.readouterr().err
+    assert f"({tmp_path}/x): holds an export, which worldreel wrote" in stderr
+    assert f"({tmp_path}/one): holds the export of one clip" in stderr
+
+    # An export is read if it is itself the source.
     assert f"{tmp_path}/x/rgb/a.mp4" in [entry.uri for entry in sources.entries(str(tmp_path / "x"))]
 
 
-def test_a_folder_of_any_kind_is_known_by_its_record(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_listing_skips_every_kind_of_worldreel_output_folder(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     for kind in set(kinds.ALL) - {kinds.CLIPS}:
         with output.write(tmp_path / kind.name, kind, working=["work"]):
             files.write_whole(tmp_path / kind.name / "work" / "a.mp4", b"")
@@ -189,20 +213,24 @@ def test_a_folder_of_any_kind_is_known_by_its_record(tmp_path: Path, capsys: pyt
     assert capsys.readouterr().err.count("which worldreel wrote") == len(kinds.ALL) - 2
 
 
-def test_a_video_that_the_list_of_its_folder_names_counts_once(
+def test_video_both_in_a_folder_and_in_its_metadata_csv_is_counted_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in "abc":
         (tmp_path / f"{name}.mp4").touch()
     (tmp_path / "metadata.csv").write_text("file_name,caption\na.mp4,A dog\nb.mp4,A cat\n")
+
     sources.check(sources.Listing(str(tmp_path)), writes_captions=False)
+
     assert "2 captions for 3 videos" in capsys.readouterr().err
 
 
-def test_a_capture_is_one_entry_and_depth_is_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_listing_yields_a_capture_once_and_skips_a_plain_depth_folder(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     capture.write(tmp_path / "room")
     for name in ("rgb", "depth"):
         shutil.copytree(tmp_path / "room" / name, tmp_path / "walk" / name)
-    found = [(entry.uri, entry.dataset) for entry in sources.entries(str(tmp_path))]
-    assert found == [(f"{tmp_path}/room", "capture"), (f"{tmp_path}/walk/rgb", "video")]
+    listed = [(entry.uri, entry.dataset) for entry in sources.entries(str(tmp_path))]
+    assert listed == [(f"{tmp_path}/room", "capture"), (f"{tmp_path}/walk/rgb", "video")]
     assert f"1 path left out ({tmp_path}/walk/depth): depth or mask images" in capsys.readouterr().err

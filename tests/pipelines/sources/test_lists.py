@@ -17,10 +17,10 @@ from worldreel.shared.errors import InputError
 
 def captions(source: Path | str) -> dict[str, str]:
     """File name to caption. Of a video that comes twice the first counts, as in the manifest."""
-    found: dict[str, str] = {}
+    caption_by_name: dict[str, str] = {}
     for entry in sources.entries(str(source)):
-        found.setdefault(Path(entry.uri).name, entry.caption)
-    return found
+        caption_by_name.setdefault(Path(entry.uri).name, entry.caption)
+    return caption_by_name
 
 
 @pytest.fixture
@@ -35,12 +35,16 @@ BOTH = {"a.mp4": "A man walks", "b.mp4": "Two dogs"}
 
 @pytest.mark.parametrize("video", ["uri", "url", "path", "file", "file_name", "video", "media_path", "Video Path"])
 @pytest.mark.parametrize("caption", ["caption", "Text", "prompt"])
-def test_columns_may_have_any_of_the_fields_names(folder: Path, video: str, caption: str) -> None:
+def test_video_lists_accept_common_aliases_for_the_path_and_caption_columns(
+    folder: Path, video: str, caption: str
+) -> None:
     (folder / "list.csv").write_text(f"id,{video},{caption}\n0,a.mp4,A man walks\n1,b.mp4,Two dogs\n")
     assert captions(folder / "list.csv") == BOTH
+
     rows = [{video: name, caption: text, "other": None} for name, text in BOTH.items()]
     (folder / "list.jsonl").write_text("\n".join(map(json.dumps, rows)))
     assert captions(folder / "list.jsonl") == BOTH
+
     (folder / "list.json").write_text(json.dumps(rows, indent=1))
     assert captions(folder / "list.json") == BOTH
 
@@ -57,7 +61,7 @@ def test_a_folder_with_metadata_gives_its_videos_with_captions(folder: Path, nam
 @pytest.mark.parametrize(
     "text", ["camera,lens\nX100,35\n", "url,text\nhttps://x.org/a,A man\n", "file,text\nc.wav,Wind\n"]
 )
-def test_metadata_of_something_else_is_no_list(folder: Path, text: str) -> None:
+def test_metadata_csv_that_names_no_local_video_is_ignored(folder: Path, text: str) -> None:
     (folder / "metadata.csv").write_text(text)
     assert captions(folder) == {"a.mp4": "", "b.mp4": ""}
 
@@ -80,7 +84,7 @@ def test_the_text_beside_a_video_is_its_caption(folder: Path) -> None:
     assert captions(folder / "a.mp4") == {"a.mp4": "Ein Bär läuft"}
 
 
-def test_texts_beside_videos_in_a_bucket(bucket: str) -> None:
+def test_caption_files_beside_videos_are_read_in_a_bucket(bucket: str) -> None:
     for name, content in {
         "a.mp4": b"x",
         "a.txt": b"A man walks",
@@ -88,6 +92,7 @@ def test_texts_beside_videos_in_a_bucket(bucket: str) -> None:
         "deep/b.txt": b"Two dogs",
     }.items():
         files.write_whole(f"{bucket}/in/{name}", content)
+
     assert captions(f"{bucket}/in") == BOTH
 
 
@@ -99,47 +104,58 @@ def tar(path: Path, members: dict[str, bytes]) -> None:
             file.addfile(info, io.BytesIO(data))
 
 
-def test_webdataset_tars_are_a_source(tmp_path: Path) -> None:
-    film = quick.video(tmp_path / "a.mp4", 0).read_bytes()
-    facts = json.dumps(
+def test_webdataset_tars_yield_decodable_videos_with_captions_and_metadata(tmp_path: Path) -> None:
+    video_bytes = quick.video(tmp_path / "a.mp4", 0).read_bytes()
+    metadata = json.dumps(
         {"caption": "not this", "licence": "CC0-1.0", "aesthetic": 5.5, "url": "https://x", "clip_score": None}
     )
     (tmp_path / "set").mkdir()
-    tar(tmp_path / "set/0.tar", {"0.json": facts.encode(), "0.mp4": film, "0.txt": b"A man walks\n"})
-    tar(tmp_path / "set/1.tar", {"1.mp4": film, "1.json": b'{"text": "Two dogs"}', "2.txt": b"no video"})
+    tar(tmp_path / "set/0.tar", {"0.json": metadata.encode(), "0.mp4": video_bytes, "0.txt": b"A man walks\n"})
+    tar(tmp_path / "set/1.tar", {"1.mp4": video_bytes, "1.json": b'{"text": "Two dogs"}', "2.txt": b"no video"})
+
     first, second = entries = list(sources.entries(str(tmp_path / "set")))
     assert (first.caption, first.licence, first.scores) == ("A man walks", "CC0-1.0", {"aesthetic": 5.5})
     assert second.caption == "Two dogs"
+
+    # A glob and a single tar work like the folder.
     assert list(sources.entries(str(tmp_path / "set/*.tar"))) == entries
     assert list(sources.entries(str(tmp_path / "set/0.tar"))) == [first]
+
     assert first.uri.startswith(f"{tmp_path}/set/0.tar/0.mp4#")
-    alone, within = (video.probe(uri) for uri in (str(tmp_path / "a.mp4"), first.uri))
-    wanted = np.array([0, 7])
-    np.testing.assert_array_equal(video.read(within, wanted), video.read(alone, wanted))
+    on_disk, in_tar = (video.probe(uri) for uri in (str(tmp_path / "a.mp4"), first.uri))
+    frame_numbers = np.array([0, 7])
+    np.testing.assert_array_equal(video.read(in_tar, frame_numbers), video.read(on_disk, frame_numbers))
 
 
 @pytest.mark.slow
-def test_tars_and_folders_with_metadata_are_annotated_once(tmp_path: Path) -> None:
+def test_annotate_labels_each_video_once_with_its_caption_from_a_tar_or_metadata_csv(tmp_path: Path) -> None:
     folder = tmp_path / "folder"
     tars = tmp_path / "tars"
-    films = [quick.video(folder / f"{name}.mp4", seed).read_bytes() for seed, name in enumerate("ab")]
+    video_bytes = [quick.video(folder / f"{name}.mp4", seed).read_bytes() for seed, name in enumerate("ab")]
     (folder / "metadata.csv").write_text("file_name,text\na.mp4,A man walks\n")
     tars.mkdir()
-    tar(tars / "0.tar", {"a.mp4": films[0], "a.txt": b"A man walks", "b.mp4": films[1]})
+    tar(tars / "0.tar", {"a.mp4": video_bytes[0], "a.txt": b"A man walks", "b.mp4": video_bytes[1]})
+
     for source in (folder, tars):
         assert run_annotate(source, tmp_path / f"{source.name}-out").videos == 2
         clips = shards.read_clips(f"{tmp_path}/{source.name}-out")
         assert sorted(clip.caption for clip in clips) == ["", "", "A man walks", "A man walks"]
 
 
-def test_a_list_of_names_as_people_type_them(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_text_list_accepts_quotes_comments_home_paths_file_urls_and_backslashes(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOME", str(folder / "home"))
     names = ("a b", "c", "d #2", "home/e", "home/f", "g h", "sub/i")
     paths = [str(quick.video(folder / f"{name}.mp4", 0)) for name in names]
     (folder / "list.txt").write_text(
         f'# mine\n"{folder}/a b.mp4"\nc.mp4  # my note\nd #2.mp4\n~/e.mp4\n$HOME/f.mp4\nfile://{folder}/g%20h.mp4\nsub\\i.mp4\n'
     )
+
     assert [entry.uri for entry in sources.entries(str(folder / "list.txt"))] == paths
+
+
+def test_text_list_rejects_an_absolute_windows_path(folder: Path) -> None:
     (folder / "list.txt").write_text("C:\\videos\\a.mp4\n")
     with pytest.raises(InputError, match=r"line 1: .* is a Windows path"):
         sources.entries(str(folder / "list.txt"))
@@ -156,7 +172,9 @@ def test_a_spreadsheet_is_refused_with_advice(folder: Path) -> None:
         captions(folder / "list.xlsx")
 
 
-def test_a_text_that_cannot_be_a_caption_is_reported_and_left(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_oversized_or_binary_caption_files_are_ignored_with_one_warning(
+    folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Folders with transcripts beside their videos were a source before texts were read."""
     (folder / "a.txt").write_text("word " * 28_000)
     (folder / "b.txt").write_bytes(b"\0\1\2")

@@ -57,7 +57,7 @@ def read_source(source: Path | str) -> tuple[dict[str, str], str]:
         {"video": "b\0.mp4"},
     ],
 )
-def test_a_bad_cell_fails_only_its_row(folder: Path, cells: dict[str, Any]) -> None:
+def test_invalid_value_in_a_video_list_skips_only_its_row(folder: Path, cells: dict[str, Any]) -> None:
     source = write_rows(folder / "list.jsonl", {"video": "a.mp4"}, {"video": "b.mp4", **cells}, {"video": "c.mp4"})
 
     captions, left_out = read_source(source)
@@ -77,7 +77,7 @@ def test_a_bad_cell_fails_only_its_row(folder: Path, cells: dict[str, Any]) -> N
         ("metadata.jsonl", '{"video":"a.mp4","text":"A"}\n{"video":"b.mp4","te\n{"video":"c.mp4","text":"C"}'),
     ],
 )
-def test_the_video_of_a_malformed_row_is_not_labeled_without_its_row(folder: Path, name: str, text: str) -> None:
+def test_video_with_a_malformed_metadata_row_is_skipped_and_reported(folder: Path, name: str, text: str) -> None:
     (folder / name).write_text(text)
 
     captions, left_out = read_source(folder)
@@ -86,7 +86,7 @@ def test_the_video_of_a_malformed_row_is_not_labeled_without_its_row(folder: Pat
     assert f"{name}, line 2" in left_out
 
 
-def test_an_empty_part_leaves_the_other_parts_of_its_row(folder: Path) -> None:
+def test_empty_time_range_is_skipped_and_the_other_ranges_of_its_row_are_kept(folder: Path) -> None:
     row = {"video": "a.mp4", "timestamps": [[1, 1], [0, 1]], "caption": ["empty", "good"]}
 
     captions, left_out = read_source(write_rows(folder / "list.jsonl", row))
@@ -115,7 +115,9 @@ def test_an_empty_part_leaves_the_other_parts_of_its_row(folder: Path) -> None:
         ({"start_frame": 2, "end_frame": -1}, range(2, 12)),
     ],
 )
-def test_a_row_selects_its_frames(folder: Path, cells: dict[str, Any], frames: range) -> None:
+def test_time_and_frame_columns_of_a_video_list_select_the_expected_frames(
+    folder: Path, cells: dict[str, Any], frames: range
+) -> None:
     (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", **cells}))
     probed = video.probe(entry.uri)
 
@@ -147,7 +149,7 @@ def test_absent_videos_in_a_bucket_are_left_out(bucket: str, tmp_path: Path, num
     assert list(read_source(tmp_path / "list.txt")[0]) == ["2"]
 
 
-def test_a_list_whose_videos_are_elsewhere_names_the_option(folder: Path) -> None:
+def test_list_with_only_missing_videos_suggests_the_video_folder_option(folder: Path) -> None:
     with pytest.raises(InputError, match=r"d\.mp4.*--video-folder"):
         sources.entries(write_rows(folder / "list.jsonl", {"video": "d.mp4"}))
 
@@ -162,21 +164,23 @@ def test_metadata_that_names_no_video_of_its_folder_is_reported_with_that_cause(
     ("cell", "seconds"),
     [("1,300.5", 1300.5), ("1.300,5", 1300.5), ("1\xa0300,5", 1300.5), ("\uff11\uff0e\uff15", 1.5), ("n/a", None)],
 )
-def test_numbers_are_read_as_spreadsheets_format_them(folder: Path, cell: str, seconds: float | None) -> None:
+def test_numbers_in_a_video_list_are_parsed_in_locale_specific_formats(
+    folder: Path, cell: str, seconds: float | None
+) -> None:
     (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", "end": cell, "aesthetic": cell}))
 
     assert entry.end == entry.scores.get("aesthetic") == seconds
 
 
 @pytest.mark.parametrize("cell", ["Test.", "\uff54\uff45\uff53\uff54"])
-def test_a_split_is_read_as_people_type_it(folder: Path, cell: str) -> None:
+def test_split_name_ignores_case_a_final_period_and_full_width_letters(folder: Path, cell: str) -> None:
     (entry,) = sources.entries(write_rows(folder / "list.jsonl", {"video": "a.mp4", "split": cell}))
 
     assert entry.split == "test"
 
 
 @pytest.mark.slow
-def test_the_clips_of_frame_ranges_follow_their_rows(folder: Path) -> None:
+def test_clips_get_the_frame_range_and_the_updated_caption_of_their_list_row(folder: Path) -> None:
     for caption in ("first", "corrected"):
         rows = ({"video": "a.mp4", "end_frame": 5}, {"video": "a.mp4", "start_frame": 7, "caption": caption})
         run_annotate(write_rows(folder / "list.jsonl", *rows), folder / "out")
@@ -186,7 +190,7 @@ def test_the_clips_of_frame_ranges_follow_their_rows(folder: Path) -> None:
 
 
 @pytest.mark.slow
-def test_videos_in_the_video_folder_are_labeled_as_they_arrive(tmp_path: Path) -> None:
+def test_repeated_annotate_labels_listed_videos_as_they_are_downloaded(tmp_path: Path) -> None:
     source = write_rows(tmp_path / "list.jsonl", {"video": "0.mp4"}, {"video": "1.mp4"})
 
     for number in range(2):

@@ -26,7 +26,7 @@ def write_files(folder: Path, contents: dict[str, str]) -> str:
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_caption_arrives_without_a_warning(tmp_path: Path, layout: dict[str, str]) -> None:
+def test_caption_is_found_in_each_supported_folder_layout(tmp_path: Path, layout: dict[str, str]) -> None:
     listing = sources.Listing(write_files(tmp_path, layout))
 
     assert [entry.caption for entry in listing] == ["A sofa."]
@@ -34,7 +34,9 @@ def test_a_caption_arrives_without_a_warning(tmp_path: Path, layout: dict[str, s
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_text_file_beside_the_video_comes_first(tmp_path: Path, layout: dict[str, str]) -> None:
+def test_text_file_beside_the_video_takes_precedence_over_other_captions(
+    tmp_path: Path, layout: dict[str, str]
+) -> None:
     (entry,) = sources.entries(write_files(tmp_path, layout | {"videos/a.txt": "Mine."}))
 
     assert entry.caption == "Mine."

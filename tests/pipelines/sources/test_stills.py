@@ -41,16 +41,19 @@ def listed(root: Path, texts: dict[str, str]) -> dict[str, str]:
         ),
     ],
 )
-def test_stills_are_left_out_with_their_reason(texts: dict[str, str], reason: str, root: Path, caplog) -> None:
+def test_folder_of_still_images_is_skipped_with_the_reason(
+    texts: dict[str, str], reason: str, root: Path, caplog
+) -> None:
     assert not {"images", "0.png"} & set(listed(root, texts))
     assert f"({root}/images): {reason}" in caplog.text
 
 
-def test_captioned_images_that_only_resemble_each_other_are_stills(root: Path, caplog) -> None:
+def test_loosely_similar_images_are_read_as_a_video_unless_each_has_a_caption(root: Path, caplog) -> None:
     studio = np.random.default_rng(9).integers(0, 128, (6, 8, 3), np.uint8)
     for number in NUMBERS:
         subject = np.random.default_rng(number).integers(0, 128, (6, 8, 3), np.uint8)
         drawing.image(root / "images" / f"{number}.png", cv2.resize(studio + subject, (64, 48)))
+
     assert "images" in listed(root, {})
     assert "images" not in listed(root, {f"images/{number}.txt": f"photo {number}" for number in NUMBERS})
     assert f"({root}/images): stills with a caption each" in caplog.text
@@ -67,10 +70,13 @@ def test_images_of_many_sizes_are_stills(root: Path) -> None:
     [((0, 1, 2, 3, 4, 5), 256, False), ((0, 0, 1, 1, 2, 2), 256, True), ((0, 1, 2, 3, 4, 5), 16, True)],
     ids=["photographs", "a film with cuts", "noise at night"],
 )
-def test_unrelated_images_of_one_size_are_stills(scenes, contrast: int, is_video: bool, root: Path, caplog) -> None:
+def test_folder_of_unrelated_photos_is_skipped_but_frames_with_cuts_or_noise_are_kept(
+    scenes, contrast: int, is_video: bool, root: Path, caplog
+) -> None:
     for number, scene in enumerate(scenes):
         colors = np.random.default_rng(scene).integers(0, contrast, (6, 8, 3), np.uint8)
         drawing.image(root / "images" / f"{number}.png", cv2.resize(colors, (64, 48)))
+
     assert ("images" in listed(root, {})) == is_video
     assert ("stills of unrelated scenes" in caplog.text) != is_video
 
@@ -84,7 +90,7 @@ def test_unrelated_images_of_one_size_are_stills(scenes, contrast: int, is_video
         {"videos/1.mp4": ""},
     ],
 )
-def test_frames_beside_other_files_are_announced_as_a_video_without_a_caption(
+def test_frame_folder_is_read_as_an_uncaptioned_video_despite_annotation_files_or_nearby_videos(
     texts: dict[str, str], root: Path, caplog
 ) -> None:
     assert listed(root, texts)["images"] == ""
@@ -106,10 +112,10 @@ def test_the_frames_of_two_cameras_in_one_folder_are_not_called_stills(root: Pat
 
 
 @pytest.mark.parametrize(("text", "is_warned"), [("The hall, seen from door {}", True), ("0.5 {} 2", False)])
-def test_captioned_photos_of_one_place_are_a_video_with_a_warning(
+def test_frame_folder_with_a_caption_for_each_image_is_read_as_a_video_with_a_warning(
     text: str, is_warned: bool, root: Path, caplog
 ) -> None:
     assert "images" in listed(root, {f"images/{number}.txt": text.format(number) for number in NUMBERS})
-    (said,) = (record for record in caplog.records if "read as one video" in record.message)
-    assert "move their folder out of the source" in said.message
-    assert ("captions are not read" in said.message) == (said.levelname == "WARNING") == is_warned
+    (announcement,) = (record for record in caplog.records if "read as one video" in record.message)
+    assert "move their folder out of the source" in announcement.message
+    assert ("captions are not read" in announcement.message) == (announcement.levelname == "WARNING") == is_warned

@@ -1,4 +1,4 @@
-"""A listing finds the label files of its videos, and takes nothing else for one."""
+"""Listing a source finds the pose and depth files of its videos, and mistakes no other file for one."""
 
 import tarfile
 from pathlib import Path
@@ -23,7 +23,7 @@ def listing_of_table(folder: Path, text: str) -> sources.Listing:
 
 
 @pytest.mark.parametrize("cell", ["standing", "3", "skeletons.json", "b.mp4", "smpl.npz", '"[1, 2]"'])
-def test_a_column_poses_with_another_meaning_is_not_read(tmp_path, cell):
+def test_poses_column_is_ignored_if_it_names_no_camera_pose_files(tmp_path, cell):
     np.savez(tmp_path / "smpl.npz", poses=np.zeros((5, 72)), betas=np.zeros(10))
     listing = listing_of_table(tmp_path, f"video,poses,poses_step\na.mp4,{cell},fast\n")
 
@@ -46,13 +46,13 @@ def test_a_bad_start_or_step_fails_only_its_row(tmp_path, cells):
     assert listing.left_out.num_bad_rows == 1
 
 
-def test_a_start_of_zero_survives_the_manifest(tmp_path):
+def test_poses_start_of_zero_survives_serialization(tmp_path):
     (entry,) = listing_of_table(tmp_path, "video,poses,poses_start\na.mp4,a.txt,0\n")
 
     assert sources.Entry(**entry.to_json()).poses_start == 0
 
 
-def test_label_paths_start_at_the_list_although_the_videos_are_elsewhere(tmp_path):
+def test_pose_paths_are_relative_to_the_list_and_not_to_the_video_folder(tmp_path):
     write_video_with_pose_file(tmp_path / "videos")
     (tmp_path / "list.csv").write_text("video,poses\nwalk.mp4,walk.txt\n")
 
@@ -61,7 +61,7 @@ def test_label_paths_start_at_the_list_although_the_videos_are_elsewhere(tmp_pat
     assert entry.label_file == f"{tmp_path}/walk.txt"
 
 
-def test_a_truncated_pose_file_is_still_the_label_file(tmp_path):
+def test_truncated_pose_file_is_not_mistaken_for_a_caption(tmp_path):
     pose_file = write_video_with_pose_file(tmp_path)
     pose_file.write_bytes(pose_file.read_bytes()[:400])
 
@@ -71,7 +71,7 @@ def test_a_truncated_pose_file_is_still_the_label_file(tmp_path):
 
 
 @pytest.mark.parametrize("poses", [b"0 0.9 1.", b"0.5 " * 18, b"0.5 " * 19 + bytes(500)], ids=["cut", "18", "zeros"])
-def test_a_pose_file_without_one_sound_line_is_still_the_label_file(tmp_path, poses):
+def test_realestate10k_file_without_a_valid_line_is_not_mistaken_for_a_caption(tmp_path, poses):
     (tmp_path / "walk.mp4").touch()
     (tmp_path / "walk.txt").write_bytes(b"https://example.com/walk\n" + poses)
 
@@ -90,7 +90,7 @@ def test_a_pose_file_without_one_sound_line_is_still_the_label_file(tmp_path, po
         "walk.mp4\n1920 1080 30\nA child walks.",
     ],
 )
-def test_a_caption_with_an_address_or_numbers_is_no_label_file(tmp_path, caption):
+def test_caption_with_a_url_or_numbers_is_not_mistaken_for_a_pose_file(tmp_path, caption):
     (tmp_path / "walk.mp4").touch()
     (tmp_path / "walk.txt").write_text(caption)
 
@@ -99,7 +99,7 @@ def test_a_caption_with_an_address_or_numbers_is_no_label_file(tmp_path, caption
     assert entry.caption.split() == caption.split()
 
 
-def test_a_folder_that_imports_no_labels_says_how_to_import_the_column_poses(tmp_path, caplog):
+def test_poses_column_is_ignored_with_a_hint_if_import_labels_is_off(tmp_path, caplog):
     source = listing_of_table(tmp_path, "video,poses\na.mp4,a.txt\n").source
 
     (entry,) = sources.entries(source, import_labels=False)
@@ -129,7 +129,7 @@ def test_a_tum_file_beside_a_video_is_no_caption(tmp_path):
     assert (entry.caption, entry.label_file) == ("", "")
 
 
-def test_a_pose_file_in_a_tar_is_the_label_file(tmp_path):
+def test_pose_file_inside_a_tar_is_read_as_cameras_and_not_as_a_caption(tmp_path):
     write_video_with_pose_file(tmp_path)
     with tarfile.open(tmp_path / "a.tar", "w") as tar:
         for name in ("walk.mp4", "walk.txt"):
@@ -167,7 +167,7 @@ def test_vipe_results_without_videos_ask_for_their_folder(tmp_path):
         sources.entries(f"vipe:{tmp_path}")
 
 
-def test_most_absent_videos_of_a_partly_downloaded_dataset_are_only_counted(tmp_path):
+def test_vipe_listing_skips_missing_videos_after_the_first_100(tmp_path):
     write_vipe(tmp_path)
     for number in range(150):
         (tmp_path / f"pose/{number}.npz").touch()
@@ -177,7 +177,7 @@ def test_most_absent_videos_of_a_partly_downloaded_dataset_are_only_counted(tmp_
     assert len(list(listing.left_out)) == 50
 
 
-def test_a_label_counts_as_given_only_if_every_video_has_it(tmp_path):
+def test_given_labels_include_only_those_that_every_video_has(tmp_path):
     write_vipe(tmp_path, "a")
     write_vipe(tmp_path, "b")
     (tmp_path / "depth/b.zip").unlink()
@@ -187,7 +187,7 @@ def test_a_label_counts_as_given_only_if_every_video_has_it(tmp_path):
 
 
 @pytest.mark.slow
-def test_many_label_files_in_a_bucket_are_stamped_without_a_request_for_each(bucket, monkeypatch):
+def test_checking_many_label_files_in_a_bucket_needs_no_request_per_file(bucket, monkeypatch):
     entries = [sources.Entry(uri=f"{number}.mp4", label_file=f"{bucket}/pose/{number}.npz") for number in range(200)]
     files.write_whole(entries[0].label_file, b"poses")
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"asked for {uri}"))

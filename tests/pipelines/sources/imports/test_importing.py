@@ -66,7 +66,7 @@ def test_vipe_labels_are_non_commercial_by_default(imported):
     ("video", "named_file"),
     [("no_video", "rgb/no_video.mp4"), ("damaged", "depth/damaged.zip"), ("panorama", "intrinsics/panorama")],
 )
-def test_a_bad_file_fails_its_video_before_it_is_cut(imported, video, named_file):
+def test_missing_or_unusable_vipe_file_fails_the_whole_video_and_is_named_in_the_reason(imported, video, named_file):
     (failure,) = (row for row in index_rows(imported, "failed") if row["source"].endswith(f"/{video}.mp4"))
 
     assert named_file in failure["reason"]
@@ -81,14 +81,14 @@ def test_an_export_is_imported_with_its_labels_caption_and_licences(imported, tm
 
     annotate(source.format(tmp_path / "export"), tmp_path / "out")
 
-    original, again = only_clip(imported), only_clip(tmp_path / "out")
+    original, reimported = only_clip(imported), only_clip(tmp_path / "out")
     if export_format == "realestate10k":
-        assert_same_path_up_to_scale(again, original.cameras.world_from_cam)
-        np.testing.assert_allclose(again.cameras.intrinsics, original.cameras.intrinsics, atol=1e-3)
+        assert_same_path_up_to_scale(reimported, original.cameras.world_from_cam)
+        np.testing.assert_allclose(reimported.cameras.intrinsics, original.cameras.intrinsics, atol=1e-3)
     else:
-        assert_same_cameras(again, original)
-        assert_same_depth(again, original)
-    assert (again.caption, again.licence) == ("A box sways.", "CC0-1.0")
+        assert_same_cameras(reimported, original)
+        assert_same_depth(reimported, original)
+    assert (reimported.caption, reimported.licence) == ("A box sways.", "CC0-1.0")
     assert "AGPL-3.0 AND CC-BY-NC-4.0" in index_rows(tmp_path / "out")[0]["annotator_licences"]
 
 
@@ -103,7 +103,7 @@ def test_a_pose_file_beside_a_video_gives_cameras_and_no_caption(tmp_path):
     assert "CC-BY-4.0" in index_rows(tmp_path / "out")[0]["annotator_licences"]
 
 
-def test_start_and_step_place_labels_in_a_video_of_twice_their_resolution(tmp_path):
+def test_poses_start_and_step_align_imported_labels_with_a_video_of_twice_their_resolution(tmp_path):
     truth = ground_truth(12)
     poses, depth = truth.cameras.world_from_cam[3::2], truth.depth.z[3::2]
     label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb.repeat(2, 1).repeat(2, 2), FPS)
@@ -120,7 +120,7 @@ def test_start_and_step_place_labels_in_a_video_of_twice_their_resolution(tmp_pa
     assert "covers only frames 3 to 11" in output
 
 
-def test_labels_are_cropped_with_the_black_bars_of_their_video(tmp_path):
+def test_imported_depth_and_intrinsics_are_cropped_along_with_letterbox_bars(tmp_path):
     truth = ground_truth()
     bars = ((0, 0), (16, 16), (0, 0))
     intrinsics = truth.cameras.intrinsics + np.array([0, 0, 0, 16])
@@ -134,7 +134,7 @@ def test_labels_are_cropped_with_the_black_bars_of_their_video(tmp_path):
     assert_same_depth(only_clip(tmp_path / "out"), truth)
 
 
-def test_a_tum_file_fails_until_its_row_has_a_focal_length(tmp_path):
+def test_importing_a_tum_trajectory_requires_a_focal_length_in_the_video_list(tmp_path):
     truth = ground_truth()
     label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb, FPS)
     label_writers.write_tum(tmp_path / "path.txt", truth.cameras.world_from_cam, np.arange(5) / FPS)
@@ -148,7 +148,7 @@ def test_a_tum_file_fails_until_its_row_has_a_focal_length(tmp_path):
     np.testing.assert_allclose(only_clip(tmp_path / "out").cameras.intrinsics, truth.cameras.intrinsics)
 
 
-def test_the_frames_of_an_npz_get_the_given_rate(tmp_path):
+def test_source_fps_sets_the_frame_rate_of_an_imported_npz(tmp_path):
     truth = ground_truth()
     cameras = truth.cameras
     label_writers.write_megasam(

@@ -13,7 +13,7 @@ def slanted_plane(height: int, width: int) -> np.ndarray:
     return np.float32(1 / (1 + 0.5 * x + 0.3 * y))
 
 
-def test_an_enlarged_plane_has_no_steps():
+def test_upsampling_the_depth_of_a_slanted_plane_is_exact():
     z = LabelResampler(WHOLE_VIDEO, (60, 80), (0, 0, 160, 120)).depth(slanted_plane(30, 40))
 
     np.testing.assert_allclose(z[1:-1, 1:-1], slanted_plane(60, 80)[1:-1, 1:-1], rtol=1e-5)
@@ -27,7 +27,7 @@ def test_depth_is_not_blended_across_edges_or_holes():
     np.testing.assert_array_equal(resampled, z.repeat(2, 0).repeat(2, 1))
 
 
-def test_a_strip_that_the_tool_cropped_has_no_labels():
+def test_pixels_outside_the_imported_maps_get_zero_depth_and_mask():
     resampler = LabelResampler(WHOLE_VIDEO, (60, 80), (0, 0, 152, 112))
     expected = np.pad(np.ones((56, 76)), (0, 4))
 
