@@ -46,7 +46,7 @@ scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off 
 
 
 class Threshold(NamedTuple):
-    """One option of `Thresholds`, such as `fail_above=2`."""
+    """One threshold on a score, such as `fail_above=2`, split into its effect, side and value."""
 
     effect: str
     side: Side
@@ -75,21 +75,25 @@ class Thresholds(Config):
     threshold's effect."""
 
     def follow(self, flag: float | None) -> float | None:
-        """The value of the `follower` of these default thresholds, if a user sets only `flag_above`."""
+        """Returns the value that the `follower` threshold gets if a user sets only `flag_above`, to `flag`.
+
+        It never falls below its value in these thresholds, which must be the defaults.
+        """
         return None if flag is None else max(flag, getattr(self, self.follower))
 
     def active(self) -> list[Threshold]:
-        """The thresholds that are set, the strongest first."""
-        return [
-            Threshold(effect, side, value)
-            for effect in EFFECTS
-            for side in ("below", "above")
-            if (value := vars(self).get(f"{effect}_{side}")) is not None
-        ]
+        """Lists the thresholds that are not switched off, by severity: fail, exclude, flag, note."""
+        thresholds = []
+        for effect in EFFECTS:
+            for side in ("below", "above"):
+                value = vars(self).get(f"{effect}_{side}")
+                if value is not None:
+                    thresholds.append(Threshold(effect, side, value))
+        return thresholds
 
 
 class RegionThresholds(Thresholds):
-    """The thresholds of a score that locates an error, either in a region of the depth or in the motion of objects."""
+    """Thresholds that can also exclude just the faulty depth region or object motion, and keep the clip."""
 
     model_config = ConfigDict(from_attributes=True)  # accepts plain `Thresholds`
     exclude_above: float | None = None
@@ -111,7 +115,7 @@ class NoteThresholds(Thresholds):
 
 
 def error_above(threshold: float) -> Thresholds:
-    """The thresholds of a score that measures an error: it rejects above the threshold, and flags above two thirds of it."""
+    """Builds thresholds that fail a clip if its error exceeds `threshold`, and flag it from two thirds of that."""
     return Thresholds(flag_above=float(f"{threshold * 2 / 3:.2g}"), fail_above=threshold)
 
 
@@ -146,33 +150,45 @@ class Check(Config):
     @model_validator(mode="before")
     @classmethod
     def _complete_scores(cls, options: Any) -> Any:
-        """Completes the scores whose thresholds are given together, as in a file, as `implied_by` does for `--set`."""
+        """Fills in the thresholds that a recipe file leaves out, but that depend on thresholds which it sets.
+
+        For example, a file that raises only `flag_above` also raises `exclude_above`. `implied_by` does the same for
+        `--set`.
+        """
         if not isinstance(options, dict):
             return options
+
         completed = {exception: None for score, exception in cls.exceptions.items() if score in options} | options
-        for score, given in options.items():
+        for score, thresholds in options.items():
             default = cls._with_follower(score)
-            values = given.model_dump(exclude_defaults=True) if type(given) is Thresholds else given
+            values = thresholds.model_dump(exclude_defaults=True) if type(thresholds) is Thresholds else thresholds
             if default and isinstance(values, dict) and _sets_flag_alone(values):
                 completed[score] = {default.follower: default.follow(values["flag_above"])} | values
         return completed
 
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
+        """Returns the other thresholds that must change when the user passes `--set path=value`.
+
+        Raising `flag_above` also raises the score's `exclude_above` or `note_above`, unless the user has chosen that
+        value. Setting `fail_above` switches off a derived score that would still reject clips (see `exceptions`).
+        """
         score, _, threshold = path.partition(".")
         if score in self.exceptions and threshold in ("", "fail_above"):
             return {self.exceptions[score]: None}
+
         default = self._with_follower(score)
-        before = dict(self).get(score)
-        if threshold != "flag_above" or not default or not before or not isinstance(value, int | float | None):
+        current = dict(self).get(score)
+        if threshold != "flag_above" or not default or not current or not isinstance(value, int | float | None):
             return {}
-        follower = getattr(before, default.follower)
-        was_chosen = follower not in (getattr(default, default.follower), default.follow(before.flag_above))
-        is_repeated = value is not None and value == before.flag_above
-        return {f"{score}.{default.follower}": follower if was_chosen or is_repeated else default.follow(value)}
+
+        follower = getattr(current, default.follower)
+        is_set_by_user = follower not in (getattr(default, default.follower), default.follow(current.flag_above))
+        is_unchanged = value is not None and value == current.flag_above
+        return {f"{score}.{default.follower}": follower if is_set_by_user or is_unchanged else default.follow(value)}
 
     @classmethod
     def _with_follower(cls, score: str) -> Thresholds | None:
-        """The default thresholds of a score, if they have a `follower`."""
+        """Returns a score's default thresholds if one of them rises with `flag_above`, and otherwise None."""
         default = getattr(cls.model_fields.get(score), "default", None)
         return default if isinstance(default, Thresholds) and vars(default).get(default.follower) is not None else None
 
@@ -187,7 +203,7 @@ class Check(Config):
 
 
 def _sets_flag_alone(values: dict[str, Any]) -> bool:
-    """Whether the thresholds have a number for `flag_above`. Stored recipes name every threshold, and mean just what they say."""
+    """Returns whether `values` sets `flag_above` but omits other thresholds, which stored recipes never do."""
     return isinstance(values.get("flag_above"), int | float) and not values.keys() >= Thresholds.model_fields.keys()
 
 
@@ -197,24 +213,29 @@ def is_beyond(scores: Float[np.ndarray, " N"], side: Side, threshold: float) -> 
 
 
 def thresholds_of(check: Config | None) -> dict[str, Thresholds]:
-    """The thresholds of a check by score, without those that are switched off; none if the whole check is."""
+    """Returns a check's thresholds by score name. Scores and checks that are switched off have none."""
     return {name: thresholds for name, thresholds in check or () if isinstance(thresholds, Thresholds)}
 
 
 def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str]:
-    """The labels that a failure on this side of a score excludes, and its complaint."""
+    """Looks up what it means for a clip if one of its scores fails a threshold on the given side.
+
+    Returns:
+        The labels to exclude from training, and the explanation for the user, such as "the frames are too dark".
+    """
     if not isinstance(check, Check):  # of an older plug-in
         return WHOLE_CLIP, getattr(check, "complaint", "")
     if score in check.content:
         return WHOLE_CLIP, check.content[score][side == "above"]
+
+    # A threshold on a user's own score, or on the good side of an error, is a filter and drops the whole clip.
     field = type(check).model_fields.get(score)
-    bad_sides = (
-        {threshold.side for threshold in field.default.active()}
-        if field and isinstance(field.default, Thresholds)
-        else set()
-    )
-    if field is None or (bad_sides and side not in bad_sides):  # a score of the user's, or a small error
+    bad_sides = set()
+    if field and isinstance(field.default, Thresholds):
+        bad_sides = {threshold.side for threshold in field.default.active()}
+    if field is None or (bad_sides and side not in bad_sides):
         return WHOLE_CLIP, f"the score {score} is {side} its threshold"
+
     labels = check.doubts_by_score.get(score, check.doubts)
     if labels == ALONG_RAY:
         labels = ("scene_flow",)
@@ -229,15 +250,21 @@ def depth_region_of(check: Config) -> Exclusion:
 
 
 def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[str]:
-    """A line for each effect that the thresholds of a score have, set or not. `all_fail` stands for `keep=pass`."""
+    """Returns help text that says what each threshold of a score does, as in "fail_above: drops the clip."
+
+    Thresholds that are not set are listed too. `all_fail` stands for `keep=pass`, with which every threshold fails a
+    clip.
+    """
     thresholds = dict(check).get(score)
     if not isinstance(thresholds, Thresholds):
         return []
+
     thresholds_by_effect = defaultdict[str, list[str]](list)
     for name in type(thresholds).model_fields:
         effect, _, side = name.partition("_")
         labels, _ = meaning(check, score, "above" if side == "above" else "below")
         thresholds_by_effect[_describe_effect(check, "fail" if all_fail else effect, labels)].append(name)
+
     lines = [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]
     if thresholds.follower:
         lines.append(f"If you raise only flag_above, {thresholds.follower} rises with it.")
@@ -245,12 +272,14 @@ def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[st
 
 
 def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str:
+    """Says, for the help text, what happens to a clip that crosses a `note`, `flag`, `exclude` or `fail` threshold."""
     if effect == "note":
         return "reports the clip as flagged, without changing its weight"
     if effect == "flag":
         return "flags the clip, so that training samples it less often (see flagged_weight)"
     if "video" in labels:
         return "drops the clip"
+
     if effect == "exclude" and depth_region_of(check) == BEHIND_SCENE:
         return "keeps the clip, and excludes the depth and scene flow of the pixels behind the background"
     if effect == "exclude":
@@ -264,7 +293,7 @@ def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str
 
 
 def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:
-    """(Check, score, side, threshold) of every threshold that rejects clips."""
+    """Yields the check name, score name, side and value of every `fail_above` and `fail_below` that is set."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
             for effect, side, threshold in thresholds.active():

@@ -171,6 +171,7 @@ class CurateRecipe(Config):
 
     @model_validator(mode="after")
     def _thresholds_exist(self) -> "CurateRecipe":
+        """Raises InputError if an entry of `per_source` overrides a threshold that does not exist."""
         for index, entry in enumerate(self.per_source):
             try:
                 checks_for(self.checks, entry)
@@ -186,6 +187,6 @@ class CurateRecipe(Config):
 
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:
-    """The checks with the entry's thresholds. Raises InputError for one that does not exist."""
+    """Applies the overrides of a `per_source` entry to the checks. Raises InputError for an unknown threshold."""
     overrides = [f"{path}={'null' if threshold is None else threshold}" for path, threshold in entry.set.items()]
     return load(Checks, checks, overrides)

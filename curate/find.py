@@ -39,44 +39,55 @@ def expand_prefix(prefix: str, clip_ids: Iterable[str]) -> str:
     return matches.pop() if matches else prefix
 
 
-def resolve_id(out_uri: str, prefix: str) -> str:
+def resolve_id(dataset_folder: str, prefix: str) -> str:
     """Expands an abbreviated ID of one of a dataset's clips; see `expand_prefix`."""
-    if find_selected(out_uri, prefix) is not None:  # this is much faster than reading every index
+    if find_selected(dataset_folder, prefix) is not None:  # this is much faster than reading every index
         return prefix
-    tables = shards.iter_index(out_uri, ["clip_id"])
+    tables = shards.iter_index(dataset_folder, ["clip_id"])
     return expand_prefix(prefix, (clip_id for table in tables for clip_id in table["clip_id"].to_pylist()))
 
 
-def find_row(out_uri: str, clip_id: str) -> IndexRow:
-    """Returns the index row of the clip with this ID or prefix. If there is none, InputError names the most similar ID."""
-    clip_id = resolve_id(out_uri, clip_id)
-    selected = find_selected(out_uri, clip_id)
-    if selected is not None and (rows := index_rows(out_uri, [selected])):
+def find_row(dataset_folder: str, clip_id: str) -> IndexRow:
+    """Returns the index row of the clip with this ID, which may be abbreviated.
+
+    Raises InputError, which suggests the most similar ID, if the dataset has no such clip.
+    """
+    clip_id = resolve_id(dataset_folder, clip_id)
+    selected = find_selected(dataset_folder, clip_id)
+    if selected is not None and (rows := index_rows(dataset_folder, [selected])):
         return rows[clip_id]
+
+    # The selection does not say which shard has the clip, so search all indexes.
     nearest = ""
-    for ids in shards.iter_index(out_uri, ["clip_id", "shard"]):
-        if found := _with_id(ids, clip_id).to_pylist():
-            return index_rows(out_uri, found)[clip_id]
+    for ids in shards.iter_index(dataset_folder, ["clip_id", "shard"]):
+        if matches := _with_id(ids, clip_id).to_pylist():
+            return index_rows(dataset_folder, matches)[clip_id]
         nearest = max([nearest, *ids["clip_id"].to_pylist()], key=lambda other: _likeness(clip_id, other))
+
     hint = f"; the nearest is {nearest}" if nearest else ""
-    every = terminal.command("worldreel", "clips", out_uri)
-    raise InputError(f"{out_uri}: holds no clip {clip_id}{hint} (`{every}` lists all)")
+    list_command = terminal.command("worldreel", "clips", dataset_folder)
+    raise InputError(f"{dataset_folder}: holds no clip {clip_id}{hint} (`{list_command}` lists all)")
 
 
-def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, IndexRow]:
-    """Clip id to row of the index. `wanted` has rows of the index, or of the selection, with `clip_id` and `shard`.
+def index_rows(dataset_folder: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, IndexRow]:
+    """Reads the full index rows of some clips, and returns them by clip ID.
 
-    Only the indexes of these shards are read. Clips that are no longer there are left out.
+    Each row of `wanted` needs a `clip_id` and a `shard`. Only the indexes of these shards are read. Clips that are no
+    longer there are left out.
     """
     by_shard: dict[str, list[str]] = {}
     for row in wanted:
         by_shard.setdefault(row["shard"].rpartition("/")[2], []).append(row["clip_id"])
+
     rows = {}
-    folder = shards.folder_of(out_uri)
+    folder = shards.folder_of(dataset_folder)
     for shard, clip_ids in by_shard.items():
         if files.exists(files.join(folder, shard)):
             (index,) = shards.iter_index(files.join(folder, shard))
-            rows |= {clip_id: found[0] for clip_id in clip_ids if (found := _with_id(index, clip_id).to_pylist())}
+            for clip_id in clip_ids:
+                matches = _with_id(index, clip_id).to_pylist()
+                if matches:
+                    rows[clip_id] = matches[0]
     return rows
 
 
@@ -85,5 +96,5 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
 
 
 def _likeness(clip_id: str, other: str) -> int:
-    """The length of the common prefix plus the common suffix of two IDs. For a typo, that is all letters but one."""
+    """Adds the lengths of the common prefix and suffix of two IDs. For a typo, that is all letters but one."""
     return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))  # noqa: RUF071

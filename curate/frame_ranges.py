@@ -25,7 +25,7 @@ ABSENT = -1
 
 
 def split(num_frames: int) -> list[Frames]:
-    """The frame ranges of a clip. The last one also takes the steps that are left over."""
+    """Divides a clip into frame ranges of equal length. The last one also takes the frames that are left over."""
     steps = max(num_frames - 1, 0)
     length = STEPS * max(1, math.ceil(steps // STEPS / MAX_RANGES))
     firsts = [length * number for number in range(max(1, steps // length))]
@@ -37,20 +37,26 @@ def score_names(score: str) -> list[str]:
 
 
 def worst_steps(
-    score: str, of_steps: Float[np.ndarray, " P"], worst: Callable[[Iterable[float]], float] = max
+    score: str, pair_values: Float[np.ndarray, " P"], worst: Callable[[Iterable[float]], float] = max
 ) -> dict[str, float]:
-    """The scores to store for a value of each step: the worst of each frame range, and of the clip. NaN is not measured."""
+    """Reduces a measurement per pair of consecutive frames to its worst value in each frame range and in the clip.
+
+    The keys of the result are `score` for the whole clip, and `score@0`, `score@1` and so on for its frame ranges.
+    Values that are not finite count as not measured.
+    """
     scores = {}
-    for name, (first, last) in zip(score_names(score), split(len(of_steps) + 1)):
-        if measured := [value for value in of_steps[first:last].tolist() if math.isfinite(value)]:
+    for name, (first, last) in zip(score_names(score), split(len(pair_values) + 1)):
+        if measured := [value for value in pair_values[first:last].tolist() if math.isfinite(value)]:
             scores[name] = worst(measured)
     return {score: worst(scores.values()), **scores} if scores else {}
 
 
 @functools.lru_cache(maxsize=1 << 16)
 def lost_frames(failed: int, num_frames: int) -> tuple[Frames, ...]:
-    """Returns the frames that are in no passing range. If most ranges fail, all frames are lost: the rest may pass
-    by luck."""
+    """Returns the frames to exclude from training, given a bit mask of the frame ranges that failed a check.
+
+    If most ranges fail, all frames are excluded, because the others may have passed by luck.
+    """
     ranges = split(num_frames)
     good = [frame_range for number, frame_range in enumerate(ranges) if not failed >> number & 1]
     return tuple(other_frames(good if 2 * len(good) >= len(ranges) else (), num_frames))

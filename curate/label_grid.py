@@ -35,7 +35,7 @@ class Landing:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Cycle:
-    """Flow of the grid points, and how well the backward flow agrees with it."""
+    """The optical flow at a sparse grid of pixels, with the result of its forward-backward consistency test."""
 
     forward: Float64[Tensor, "P N 2"]
     error_px: Float64[Tensor, "P N"]
@@ -44,7 +44,7 @@ class Cycle:
 
 
 class View:
-    """A clip as checks see it. What the clip lacks is None here."""
+    """A clip's labels at a sparse grid of pixels, from which checks measure scores. Missing labels are None."""
 
     def __init__(self, clip: AnnotatedClip) -> None:
         self.clip = clip
@@ -58,7 +58,7 @@ class View:
         self.uv: Float64[Tensor, "N 2"] = grid.reshape(-1, 2)
 
     def grid(self, images: np.ndarray) -> Tensor:
-        """T N ...: the grid points of T images."""
+        """Samples T images at the N grid points, and returns a tensor of shape (T, N, ...)."""
         points = images[:, self._sparse, self._sparse]
         return torch.tensor(points.reshape(len(images), len(self.uv), *images.shape[3:]))
 
@@ -82,7 +82,7 @@ class View:
 
     @cached_property
     def depth(self) -> tuple[np.ndarray, np.ndarray] | None:
-        """(z, valid) of every pixel, from depth or from points."""
+        """The clip's depth maps and their validity masks, taken from the pointmaps if it has no depth label."""
         if self.clip.depth is not None:
             return self.clip.depth.z, self.clip.depth.valid
         if self.clip.points is not None:
@@ -141,25 +141,32 @@ class View:
         return Cycle(forward=forward.double(), error_px=error.double().where(scene, math.inf), agrees=agrees & scene)
 
     def landing(self, stride: int, every: int = 1, *, translates: bool = True) -> Landing | None:
-        """Reprojects frames 0, every, 2 every, ... into the frames `stride` later; None without depth or cameras.
+        """Reprojects the grid points into the frame `stride` frames later, as if the scene were static.
 
-        Without `translates`, the cameras only rotate.
+        Returns None if the clip lacks depth or cameras.
+
+        Args:
+            stride: The number of frames between a source frame and its target frame.
+            every: The spacing of the source frames, which begin at frame 0.
+            translates: If False, only the rotation between the cameras is applied.
         """
         if self.z is None or self.world_from_cam is None or self.intrinsics is None:
             return None
+
         start = torch.arange(0, max(0, self.num_frames - stride), every)
-        then_from_now = camera.invert(self.world_from_cam[start + stride]) @ self.world_from_cam[start]
+        target_from_source = camera.invert(self.world_from_cam[start + stride]) @ self.world_from_cam[start]
         if not translates:
-            then_from_now[:, :3, 3] = 0
+            target_from_source[:, :3, 3] = 0
+
         p_cam = camera.unproject(self.uv, self.z[start], self.intrinsics[start, None])
-        p_then = camera.transform(then_from_now[:, None], p_cam)
-        uv = camera.project(p_then, self.intrinsics[start + stride, None])
-        z = p_then[..., 2]
+        p_target = camera.transform(target_from_source[:, None], p_cam)
+        uv = camera.project(p_target, self.intrinsics[start + stride, None])
+        z = p_target[..., 2]
         usable = (self.z[start] > 0) & self.static[start] & (z > 0) & warp.in_bounds(uv, self.height, self.width)
         return Landing(uv=uv, z=z, usable=usable)
 
     def depth_at(self, frames: Tensor, uv: Float64[Tensor, "P N 2"]) -> Float64[Tensor, "P N"]:
-        """The labeled depth at these positions, interpolated in 1/z (exact on planes); 0 where a neighbor is not valid."""
+        """Samples the depth at subpixel positions in 1/z, which is exact on planes. It is 0 next to invalid pixels."""
         assert self.depth is not None
         pixels, weights = self.around(frames, uv)
         z, valid = (torch.from_numpy(images[pixels]) for images in self.depth)
@@ -169,7 +176,11 @@ class View:
     def around(
         self, frames: Tensor, uv: Float64[Tensor, "P N 2"]
     ) -> tuple[tuple[np.ndarray, ...], Float64[Tensor, "4 P N"]]:
-        """The indices of the four pixels around these positions, and their weights in a bilinear interpolation."""
+        """Prepares bilinear sampling at the positions `uv` of the given frames.
+
+        Returns:
+            The frame, row and column indices of the four pixels around each position, and their weights.
+        """
         u, v = (uv.nan_to_num() - camera.CENTER).unbind(-1)
         u, v = u.clamp(0, self.width - 1), v.clamp(0, self.height - 1)
         columns, rows = torch.stack((u, u.ceil()) * 2), torch.stack((v, v, v.ceil(), v.ceil()))
@@ -182,12 +193,13 @@ def median(values: Tensor) -> float | None:
 
 
 def quantile(values: Tensor, share: float) -> float | None:
-    """The smallest value that this share of all does not exceed; None without values."""
-    return (
-        float(values.flatten().kthvalue(max(1, math.ceil(share * values.numel()))).values) if values.numel() else None
-    )
+    """Returns the smallest value that this share of all values does not exceed, or None if there are none."""
+    if not values.numel():
+        return None
+    rank = max(1, math.ceil(share * values.numel()))
+    return float(values.flatten().kthvalue(rank).values)
 
 
 def frame_medians(values: Tensor, usable: Tensor) -> Float64[np.ndarray, " P"]:
-    """The median of each frame; NaN where fewer than 50 pixels are usable."""
+    """Returns the median of each frame's usable values, or NaN for a frame with fewer than 50."""
     return np.array([float(v[u].median()) if int(u.sum()) >= 50 else math.nan for v, u in zip(values, usable)])

@@ -9,7 +9,10 @@ from .upgrade import former_scores
 
 
 def scores(clip: AnnotatedClip, checks: Collection[str] | None = None) -> dict[str, float]:
-    """Measures the scores of the named checks, or of all. Scores that need a label which the clip lacks are left out."""
+    """Runs the named quality checks, or all of them, on a clip, and returns their scores by name.
+
+    Scores that need a label which the clip lacks are left out.
+    """
     from .label_grid import View
 
     view = View(clip)

@@ -50,7 +50,7 @@ _NEVER_EXPECTED = {
 
 @dataclass(frozen=True)
 class Missing:
-    """What one clip lacks."""
+    """The quality scores that are missing from a clip's index row, and the checks that must run to add them."""
 
     names: list[str]
     """The missing scores and motion columns."""
@@ -80,7 +80,7 @@ class InstalledChecks:
                 self._plug_in_scores[name] = scores
 
     def find_missing(self, row: IndexRow) -> Missing:
-        """Returns what the clip of an index row lacks, as far as the row can tell."""
+        """Finds the quality scores that a clip should have but lacks, using only its index row."""
         absent_scores = [score for score in self._built_in_scores if row.get(SCORE + score) is None]
         names = [score for score in absent_scores if _is_expected(score, row)] + _find_missing_motion_columns(row)
         is_outdated = bool(names)
@@ -99,6 +99,7 @@ class InstalledChecks:
 
 
 def _is_expected(score: str, row: IndexRow) -> bool:
+    """Returns whether a clip has what is needed to measure this score, such as cameras for the field of view."""
     if score in _NEEDS_LABEL:
         return _NEEDS_LABEL[score] in dict(row["annotators"] or ())
     if score in _NEEDS_SCORE:

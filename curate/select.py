@@ -62,12 +62,18 @@ def curate(
     to: str | None = None,
     marks: Mapping[str, str] | None = None,
 ) -> Summary:
-    """Write the selection, its options and its marks into the dataset folder, or into the folder `to`; return the statistics.
+    """Selects the clips to train on, writes the selection with its options and reviews, and returns its statistics.
 
-    `dry_run` writes nothing. `marks` are all that people said of clips; None: those of the dataset folder and of the
-    recipe's reviews.
+    Args:
+        out_uri: The dataset folder.
+        recipe: The thresholds, filters and split options.
+        dry_run: Whether to only compute the statistics, and write nothing.
+        to: A folder to write into instead of the dataset folder.
+        marks: All manual reviews, such as `keep` or `drop`, by clip ID. By default, those stored with the dataset
+            are combined with the recipe's file of reviews.
 
-    Raises InputError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
+    Raises:
+        InputError: If there is no annotated clip, or a dataset of the mixture has no kept clip.
     """
     with nullcontext() if dry_run else selection.write(to or out_uri):
         if marks is None:
@@ -76,36 +82,53 @@ def curate(
         return _select(out_uri, recipe, marks, to or out_uri, dry_run=dry_run)
 
 
-def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool) -> Summary:
+def _select(
+    dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool
+) -> Summary:
+    """Judges each clip, decides duplicates, weights and splits over all clips, and writes the result to `target`."""
     summary = Summary()
     sample = Sample(recipe.report.sample)
-    splitter = Splitter(out_uri, recipe.splits)
-    prefix = "shards/" if files.is_folder(files.join(out_uri, "shards")) else ""  # tars may be copied to the top
-    with SortedRows() as rows, closing(Corpus(out_uri, recipe, may_write=target == out_uri and not dry_run)) as corpus:
-        for judged in _judged_tables(out_uri, recipe, marks):
-            clip = hash_texts(judged.table["clip_id"])
-            source = splitter.hash_sources(judged.table)
-            given = splitter.given(judged.table, clip)
-            splitter.add(judged.table, clip, source, given)
+    splitter = Splitter(dataset_folder, recipe.splits)
+    # Users may copy tars directly into the dataset folder.
+    shard_prefix = "shards/" if files.is_folder(files.join(dataset_folder, "shards")) else ""
+    may_write_cache = target == dataset_folder and not dry_run
+
+    with SortedRows() as rows, closing(Corpus(dataset_folder, recipe, may_write=may_write_cache)) as corpus:
+        for judged in _judged_tables(dataset_folder, recipe, marks):
+            clip_hashes = hash_texts(judged.table["clip_id"])
+            source_hashes = splitter.hash_sources(judged.table)
+            given_splits = splitter.given(judged.table, clip_hashes)
+            splitter.add(judged.table, clip_hashes, source_hashes, given_splits)
+
             summary.count(judged)
             summary.not_judged_by.update(unjudged.count(judged, recipe))
             summary.outdated += unjudged.count_outdated(judged)
-            sample.add(clip, judged)
-            graded = quality.quality(judged, recipe)
-            corpus.add(judged, clip, source, given, graded)
-            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe, prefix), quality=graded, given=given))
+            sample.add(clip_hashes, judged)
+
+            qualities = quality.quality(judged, recipe)
+            corpus.add(judged, clip_hashes, source_hashes, given_splits, qualities)
+            rows.add(
+                clip_hashes,
+                _with_columns(
+                    _selection_rows(judged, source_hashes, recipe, shard_prefix), quality=qualities, given=given_splits
+                ),
+            )
+
         if not summary.status["annotated"]:
             if not summary.found:
-                raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
+                raise InputError(f"{dataset_folder}: holds no clips: run `worldreel annotate` first")
             raise InputError(
-                f"{out_uri}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
+                f"{dataset_folder}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
                 "there is nothing to curate. Fix that cause, and run `worldreel annotate` again"
             )
-        unjudged.check_names(out_uri, summary.not_judged_by, summary.status["annotated"])
+        unjudged.check_names(dataset_folder, summary.not_judged_by, summary.status["annotated"])
+
+        # These decisions depend on all clips.
         corpus.decide()
         splitter.decide(corpus.duplicates)
         summary.failed_by.update(corpus.rejected_by)
         decided = _decided_tables(rows, corpus, splitter, recipe, summary, _used_before(target))
+
         if dry_run:
             deque(decided, maxlen=0)  # only counts
         else:
@@ -117,7 +140,8 @@ def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target
     return summary
 
 
-def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str]) -> Iterator[JudgedTable]:
+def _judged_tables(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str]) -> Iterator[JudgedTable]:
+    """Reads the dataset's index in batches, and yields each with its verdicts from thresholds, filters and reviews."""
     columns = {
         *_COPIED,
         "shard",
@@ -134,29 +158,31 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *scale.COLUMNS,
         *(SCORE + score for score in _COMPLEXITY),
     }
-    lists = clip_lists.read(out_uri, recipe)
-    removed_originals = removed_duplicates.read(out_uri)
-    for index in _batches(shards.iter_index(out_uri, columns)):
+
+    lists = clip_lists.read(dataset_folder, recipe)
+    removed_originals = removed_duplicates.read(dataset_folder)
+    for index in _batches(shards.iter_index(dataset_folder, columns)):
         yield rules.judge(index, recipe, marks, lists, removed_originals)
 
 
 def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Regroups the rows into tables of up to `BATCH`: to judge a table takes time, however small it is."""
-    held: list[pa.Table] = []
-    num_held = num_bytes = 0
+    """Regroups tables into batches of up to `BATCH` rows, because judging has a fixed cost per table."""
+    pending: list[pa.Table] = []
+    num_rows = num_bytes = 0
     for table in tables:
         for begin in range(0, len(table), BATCH):
-            part = table.slice(begin, BATCH)
-            if num_held + len(part) > BATCH or num_bytes > BATCH_BYTES:
-                yield _concatenate(held)
-                held = []
-                num_held = 0
+            chunk = table.slice(begin, BATCH)
+            if num_rows + len(chunk) > BATCH or num_bytes > BATCH_BYTES:
+                yield _concatenate(pending)
+                pending = []
+                num_rows = 0
                 num_bytes = 0
-            held.append(part)
-            num_bytes += part.nbytes
-            num_held += len(part)
-    if held:
-        yield _concatenate(held)
+
+            pending.append(chunk)
+            num_bytes += chunk.nbytes
+            num_rows += len(chunk)
+    if pending:
+        yield _concatenate(pending)
 
 
 def _concatenate(tables: list[pa.Table]) -> pa.Table:
@@ -164,29 +190,32 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
 
 
 def _selection_rows(
-    judged: JudgedTable, source: UInt64[np.ndarray, " N"], recipe: CurateRecipe, prefix: str
+    judged: JudgedTable, source_hashes: UInt64[np.ndarray, " N"], recipe: CurateRecipe, shard_prefix: str
 ) -> pa.Table:
-    """The columns of the selection that need no other clip, and those that `_decide` needs for the rest."""
+    """Builds the selection's rows for a batch of clips, from each clip's own verdicts.
+
+    Duplicates, balancing and splits are applied later, so the table also has the helper columns that they need.
+    """
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
     num_frames = judged.table["num_frames"].fill_null(0).to_numpy()
-    failed = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
+    failed_ranges = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
 
     def encode_regions(*is_excluded: bool) -> dict[str, Any]:
         return exclusion_columns.encode_regions(list(compress(judged.regions, is_excluded)))
 
     return _with_columns(
         table,
-        shard=pc.binary_join_element_wise(prefix, judged.table["shard"], ""),  # pyright: ignore[reportAttributeAccessIssue]
+        shard=pc.binary_join_element_wise(shard_prefix, judged.table["shard"], ""),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
-        **_per_case(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed),
+        **_per_case(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed_ranges),
         **_per_case(_encode_labels, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
         **_per_case(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         usable=judged.is_chosen,
         lacks_object_motion=judged.regions[Exclusion(ACROSS)],
         scale_source=_scale_sources(judged.table),
-        source_hash=source,
+        source_hash=source_hashes,
         complexity=_complexity(judged.table),
         annotated=judged.annotated(),
         **{facets.column(facet): facets.groups(judged.table, facet) for facet in facets.FACETS},
@@ -196,7 +225,10 @@ def _selection_rows(
 def _per_case(
     encode: Callable[..., dict[str, Any]], fields: Iterable[pa.Field], *arguments: np.ndarray
 ) -> dict[str, pa.Array]:
-    """The columns that `encode` returns for the arguments of each row. It is called once for each distinct case."""
+    """Applies `encode` row by row to the `arguments` arrays, and returns its results as Arrow columns.
+
+    To save time, `encode` is called only once for each distinct combination of arguments.
+    """
     cases = np.column_stack(arguments)
     examples, case_of_row = _distinct_rows(cases)
     rows = [encode(*case) for case in cases[examples].tolist()]
@@ -223,13 +255,17 @@ def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:
 
 
 def _encode_labels(num_frames: int, *excluded: int) -> dict[str, Any]:
-    lost = {
-        label: frame_ranges.lost_frames(one, num_frames)
-        for label, one in zip(JUDGED, excluded)
-        if one != frame_ranges.ABSENT
+    """Builds the selection's columns that say which of a clip's labels are excluded from training in which frames.
+
+    `excluded` has a bit mask of frame ranges for each label in `JUDGED`, or `ABSENT` if the clip lacks the label.
+    """
+    frames_by_label = {
+        label: frame_ranges.lost_frames(range_mask, num_frames)
+        for label, range_mask in zip(JUDGED, excluded)
+        if range_mask != frame_ranges.ABSENT
     }
-    exclusions = [Exclusion(label, frames) for label in lost for frames in lost[label]]
-    return exclusion_columns.encode_labels(exclusions, lost.keys(), num_frames)
+    exclusions = [Exclusion(label, frames) for label in frames_by_label for frames in frames_by_label[label]]
+    return exclusion_columns.encode_labels(exclusions, frames_by_label.keys(), num_frames)
 
 
 def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
@@ -243,43 +279,55 @@ def _decided_tables(
     splitter: Splitter,
     recipe: CurateRecipe,
     summary: Summary,
-    before: _Used | None,
+    previous: _Used | None,
 ) -> Iterator[pa.Table]:
-    """All rows in the order of their clips' hashes, decided and counted."""
+    """Yields the final selection in batches, sorted by clip hash, with each clip's verdict, weight and split.
+
+    On the way, it adds their statistics to `summary`, including the differences from the `previous` selection.
+    """
     evaluation = Evaluation(recipe.evaluation_clips)
     composition = facets.Composition()
     for hashes, part in rows.parts():
         for begin in range(0, len(part), BATCH):
-            clip = hashes[begin : begin + BATCH]
-            table = _decide(clip, part.slice(begin, BATCH), corpus, recipe)
-            source = table["source_hash"].to_numpy()
-            splits = splitter.assign(source, table["given"].to_numpy())
-            table = _with_columns(table, split_key=splitter.keys(source), split=splits)
+            clip_hashes = hashes[begin : begin + BATCH]
+            table = _decide(clip_hashes, part.slice(begin, BATCH), corpus, recipe)
+            source_hashes = table["source_hash"].to_numpy()
+            splits = splitter.assign(source_hashes, table["given"].to_numpy())
+            table = _with_columns(table, split_key=splitter.keys(source_hashes), split=splits)
+
             summary.count_decided(table)
-            if before is not None:
-                summary.compare(table, _is_among(clip, before.kept), _is_among(clip, before.partial))
+            if previous is not None:
+                summary.compare(table, _is_among(clip_hashes, previous.kept), _is_among(clip_hashes, previous.partial))
             evaluation.add(table)
             composition.add(table)
             yield table
+
     summary.evaluation = evaluation.sets()
     summary.composition = composition.largest()
 
 
-def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe) -> pa.Table:
+def _decide(clip_hashes: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe) -> pa.Table:
+    """Decides which clips of a batch are kept, and computes their sampling weights.
+
+    It combines each clip's own verdict with the dataset-wide results in `corpus`: duplicates, caps and balancing.
+    """
     level = table["level"].to_numpy().copy()
     reasons = table["reasons"]
     usable = table["usable"].to_numpy() & (recipe.best == Best())
-    if rejections := list(corpus.rejections(clip)):
+
+    if rejections := list(corpus.rejections(clip_hashes)):
         texts = reasons.to_pylist()
         for row, reason in rejections:
             texts[row].insert(len(texts[row]) if level[row] == FAIL else 0, reason)  # the main reason is the first
             level[row] = FAIL
             usable[row] = False
         reasons = pa.array(texts, pa.list_(pa.string()))
+
     keep = level <= OUTCOMES.index(recipe.keep)
     weight = table["weight"].to_numpy() * keep
-    factors = corpus.factors(clip, table["dataset"])
+    factors = corpus.factors(clip_hashes, table["dataset"])
     partial_weight = np.float32(recipe.partial_weight) * (usable & ~keep) * factors
+
     return _with_columns(
         table,
         keep=keep,
@@ -292,12 +340,12 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
     )
 
 
-def _long_enough(kept: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
-    """The ranges of kept frames that are long enough, of the clips that are used."""
-    flat = kept.flatten()
-    row = kept.value_parent_indices().to_numpy()
+def _long_enough(ranges: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
+    """Removes from each clip's list of frame ranges those shorter than `min_frames`, and all those of unused clips."""
+    flat = ranges.flatten()
+    row = ranges.value_parent_indices().to_numpy()
     stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)
-    offsets = np.r_[0, np.bincount(row[stays], minlength=len(kept)).cumsum()]
+    offsets = np.r_[0, np.bincount(row[stays], minlength=len(ranges)).cumsum()]
     return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat.filter(pa.array(stays)))
 
 
@@ -306,18 +354,19 @@ def _with_columns(table: pa.Table, **columns: Any) -> pa.Table:
     return pa.table({**dict(zip(table.column_names, table.columns)), **columns})
 
 
-def _used_before(out_uri: str) -> _Used | None:
-    """What the present selection uses; None if there is none."""
-    if not selection.has_selection(out_uri):
+def _used_before(dataset_folder: str) -> _Used | None:
+    """Reads which clips the existing selection keeps or partly uses. Returns None if the dataset has no selection."""
+    if not selection.has_selection(dataset_folder):
         return None
+
     kept = [np.zeros(0, np.uint64)]
     partial = [np.zeros(0, np.uint64)]
-    for rows in selection.iter_row_groups(out_uri, ["clip_id", "keep", "partial_weight"]):
+    for rows in selection.iter_row_groups(dataset_folder, ["clip_id", "keep", "partial_weight"]):
         kept.append(hash_texts(rows["clip_id"].filter(rows["keep"])))
         if "partial_weight" in rows.schema.names:
             partial.append(hash_texts(rows.filter(pc.field("partial_weight") > 0)["clip_id"]))
     return _Used(np.sort(np.concatenate(kept)), np.sort(np.concatenate(partial)))
 
 
-def _is_among(clip: Hashes, sorted_hashes: UInt64[np.ndarray, " M"]) -> Bool[np.ndarray, " N"]:
-    return np.searchsorted(sorted_hashes, clip, "right") > np.searchsorted(sorted_hashes, clip, "left")
+def _is_among(clip_hashes: Hashes, sorted_hashes: UInt64[np.ndarray, " M"]) -> Bool[np.ndarray, " N"]:
+    return np.searchsorted(sorted_hashes, clip_hashes, "right") > np.searchsorted(sorted_hashes, clip_hashes, "left")

@@ -44,7 +44,10 @@ class Sampson(Check):
 
 
 class FormerRigidFlow(Check):
-    """Scores of `rigid_flow` that did not predict the errors of real clips. Clips that have them are still judged by them."""
+    """Thresholds for retired scores of the `rigid_flow` check, so that clips of older releases are still judged.
+
+    These scores were retired because they did not predict the errors of real clips.
+    """
 
     rigid_flow_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
     """The 90th percentile of the reprojection error between consecutive frames. Only clips labeled by older versions
@@ -58,7 +61,10 @@ class FormerRigidFlow(Check):
 
 
 class FormerMask(Check):
-    """Scores of `mask` that took occlusion and the rounding of boundaries for errors. Clips that have them are judged by them."""
+    """Thresholds for retired motion mask scores, so that clips of older releases are still judged.
+
+    These scores mistook occlusion and the rounding of boundaries for errors.
+    """
 
     mask_flicker: Thresholds | None = error_above(0.12)
     """1 minus the IoU of consecutive masks, including boundaries and occlusions. Only clips labeled by older
@@ -68,7 +74,10 @@ class FormerMask(Check):
 
 
 class FormerBodySize(Check):
-    """A score that took bowing for shrinking. Only the recipes that were stored with its threshold still judge by it."""
+    """The threshold for a retired score of object size, which only older stored recipes still set.
+
+    The score mistook a person who bows for one who shrinks.
+    """
 
     exceptions: ClassVar = {"size_error": "large_size_error"}
     body_size_error: Thresholds | None = None
@@ -86,16 +95,20 @@ class FormerHeldOut(Check):
 
 
 def convert_recipe(options: Any) -> Any:
-    """Gives a recipe that 0aa322a wrote the thresholds with which it has the same effects today.
+    """Upgrades the thresholds of a recipe saved by release 0aa322a, so that they keep their effects today.
 
-    Only that release wrote `pixels.soft_weights` together with exactly four thresholds for these scores.
+    Other recipes are returned unchanged. Only that release wrote `pixels.soft_weights` together with exactly four
+    thresholds for the affected scores.
     """
     if _find(options, "pixels", "soft_weights") is None:
         return options
+
     for (check, score), names in _FLAGS_OF_0AA322A.items():
         thresholds = _find(options, "checks", check, score)
         if not isinstance(thresholds, dict) or thresholds.keys() != Thresholds.model_fields.keys():
             continue
+
+        # `flag_above` had effects that now have thresholds of their own.
         changes: dict[str, Any] = {score: {"flag_above": None} | dict.fromkeys(names, thresholds["flag_above"])}
         if (score, thresholds["fail_above"]) == ("depth_held_out", 0.16):
             changes["depth_held_out_alone"] = {"fail_above": 0.105}
@@ -105,6 +118,7 @@ def convert_recipe(options: Any) -> Any:
                 score: {"fail_above": None} | dict.fromkeys(names, flag),
                 "large_size_error": {"fail_above": 1.4},
             }
+
         options = _merge(options, {"checks": {check: changes}})
         if isinstance(entries := options.get("per_source"), list):
             options["per_source"] = [_convert_source(entry, f"{check}.{score}", names) for entry in entries]
@@ -120,9 +134,10 @@ def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
 
 
 def rename_checks(options: Any) -> Any:
-    """Merges the options of renamed checks and scores into today's.
+    """Translates the old names of checks and scores in a recipe, such as `picture`, into their current names.
 
-    `old_options` cannot do this: it would replace all thresholds of a check where `--set` names one.
+    The values are merged. `old_options` cannot do this: it would replace all thresholds of a check where `--set` names
+    one.
     """
     if not isinstance(options, dict):
         return options
@@ -131,22 +146,26 @@ def rename_checks(options: Any) -> Any:
 
 
 def former_scores(scores: Mapping[str, Any]) -> dict[str, Any]:
-    """The renamed scores under their former names, which programs that read clips may still use."""
+    """Returns the renamed scores under their former names, which programs that read clips may still use."""
     return {old: scores.get(new) for old, new in FORMER_SCORES.items()}
 
 
-def marks_in_selection(out_uri: str) -> dict[str, str]:
-    """The marks that rejected clips, from their reasons. Earlier releases kept no other record, and none of the mark `keep`."""
-    if not has_selection(out_uri):
+def marks_in_selection(dataset_folder: str) -> dict[str, str]:
+    """Recovers manual reviews, by clip ID, from the rejection reasons in the dataset's selection.
+
+    Earlier releases stored reviews nowhere else. A review of `keep` left no reason, so it cannot be recovered.
+    """
+    if not has_selection(dataset_folder):
         return {}
+
     prefix = "review: a person said "
-    return {
-        row["clip_id"]: reason.removeprefix(prefix)
-        for rows in iter_selection(out_uri, ["clip_id", "reasons"])
-        for row in rows
-        for reason in row["reasons"]
-        if reason.startswith(prefix)
-    }
+    marks = {}
+    for rows in iter_selection(dataset_folder, ["clip_id", "reasons"]):
+        for row in rows:
+            for reason in row["reasons"]:
+                if reason.startswith(prefix):
+                    marks[row["clip_id"]] = reason.removeprefix(prefix)
+    return marks
 
 
 def _find(options: Any, *path: str) -> Any:

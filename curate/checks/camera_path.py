@@ -74,30 +74,36 @@ class CameraPath(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures how far, in which direction and how smoothly the camera moves and rotates."""
         if view.clip.cameras is None or view.num_frames < 2:
             return {}
+
+        # SpatialVID's statistics use about five poses per second.
         poses = view.clip.cameras.world_from_cam
-        slow_poses = poses[:: max(1, int(0.2 * view.clip.fps))]
+        sampled_poses = poses[:: max(1, int(0.2 * view.clip.fps))]
         scores = {
             **worst_steps("pose_turn_deg", np.degrees(rotation_angles(poses))),
-            "rot_angle_rad": float(rotation_angles(slow_poses).sum()),
-            "traj_turns": float(count_turns(slow_poses[:, :3, 3])),
+            "rot_angle_rad": float(rotation_angles(sampled_poses).sum()),
+            "traj_turns": float(count_turns(sampled_poses[:, :3, 3])),
         }
         if view.near_depth is None or view.median_depth is None:
             return scores
+
+        # Distances are relative to the scene's depth, so they do not depend on its unit.
         centers = poses[:, :3, 3]
-        slow_centers = slow_poses[:, :3, 3] / (2 * view.near_depth)
-        distance = path_length(slow_centers)
+        sampled_centers = sampled_poses[:, :3, 3] / (2 * view.near_depth)
+        distance = path_length(sampled_centers)
         scores |= {
             "parallax": path_length(centers) / view.median_depth,
             "move_dist": distance,
             "dist_level": float(sum(distance >= least for least in DISTANCE_LEVELS)),
         }
+
         if distance >= DISTANCE_LEVELS[0]:
-            right, down, forward = camera_steps(slow_poses).sum(0) / path_length(slow_poses[:, :3, 3])
+            right, down, forward = camera_steps(sampled_poses).sum(0) / path_length(sampled_poses[:, :3, 3])
             scores |= {"dolly": float(forward), "truck": float(right), "pedestal": float(-down)}
-        if len(slow_centers) >= 4:
-            scores["pose_anomaly"] = float(count_anomalies(slow_centers))
+        if len(sampled_centers) >= 4:
+            scores["pose_anomaly"] = float(count_anomalies(sampled_centers))
         if path_length(centers) > MAX_STILL_STEP * view.near_depth * len(centers) and len(centers) >= 3:
             scores["pose_jerk"] = jerk(centers)
         return scores
@@ -109,12 +115,12 @@ def path_length(centers: Centers) -> float:
 
 
 def camera_steps(world_from_cam: Float64[np.ndarray, "N 4 4"]) -> Float64[np.ndarray, "P 3"]:
-    """Each step of the center in the frame of the camera that makes it: right, down, forward."""
+    """Returns the camera's translation to each next frame along its own axes: right, down, forward."""
     return np.einsum("tji,tj->ti", world_from_cam[:-1, :3, :3], np.diff(world_from_cam[:, :3, 3], axis=0))
 
 
 def rotation_angles(world_from_cam: Float64[np.ndarray, "N 4 4"]) -> Float64[np.ndarray, " P"]:
-    """Angles between neighboring cameras, in radians; exact near 0, where arccos of the trace is not."""
+    """Returns the angles between consecutive cameras, in radians. Unlike arccos of the trace, it is exact near 0."""
     rotations = world_from_cam[:, :3, :3]
     between = rotations[:-1].transpose(0, 2, 1) @ rotations[1:]
     skew = between - between.transpose(0, 2, 1)
@@ -123,9 +129,9 @@ def rotation_angles(world_from_cam: Float64[np.ndarray, "N 4 4"]) -> Float64[np.
 
 
 def count_anomalies(centers: Centers) -> int:
-    """Counts how often SpatialVID's extrapolation misses twice in a row.
+    """Counts the jumps in a camera path, where two positions in a row are far from their extrapolation.
 
-    p̂[t+3] = p[t+2] + v₁ + ½ (v₁ - v₂), where v₁ is the last step and v₂ the one before.
+    As in SpatialVID, p̂[t+3] = p[t+2] + v₁ + ½ (v₁ - v₂), where v₁ is the last step and v₂ the one before.
     """
     steps = np.diff(centers, axis=0)
     last = steps[1:-1]
@@ -136,7 +142,7 @@ def count_anomalies(centers: Centers) -> int:
 
 
 def jerk(centers: Centers) -> float:
-    """95th percentile of |acceleration| over median |velocity|, per frame."""
+    """Measures camera shake as the 95th percentile of the acceleration over the median speed, both per frame."""
     velocity = np.diff(centers, axis=0)
     speed = float(np.median(np.linalg.norm(velocity, axis=1)))
     acceleration = np.linalg.norm(np.diff(velocity, axis=0), axis=1)
@@ -144,23 +150,27 @@ def jerk(centers: Centers) -> float:
 
 
 def count_turns(centers: Centers) -> int:
-    """Peaks of the angle between the directions from the start and to the end, smoothed (σ 5), of at least 0.45 rad.
+    """Counts the turns in a camera path. A motionless camera has none.
 
-    The largest angle counts wherever it is. A motionless camera has no turns.
+    At each position, it takes the angle between the directions from the path's start and to its end. A turn is a peak
+    of at least 0.45 rad in these angles, after smoothing (σ 5). The largest angle is a peak even at either end.
     """
     from_start = centers[1:-1] - centers[0]
     to_end = centers[-1] - centers[1:-1]
     lengths = np.linalg.norm(from_start, axis=1) * np.linalg.norm(to_end, axis=1)
     if not len(lengths) or lengths.max() <= 0:
         return 0
+
     cosine = np.divide((from_start * to_end).sum(1), lengths, out=np.ones_like(lengths), where=lengths > 0)
     theta = smooth(np.arccos(cosine.clip(-1, 1)), 5.0).round(9)  # on an arc it is constant, but for rounding
     highest = int(theta.argmax())
     theta = np.pad(theta, (int(highest == 0), int(highest == len(theta) - 1)))  # else an end is no peak
+
+    # A peak is a rise followed by a fall, perhaps with a plateau between them.
     steps = np.diff(theta)
     moves = np.flatnonzero(steps)
-    tops = moves[1:][(steps[moves[:-1]] > 0) & (steps[moves[1:]] < 0)]
-    return int((theta[tops] >= 0.45).sum())
+    peaks = moves[1:][(steps[moves[:-1]] > 0) & (steps[moves[1:]] < 0)]
+    return int((theta[peaks] >= 0.45).sum())
 
 
 def smooth(values: Float64[np.ndarray, " N"], sigma: float) -> Float64[np.ndarray, " N"]:

@@ -41,20 +41,24 @@ class Coverage(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures the fractions of pixels with valid and with low-confidence depth, and the flow's uncertainty."""
         scores = {}
         if view.depth is not None:
-            cover = float((view.depth[1] if view.clip.overlay is None else view.depth[1][~view.clip.overlay]).mean())
+            _, valid = view.depth
+            cover = float((valid if view.clip.overlay is None else valid[~view.clip.overlay]).mean())
             if not cover and {"static_camera", "rotation_only"}.intersection(view.camera_flags):
                 scores["is_without_parallax"] = 1.0
             else:
                 scores["depth_cover"] = cover
                 if view.is_depth_estimated and view.static.any():
-                    scores["static_cover"] = float(view.grid(view.depth[1])[view.static].double().mean())
+                    scores["static_cover"] = float(view.grid(valid)[view.static].double().mean())
+
         depth = view.clip.depth
-        is_of_network = "depth_gap_frames" in view.clip.scores
-        if is_of_network and depth is not None and depth.confidence is not None and view.clip.motion is not None:
+        is_network_depth = "depth_gap_frames" in view.clip.scores
+        if is_network_depth and depth is not None and depth.confidence is not None and view.clip.motion is not None:
             is_unreliable = depth.valid & (depth.confidence < LOW_CONFIDENCE) & view.clip.motion.static()
             scores["doubted_cover"] = float(is_unreliable.mean())
+
         if view.clip.flow is not None and view.clip.flow.uncertainty is not None:
             uncertainty = view.grid(view.clip.flow.uncertainty)
             scores["uncertainty"] = float(uncertainty.mean())

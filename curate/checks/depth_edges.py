@@ -37,20 +37,23 @@ class DepthEdges(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        error, explained = residual(view, 4)
+        """Measures the fraction of static pixels near depth edges whose ground-truth depth reprojects wrongly."""
+        error, has_flow_error = residual(view, 4)
         # On real clips, errors of the estimated flow at boundaries would put the score above 0.5.
-        if view.is_depth_estimated or not explained.any():
+        if view.is_depth_estimated or not has_flow_error.any():
             return {}
-        log_ratio, stored = log_ratios(view, 4, every=4)
-        judged = explained & _near_step(view) & _moves_apart(view)
+
+        log_ratio, has_depth_ratio = log_ratios(view, 4, every=4)
+        judged = has_flow_error & _near_step(view) & _moves_apart(view)
         if int(judged.sum()) < 200:
             return {}
-        wrong = is_outlier(view, error) | (stored & (log_ratio.abs() > OFF_RATIO))
+
+        wrong = is_outlier(view, error) | (has_depth_ratio & (log_ratio.abs() > OFF_RATIO))
         return {"edge_outliers": float(wrong[judged].double().mean())}
 
 
 def _near_step(view: "View") -> "Tensor":
-    """P N: True within `REACH_PX` of a depth step, in every latent frame but the last."""
+    """Marks the grid points within `REACH_PX` of a depth edge, in every latent frame but the last."""
     assert view.depth is not None
     z, valid = view.depth
     frames = range(0, view.num_frames - 4, 4)
@@ -58,7 +61,10 @@ def _near_step(view: "View") -> "Tensor":
 
 
 def _moves_apart(view: "View") -> "Tensor":
-    """P N: True where key flow differs by at least `MIN_FLOW_RANGE_PX` within `REACH_PX`."""
+    """Marks the grid points near a discontinuity of the optical flow, where a misplaced depth edge would show.
+
+    The flow over four frames must vary by more than `MIN_FLOW_RANGE_PX` within `REACH_PX` of the point.
+    """
     import cv2
 
     assert view.clip.key_flow is not None

@@ -1,7 +1,7 @@
 """Estimates the error of the depth that was stored from a network, by how well one frame predicts another.
 
-The parallax is no independent witness: the flow that measures it has also corrected the stored depth. So the difference between
-the network's own frames has a threshold too.
+The parallax is no independent evidence: the flow that measures it has also corrected the stored depth. So the
+difference between the network's own frames has a threshold too.
 """
 
 import math
@@ -35,27 +35,34 @@ class HeldOut(FormerHeldOut):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        between_frames = view.clip.scores.get("depth_held_out")
-        if between_frames is None:
+        """Estimates the relative error of a network's depth from the parallax and its differences between frames."""
+        frame_difference = view.clip.scores.get("depth_held_out")
+        if frame_difference is None:
             return {}
-        of_parallax = _parallax_error(view)
-        if of_parallax is None:
-            return {"depth_error": between_frames / math.sqrt(2)}  # each of two frames has its own error
+
+        parallax_error = _parallax_error(view)
+        if parallax_error is None:
+            return {"depth_error": frame_difference / math.sqrt(2)}  # each of two frames has its own error
         # Water and blur spoil only the flow, so the difference between frames caps the estimate.
-        return {"depth_error": min(DEPTH_SHARE * of_parallax, between_frames)}
+        return {"depth_error": min(DEPTH_SHARE * parallax_error, frame_difference)}
 
 
 def _parallax_error(view: "View") -> float | None:
-    """The median error of static flow over four frames, relative to the part that depth causes; None without enough parallax."""
-    landing = view.landing(4, every=4)
-    far = view.landing(4, every=4, translates=False)
+    """Returns the median reprojection error of static pixels over four frames, as a fraction of their parallax.
+
+    Parallax is the part of the flow that the camera's translation causes. Returns None if there is too little of it.
+    """
+    reprojected = view.landing(4, every=4)
+    rotation_only = view.landing(4, every=4, translates=False)
     cycle = view.cycle.get(4)
-    if landing is None or far is None or cycle is None:
+    if reprojected is None or rotation_only is None or cycle is None:
         return None
-    parallax = (landing.uv - far.uv).norm(dim=-1)
-    usable = landing.usable & cycle.agrees
+
+    parallax = (reprojected.uv - rotation_only.uv).norm(dim=-1)
+    usable = reprojected.usable & cycle.agrees
     is_measured = usable & (view.to_reference * parallax > MIN_PARALLAX_PX)
     if is_measured.sum() <= MIN_PARALLAX_SHARE * usable.sum():
         return None
-    error = (landing.uv - view.uv - cycle.forward).norm(dim=-1)
+
+    error = (reprojected.uv - view.uv - cycle.forward).norm(dim=-1)
     return float((error / parallax)[is_measured].median())

@@ -49,13 +49,15 @@ class Ground(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures whether lower pixels are nearer in triangulated depth, as a mean correlation over frames."""
         import torch
 
         if view.z is None or view.clip.depth is None or not view.clip.depth.source.startswith("multiview"):
             return {}
+
         correlations = []
         for z, static in zip(view.z[::4], view.static[::4]):
-            known = static & (z > 0)
-            if known.sum() >= MIN_POINTS and (log_z := z[known].log()).std() >= MIN_RELIEF:
-                correlations.append(float(torch.corrcoef(torch.stack((-log_z, view.uv[known, 1])))[0, 1]))
+            usable = static & (z > 0)
+            if usable.sum() >= MIN_POINTS and (log_z := z[usable].log()).std() >= MIN_RELIEF:
+                correlations.append(float(torch.corrcoef(torch.stack((-log_z, view.uv[usable, 1])))[0, 1]))
         return {"ground_cue": sum(correlations) / len(correlations)} if correlations else {}

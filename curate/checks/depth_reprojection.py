@@ -34,6 +34,7 @@ class DepthReprojection(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
+        """Measures the median relative depth difference of static points between frames 1, 4 and 8 apart."""
         from ..label_grid import frame_medians, median
 
         scores = {}
@@ -58,32 +59,40 @@ class ScaleDrift(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Chains depth ratios between frames into a log scale over time, and returns its standard deviation."""
         import torch
 
         if "depth_held_out" in view.clip.scores:  # where that score exists, this one only rejects correct depth
             return {}
+
         stride = max(1, min(4, view.num_frames - 1))
         log_ratio, usable = log_ratios(view, stride, every=stride)
         if not len(usable) or int(usable.sum(dim=1).min()) < 50:
             return {}  # a link of the chain is missing, and with it the scale of the frames after it
-        steps = torch.stack([ratio[known].median() for ratio, known in zip(log_ratio, usable)])
-        scale = torch.cat((torch.zeros(1, dtype=torch.float64), steps.cumsum(0)))
-        return {"scale_drift": float(scale.std(correction=0))}
+
+        steps = torch.stack([ratio[mask].median() for ratio, mask in zip(log_ratio, usable)])
+        log_scale = torch.cat((torch.zeros(1, dtype=torch.float64), steps.cumsum(0)))
+        return {"scale_drift": float(log_scale.std(correction=0))}
 
 
 def log_ratios(view: "View", stride: int, every: int = 1) -> "tuple[Tensor, Tensor]":
-    """P N: (log of labeled over carried depth, where it is known) of frames 0, every, 2 every, ... seen `stride` frames later.
+    """Reprojects static points into the frame `stride` frames later, and compares them with that frame's depth map.
 
-    Both are empty without depth or cameras.
+    `every` is the spacing of the source frames.
+
+    Returns:
+        log(labeled depth / reprojected depth) and its validity mask, both of shape (frame pairs, grid points).
+        They are empty if the clip lacks depth or cameras.
     """
     import torch
 
-    landing = view.landing(stride, every)
-    if landing is None:
+    reprojected = view.landing(stride, every)
+    if reprojected is None:
         return torch.zeros(0), torch.zeros(0, dtype=torch.bool)
-    then = torch.arange(len(landing.z)) * every + stride
-    labeled = view.depth_at(then, landing.uv)
-    usable = landing.usable & (labeled > 0)
+
+    target_frames = torch.arange(len(reprojected.z)) * every + stride
+    labeled = view.depth_at(target_frames, reprojected.uv)
+    usable = reprojected.usable & (labeled > 0)
     if stride in view.cycle and len(view.cycle[stride].agrees) == len(usable):
         usable &= view.cycle[stride].agrees
-    return torch.where(usable, labeled / landing.z, 1).log(), usable
+    return torch.where(usable, labeled / reprojected.z, 1).log(), usable

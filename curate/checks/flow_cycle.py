@@ -28,6 +28,7 @@ class FlowCycle(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures the fraction of pixels whose forward and backward flow agree, and the flow's mean length."""
         if 1 not in view.cycle:
             return {}
         cycle = view.cycle[1]
@@ -35,9 +36,11 @@ class FlowCycle(Check):
         inside = cycle.error_px.isfinite()
         if not inside.any():
             return {}
+
         length = scale * cycle.forward.norm(dim=-1)
-        allowed = (0.01 * length + 0.5).clamp(min=1)
-        good = inside & (scale * cycle.error_px < allowed)
-        by_pair = (good.sum(1) / inside.sum(1)).numpy()
-        scores = {"fb_ok": float(good.sum() / inside.sum()), "flow_px": float(length.mean())}
+        tolerance_px = (0.01 * length + 0.5).clamp(min=1)
+        consistent = inside & (scale * cycle.error_px < tolerance_px)
+
+        by_pair = (consistent.sum(1) / inside.sum(1)).numpy()
+        scores = {"fb_ok": float(consistent.sum() / inside.sum()), "flow_px": float(length.mean())}
         return {**scores, **worst_steps("fb_ok_worst", by_pair, min)}

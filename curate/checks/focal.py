@@ -26,6 +26,7 @@ class Focal(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
+        """Measures the field of view, the amount of zoom, and the uncertainty of the focal length."""
         cameras = view.clip.cameras
         if cameras is None:
             return {}

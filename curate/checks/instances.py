@@ -25,6 +25,7 @@ class Instances(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Counts the moving objects, and measures the largest fraction of a frame that one of them covers."""
         if view.clip.motion is None or view.clip.motion.instances is None:
             return {}
         areas = dynamic_areas(view.clip)

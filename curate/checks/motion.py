@@ -66,21 +66,26 @@ class Mask(FormerMask):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures how much the motion masks flicker or briefly vanish, and how well they match detected objects."""
         motion = view.clip.motion
         cycle = view.cycle.get(1)
         scores = _compare_with_detector(view)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return scores
+
         gained, lost, union = _compare_with_next(view)
         scores["mask_error"] = float((gained + lost).mean()) / (union + STRAY_SHARE)
         if not view.is_depth_estimated or motion.instances is None:
             return scores
+
+        # Summing gains and losses gives the mask's area over time, without the effect of occlusion.
         gaps = _find_gaps(np.r_[0, (gained - lost).cumsum()])
         gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY_SHARE
         return scores | worst_steps("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
 
 
 def _compare_with_detector(view: "View") -> dict[str, float]:
+    """Returns the score `mask_detected`: the IoU of the motion masks and the instances that the detector named."""
     motion = view.clip.motion
     if motion is None or motion.instances is None:
         return {}
@@ -91,42 +96,56 @@ def _compare_with_detector(view: "View") -> dict[str, float]:
 
 
 def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
-    """Per frame, the shares that enter and leave the mask along the flow; and the mean share of the two masks' union."""
+    """Compares each frame's motion mask with that of the next frame, following the optical flow.
+
+    Returns:
+        The fraction of pixels that become dynamic in each frame pair, the fraction that become static, and the mean
+        fraction that is dynamic in either frame.
+    """
     import torch
 
     assert view.clip.motion is not None
     dynamic = view.clip.motion.dynamic
     cycle = view.cycle[1]
-    now = view.grid(dynamic[:-1])
+    mask = view.grid(dynamic[:-1])
     pixels, _ = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
-    then = torch.from_numpy(dynamic[pixels])  # a point between a dynamic and a static pixel may be either
+    next_mask = torch.from_numpy(dynamic[pixels])  # a point between a dynamic and a static pixel may be either
+
     is_hidden = False
     if view.depth is not None and view.z is not None:
-        z_then = torch.from_numpy(view.depth[0][pixels])
-        is_hidden = ((z_then > 0) & (z_then < view.z[:-1])).any(0) & ~then.any(0)
+        next_z = torch.from_numpy(view.depth[0][pixels])
+        is_hidden = ((next_z > 0) & (next_z < view.z[:-1])).any(0) & ~next_mask.any(0)
+
     # Inconsistent flow excuses a masked pixel only if something nearer hides it. Background may be about to be covered.
-    judged = cycle.agrees | (now & cycle.error_px.isfinite() & (is_hidden == 0))
+    judged = cycle.agrees | (mask & cycle.error_px.isfinite() & (is_hidden == 0))
     gained, lost, union = (
         (where & judged).double().mean(1).numpy()
-        for where in (~now & then.all(0), now & ~then.any(0), now | then.all(0))
+        for where in (~mask & next_mask.all(0), mask & ~next_mask.any(0), mask | next_mask.all(0))
     )
     return gained, lost, float(union.mean())
 
 
 def _find_gaps(areas: np.ndarray) -> np.ndarray:
-    """How far each frame's mask area dips below the areas both before and after it. Starting or stopping to move is no dip."""
+    """Returns how far each frame's mask area dips below the areas both before and after it.
+
+    An object that starts or stops moving causes no dip.
+    """
     nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES, "edge"), GAP_FRAMES + 1).max(axis=1)
     return np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:]) - areas
 
 
 def _strength(view: "View") -> float | None:
-    """The score `motion_strength`: 0 where nothing moves; None without depth, cameras or flow."""
+    """Returns the median flow of moving objects without the camera's motion, as a fraction of the longer image side.
+
+    It is 0 if nothing moves, and None if the clip lacks depth, cameras, flow or motion masks.
+    """
     landing = view.landing(1)
     cycle = view.cycle.get(1)
     if landing is None or cycle is None or view.z is None or view.clip.motion is None:
         return None
+
     moving = view.grid(view.clip.motion.dynamic[:-1]) & (view.z[:-1] > 0) & (landing.z > 0)
     if not moving.any():
         return 0.0
-    beyond_camera = (cycle.forward - (landing.uv - view.uv))[moving].norm(dim=-1)
-    return float(beyond_camera.median()) / max(view.height, view.width)
+    object_flow_px = (cycle.forward - (landing.uv - view.uv))[moving].norm(dim=-1)
+    return float(object_flow_px.median()) / max(view.height, view.width)

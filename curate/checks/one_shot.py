@@ -17,6 +17,7 @@ class OneShot(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures the fraction of frames that belong to a dissolve, fade or wipe."""
         import cv2
 
         from ...shared.video import transitions

@@ -40,12 +40,16 @@ _FIRST = (
 
 
 def _found() -> dict[str, type[Config]]:
-    """The classes with a `measure` in the files of this folder, by name: `FlowCycle` is the check `flow_cycle`."""
+    """Imports this folder's modules, and returns their check classes by option name, in the order of `_FIRST`.
+
+    A check is any class with a `measure` method. For example, `FlowCycle` gets the name `flow_cycle`.
+    """
     classes: dict[str, type[Config]] = {"sampson": Sampson}
     for file in iter_modules([str(Path(__file__).parent)], f"{__package__}."):
         for value in vars(import_module(file.name)).values():
             if isinstance(value, type) and value.__module__ == file.name and hasattr(value, "measure"):
                 classes[re.sub(r"(?<=[a-z])(?=[A-Z])", "_", value.__name__).lower()] = value
+
     ranks = {name: rank for rank, name in enumerate(_FIRST)}
     return dict(sorted(classes.items(), key=lambda item: ranks.get(item[0], len(ranks))))
 
@@ -54,14 +58,22 @@ _BUILT_IN = _found()
 
 
 def _yield_to_plug_ins(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
-    """Switches off the default thresholds of built-in scores that a plug-in measures too, because its value replaces ours."""
+    """Switches off the default thresholds of the built-in scores that a plug-in check also measures.
+
+    The plug-in's value replaces ours, so our defaults do not apply to it. Thresholds that `options` sets stay.
+    """
     plug_ins = [check for check in checks.values() if not issubclass(check, tuple(_BUILT_IN.values()))]
     measuring = [check for check in plug_ins if getattr(check, "measure", None) is not Check.measure]
-    taken = {score for check in measuring for score in check.model_fields}
+    plug_in_scores = {score for check in measuring for score in check.model_fields}
+
     for name, check in _BUILT_IN.items():
-        given = options.get(name, {})
-        if checks[name] is check and isinstance(given, dict) and (scores := taken & check.model_fields.keys()):
-            options = options | {name: dict.fromkeys(scores) | given}
+        check_options = options.get(name, {})
+        if (
+            checks[name] is check
+            and isinstance(check_options, dict)
+            and (scores := plug_in_scores & check.model_fields.keys())
+        ):
+            options = options | {name: dict.fromkeys(scores) | check_options}
     return options
 
 

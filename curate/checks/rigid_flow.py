@@ -52,6 +52,7 @@ class RigidFlow(FormerRigidFlow):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
+        """Measures the reprojection error of static pixels against the optical flow, over one and four frames."""
         from ..label_grid import frame_medians, median
 
         error, usable = residual(view, 1)
@@ -59,6 +60,7 @@ class RigidFlow(FormerRigidFlow):
             "rigid_flow_px": median(error[usable]),
             **worst_steps("rigid_flow_worst_px", frame_medians(error, usable)),
         }
+
         error, usable = residual(view, 4)
         if view.is_depth_estimated:
             return scores | {"estimated_key_px": median(error[usable])}
@@ -71,9 +73,11 @@ class RigidFlow(FormerRigidFlow):
 
 
 def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
-    """P N: (|F - F_rigid| in px at 720 wide, where it is known) of the flow with this stride.
+    """Compares the optical flow over `stride` frames with the flow that depth and cameras predict for static pixels.
 
-    Both are empty if the clip lacks this flow, depth or cameras.
+    Returns:
+        The endpoint error in px at 720 wide, and its validity mask, both of shape (frame pairs, grid points).
+        They are empty if the clip lacks this flow, depth or cameras.
     """
     import torch
 
@@ -81,14 +85,17 @@ def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
     cycle = view.cycle.get(stride)
     if landing is None or cycle is None:
         return torch.zeros(0), torch.zeros(0, dtype=torch.bool)
+
     error = view.to_reference * (landing.uv - view.uv - cycle.forward).norm(dim=-1)
+
+    # In fast motion, the error of estimated labels counts relative to the flow's length.
     if view.is_depth_estimated:
         error /= (view.to_reference * cycle.forward.norm(dim=-1) / stride / FAST_PX).clamp(min=1)
     return error, landing.usable & cycle.agrees
 
 
 def is_outlier(view: "View", error: "Tensor") -> "Tensor":
-    """P N: True where the `residual` of the flow between latent frames is too large."""
+    """Marks the grid points whose error over four frames exceeds both `OFF_PX` and `OFF_SHARE` of their flow."""
     return error > (OFF_SHARE * view.to_reference * view.cycle[4].forward.norm(dim=-1)).clamp(min=OFF_PX)
 
 

@@ -53,16 +53,19 @@ class SceneFlow(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
+        """Measures the scene flow's size on static pixels, and its coverage, speed and 2-D error on moving ones."""
         from ..label_grid import quantile
 
         motion = view.clip.motion
         if motion is None or view.median_depth is None:
             return {}
+
         moving = view.grid(motion.dynamic[:-1])
         valid = view.grid(motion.scene_flow_valid)
         length = view.grid(motion.scene_flow).double().norm(dim=-1) / view.median_depth
         static = length[~moving]
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
+
         return {
             "sf_static": float(static.max()) if static.numel() else None,
             "sf_kept": float(valid[with_depth].double().mean()) if with_depth.double().mean() > MIN_MASK else None,
@@ -88,6 +91,7 @@ class BodySize(FormerBodySize):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Measures the relative error in each object's motion that its change of size in 3-D implies."""
         if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
         pixels, in_depth, length, z = np.transpose(list(changes.values()))
@@ -110,6 +114,7 @@ class UnseenMotion(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
+        """Estimates the fraction of each object's motion that is missed because the depth network skipped frames."""
         gap = view.clip.scores.get("depth_gap_frames", 1)
         if gap <= 1 or not (sums := unsteady_motion(view.clip, gap)):
             return {}
@@ -118,14 +123,20 @@ class UnseenMotion(Check):
 
 
 def _by_instance(score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray) -> dict[str, float]:
-    """The score of each instance, and that of the clip: the 25th percentile of the errors over the dynamic pixels."""
+    """Returns each instance's error as its score. The clip's score is their 25th percentile, weighted by pixels."""
     order = errors.argsort()
-    of_clip = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
-    named = {f"{score}{INSTANCE_SEPARATOR}{n}": float(error) for n, error in zip(ids, errors) if n < MAX_INSTANCES}
-    return named | {score: float(of_clip)}
+    clip_error = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
+    instance_scores = {
+        f"{score}{INSTANCE_SEPARATOR}{n}": float(error) for n, error in zip(ids, errors) if n < MAX_INSTANCES
+    }
+    return instance_scores | {score: float(clip_error)}
 
 
 def _reprojection_px(view: "View") -> float | None:
+    """Returns the median distance between the projected scene flow and the optical flow of moving objects.
+
+    It is in px at 720 wide, and scaled down for objects faster than `FAST_PX`. Returns None if a label is missing.
+    """
     from ...shared import camera
     from ..label_grid import median
 
@@ -133,14 +144,18 @@ def _reprojection_px(view: "View") -> float | None:
     cycle = view.cycle.get(1)
     if motion is None or cycle is None or view.z is None or view.world_from_cam is None or view.intrinsics is None:
         return None
+
+    # Transform each point into the next camera, with and without its scene flow.
     p_cam = camera.unproject(view.uv, view.z[:-1], view.intrinsics[:-1, None])
     p_world = camera.transform(view.world_from_cam[:-1, None], p_cam)
     next_from_world = camera.invert(view.world_from_cam[1:])[:, None]
     p_static = camera.transform(next_from_world, p_world)
     p_moved = camera.transform(next_from_world, p_world + view.grid(motion.scene_flow).double())
+
     usable = view.grid(motion.dynamic[:-1]) & view.grid(motion.scene_flow_valid) & (view.z[:-1] > 0)
     usable &= (p_static[..., 2] > 0) & (p_moved[..., 2] > 0)
+
     static, moved = (camera.project(p, view.intrinsics[1:, None]) for p in (p_static, p_moved))
-    end = view.uv + cycle.forward
-    error_px, motion_px = (view.to_reference * (uv - end)[usable].norm(dim=-1) for uv in (moved, static))
+    flow_target = view.uv + cycle.forward
+    error_px, motion_px = (view.to_reference * (uv - flow_target)[usable].norm(dim=-1) for uv in (moved, static))
     return median(error_px / (motion_px / FAST_PX).clamp(min=1))

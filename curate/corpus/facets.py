@@ -23,21 +23,25 @@ MOST_COUNTED, MOST_SHOWN = 1000, 12
 
 
 def groups(table: pa.Table, facet: Facet) -> pa.Array:
-    """The group of each clip: the largest camera motion, the amount of object motion, the class of the largest dynamic
-    instance, or the source."""
+    """Returns each clip's category for balancing the dataset by the property `facet`, or `unknown`.
+
+    The category is the source video, the amount of object motion, the largest camera motion, or the class of the
+    largest moving object.
+    """
     if facet == "source":
-        found = table["source"].combine_chunks()
+        names = table["source"].combine_chunks()
     elif facet == "object_motion":
         share = table[DYNAMIC_SHARE].to_numpy() if DYNAMIC_SHARE in table.column_names else np.full(len(table), np.nan)
         indices = np.searchsorted(list(MOTION_AMOUNTS.values()), share, "right") - 1
-        found = pa.array(list(MOTION_AMOUNTS)).take(pa.array(indices, mask=np.isnan(share)))
+        names = pa.array(list(MOTION_AMOUNTS)).take(pa.array(indices, mask=np.isnan(share)))
     elif facet == "camera_motion":
-        found = _first(table["camera_motion"])
+        names = _first(table["camera_motion"])
     else:
         instances = table["object_motion"].combine_chunks()
         is_empty = pc.equal(pc.list_value_length(instances), 0).fill_null(False)  # pyright: ignore[reportAttributeAccessIssue]
-        found = pc.if_else(is_empty, "none", pc.struct_field(_first(instances), "class"))  # pyright: ignore
-    return pc.if_else(pc.equal(found, ""), UNKNOWN, found).fill_null(UNKNOWN)  # pyright: ignore[reportAttributeAccessIssue]
+        names = pc.if_else(is_empty, "none", pc.struct_field(_first(instances), "class"))  # pyright: ignore
+
+    return pc.if_else(pc.equal(names, ""), UNKNOWN, names).fill_null(UNKNOWN)  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _first(lists: pa.ChunkedArray | pa.Array) -> pa.Array:
@@ -53,28 +57,34 @@ def column(facet: Facet) -> str:
 
 
 class Composition:
-    """Counts the clips of each group before and after the selection."""
+    """Counts the annotated and the kept clips by category, such as their camera motion, for the report's charts."""
 
     def __init__(self) -> None:
         self._counts: dict[Facet, dict[str, Counter[str]]] = {facet: defaultdict(Counter) for facet in FACETS}
 
     def add(self, table: pa.Table) -> None:
-        """Counts the clips of a table whose `keep` and `weight` are decided."""
+        """Adds a batch of the final selection to each category's counts of clips and its total sampling weight."""
         table = table.select(["keep", "weight", *map(column, FACETS)]).filter(table["annotated"])
         for facet, counts in self._counts.items():
             names = table[column(facet)]
             counted = list(dict.fromkeys([*counts, *names.unique()[:MOST_COUNTED].to_pylist()]))[:MOST_COUNTED]
             names = pc.if_else(pc.is_in(names, pa.array(counted, pa.string())), names, "")  # pyright: ignore
+
             by_name = table.append_column("name", names).group_by("name", use_threads=False)
             for row in by_name.aggregate([("keep", "count"), ("keep", "sum"), ("weight", "sum")]).to_pylist():
                 counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
 
     def largest(self) -> dict[str, list[dict[str, Any]]]:
-        """The largest groups of each facet with their `name`, `annotated` and `kept` clips and summed `weight`; then all others."""
-        found = {}
+        """Returns the most frequent categories of each clip property, and sums the rest as `others`.
+
+        Each entry has its `name`, its numbers of `annotated` and `kept` clips, and their total sampling `weight`.
+        """
+        groups_by_facet = {}
         for facet, counts in self._counts.items():
             names = sorted(filter(None, counts), key=lambda name: (-counts[name]["annotated"], name))[:MOST_SHOWN]
-            found[facet] = [{"name": name, **counts[name]} for name in names]
+            groups_by_facet[facet] = [{"name": name, **counts[name]} for name in names]
             if rest := [count for name, count in counts.items() if name not in names]:
-                found[facet].append({"name": "others", **{key: sum(count[key] for count in rest) for key in rest[0]}})
-        return found
+                groups_by_facet[facet].append(
+                    {"name": "others", **{key: sum(count[key] for count in rest) for key in rest[0]}}
+                )
+        return groups_by_facet

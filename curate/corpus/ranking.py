@@ -33,11 +33,14 @@ _EMBEDDING_CANDIDATES = 3
 
 
 class Corpus:
-    """The decisions that need all clips. Call `add` for every table, then `decide` once, and `close` to free temporary files."""
+    """Makes the decisions that compare all clips: deduplication, caps, and the weights for balance and mixture.
 
-    def __init__(self, out_uri: str, recipe: CurateRecipe, *, may_write: bool = False) -> None:
+    Call `add` for every table, then `decide` once, and `close` to free temporary files.
+    """
+
+    def __init__(self, dataset_folder: str, recipe: CurateRecipe, *, may_write: bool = False) -> None:
         """With `may_write`, comparisons of frames are remembered in the dataset folder."""
-        self._stored = stored.StoredClips(out_uri, may_write=may_write)
+        self._stored = stored.StoredClips(dataset_folder, may_write=may_write)
         self._recipe = recipe
         self._columns: dict[str, list[np.ndarray]] = {}
         self._ids: list[pa.Array] = []
@@ -57,56 +60,79 @@ class Corpus:
         self._stored.close()
 
     def add(
-        self, judged: JudgedTable, clip: Hashes, source: Hashes, given: Hashes, quality: Float32[np.ndarray, " N"]
+        self,
+        judged: JudgedTable,
+        clip: Hashes,
+        source: Hashes,
+        given_splits: Hashes,
+        quality: Float32[np.ndarray, " N"],
     ) -> None:
-        """Remember the clips that may be used, as a whole or in part, and those whose footage is withheld."""
+        """Collects the columns of a batch that are needed to rank and deduplicate its clips.
+
+        It takes the clips that may be used, and those whose footage the user withholds, so that their duplicates are
+        found.
+        """
         table = judged.table
         level = judged.levels()
-        why_withheld = withheld.reasons(judged, given)
+        why_withheld = withheld.reasons(judged, given_splits)
         is_needed = judged.is_chosen | (why_withheld > 0)
-        alive = np.flatnonzero(is_needed)
+        needed_rows = np.flatnonzero(is_needed)
+
         config = self._recipe.balance
         position = np.full(len(table), -1)
         if "embedding" in table.column_names:
             rows, vectors = search.embeddings(table)
-            is_alive = is_needed[rows]
-            position[rows[is_alive]] = self._embeddings.add(vectors[is_alive])
+            is_vector_needed = is_needed[rows]
+            position[rows[is_vector_needed]] = self._embeddings.add(vectors[is_vector_needed])
+
         groups = {
-            facets.column(facet): hash_texts(facets.groups(table, facet))[alive]
+            facets.column(facet): hash_texts(facets.groups(table, facet))[needed_rows]
             for facet in (*config.by, *config.max_clips)
         }
         if self._recipe.duplicates is not None:
-            self._stored.add(table.select(stored.COLUMNS).take(alive))
-        needed = ["clip_id", "dataset", "phash", "caption", "caption_source", "height", "width", "num_frames", "fps"]
-        table = table.select(needed).take(pa.array(alive)).combine_chunks()
+            self._stored.add(table.select(stored.COLUMNS).take(needed_rows))
+
+        column_names = [
+            "clip_id",
+            "dataset",
+            "phash",
+            "caption",
+            "caption_source",
+            "height",
+            "width",
+            "num_frames",
+            "fps",
+        ]
+        table = table.select(column_names).take(pa.array(needed_rows)).combine_chunks()
         phash = table["phash"]
         names, indices = distinct_texts(table["dataset"])
         codes = [self._dataset_codes.setdefault(name, len(self._dataset_codes)) for name in names]
         columns = {
-            "clip": clip[alive],
-            "source": source[alive],
-            "is_chosen": judged.is_chosen[alive],
-            "withheld": why_withheld[alive],
-            "barred_by": withheld.barred_by(judged, given)[alive],
+            "clip": clip[needed_rows],
+            "source": source[needed_rows],
+            "is_chosen": judged.is_chosen[needed_rows],
+            "withheld": why_withheld[needed_rows],
+            "barred_by": withheld.barred_by(judged, given_splits)[needed_rows],
             "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
-            "embedding": position[alive].astype(np.int32),
-            "level": level[alive],
-            "weight": judged.sampling_weights(self._recipe.flagged_weight)[alive],
-            "quality": quality[alive],
+            "embedding": position[needed_rows].astype(np.int32),
+            "level": level[needed_rows],
+            "weight": judged.sampling_weights(self._recipe.flagged_weight)[needed_rows],
+            "quality": quality[needed_rows],
             "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
             "fps": table["fps"].to_numpy(),
-            "faults": _faults(table, level[alive] > OUTCOMES.index(self._recipe.keep)),
+            "faults": _faults(table, level[needed_rows] > OUTCOMES.index(self._recipe.keep)),
             "pixels": table["height"].fill_null(0).to_numpy() * table["width"].fill_null(0).to_numpy(),
-            "bitrate": np.nan_to_num(column(judged.table, "bitrate")[alive]),
+            "bitrate": np.nan_to_num(column(judged.table, "bitrate")[needed_rows]),
             "dataset": np.array(codes, np.int32)[indices],
         }
+
         for name, values in (columns | groups).items():
             self._columns.setdefault(name, []).append(values)
         self._ids += table["clip_id"].chunks
 
     def decide(self) -> None:
-        """Reject duplicates and the clips beyond a cap, and find the factors that give the balance and the mixture.
+        """Rejects duplicates and the clips beyond a cap, and computes the sampling weights for balance and mixture.
 
         Raises InputError if a dataset of the mixture has no clip that is kept.
         """
@@ -116,15 +142,18 @@ class Corpus:
         is_whole = level <= OUTCOMES.index(recipe.keep)
         used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
         used &= columns["is_chosen"]
+
         if recipe.duplicates is not None:
             self._reject_duplicates(columns, used, recipe.duplicates)
         self._ids.clear()
+
         for facet, max_clips in recipe.balance.max_clips.items():
             rows = _rank_rows(used, columns["clip"], -columns["quality"], level)
             beyond = rows[balance.beyond_cap(columns[facets.column(facet)][rows], max_clips)]
             self._reject(columns, used, beyond, f"balance: more than {max_clips} clips have its {facet}")
         kept = used & is_whole
         self._keep_best(columns, kept, recipe.best)
+
         weight = columns["weight"].astype(np.float64) * kept
         if recipe.balance.by and kept.any():
             rows = _rank_rows(kept, columns["clip"])
@@ -132,28 +161,32 @@ class Corpus:
             factors = balance.factors(weight[rows], groups, recipe.balance.max_factor)
             self._balanced = columns["clip"][rows], factors.astype(np.float32)
             weight[rows] *= factors
-        weight_of = {
+
+        # Scale each dataset's total weight to its share of the mixture.
+        dataset_weights = {
             name: float(weight[columns["dataset"] == code].sum()) for name, code in self._dataset_codes.items()
         }
         for name in recipe.mixture:
-            if not weight_of.get(name):
-                there = ", ".join(sorted(name for name, number in weight_of.items() if number)) or "none at all"
+            if not dataset_weights.get(name):
+                available = (
+                    ", ".join(sorted(name for name, number in dataset_weights.items() if number)) or "none at all"
+                )
                 raise InputError(
-                    f"mixture: asks for {name}, but no clip of that dataset is kept. Datasets with kept clips: {there}."
+                    f"mixture: asks for {name}, but no clip of that dataset is kept. Datasets with kept clips: {available}."
                 )
         shares = sum(recipe.mixture.values())
-        total = sum(weight_of.values())
-        self._mixture_factors = {n: share / shares * total / weight_of[n] for n, share in recipe.mixture.items()}
+        total = sum(dataset_weights.values())
+        self._mixture_factors = {n: share / shares * total / dataset_weights[n] for n, share in recipe.mixture.items()}
 
     def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
-        """Row and reason of each of these clips that is a duplicate, or beyond a cap."""
+        """Yields the row and the reason for each of these clips that `decide` rejected."""
         for hashes, reason, originals in self._rejections:
             rows, indices = _find(hashes, clip)
             ids = [""] * len(rows) if originals is None else originals.take(pa.array(indices)).to_pylist()
             yield from ((row, reason + original) for row, original in zip(rows.tolist(), ids))
 
     def factors(self, clip: Hashes, datasets: pa.ChunkedArray) -> Float32[np.ndarray, " N"]:
-        """The factors of the weights from balance and mixture; 1 for clips that failed before their dataset was known."""
+        """Returns the factor by which balance and mixture scale each clip's weight, or 1 if neither applies."""
         names, codes = distinct_texts(datasets)
         factors = np.array([self._mixture_factors.get(name, 1.0) for name in names], np.float32)[codes]
         rows, indices = _find(self._balanced[0], clip)
@@ -168,20 +201,28 @@ class Corpus:
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
-        """Perceptual hashes propose duplicates, then the sketches and embeddings of the clips that are left. The frames decide."""
+        """Finds the clips that duplicate a better clip or show withheld footage, and removes them from `kept`.
+
+        Candidate pairs come from perceptual hashes, then from tiny thumbnails (sketches), then from embeddings. Each
+        pair is verified by comparing its frames.
+        """
         source = columns["clip" if config.within_source else "source"]
-        takes_part = (kept | ~columns["is_chosen"]) & (columns["has_phash"] | (columns["embedding"] >= 0))
-        if len(np.unique(source[takes_part])) < 2:
+        is_candidate = (kept | ~columns["is_chosen"]) & (columns["has_phash"] | (columns["embedding"] >= 0))
+        if len(np.unique(source[is_candidate])) < 2:
             return
-        self._stored.finish(takes_part)
-        order_by = partial(_rank_duplicates, columns, takes_part)
+
+        self._stored.finish(is_candidate)
+        order_by = partial(_rank_duplicates, columns, is_candidate)
         finder = Finder(self._stored, order_by, source, columns["fps"], columns["withheld"], columns["barred_by"])
+
         rows = finder.remaining(columns["has_phash"])
         group = group_alike(columns["phash"][rows], config.max_distance_bits)
         finder.examine_withheld(rows, group)
         is_free = finder.barred[rows] == 0
         finder.examine(rows[is_free][proposals.with_leaders(group[is_free], 1)])
+
         finder.search_sketches()
+
         if config.min_similarity is not None:
             rows = finder.remaining(columns["embedding"] >= 0)
             positions = columns["embedding"][rows].astype(np.int64)
@@ -191,6 +232,7 @@ class Corpus:
             finder.examine_withheld(rows, group, may_be_cropped=True)
             leaders = proposals.with_leaders(group, _EMBEDDING_CANDIDATES)
             finder.examine(np.r_[rows[leaders], np.c_[rows, rows[parent]]], may_be_cropped=True)
+
         if errors := self._stored.errors:
             log.warning(
                 f"Could not check {number(len(errors), 'unreadable clip')} for duplicates, so duplicates may remain. "
@@ -201,21 +243,26 @@ class Corpus:
         self._reject_found(columns, kept, finder)
 
     def _reject_found(self, columns: Columns, kept: np.ndarray, finder: Finder) -> None:
-        """Rejects barred clips and duplicates, and warns about the clips that show dropped footage."""
+        """Rejects the clips that `finder` matched to dropped footage, held-out footage or a better clip.
+
+        It warns about clips that share footage with one that the user dropped, whether they are rejected or kept.
+        """
         shows_dropped = np.flatnonzero(finder.barred & withheld.DROPPED)
-        for is_found, reason in (
+        for is_match, reason in (
             (finder.barred & withheld.DROPPED, "dropped: shows footage of "),
             (finder.barred, "splits: shows held-out footage of "),
             (finder.original >= 0, DUPLICATE_OF),
         ):
-            rows = np.flatnonzero(kept & (is_found > 0))
+            rows = np.flatnonzero(kept & (is_match > 0))
             self._reject(columns, kept, rows, reason, finder.original[rows])
+
         pairs = np.c_[shows_dropped, finder.original[shows_dropped]]
         self._warn(
             pairs,
             "Also dropped {} with the same footage as clips that you dropped",
             "To restore a clip, mark it as `keep` in the report.",
         )
+
         pairs = np.concatenate([finder.overlaps, finder.overlaps[:, ::-1]])
         is_withheld = columns["withheld"][pairs[:, 1]] & (withheld.DROPPED | withheld.UNLICENSED) > 0
         pairs = pairs[kept[pairs[:, 0]] & is_withheld]
@@ -225,27 +272,35 @@ class Corpus:
             "To drop such a clip too, add it to your `drop_list`.",
         )
 
-    def _warn(self, pairs: proposals.Pairs, finding: str, advice: str) -> None:
-        """Warns about the first clips of these pairs, with some examples. `finding` has a placeholder for their
-        number."""
+    def _warn(self, pairs: proposals.Pairs, template: str, advice: str) -> None:
+        """Logs a warning about clips that share footage with other clips, with the IDs of a few examples.
+
+        Each pair has the row of a clip and that of its match. `template` has a placeholder for the number of clips.
+        """
         if not len(pairs):
             return
         ids = pa.chunked_array(self._ids, pa.string())
         named = sorted(set(zip(ids.take(pairs[:, 0]).to_pylist(), ids.take(pairs[:, 1]).to_pylist())))[:NAMED_CLIPS]
         examples = ", ".join(f"{clip} (matches {other})" for clip, other in named)
         clips = number(len(np.unique(pairs[:, 0])), "clip")
-        log.warning(f"{finding.format(clips)}, such as {examples}. {advice}")
+        log.warning(f"{template.format(clips)}, such as {examples}. {advice}")
 
     def _reject(
         self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None
     ) -> None:
-        """Takes these rows out of `kept`. `originals`: for each, the row whose id ends its reason."""
+        """Sets the mask `kept` to False at `rows`, and records why these clips are rejected.
+
+        For duplicates, `originals` has the row of the clip that each one duplicates, whose ID is appended to the
+        reason.
+        """
         if not len(rows):
             return
+
         order = np.argsort(columns["clip"][rows], kind="stable")
         ids = None
         if originals is not None:
             ids = pa.chunked_array(self._ids, pa.string()).take(pa.array(originals[order])).combine_chunks()
+
         self._rejections.append((columns["clip"][rows[order]], reason, ids))
         self.rejected_by[reason.partition(":")[0]] += len(rows)
         kept[rows] = False
@@ -265,12 +320,17 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
 
 
 def _rank_duplicates(
-    columns: Columns, takes_part: Bool[np.ndarray, " N"], source_pixels: np.ndarray
+    columns: Columns, is_candidate: Bool[np.ndarray, " N"], source_pixels: np.ndarray
 ) -> Int64[np.ndarray, " M"]:
-    """These rows in the order in which duplicates are preferred; see `Duplicates`. A dropped clip displaces no other."""
-    is_chosen = takes_part & columns["is_chosen"]
+    """Sorts the candidate rows by which clip to keep among duplicates, the best first.
+
+    The criteria are, in order: passing the user's filters, being held out, reliable labels and captions, the source's
+    resolution, the outcome of the checks, the clip's resolution, and the source's duration and bit rate.
+    """
+    is_chosen = is_candidate & columns["is_chosen"]
     source = np.unique(columns["source"], return_inverse=True)[1]
     source_seconds = np.bincount(source, columns["seconds"] * is_chosen).astype(np.float32)[source]
+
     keys = (
         ~is_chosen,
         columns["withheld"] & withheld.HELD_OUT == 0,
@@ -281,7 +341,7 @@ def _rank_duplicates(
         -source_seconds,
         -columns["bitrate"],
     )
-    return _rank_rows(takes_part, columns["clip"], columns["source"], *reversed(keys))
+    return _rank_rows(is_candidate, columns["clip"], columns["source"], *reversed(keys))
 
 
 def _faults(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:

@@ -21,7 +21,10 @@ class Matches:
 
 
 def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.ndarray, "M E"]]:
-    """The rows of an index that have an embedding, and their embeddings. Raises InputError if they differ in size."""
+    """Returns the indices of the table's rows that have an embedding, and those embeddings as a matrix.
+
+    Raises InputError if the embeddings differ in size.
+    """
     column = table["embedding"].combine_chunks()
     sizes = pc.list_value_length(column).fill_null(0).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
     rows = np.flatnonzero(sizes)
@@ -30,30 +33,35 @@ def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.nda
     return rows, column.flatten().to_numpy().reshape(len(rows), size)
 
 
-def check_size(found: int, expected: int) -> None:
-    if found != expected:
+def check_size(size: int, expected: int) -> None:
+    if size != expected:
         raise InputError(
-            f"embeddings have {found} and {expected} dimensions, so they come from different models. "
+            f"embeddings have {size} and {expected} dimensions, so they come from different models. "
             "Run `worldreel annotate --redo` with a single `embedding.model` to replace them."
         )
 
 
 def nearest(
-    out_uri: str,
+    dataset_folder: str,
     query: Float32[np.ndarray, " E"],
     count: int,
     is_wanted: Callable[[pa.ChunkedArray], Bool[np.ndarray, " N"]],
 ) -> Matches:
-    """The `count` clips that are most similar to the query, among those whose ids are wanted."""
+    """Finds the `count` clips whose embeddings have the highest cosine similarity to the query.
+
+    `is_wanted` takes clip IDs, and returns a mask of those that may be among the results.
+    """
     columns = ["clip_id", "source", "caption"]
     best = pa.schema([*((name, pa.string()) for name in columns), ("similarity", pa.float32())]).empty_table()
     num_without = 0
-    for table in shards.iter_index(out_uri, [*columns, "status", "embedding"]):
+    for table in shards.iter_index(dataset_folder, [*columns, "status", "embedding"]):
         rows, vectors = embeddings(table)
         num_without += table["status"].to_pylist().count("annotated") - len(rows)
         if len(rows):
             check_size(vectors.shape[1], len(query))
-            found = table.select(columns).take(rows).append_column("similarity", pa.array(vectors @ query))
-            found = pa.concat_tables([best, found.filter(is_wanted(found["clip_id"]))])
-            best = found.take(pc.sort_indices(found, [("similarity", "descending"), ("clip_id", "ascending")])[:count])  # pyright: ignore
+            scored = table.select(columns).take(rows).append_column("similarity", pa.array(vectors @ query))
+            scored = pa.concat_tables([best, scored.filter(is_wanted(scored["clip_id"]))])
+            best = scored.take(
+                pc.sort_indices(scored, [("similarity", "descending"), ("clip_id", "ascending")])[:count]
+            )  # pyright: ignore
     return Matches(best, num_without)

@@ -26,7 +26,7 @@ Rows = Int64[np.ndarray, " N"]
 
 
 class Embeddings:
-    """Takes the embeddings of any number of clips, and finds those that are duplicates of others. `close` removes its file."""
+    """Stores clip embeddings in a temporary file, and searches them for near-duplicates. `close` removes the file."""
 
     def __init__(self) -> None:
         self._file = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
@@ -42,9 +42,18 @@ class Embeddings:
         return np.arange(self._count - len(vectors), self._count)
 
     def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
-        """The index of the best earlier clip that each one is a duplicate of, or -1. `ranked` has their positions, best clip first.
+        """Finds, for each clip, the best-ranked clip before it whose embedding is nearly the same.
 
-        Clips of one group are not compared. Raises InputError if FAISS is not installed.
+        Args:
+            ranked: The positions that `add` returned for the clips, the best clip first.
+            groups: A hash for each clip. Clips with the same hash are not compared.
+            min_similarity: The lowest cosine similarity of a match.
+
+        Returns:
+            The index in `ranked` of each clip's match, or -1.
+
+        Raises:
+            InputError: If FAISS is not installed.
         """
         original = np.full(len(ranked), len(ranked))
         if len(ranked) > 1:
@@ -54,16 +63,19 @@ class Embeddings:
             for begin in range(0, len(ranked), _CHUNK):
                 queries = vectors[ranked[begin : begin + _CHUNK]].astype(np.float32)
                 distances, neighbors = index.search(queries, NEIGHBORS)
-                # squared distances of unit vectors, with room for the error of the codes
-                own, rank = np.nonzero((neighbors >= 0) & (distances <= 2 * (1 - min_similarity) + 0.01))
-                other = neighbors[own, rank]
-                is_apart = groups[begin + own] != groups[other]
-                own = own[is_apart]
+
+                # These are squared distances of unit vectors. The margin allows for the quantization error.
+                query, rank = np.nonzero((neighbors >= 0) & (distances <= 2 * (1 - min_similarity) + 0.01))
+                other = neighbors[query, rank]
+                is_apart = groups[begin + query] != groups[other]
+                query = query[is_apart]
                 other = other[is_apart]
-                is_duplicate = np.einsum("ne,ne->n", queries[own], vectors[ranked[other]]) >= min_similarity
-                own = begin + own[is_duplicate]
+
+                # The full embeddings must confirm each candidate.
+                is_duplicate = np.einsum("ne,ne->n", queries[query], vectors[ranked[other]]) >= min_similarity
+                query = begin + query[is_duplicate]
                 other = other[is_duplicate]
-                np.minimum.at(original, np.maximum(own, other), np.minimum(own, other))
+                np.minimum.at(original, np.maximum(query, other), np.minimum(query, other))
         return np.where(original < len(ranked), original, -1)
 
     def close(self) -> None:
@@ -71,6 +83,7 @@ class Embeddings:
 
 
 def _index(vectors: Vectors, ranked: Rows) -> Any:
+    """Builds a FAISS index of `vectors[ranked]`, which is exact for small datasets and approximate for large ones."""
     try:
         import faiss
     except ImportError:
@@ -78,6 +91,7 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
             "Finding duplicates by their embeddings needs FAISS. Run `pip install faiss-cpu`, "
             "or ignore the embeddings with `--set duplicates.min_similarity=null`."
         ) from None
+
     size = vectors.shape[1]
     cells = len(ranked) // CLIPS_PER_CELL
     if len(ranked) <= EXACT_UP_TO:
@@ -91,10 +105,12 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
         inverted.nprobe = PROBED_CELLS
         inverted.cp.niter = 4
         inverted.cp.min_points_per_centroid = 1
+
         threads = faiss.omp_get_max_threads()
         faiss.omp_set_num_threads(1)  # the graph would depend on the order in which threads finish
         index.train(vectors[ranked[:: CLIPS_PER_CELL // 8]].astype(np.float32))
         faiss.omp_set_num_threads(threads)
+
     for begin in range(0, len(ranked), _CHUNK):
         index.add(vectors[ranked[begin : begin + _CHUNK]].astype(np.float32))
     return index

@@ -32,7 +32,7 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array, salt: str = "") -> Hashes:
 
 
 class SortedRows:
-    """Takes tables and the hashes of their rows in any order, and returns them sorted. Leaving the context removes its files."""
+    """Sorts table rows by hash, spilling to temporary files that are removed when the context ends."""
 
     def __init__(self) -> None:
         self._held: list[tuple[Hashes, pa.Table]] = []
@@ -56,11 +56,12 @@ class SortedRows:
             self._spill()
 
     def parts(self) -> Iterator[tuple[Hashes, pa.Table]]:
-        """Yields all rows in hash order, a part at a time. Call it once, after everything was added."""
+        """Yields all rows sorted by hash, in chunks of hashes and their table. Call it once, after the last `add`."""
         if not self._writers:
             if self._held:
                 yield _sort(*self._take_held())
             return
+
         self._spill()
         for part in sorted(self._writers):
             self._writers.pop(part).close()
@@ -78,13 +79,16 @@ class SortedRows:
         return np.concatenate([hashes for hashes, _ in held]), pa.concat_tables([table for _, table in held])
 
     def _spill(self) -> None:
+        """Moves the buffered rows into temporary files, partitioned by the leading bits of their hashes."""
         if not self._held:
             return
+
         hashes, table = self._take_held()
         table = table.append_column("hash", pa.array(hashes))
         part_of = (hashes >> np.uint64(64 - PARTS_BITS)).astype(np.int64)
         order = np.argsort(part_of, kind="stable")
         by_part = table.take(pa.array(order))
+
         options = pa.ipc.IpcWriteOptions(compression="lz4")
         parts, begins, counts = np.unique(part_of[order], return_index=True, return_counts=True)
         for part, begin, count in zip(parts.tolist(), begins.tolist(), counts.tolist()):
@@ -98,7 +102,10 @@ class SortedRows:
 
 
 def _sort(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
-    """Sorts rows by hash. Each clip keeps only its row with the best level, and of equal ones that of the first shard."""
+    """Sorts rows by their clip's hash, and keeps one row per clip.
+
+    If a clip is in several shards, the row with the best outcome stays, and among equals that of the first shard.
+    """
     order = np.argsort(hashes, kind="stable")
     if (hashes[order[1:]] == hashes[order[:-1]]).any():
         keyed = table.select(["level", "shard"]).append_column("hash", pa.array(hashes))

@@ -43,125 +43,155 @@ NOT_GIVEN = _NONE
 
 
 class Splitter:
-    """Assigns split keys. Call `add` for every table and `decide` once; then `keys` looks up videos by `hash_sources`."""
+    """Assigns videos to the train, validation and test splits, and keeps related videos together.
 
-    def __init__(self, out_uri: str, config: Splits) -> None:
-        self._out_uri = out_uri
+    Call `add` for every table and `decide` once. Then `assign` and `keys` look up videos by their `hash_sources`.
+    """
+
+    def __init__(self, dataset_folder: str, config: Splits) -> None:
+        self._out_uri = dataset_folder
         self._config = config
         self._parts = list[np.ndarray]()
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
         """An odd factor, derived from the seed. Multiplying by it permutes the keys."""
-        before = read_split_keys(out_uri)
-        source = self.hash_sources(before)
+        previous = read_split_keys(dataset_folder)
+        source = self.hash_sources(previous)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
         """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier releases."""
-        keys = before["split_key"].to_numpy() if "split_key" in before.column_names else source * self._inverse
-        clip = hash_texts(before["clip_id"])
+        keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
+        clip = hash_texts(previous["clip_id"])
         self._by_clip = _Lookup(clip, keys)
         self._by_source = _Lookup(source, keys)
-        splits = _to_indices(before["split"])
+
+        splits = _to_indices(previous["split"])
         is_held_out = splits < TRAIN
         self._held_out = _Lookup(np.r_[clip[is_held_out], source[is_held_out]], np.tile(splits[is_held_out], 2))
         """The held-out split that a clip or a source has in the present selection."""
-        present = current.list_current(shards.folder_of(out_uri)) if is_held_out.any() else {}
+        present = current.list_current(shards.folder_of(dataset_folder)) if is_held_out.any() else {}
         self._lone_tars = [f"{name}.tar" for name, shard in present.items() if not shard.has_index]
 
     def hash_sources(self, table: pa.Table) -> Hashes:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
 
     def given(self, table: pa.Table, clip: Hashes) -> Hashes:
-        """The split that each clip was given, as a number that is lower for the split that wins; or `NOT_GIVEN`."""
+        """Returns the split that came with each clip's video, for example through a folder named `val`.
+
+        A split is a number that is lower if it takes precedence (test, validation, train), or `NOT_GIVEN`.
+        """
         if not self._config.given:
             return np.full(len(table), NOT_GIVEN)
-        given = _to_indices(table["split"])
-        if self._config.given == "auto" and (given == TRAIN).any():
-            given = np.where((given == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_SAMPLED, given)
+
+        splits = _to_indices(table["split"])
+        if self._config.given == "auto" and (splits == TRAIN).any():
+            splits = np.where((splits == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_SAMPLED, splits)
+
         # A tar does not know a split that was given after it was written.
         names, index = distinct_texts(table["shard"])
-        return np.where(np.isin(names, self._lone_tars)[index], np.minimum(given, self._held_out(clip)), given)
+        return np.where(np.isin(names, self._lone_tars)[index], np.minimum(splits, self._held_out(clip)), splits)
 
-    def add(self, table: pa.Table, clip: Hashes, source: Hashes, given: Hashes) -> None:
+    def add(self, table: pa.Table, clip: Hashes, source: Hashes, given_splits: Hashes) -> None:
+        """Collects what determines the split of each video in a batch of clips, for `decide`.
+
+        That is its content hash, its group under `splits.group`, the split that it came with, and its previous
+        assignment.
+        """
         sha256 = table["source_sha256"]
         content = np.where(sha256.is_valid().to_numpy(), hash_texts(sha256), source * self._inverse)
+
         group = source
         if self._config.group is not None:
             uris, index = distinct_texts(table["source"])
             matches = [re.search(self._config.group, uri) for uri in uris]
             names = pa.array([match and repr(match.groups() or match[0]) for match in matches], pa.string()).take(index)
             group = np.where(names.is_valid(), hash_texts(names), source)
-        before = np.minimum(self._held_out(clip), self._held_out(source))
-        columns = source, group, content, self._by_clip(clip), self._by_source(source), given, before
+
+        previous = np.minimum(self._held_out(clip), self._held_out(source))
+        columns = source, group, content, self._by_clip(clip), self._by_source(source), given_splits, previous
         self._parts.append(np.unique(np.stack(columns, 1), axis=0))
 
     def decide(self, duplicates: UInt64[np.ndarray, "M 2"]) -> None:
-        """Gives duplicates and groups of videos one key. `duplicates` are pairs of sources that share footage.
+        """Assigns every video to a split, keeping related videos together and earlier assignments stable.
 
-        Raises InputError if the pattern of groups matches nothing.
+        `duplicates` has the hashes of pairs of videos that share footage. It warns if such videos still end up in
+        different splits, and raises InputError if `splits.group` matches no video.
         """
         from scipy.sparse import coo_array, csgraph
 
-        source, group, content, by_clip, by_source, given, before = np.concatenate(self._parts).T
+        source, group, content, by_clip, by_source, given_splits, previous = np.concatenate(self._parts).T
         if self._config.group is not None and (group == source).all():
             raise InputError(
                 f"splits.group: {self._config.group} matches no video's path. Correct the regular expression."
             )
+
+        # Videos are related if they share a group, their content or some footage.
         edges = np.concatenate([np.c_[source, group], np.c_[source, content], duplicates])
         nodes, ends = np.unique(edges.ravel(), return_inverse=True)
         graph = coo_array((np.ones(len(edges), bool), (ends[::2], ends[1::2])), shape=(len(nodes),) * 2)
         related = csgraph.connected_components(graph, directed=False)[1][ends[: 2 * len(source) : 2]].astype(np.uint64)
+
+        # A key determines the random split. Prefer the keys of the previous selection to the content hash.
         keys = np.full(len(source), _NONE)
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
             keys = np.where(keys == _NONE, _Lookup(owner, key)(owner), keys)
         self.keys = _Lookup(source, keys)
-        self._of_duplicates = _Lookup(source, _Lookup(related, given)(related))
+
+        # A video that came as `train` may fill a missing held-out split, or stay in its previous one.
+        self._of_duplicates = _Lookup(source, _Lookup(related, given_splits)(related))
         sampled = self._random_split(keys)
-        may_be_random = ~np.isin(sampled, given) | (sampled == _Lookup(related, before)(related))
+        may_be_random = ~np.isin(sampled, given_splits) | (sampled == _Lookup(related, previous)(related))
         self._instead_of_train = _Lookup(source, np.where(may_be_random, sampled, TRAIN))
-        splits = self._choose(source, given)
-        self._report_given(source, given, splits)
+
+        splits = self._choose(source, given_splits)
+        self._report_given(source, given_splits, splits)
         if moved := len(set(source[(by_clip != _NONE) & (self._random_split(by_clip) != sampled)])):
             log.warning(
                 f"Moved {number(moved, 'video')} to another split, so that videos grouped by `splits.group` stay together."
             )
         self._report_leaks(source, related, splits, is_given=self._of_duplicates(source) < TRAIN)
 
-    def assign(self, source: Hashes, given: Hashes) -> np.ndarray:
+    def assign(self, source: Hashes, given_splits: Hashes) -> np.ndarray:
         """The name of each clip's split."""
-        return np.take(_SPLITS, self._choose(source, given).astype(np.int64))
+        return np.take(_SPLITS, self._choose(source, given_splits).astype(np.int64))
 
-    def _choose(self, source: Hashes, given: Hashes) -> Hashes:
+    def _choose(self, source: Hashes, given_splits: Hashes) -> Hashes:
         """The split that each clip was given, else one given to a duplicate, else that of its key."""
-        given = np.where(given == NOT_GIVEN, self._of_duplicates(source), given)
-        given = np.where(given == _TRAIN_UNLESS_SAMPLED, self._instead_of_train(source), given)
-        return np.where(given == NOT_GIVEN, self._random_split(self.keys(source)), given)
+        given_splits = np.where(given_splits == NOT_GIVEN, self._of_duplicates(source), given_splits)
+        given_splits = np.where(given_splits == _TRAIN_UNLESS_SAMPLED, self._instead_of_train(source), given_splits)
+        return np.where(given_splits == NOT_GIVEN, self._random_split(self.keys(source)), given_splits)
 
     def _random_split(self, keys: Hashes) -> Hashes:
-        """The split of each key. Its permutation is read as a number from 0 to 1: first comes test, then validation, then train."""
+        """Maps each key to a seeded number from 0 to 1, and so to a split: first test, then validation, then train."""
         ends = np.cumsum([self._config.test, self._config.validation])
         return np.searchsorted(ends, keys * self._factor / 2.0**64, "right").astype(np.uint64)
 
-    def _report_given(self, source: Hashes, given: Hashes, splits: Hashes) -> None:
-        is_sampled = (given == _TRAIN_UNLESS_SAMPLED) & (splits != TRAIN)
-        if decided := len(np.unique(source[(given != NOT_GIVEN) & ~is_sampled])):
+    def _report_given(self, source: Hashes, given_splits: Hashes, splits: Hashes) -> None:
+        """Tells the user how many videos keep the split that they came with, and how many are held out instead."""
+        is_sampled = (given_splits == _TRAIN_UNLESS_SAMPLED) & (splits != TRAIN)
+        if num_predefined := len(np.unique(source[(given_splits != NOT_GIVEN) & ~is_sampled])):
             is_default = self._config.changed(given=Splits().given) == Splits()
             message = (
-                f"The split of {number(decided, 'video')} comes from your folder names or metadata. "
+                f"The split of {number(num_predefined, 'video')} comes from your folder names or metadata. "
                 "To split at random instead, add `--set splits.given=false`."
             )
             if self._config.given is True:
                 message += " To fill only a missing validation or test split, add `--set splits.given=auto`."
             (messages.note if is_default else messages.warning)(message)
-        if sampled := len(np.unique(source[is_sampled])):
+
+        if num_held_out := len(np.unique(source[is_sampled])):
             messages.note(
-                f"Held out {number(sampled, 'video')} from your training videos for validation or testing. "
+                f"Held out {number(num_held_out, 'video')} from your training videos for validation or testing. "
                 "To train on all of them, add `--set splits.given=true`."
             )
 
     def _report_leaks(self, source: Hashes, related: Hashes, splits: Hashes, is_given: Bool[np.ndarray, " N"]) -> None:
-        """Warns about the videos whose duplicate or group is in a split that takes precedence over theirs."""
+        """Warns about leaks between splits, such as a training video that has a duplicate in the test split.
+
+        `related` is equal for videos that belong in one split. `is_given` marks those whose held-out split the user
+        chose, which need different advice.
+        """
         winning = _Lookup(related, splits)(related)
         other = _Lookup(related[splits == winning], source[splits == winning])(related)
-        for is_meant, message in (
+        for applies, message in (
             (
                 is_given,
                 "Some held-out footage is also in {} of another split ({}). Put these videos in the same split.",
@@ -171,7 +201,7 @@ class Splitter:
                 "Duplicates of {} are in a different split ({}). To assign all splits again, delete selection.parquet.",
             ),
         ):
-            rows = np.flatnonzero(is_meant & (splits != winning))
+            rows = np.flatnonzero(applies & (splits != winning))
             rows = rows[np.unique(source[rows], return_index=True)[1]]
             if len(rows):
                 named: list[int] = rows[:NAMED_CLIPS].tolist()
@@ -183,7 +213,7 @@ class Splitter:
                 log.warning(plain(message.format(number(len(rows), "video"), "; ".join(examples))))
 
     def _find_names(self, wanted: Hashes) -> dict[int, str]:
-        """The paths of the sources with these hashes."""
+        """Looks up the paths of the videos with these hashes in the dataset's index, and returns them by hash."""
         names = {}
         for table in shards.iter_index(self._out_uri, ["source"]):
             source = self.hash_sources(table)
@@ -204,7 +234,10 @@ def _is_published(table: pa.Table) -> Bool[np.ndarray, " N"]:
 
 
 class _Lookup:
-    """Gives the lowest key of each hash, or `_NONE`."""
+    """A vectorized mapping from hashes to 64-bit keys.
+
+    A hash that occurs several times maps to its smallest key, and an unknown hash to `_NONE`.
+    """
 
     def __init__(self, hashes: Hashes, keys: Hashes) -> None:
         order = np.lexsort((keys, hashes))

@@ -18,18 +18,21 @@ UNLICENSED = 8
 """The clip's licence is not allowed. Its duplicates have their own licences, so they are only reported."""
 
 
-def reasons(judged: JudgedTable, given: Hashes) -> UInt8[np.ndarray, " N"]:
-    """Why the footage of each clip is withheld. `given` is the split that each was given."""
+def reasons(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
+    """Returns a bit mask of why each clip must stay out of training: it is dropped, unlicensed or held out."""
     is_dropped = judged.is_rejected_by("drop_list") | (judged.marks == "drop")
     mask = DROPPED * is_dropped + UNLICENSED * judged.is_rejected_by("licences")
-    mask += IN_TEST * (given == TEST) + IN_VALIDATION * (given == VALIDATION)
+    mask += IN_TEST * (given_splits == TEST) + IN_VALIDATION * (given_splits == VALIDATION)
     return (mask * judged.annotated()).astype(np.uint8)
 
 
-def barred_by(judged: JudgedTable, given: Hashes) -> UInt8[np.ndarray, " N"]:
-    """The reasons for which each clip must not show another's footage. A video without a given split joins its
-    duplicate instead."""
+def barred_by(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
+    """Returns, for each clip, a bit mask of the footage that it must not contain: dropped, test or validation.
+
+    For example, a clip that the user put in `train` must not show test footage. A video that came without a split joins
+    the split of its duplicate instead.
+    """
     mask = DROPPED * (judged.marks != "keep")
-    mask += IN_TEST * (given > TEST) * (given != NOT_GIVEN)
-    mask += IN_VALIDATION * (given > VALIDATION) * (given != NOT_GIVEN)
+    mask += IN_TEST * (given_splits > TEST) * (given_splits != NOT_GIVEN)
+    mask += IN_VALIDATION * (given_splits > VALIDATION) * (given_splits != NOT_GIVEN)
     return (mask * judged.is_chosen).astype(np.uint8)

@@ -49,7 +49,7 @@ def _visible(value: Any) -> Any:
 
 
 def camera_phrase(word: str) -> str:
-    """A word of `camera_motion` in plain English: "moves right" for `truck_right`, which would read as a vehicle."""
+    """Words a camera motion tag plainly: "moves right" for `truck_right`, which would read as a vehicle."""
     motion, _, direction = word.partition("_")
     if motion == "dolly":
         return "moves forward" if direction == "in" else "moves backward"
@@ -101,14 +101,17 @@ def page(
         for check in explained_checks(row, recipe)
     ]
     label_rows = [*(usability_rows(selected) if selected else []), *_label_table(row, scale_source)]
-    return pages.get_template("clip.html").render(
-        title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
-        verdict=selected
-        and {
+    verdict = None
+    if selected:
+        verdict = {
             "outcome": selected["outcome"],
             "text": plain_verdict(selected),
             "reasons": plain_reasons(selected["reasons"]),
-        },
+        }
+
+    return pages.get_template("clip.html").render(
+        title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
+        verdict=verdict,
         names=names,
         back=back,
         clip_id=row["clip_id"],
@@ -121,7 +124,7 @@ def page(
 
 
 def labels(clip: AnnotatedClip) -> str:
-    """What the page draws of a clip, as a line of JavaScript that is safe inside a script element."""
+    """Encodes a clip's label videos and 3-D scene for the HTML viewer, as JavaScript that is safe in a script tag."""
     video, names = mosaic(clip, LARGEST_PANEL)
     scene = build_scene(clip)
     data = {
@@ -138,6 +141,7 @@ def labels(clip: AnnotatedClip) -> str:
 
 
 def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
+    """Converts a clip's 3-D scene and cameras into the JSON data that the HTML viewer draws."""
     assert clip.cameras is not None
     _, height, width = clip.shape
     poses = clip.cameras.world_from_cam
@@ -171,6 +175,7 @@ def _pack(rows: np.ndarray) -> str:
 
 
 def _note(clip: AnnotatedClip, scene: Scene | None) -> str:
+    """Returns the viewer's note on why a clip has no 3-D view or has hatched objects, or else an empty string."""
     if scene is None:
         missing = "cameras" if clip.cameras is None else "pixel with depth"
         flags = clip.cameras.degenerate if clip.cameras else None
@@ -182,9 +187,9 @@ def _note(clip: AnnotatedClip, scene: Scene | None) -> str:
 
 
 def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 3"], list[str]]:
-    """Tiles frames, depth, flow and masks into one video, so that they stay in step. Also returns the four panels' names.
+    """Tiles a clip's frames, depth, flow and masks into one 2x2 video, and returns it with the four panel titles.
 
-    `largest` is the longer side of each, in pixels.
+    One video keeps the panels in sync. `largest` limits the longer side of a panel, in pixels.
     """
     panels = {"Video": clip.rgb}
     blank = np.broadcast_to(visualize.UNKNOWN, clip.rgb.shape)
@@ -192,11 +197,13 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
         panels["Depth: red is near"] = visualize.depth(clip.depth.z, clip.depth.valid)
     else:
         panels["No depth"] = blank
+
     if clip.flow is not None and len(clip.flow.forward):
         flow = visualize.flow(clip.flow.forward)
         panels["Flow: color is direction"] = np.concatenate((flow, flow[-1:]))  # the last frame has none
     else:
         panels["No flow"] = blank
+
     if clip.motion is not None:
         masks = clip.motion
         panels["Motion masks"] = (
@@ -206,6 +213,7 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
         )
     else:
         panels["No masks"] = blank
+
     scale = min(1.0, largest / max(clip.shape[1:]))
     width, height = (2 * round(scale * side / 2) for side in (clip.shape[2], clip.shape[1]))
     video = np.empty((len(clip.rgb), 2 * height, 2 * width, 3), np.uint8)
@@ -219,6 +227,7 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
 
 
 def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Returns the names and values in the metadata table of a clip's HTML page, without empty entries."""
     rows = [
         ("source", row["source"]),
         ("frames", f"{row['num_frames']} at {row['fps']:g} fps, {row['width']} × {row['height']}"),

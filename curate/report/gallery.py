@@ -34,7 +34,7 @@ _FOLDER = "report/clips/"
 
 @dataclass(frozen=True, kw_only=True)
 class Card:
-    """One clip of the gallery."""
+    """What the HTML report's gallery shows about one clip: its verdict, the reasons, its description and a preview."""
 
     clip_id: str
     source: str
@@ -65,7 +65,10 @@ class Card:
 
 
 def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
-    """A sample of the selection, in order of quality. Commits their files in report/clips, or reuses them, and drops all others."""
+    """Samples clips for the report's gallery, and returns their cards with the highest quality first.
+
+    It writes or reuses their previews in report/clips, and deletes those of all other clips.
+    """
     rows = _sample(target.folder, recipe.report.clips)
     names, damage = _write_pages(target, _choose_previews(rows, recipe.report.previews), recipe)
     shown = {_FOLDER + name for name in names.values()}
@@ -81,7 +84,9 @@ def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
 
 
 def _card(row: SelectionRow, preview: str | None, damage: str) -> Card:
+    """Builds a clip's card for the report's gallery. `damage` is the error that prevented its preview, if any."""
     instances = row["object_motion"] or ()
+    has_exclusions = row.get("partial_weight") or (row["keep"] and exclusion_columns.decode(row))
     return Card(
         clip_id=row["clip_id"],
         source=row["source"] or "",
@@ -91,9 +96,7 @@ def _card(row: SelectionRow, preview: str | None, damage: str) -> Card:
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
         quality=row.get("quality"),
-        usable_labels=describe_usable_labels(row)
-        if row.get("partial_weight") or (row["keep"] and exclusion_columns.decode(row))
-        else "",
+        usable_labels=describe_usable_labels(row) if has_exclusions else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),
@@ -105,17 +108,18 @@ def _card(row: SelectionRow, preview: str | None, damage: str) -> Card:
     )
 
 
-def _sample(out_uri: str, number: int) -> list[SelectionRow]:
-    """Samples rows of the selection, half kept and half dropped; if there are too few of one kind, more of the other."""
+def _sample(dataset_folder: str, number: int) -> list[SelectionRow]:
+    """Samples `number` clips of the selection, half kept and half dropped. If one kind runs out, the other fills up."""
     rows: list[SelectionRow] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
     columns += ["caption", "num_frames", VERSION, *WORDS.names, *USABILITY.names]
-    for batch in iter_selection(out_uri, columns):
+    for batch in iter_selection(dataset_folder, columns):
         # The selection of an audit lacks some columns.
         rows += [cast(SelectionRow, dict.fromkeys(columns) | row) for row in batch]
         num_kept = sum(row["keep"] for row in rows)
         if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
             break
+
     kept = [row for row in rows if row["keep"]]
     dropped = [row for row in rows if not row["keep"]]
     kept = kept[: max(number - number // 2, number - len(dropped))]
@@ -123,13 +127,20 @@ def _sample(out_uri: str, number: int) -> list[SelectionRow]:
 
 
 def _choose_previews(rows: list[SelectionRow], number: int) -> list[SelectionRow]:
-    """Kept and dropped clips in turn, and the dropped ones by reason in turn, so that each reason has a preview."""
-    by_reason = defaultdict(list)
+    """Chooses the clips that get a video preview in the report, alternating between kept and dropped clips.
+
+    The dropped clips cycle through the rejection reasons, so that each reason gets an example.
+    """
+    kept = []
+    dropped_by_reason = defaultdict(list)
     for row in rows:
-        if row["parts"]:
-            by_reason[row["keep"] or row["reasons"][0].partition(":")[0]].append(row)
-    kept = by_reason.pop(True, [])
-    return _in_turn(kept, _in_turn(*by_reason.values()))[:number]
+        if not row["parts"]:
+            continue  # nothing of this clip is stored
+        if row["keep"]:
+            kept.append(row)
+        else:
+            dropped_by_reason[row["reasons"][0].partition(":")[0]].append(row)
+    return _in_turn(kept, _in_turn(*dropped_by_reason.values()))[:number]
 
 
 def _in_turn(*groups: list[SelectionRow]) -> list[SelectionRow]:
@@ -140,15 +151,19 @@ def _in_turn(*groups: list[SelectionRow]) -> list[SelectionRow]:
 def _write_pages(
     target: Output, selected: list[SelectionRow], recipe: CurateRecipe
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Commits the previews and pages. Returns their file names, and the errors of unreadable clips, both by clip ID."""
-    damage: dict[str, str] = {}
+    """Writes a preview video and an HTML page for each clip, and reuses the videos that are up to date.
+
+    Returns:
+        The stems of the files, and the error messages of unreadable clips, both by clip ID.
+    """
+    errors: dict[str, str] = {}
     contents: dict[str, Content] = {}
 
     def stage_labels(row: SelectionRow) -> None:
         try:
             clip = shards.read_clip(target.folder, row)
         except InputError as error:
-            damage[row["clip_id"]] = str(error)
+            errors[row["clip_id"]] = str(error)
             return
         video = clip_page.mosaic(clip, THUMBNAIL_PX)[0]
         path = _FOLDER + _file_name(row)
@@ -162,14 +177,15 @@ def _write_pages(
     names = {}
     with ThreadPoolExecutor(THREADS) as pool:
         list(pool.map(stage_labels, [row for row in selected if not has_labels(row)]))
+
     for row in selected:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there
-        if row["clip_id"] not in damage:
+        if row["clip_id"] not in errors:
             name = names[row["clip_id"]] = _file_name(row)
             script = f'<script src="{name}.js"></script>'
             html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
             contents[f"{_FOLDER}{name}.html"] = html.encode()
     target.commit({name: RecordEntry(files=[name]) for name in contents}, contents)
-    return names, damage
+    return names, errors
 
 
 def _file_name(row: SelectionRow) -> str:

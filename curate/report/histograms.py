@@ -40,13 +40,16 @@ class Histogram:
 
 
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
-    """A histogram for each score of a check that is not the same in all clips."""
+    """Builds the report's histogram of each thresholded score that varies among the sampled clips.
+
+    Each also says what share of the clips would be kept if its failure threshold were raised or lowered.
+    """
     num_rejecting = np.zeros(len(sample), int)
     for _, score, side, threshold in rejecting_thresholds(recipe.checks):
         num_rejecting += is_beyond(rules.column(sample, score), side, threshold)
-    otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (
-        num_rejecting == 0
-    )  # licences, thresholds of one source
+    # These clips fail for another reason, such as a licence or a per-source threshold.
+    otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (num_rejecting == 0)
+
     histograms = []
     for name, check in recipe.checks:
         for score, thresholds in thresholds_of(check).items():
@@ -54,6 +57,7 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
             measured = values[np.isfinite(values)]
             if not len(measured) or measured.min() == measured.max():
                 continue
+
             moves = []
             for effect, side, threshold in thresholds.active():
                 if effect == "fail" and threshold:
@@ -67,7 +71,10 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
 
 
 def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
-    """Bars in the colors of the outcomes. The outermost bars also hold the outer half percent of the values."""
+    """Draws a score's histogram as SVG, with its thresholds as lines and its bars colored by pass, flag or fail.
+
+    The outermost bars also hold the outer half percent of the values.
+    """
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
@@ -77,9 +84,11 @@ def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
         min([low, *(threshold for _, threshold in bounds)]),
         max([high, *(threshold for _, threshold in bounds)]),
     )
+
     levels = np.zeros(len(values), int)
-    for one in reversed(thresholds.active()):
-        levels[is_beyond(values, one.side, one.value)] = OUTCOMES.index(one.outcome)
+    for crossed in reversed(thresholds.active()):
+        levels[is_beyond(values, crossed.side, crossed.value)] = OUTCOMES.index(crossed.outcome)
+
     with mpl.rc_context(_STYLE):
         figure = Figure(figsize=(4.2, 1.5))
         axes = figure.add_axes((0.03, 0.17, 0.94, 0.81))  # a layout that fits itself takes half of the time
@@ -95,6 +104,7 @@ def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
             axes.axvline(threshold, color=COLORS[outcome], linestyle="--", linewidth=1)
         axes.spines[["top", "right", "left"]].set_visible(False)
         axes.set_yticks([])
+
         file = io.StringIO()
         no_metadata = dict.fromkeys(("Date", "Creator", "Format", "Type"))
         figure.savefig(file, format="svg", transparent=True, metadata=no_metadata)

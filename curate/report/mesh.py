@@ -26,7 +26,7 @@ COARSE_STRIDE = 3
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Mesh:
-    """Vertices in the world, and triangles of their indices."""
+    """A triangle mesh with colored vertices in world coordinates."""
 
     p_world: Float32[np.ndarray, "N 3"] = field(default_factory=lambda: np.zeros((0, 3), np.float32))
     color: UInt8[np.ndarray, "N 3"] = field(default_factory=lambda: np.zeros((0, 3), np.uint8))
@@ -66,13 +66,17 @@ class View:
 
     @classmethod
     def of(cls, clip: AnnotatedClip, t: int, median_depth: float, dynamic_ids: list[int]) -> "View":
-        """Creates the view of frame `t`. The clip must have cameras, and depth or points."""
+        """Extracts the colors, depth, rays, masks and camera of frame `t`, for meshing.
+
+        The clip must have cameras, and depth or points. `dynamic_ids` are the instances that move in any frame.
+        """
         assert clip.cameras is not None
         _, height, width = clip.shape
         fx, fy, cx, cy = intrinsics = clip.cameras.intrinsics[t].astype(np.float32)
         rays = np.ones((height, width, 3), np.float32)
         rays[..., 0] = (np.arange(width) + 0.5 - cx) / fx
         rays[..., 1] = (np.arange(height)[:, None] + 0.5 - cy) / fy
+
         if clip.points is not None:
             z = clip.points.p_cam[t, ..., 2]
             valid = clip.points.valid[t] & (z > 0)
@@ -81,6 +85,7 @@ class View:
             assert clip.depth is not None
             z = clip.depth.z[t]
             valid = clip.depth.valid[t]
+
         sky = moves = np.zeros_like(valid)
         if (motion := clip.motion) is not None:
             moves = motion.dynamic[t]
@@ -88,6 +93,7 @@ class View:
                 moves = moves | np.isin(motion.instances[t], dynamic_ids)
             if motion.sky is not None:
                 sky = motion.sky[t] & ~moves
+
         return cls(
             rgb=clip.rgb[t],
             rays=rays,
@@ -105,18 +111,24 @@ class View:
 
 
 def triangulate(view: View, shown: Bool[np.ndarray, "H W"], stride: int = 1) -> Mesh:
-    """Returns the surfaces of the `shown` pixels that have a depth, with a vertex at every `stride`-th one."""
+    """Turns the `shown` pixels of a depth map into a colored mesh whose triangles do not bridge depth edges.
+
+    Every `stride`-th pixel with a valid depth becomes a vertex.
+    """
     shown = shown & (view.z > 0)
     if not shown.any():
         return Mesh()
+
     left, top, width, height = cv2.boundingRect(shown.astype(np.uint8))
     grid = np.s_[top : top + height : stride, left : left + width : stride]
     shown = _without_islands(shown[grid])
     rays = view.rays[grid]
     rgb = view.rgb[grid]
+
     disparity = np.divide(view.median_depth, view.z[grid], out=np.zeros(shown.shape, np.float32), where=shown)
     threshold = EDGE_THRESHOLD * max(1.0, stride * EDGE_FOCAL_PX / float(view.intrinsics[0])) ** 0.5
     disparity = _sharpen_edges(disparity, shown, threshold)
+
     index = np.where(shown, np.cumsum(shown, dtype=np.int32).reshape(shown.shape) - 1, np.int32(-1))
     sparse = np.s_[::COARSE_STRIDE, ::COARSE_STRIDE]
     surfaces = Mesh(
@@ -141,7 +153,7 @@ def _is_edge(low: np.ndarray, high: np.ndarray, threshold: float) -> np.ndarray:
 def _sharpen_edges(
     disparity: Float32[np.ndarray, "H W"], shown: Bool[np.ndarray, "H W"], threshold: float
 ) -> Float32[np.ndarray, "H W"]:
-    """Moves the pixels of a blurred depth edge onto the closer of its two surfaces. They would float between them."""
+    """Removes flying pixels by snapping each pixel of a blurred depth edge to the surface with the closer disparity."""
 
     def extremes(size: int) -> tuple[np.ndarray, np.ndarray]:
         window = np.ones((size, size), np.uint8)
@@ -162,20 +174,23 @@ def _corners(grid: np.ndarray) -> list[np.ndarray]:
 def _connect(
     index: Int32[np.ndarray, "H W"], disparity: Float32[np.ndarray, "H W"], threshold: float
 ) -> Int32[np.ndarray, "M 3"]:
-    """Returns up to two triangles a cell, of those corners that are on one surface."""
+    """Connects each 2x2 block of pixels into up to two triangles, leaving out those that would cross a depth edge.
+
+    `index` has each pixel's vertex index.
+    """
     indices = _corners(index)
     disparities = _corners(disparity)
 
-    def is_whole(corners: tuple[int, ...]) -> np.ndarray:
+    def is_one_surface(corners: tuple[int, ...]) -> np.ndarray:
         values = [disparities[corner] for corner in corners]
         low, high = np.minimum.reduce(values), np.maximum.reduce(values)
         return (low > 0) & ~_is_edge(low, high, threshold)
 
-    cells = {corners: is_whole(corners) for corners in ((0, 1, 2), (1, 3, 2))}
+    cells = {corners: is_one_surface(corners) for corners in ((0, 1, 2), (1, 3, 2))}
     is_empty = ~np.logical_or(*cells.values())
-    cells |= {corners: is_whole(corners) & is_empty for corners in ((0, 1, 3), (0, 3, 2))}  # the other diagonal
+    cells |= {corners: is_one_surface(corners) & is_empty for corners in ((0, 1, 3), (0, 3, 2))}  # the other diagonal
     return np.concatenate(
-        [np.stack([indices[corner][whole] for corner in corners], axis=1) for corners, whole in cells.items()]
+        [np.stack([indices[corner][mask] for corner in corners], axis=1) for corners, mask in cells.items()]
     )
 
 
@@ -186,7 +201,7 @@ def _close_cracks(
     disparity: Float32[np.ndarray, "H W"],
     threshold: float,
 ) -> Mesh:
-    """Continues the farther surface through each cell that a depth edge crosses, so that the camera sees no crack."""
+    """Builds quads that fill the mesh's gaps along depth edges, by extending the farther surface across each edge."""
     disparities = _corners(disparity)
     low, high = np.minimum.reduce(disparities), np.maximum.reduce(disparities)
     crossed = (low > 0) & _is_edge(low, high, threshold)

@@ -47,7 +47,17 @@ def page(
     facts: Sequence[tuple[str, str]] = (),
     losses: Sequence[str] = (),
 ) -> str:
-    """The whole page as HTML. `facts` are further numbers for its top, and `losses` is the table of losses."""
+    """Renders the main HTML page of the curation report.
+
+    Args:
+        out: The dataset folder.
+        summary: The statistics of the selection.
+        recipe: The options with which the clips were selected.
+        histograms: The distributions of the scores.
+        cards: The clips of the gallery.
+        facts: Further figures for the top of the page, as pairs of value and caption.
+        losses: The lines of the table that shows how much data each training loss would use.
+    """
     annotated = summary.status["annotated"]
     duration, unit = summary.kept_duration
     dropped = ("Why clips are not kept", "A clip can count for several reasons.", _gates(summary, "fail"))
@@ -88,8 +98,7 @@ def page(
 
 
 def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """The groups of a facet with their percentages of the annotated clips (`before`) and of what is sampled in training
-    (`after`)."""
+    """Adds each category's percentage of the annotated clips (`before`) and of the training samples (`after`)."""
     annotated, weight = (sum(group[name] for group in groups) or 1 for name in ("annotated", "weight"))
     return [
         {**group, "before": 100 * group["annotated"] / annotated, "after": 100 * group["weight"] / weight}
@@ -98,7 +107,7 @@ def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _steps(summary: Summary) -> list[Bar]:
-    """The steps from the clips that were found to those that are kept."""
+    """Builds the bars of the chart that shows how many clips were found, skipped, failed, labeled and kept."""
     rows = [("found in the videos", summary.found, "pass")]
     rows += [
         (name.replace("screened", "skipped"), number, "fail")
@@ -110,7 +119,7 @@ def _steps(summary: Summary) -> list[Bar]:
 
 
 def _gates(summary: Summary, outcome: str) -> Iterator[Bar]:
-    """The gates with this outcome, most frequent first."""
+    """Yields a chart bar for each threshold or filter that gave clips this `outcome`, the most frequent first."""
     counts: Mapping[str, int] = summary.failed_by if outcome == "fail" else summary.flagged_by
     for gate, number in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
         alone = summary.failed_only_by.get(gate) if outcome == "fail" else None

@@ -36,7 +36,7 @@ FLOW = (90, 225, 255)
 
 @dataclass(frozen=True, kw_only=True)
 class Layer:
-    """What one switch of the page shows or hides."""
+    """A part of the 3-D view that the user can show or hide, such as the sky, an object or the camera path."""
 
     name: str
     mode: Mode
@@ -52,7 +52,7 @@ class Layer:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Scene:
-    """What the page needs to draw a clip."""
+    """A clip's 3-D geometry for the HTML viewer: quantized vertices, triangles, and the layers that draw them."""
 
     vertices: np.ndarray
     triangles: UInt32[np.ndarray, "M 3"]
@@ -81,15 +81,20 @@ class Scene:
 
 
 def build_scene(clip: AnnotatedClip) -> Scene | None:
-    """Returns None if the clip has no cameras, or no pixel with a depth."""
+    """Builds the 3-D view of a clip: its static scene, sky, moving objects, cameras and point tracks.
+
+    Returns None if the clip has no cameras, or no pixel with a depth.
+    """
     if clip.cameras is None or (depth := _median_depth(clip)) is None:
         return None
+
     num_frames = len(clip.rgb)
     instances = dynamic_instances(clip)
     dynamic_ids = [instance.id for instance in instances]
     buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * depth)
     views = [View.of(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
     sky = static_scene.sky(views, MAX_DEPTH_IN_MEDIANS * depth)
+
     layers = [
         _static_layer("world", "surfaces", static_scene.surfaces(views), num_frames, buffers),
         _static_layer("sky", "sky", replace(sky, p_world=sky.p_world + buffers.center), num_frames, buffers),
@@ -100,6 +105,7 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
     tracks = clip.tracks or find_trails(clip)
     if tracks is not None and tracks.valid.any():
         layers.append(_tracks(tracks, buffers))
+
     return Scene(
         vertices=np.concatenate(buffers.vertices),
         triangles=np.concatenate(buffers.triangles),
@@ -113,7 +119,10 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
 
 
 class _Buffers:
-    """Vertices in a cube around the camera centers, and their triangles. Positions outside are moved to its border."""
+    """Collects the vertex and triangle buffers of the 3-D viewer.
+
+    Positions are quantized to 16 bits in a cube around the camera centers, and clamped to it.
+    """
 
     def __init__(self, centers: Float64[np.ndarray, "T 3"], reach: float) -> None:
         side = float(np.ptp(centers, axis=0).max() + 2 * reach)
@@ -125,13 +134,14 @@ class _Buffers:
         self._num_vertices = self._num_triangles = 0
 
     def add_vertices(self, p_world: np.ndarray, color: np.ndarray) -> Range:
-        part = np.zeros(len(p_world), VERTEX)
-        part["p"] = np.rint((p_world - self.low) / self.step).clip(0, 65535)
-        part["color"][:, :3] = color
-        part["color"][:, 3] = 255
-        self.vertices.append(part)
-        self._num_vertices += len(part)
-        return self._num_vertices - len(part), len(part)
+        """Quantizes colored world points and appends them. Returns the index of the first one, and their count."""
+        vertices = np.zeros(len(p_world), VERTEX)
+        vertices["p"] = np.rint((p_world - self.low) / self.step).clip(0, 65535)
+        vertices["color"][:, :3] = color
+        vertices["color"][:, 3] = 255
+        self.vertices.append(vertices)
+        self._num_vertices += len(vertices)
+        return self._num_vertices - len(vertices), len(vertices)
 
     def add_triangles(self, triangles: np.ndarray, first_vertex: int) -> Range:
         self.triangles.append((triangles + first_vertex).astype("<u4"))
@@ -144,6 +154,7 @@ class _Buffers:
 
 
 def _median_depth(clip: AnnotatedClip) -> float | None:
+    """Returns the median of a subsample of the clip's valid depths, or None if there are none."""
     if clip.depth is not None:
         z = clip.depth.z
         valid = clip.depth.valid
@@ -162,24 +173,32 @@ def _static_layer(name: str, mode: Mode, mesh: Mesh, num_frames: int, buffers: _
     return Layer(name=name, mode=mode, ranges=[fine] * num_frames, coarse=coarse)
 
 
-def _dynamic_layers(clip: AnnotatedClip, depth: float, dynamic_ids: list[int], buffers: _Buffers) -> Iterator[Layer]:
-    """The surfaces of the dynamic objects in every frame, and their scene flow. The ID 0 stands for all without switches."""
+def _dynamic_layers(
+    clip: AnnotatedClip, median_depth: float, dynamic_ids: list[int], buffers: _Buffers
+) -> Iterator[Layer]:
+    """Yields the 3-D viewer's layers with a mesh of each moving object in every frame, and with scene flow lines.
+
+    The largest objects get layers of their own, and the others share the ID 0. Objects without depth become flat cards.
+    """
     if (motion := clip.motion) is None:
         return
-    switched = dynamic_ids[:MAX_INSTANCES]
-    surfaces: dict[int, list[Range]] = {instance: [] for instance in (0, *switched)}
+
+    largest_ids = dynamic_ids[:MAX_INSTANCES]
+    surfaces: dict[int, list[Range]] = {instance: [] for instance in (0, *largest_ids)}
     cards: dict[int, list[Range]] = {instance: [] for instance in surfaces}
     flow: list[Range] = []
+
     for t in range(len(clip.rgb)):
-        view = View.of(clip, t, depth, dynamic_ids)
+        view = View.of(clip, t, median_depth, dynamic_ids)
         ids = np.zeros(view.z.shape, np.int32) if motion.instances is None else motion.instances[t]
-        ids = np.where(np.isin(ids, switched), ids, 0)
+        ids = np.where(np.isin(ids, largest_ids), ids, 0)
         stride = max(1, int(np.ceil(np.sqrt(view.moves.sum() * len(clip.rgb) / DYNAMIC_VERTICES))))
         for instance in surfaces:
-            own = view.moves & (ids == instance)
-            surfaces[instance].append(buffers.add_mesh(triangulate(view, own, stride)))
-            cards[instance].append(buffers.add_mesh(_cards(view, own, stride)))
+            mask = view.moves & (ids == instance)
+            surfaces[instance].append(buffers.add_mesh(triangulate(view, mask, stride)))
+            cards[instance].append(buffers.add_mesh(_cards(view, mask, stride)))
         flow.append(buffers.add_vertices(_flow_lines(clip, t, view), np.array(FLOW)))
+
     yield from (_instance_layer("dynamic", "surfaces", ranges, instance) for instance, ranges in surfaces.items())
     yield from (_instance_layer("guess", "hatched", ranges, instance) for instance, ranges in cards.items())
     yield Layer(name="flow", mode="lines", ranges=flow)
@@ -197,49 +216,60 @@ def _path(instance: Instance, num_frames: int, buffers: _Buffers) -> Layer:
     return _instance_layer("paths", "lines", [lines] * num_frames, instance.id)
 
 
-def _cards(view: View, own: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
-    """Guesses the position of each dynamic region without depth: a flat card at the depth of the ground just below it."""
-    if view.z[own].all():
+def _cards(view: View, mask: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
+    """Builds flat stand-ins for the moving regions of `mask` that have no depth, so that the viewer can show them.
+
+    Each is placed at the depth of the ground just below it, or else of the static scene around it.
+    """
+    if view.z[mask].all():
         return Mesh()
-    count, label, stats, _ = cv2.connectedComponentsWithStats(own.astype(np.uint8))
+
+    count, label, stats, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
     z = np.zeros_like(view.z)
     ground = (view.z > 0) & ~view.moves
     for number in range(1, count):
         left, top, box_width, box_height, area = stats[number]
         bottom, right = top + box_height, left + box_width
-        here = label[top:bottom, left:right] == number
+        component = label[top:bottom, left:right] == number
         if top == 0 or not 40 <= area <= LARGEST_CARD * label.size:
             continue
-        if (view.z[top:bottom, left:right][here] > 0).mean() > 0.2:
+        if (view.z[top:bottom, left:right][component] > 0).mean() > 0.2:
             continue  # it has a depth
+
         below = np.s_[bottom : bottom + max(6, len(z) // 16), left:right]
         around = np.s_[max(top - 6, 0) : bottom + 6, max(left - 6, 0) : right + 6]
         for region in (below, around):
             if ground[region].sum() >= 10:
-                z[top:bottom, left:right][here] = np.median(view.z[region][ground[region]])
+                z[top:bottom, left:right][component] = np.median(view.z[region][ground[region]])
                 break
-    return triangulate(replace(view, z=z), own, stride)
+    return triangulate(replace(view, z=z), mask, stride)
 
 
 def _flow_lines(clip: AnnotatedClip, t: int, view: View) -> Float32[np.ndarray, "N 3"]:
-    """Pairs of points: a pixel's position, and where its scene flow carries it in `FLOW_SECONDS`."""
+    """Returns the endpoints of line segments that show the scene flow of some moving pixels of frame `t`.
+
+    Each runs from a pixel's world position to where its scene flow carries it in `FLOW_SECONDS`.
+    """
     if clip.motion is None or t >= len(clip.motion.scene_flow):
         return np.zeros((0, 3), np.float32)
+
     shown = view.moves & (view.z > 0) & clip.motion.scene_flow_valid[t]
     stride = max(1, int(np.ceil(np.sqrt(shown.sum() / FLOW_LINES))))
     grid = np.s_[stride // 2 :: stride, stride // 2 :: stride]
     scene_flow = clip.motion.scene_flow[t][grid]
     shown = shown[grid] & scene_flow.any(-1)
+
     p = view.to_world(view.rays[grid][shown] * view.z[grid][shown][:, None])
     return np.stack((p, p + FLOW_SECONDS * clip.fps * scene_flow[shown]), axis=1).reshape(-1, 3)
 
 
 def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Iterator[Layer]:
-    """The trajectory, and each frame's frustum with the image on its far side."""
+    """Yields the 3-D viewer's layers for the camera: its trajectory, and each frame's frustum and image plane."""
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
     centers = clip.cameras.world_from_cam[:, :3, 3]
     path = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], np.array(PATH))
+
     frustums = []
     images = []
     for pose, center, (fx, fy, cx, cy) in zip(clip.cameras.world_from_cam, centers, clip.cameras.intrinsics):
@@ -248,24 +278,28 @@ def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Itera
         ends = [*((center, corner) for corner in p), *((p[a], p[b]) for a, b in ((0, 1), (1, 3), (3, 2), (2, 0)))]
         frustums.append(buffers.add_vertices(np.concatenate(ends), np.array(FRUSTUM)))
         images.append(buffers.add_vertices(p, np.array(FRUSTUM)))
+
     yield Layer(name="camera", mode="lines", ranges=[path] * num_frames)
     yield Layer(name="camera", mode="lines", ranges=frustums)
     yield Layer(name="camera", mode="image", ranges=images)
 
 
 def _tracks(tracks: Tracks, buffers: _Buffers) -> Layer:
-    """The steps of all tracks, ordered by frame, so that those of the last few frames are one range."""
+    """Builds the 3-D viewer's layer that draws point tracks as colored trails over the last `TRACK_FRAMES` frames."""
     every = max(1, tracks.valid.shape[1] // TRACKS)
     p = tracks.p_world[:, ::every]
     valid = tracks.valid[:, ::every]
     hue = np.linspace(0, 180, valid.shape[1], endpoint=False).astype(np.uint8)
     hsv = np.stack((hue, np.full_like(hue, 110), np.full_like(hue, 255)), axis=-1)
     colors = cv2.cvtColor(hsv[None], cv2.COLOR_HSV2RGB)[0]
+
+    # The segments are stored by frame, so that those of the last few frames are one range of vertices.
     steps = [(0, 0)]
     for t in range(len(p) - 1):
         both = valid[t] & valid[t + 1]
         ends = np.stack((p[t, both], p[t + 1, both]), axis=1).reshape(-1, 3)
         steps.append(buffers.add_vertices(ends, np.repeat(colors[both], 2, axis=0)))
+
     ranges = []
     for t in range(len(steps)):
         recent = steps[max(t - TRACK_FRAMES + 1, min(t, 1)) : t + 1]

@@ -45,7 +45,7 @@ def surfaces(views: list[View]) -> Mesh:
 
 
 def sky(views: list[View], radius: float) -> Mesh:
-    """Returns the sky on a sphere around the origin. It is infinitely far away, so only the cameras' rotations matter."""
+    """Builds a mesh of the sky on a sphere around the origin. It is infinitely far away, so only rotations matter."""
     on_sphere = []
     for view in views:
         rotation = view.world_from_cam.copy()
@@ -56,12 +56,16 @@ def sky(views: list[View], radius: float) -> Mesh:
 
 
 def find_up(views: list[View]) -> Float32[np.ndarray, "3"] | None:
-    """Returns the normal of the ground: the most common one of those that point roughly up. None if there are too few."""
+    """Estimates the world's up direction as the ground's normal, or returns None if too little ground is visible.
+
+    The ground's normal is the most common surface normal among those that point roughly up for the cameras.
+    """
     cameras_up = -np.mean([view.world_from_cam[:3, 1] for view in views], axis=0)
     normals = np.concatenate([_normals(view) for view in views])
     upward = normals[normals @ cameras_up > np.cos(np.radians(MAX_TILT_DEG)) * np.linalg.norm(cameras_up)]
     if not len(upward):
         return None
+
     agree = upward[:: 1 + len(upward) // 100] @ upward.T > np.cos(np.radians(GROUND_DEG))
     ground = upward[agree[agree.sum(1).argmax()]]
     if len(ground) < MIN_GROUND * len(normals):
@@ -70,13 +74,16 @@ def find_up(views: list[View]) -> Float32[np.ndarray, "3"] | None:
 
 
 def _normals(view: View) -> Float32[np.ndarray, "N 3"]:
-    """World-frame normals on a coarse grid, facing the camera; 0 where there is no static surface."""
+    """Computes a frame's surface normals on a coarse grid, in world coordinates and facing the camera.
+
+    They are 0 where there is no static surface.
+    """
     step = max(1, min(view.z.shape) // 30)
     grid = np.s_[::step, ::step]
     p = view.to_world(view.rays[grid] * view.z[grid][..., None])
-    known = (view.z[grid] > 0) & ~view.moves[grid]
+    is_static = (view.z[grid] > 0) & ~view.moves[grid]
     normals = np.cross(p[1:, :-1] - p[:-1, :-1], p[:-1, 1:] - p[:-1, :-1])
-    normals[~(known[1:, :-1] & known[:-1, 1:] & known[:-1, :-1])] = 0
+    normals[~(is_static[1:, :-1] & is_static[:-1, 1:] & is_static[:-1, :-1])] = 0
     return (normals / np.linalg.norm(normals, axis=-1, keepdims=True).clip(min=1e-30)).reshape(-1, 3)
 
 
@@ -89,7 +96,10 @@ def _grow(mask: Bool[np.ndarray, "H W"], pixels: int) -> Bool[np.ndarray, "H W"]
 
 
 def _merge(views: list[View], stride: int) -> Mesh:
-    """Triangulates what each view adds to those before it."""
+    """Fuses depth maps into one mesh, in which each frame adds only the surfaces that no earlier one has seen.
+
+    The added surfaces are rescaled in depth near their borders, so that they meet the existing ones.
+    """
     meshes = []
     placed = []
     for view in views:
@@ -97,11 +107,12 @@ def _merge(views: list[View], stride: int) -> Mesh:
         p_world = view.to_world(view.rays.reshape(-1, 3)[pixels] * view.z.reshape(-1, 1)[pixels])
         ratio = np.zeros_like(view.z)
         for earlier in placed:
-            found = _depth_ratio(p_world, earlier)
-            is_seen = found > 1 / OCCLUSION_RATIO
-            ratio.flat[pixels[is_seen]] = found[is_seen]
+            depth_ratio = _depth_ratio(p_world, earlier)
+            is_seen = depth_ratio > 1 / OCCLUSION_RATIO
+            ratio.flat[pixels[is_seen]] = depth_ratio[is_seen]
             pixels = pixels[~is_seen]
             p_world = p_world[~is_seen]
+
         placed.append(replace(view, z=view.z * _spread(ratio)))
         is_new = _grow((view.z > 0) & (ratio == 0), 2 * stride)  # the parts overlap, to leave no seam
         meshes.append(triangulate(placed[-1], is_new, stride))
@@ -109,7 +120,10 @@ def _merge(views: list[View], stride: int) -> Mesh:
 
 
 def _spread(ratio: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
-    """Smooths the depth ratios of the pixels where two views see one surface, and lets them fade to 1 away from there."""
+    """Turns the depth ratios measured where two frames overlap into a smooth scale factor for the whole depth map.
+
+    The factor fades to 1 away from the overlap. Ratios of 0, or too large for one surface, are ignored.
+    """
     weight = ((ratio > 0) & (ratio < OCCLUSION_RATIO)).astype(np.float32)
 
     def blur(image: np.ndarray) -> np.ndarray:
@@ -120,7 +134,10 @@ def _spread(ratio: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
 
 
 def _depth_ratio(p_world: Float32[np.ndarray, "N 3"], view: View) -> Float32[np.ndarray, " N"]:
-    """The depth that the view sees in the direction of each point, over that of the point; 0 where it sees none."""
+    """Projects world points into a frame, and returns its depth map's value divided by each point's own depth.
+
+    The ratio is 0 for points that land outside the image or on a pixel without depth.
+    """
     height, width = view.z.shape
     p_cam = (p_world - view.world_from_cam[:3, 3]) @ view.world_from_cam[:3, :3]
     z = p_cam[:, 2].clip(min=1e-6 * view.median_depth)

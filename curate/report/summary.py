@@ -22,7 +22,7 @@ _VALUE = r"( is )\S+(, )|(?:looks like|footage of) .*"
 
 @dataclass(kw_only=True, eq=False)
 class Summary:
-    """Counts that grow as tables are judged and decided."""
+    """The statistics of a `curate` run. A gate is a score with thresholds (`check.score`) or a filter."""
 
     found: int = 0
     status: Counter[str] = field(default_factory=Counter)
@@ -81,7 +81,7 @@ class Summary:
     """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, sampled by hash whatever the order of the index."""
 
     def count(self, judged: JudgedTable) -> None:
-        """Count a table of clips that were judged by their own rows."""
+        """Counts a batch's clips by their annotation status, and by the thresholds and filters that they violate."""
         annotated = judged.annotated()
         failures = judged.failures()
         self.found += len(judged.table)
@@ -90,6 +90,7 @@ class Summary:
         self.partly_used |= dict(zip(partly_used["source"].to_pylist(), partly_used["unused"].to_pylist()))
         if not self.not_annotated and not annotated.all():
             self.not_annotated = judged.table["reason"][int(annotated.argmin())].as_py() or ""
+
         for finding in judged.findings:
             rows = finding.rows[annotated[finding.rows]]
             if not len(rows):
@@ -103,12 +104,13 @@ class Summary:
                 self.flagged_by[finding.gate] += len(rows)
 
     def count_decided(self, table: pa.Table) -> None:
-        """Counts a table of the selection."""
+        """Adds a batch of the final selection to the statistics: outcomes, main reasons, and totals of kept clips."""
         for level, number in zip(*np.unique(table["level"].to_numpy(), return_counts=True)):
             self.outcome[OUTCOMES[level]] += int(number)
         kept = table.filter(table["keep"])
         self.kept += len(kept)
         self.partial += int(np.count_nonzero(table["partial_weight"].to_numpy()))
+
         dropped = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(
             table["annotated"].to_numpy() & ~table["keep"].to_numpy()
         )
@@ -116,9 +118,11 @@ class Summary:
         for reason, number in _count_first_reasons(dropped).items():
             self.main_reasons[_main_gate(reason)] += number
             self.main_complaints[complaint(reason)] += number
+
         flagged = kept.select(["reasons"]).filter(kept["level"].to_numpy() > 0)
         for reason, number in _count_first_reasons(flagged).items():
             self.flag_complaints[complaint(reason)] += number
+
         self.without_object_motion += int(kept["lacks_object_motion"].to_numpy().sum())
         _add_counts(self.scale_sources, kept["scale_source"].drop_null())
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
@@ -128,7 +132,7 @@ class Summary:
         _add_counts(self.split, kept["split"])
 
     def compare(self, table: pa.Table, was_kept: Bool[np.ndarray, " N"], was_partial: Bool[np.ndarray, " N"]) -> None:
-        """Counts how a table of the selection differs from the previous selection."""
+        """Counts the clips that are newly kept, dropped or partly usable, compared with the previous selection."""
         is_kept = table["keep"].to_numpy()
         is_partial = table["partial_weight"].to_numpy() > 0
         is_lost = ~is_kept & (was_kept | (was_partial & ~is_partial))
@@ -179,7 +183,10 @@ def _add_counts(counter: Counter[str], values: pa.ChunkedArray) -> None:
 
 
 class Sample:
-    """The scores of the `size` annotated clips with the smallest hashes."""
+    """A random sample of the annotated clips' scores, for the report's histograms.
+
+    It holds the `size` clips with the smallest hashes, so it does not depend on the order of the clips.
+    """
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -187,15 +194,18 @@ class Sample:
         self.rows: pa.Table | None = None
 
     def add(self, hashes: UInt64[np.ndarray, " N"], judged: JudgedTable) -> None:
+        """Merges a batch's annotated clips into the sample, which keeps only the clips with the smallest hashes."""
         wanted = judged.annotated()
         if len(self._hashes) == self._size:
             wanted &= hashes < self._hashes[-1]
         if not wanted.any():
             return
+
         scores = [name for name in judged.table.column_names if name.startswith(SCORE)]
         table = judged.table.select(["clip_id", *scores]).append_column("level", pa.array(judged.levels()))
         table = table.append_column("reasons", judged.reasons()).filter(pa.array(wanted))
         table = table if self.rows is None else pa.concat_tables([self.rows, table], promote_options="default")
+
         candidates = np.concatenate((self._hashes, hashes[wanted]))
         order = np.argsort(candidates, kind="stable")[: self._size]
         self._hashes = candidates[order]
@@ -203,7 +213,10 @@ class Sample:
 
 
 class Evaluation:
-    """The paper's two test sets, from kept clips of the validation split: `size` clips of any kind, and those with most motion."""
+    """Chooses the paper's two evaluation sets from the kept validation clips, with up to `size` clips each.
+
+    `general` is a random sample, and `complex` has the clips with the most motion.
+    """
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -211,7 +224,10 @@ class Evaluation:
         self._complex: list[tuple[float, str]] = []
 
     def add(self, table: pa.Table) -> None:
-        """Samples from a table. Rows must come in the order of their hashes, so that the first ones are a fair sample."""
+        """Considers a batch's kept validation clips for the random and the high-motion evaluation set.
+
+        Rows must come in the order of their hashes, so that the first ones are a random sample.
+        """
         held_out = pc.and_(table["keep"], pc.equal(table["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
         table = table.select(["clip_id", "complexity"]).filter(held_out)
         ids = table["clip_id"].to_pylist()

@@ -23,7 +23,7 @@ def show(summary: Summary, out: str, *, verbose: bool = False) -> None:
 
 
 def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
-    """Yields how many clips were kept, and the most frequent reasons against the others."""
+    """Yields the lines that `curate` prints: how many clips were kept, and why clips were flagged or dropped."""
     line = f"Kept {summary.kept} of {number(summary.status['annotated'], 'clip')}"
     if summary.kept:
         line += f" ({messages.duration(3600 * summary.kept_hours)} of video)"
@@ -33,6 +33,7 @@ def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
             others = " more" if state == "partly usable" and summary.kept else ""
             line += f"; {count}{others} {'is' if count == 1 else 'are'} {state}"
     yield f"{line}."
+
     yield from _reason_lines("flagged", summary.flag_complaints)
     yield from _reason_lines("not kept", summary.main_complaints)
     if verbose:
@@ -49,6 +50,7 @@ def _reason_lines(state: str, complaints: Counter[str]) -> Iterator[str]:
 
 
 def _detail_lines(summary: Summary) -> Iterator[str]:
+    """Yields the extra lines of `curate --verbose`, which count the clips by threshold, filter and split."""
     if summary.failed_by or summary.flagged_by:
         yield "Clips by threshold or filter (a clip can count several times):"
     yield from (f"  {count} rejected by {gate}" for gate, count in summary.failed_by.most_common())
@@ -60,27 +62,31 @@ def _detail_lines(summary: Summary) -> Iterator[str]:
 
 
 def warnings(summary: Summary, out: str) -> Iterator[str]:
-    """Yields the problems of the selection, each with its remedy."""
+    """Yields the warnings that `curate` prints, such as about missing captions or an empty training split."""
     for gate, count in sorted(summary.not_judged_by.items()):
         yield (
             f"Your threshold checks.{gate} could not judge {count} of {number(summary.status['annotated'], 'clip')}. "
             "Clips that lack this score always pass the threshold."
         )
+
     if summary.kept and not summary.split["train"]:
         yield (
             "All kept clips are held out for validation or testing, so none is left for training. To train on them, add "
             "`--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
         )
+
     if summary.without_object_motion:
         yield (
             f"In {_of_kept(summary, summary.without_object_motion)}, the scene flow of all moving objects is excluded "
             "from training because it looks wrong. Inspect the objects in the report."
         )
+
     if summary.outdated:
         yield (
             f"Some checks were skipped for {number(summary.outdated, 'clip')} that an earlier release labeled. "
             f"Add the missing scores with {messages.command('tools', 'score', out)}, then curate again."
         )
+
     if uncaptioned := summary.kept - summary.kept_captions:
         yield (
             f"There is no caption for {_of_kept(summary, uncaptioned)}. "
@@ -89,7 +95,7 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
 
 
 def notes(summary: Summary, out: str) -> Iterator[str]:
-    """Yields what else the user should know about the selection."""
+    """Yields the notes that `curate` prints: unlabeled or repeated clips, advice on checks, and the depth's unit."""
     if unlabeled := summary.found - summary.status["annotated"]:
         yield (
             f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "

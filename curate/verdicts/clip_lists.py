@@ -29,7 +29,7 @@ _FALSE = ("false", "f", "no", "0", "0.0")
 
 
 class ClipList(NamedTuple):
-    """The clips that one of `OPTIONS` names."""
+    """The clip IDs of a user's `keep_list`, which drops all other clips, or of a `drop_list`, which drops these."""
 
     option: str
     ids: frozenset[str]
@@ -43,76 +43,103 @@ class ClipList(NamedTuple):
         return ~is_listed if self.option == "keep_list" else is_listed
 
 
-def read(out_uri: str, recipe: CurateRecipe) -> list[ClipList]:
-    """Reads the recipe's lists, and warns of names that the dataset folder lacks. Raises InputError if a list cannot be used."""
-    return [_read_list(out_uri, option, uri) for option in OPTIONS if (uri := getattr(recipe, option))]
+def read(dataset_folder: str, recipe: CurateRecipe) -> list[ClipList]:
+    """Reads the recipe's `keep_list` and `drop_list`. Raises InputError if one of them cannot be used."""
+    return [_read_list(dataset_folder, option, uri) for option in OPTIONS if (uri := getattr(recipe, option))]
 
 
-def _read_list(out_uri: str, option: str, uri: str) -> ClipList:
+def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
+    """Reads the user's file of clips or videos to keep or drop, and resolves its entries to clip IDs.
+
+    `option` is `keep_list` or `drop_list`. Entries that the dataset lacks cause a warning. Raises InputError if the
+    file is missing, is the selection itself, or does not fit this dataset at all.
+    """
     if not files.exists(uri):
         raise InputError(
             f"{uri}: this list of clips does not exist. Restore it, or stop using it with `--set {option}=null`."
         )
-    if files.absolute(uri) == files.absolute(selection_uri(out_uri)):
+    if files.absolute(uri) == files.absolute(selection_uri(dataset_folder)):
         raise InputError(
             f"{uri}: curate overwrites this file, so it cannot be the {option}. Copy it, and give the copy instead."
         )
+
     names = frozenset(_read_names(uri, option))
-    ids, unknown = _find(out_uri, uri, names)
+    ids, unknown = _find(dataset_folder, uri, names)
     example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
-    expected = (
+    advice = (
         f"List clip IDs or videos as `worldreel clips` prints them, or stop using the list with `--set {option}=null`."
     )
     if not ids and option == "keep_list":
-        raise InputError(f"{uri}: keeps no clip of {out_uri}{example}. {expected}")
-    if unknown and unknown == names and not absent.is_partial(out_uri):
-        raise InputError(f"{uri}: names only clips or videos that {out_uri} does not have{example}. {expected}")
+        raise InputError(f"{uri}: keeps no clip of {dataset_folder}{example}. {advice}")
+    if unknown and unknown == names and not absent.is_partial(dataset_folder):
+        raise InputError(f"{uri}: names only clips or videos that {dataset_folder} does not have{example}. {advice}")
+
     if not names:
         log.warning(terminal.plain(f"{uri}: drops no clip, because it lists none."))
     if unknown:
-        found = terminal.number(len(unknown), "name")
-        log.warning(terminal.plain(f"{uri}: ignored {found} of clips or videos that {out_uri} does not have{example}."))
+        count_text = terminal.number(len(unknown), "name")
+        log.warning(
+            terminal.plain(
+                f"{uri}: ignored {count_text} of clips or videos that {dataset_folder} does not have{example}."
+            )
+        )
     return ClipList(option, frozenset(ids))
 
 
-def _find(out_uri: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
-    """Returns the IDs of the clips that the names match, and the names that match neither a present nor a removed
-    clip."""
+def _find(dataset_folder: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
+    """Resolves the entries of a user's list, which are clip IDs or video paths, to clip IDs.
+
+    Returns:
+        The IDs of the matching clips, and the entries that match neither a present nor a removed clip.
+    """
     ids = set[str]()
-    for table in shards.iter_index(out_uri, ["clip_id"]):
+    for table in shards.iter_index(dataset_folder, ["clip_id"]):
         ids.update(names.intersection(table["clip_id"].to_pylist()))
-    if not (others := names - ids):
+    video_names = names - ids
+    if not video_names:
         return ids, set()
-    indexes = shards.iter_index(out_uri, ["source"])
+
+    # An entry that is no clip ID may name a video.
+    indexes = shards.iter_index(dataset_folder, ["source"])
     present = (source for table in indexes for source in table["source"].drop_null().unique().to_pylist())
     videos = {}
-    for name, fitting in _find_videos(present, uri, others).items():
-        if len(fitting) > 1:
+    for name, matches in _find_videos(present, uri, video_names).items():
+        if len(matches) > 1:
             raise InputError(
-                f"{uri}: {name} fits both {fitting[0]} and {fitting[1]}. Give a longer path to tell the videos apart."
+                f"{uri}: {name} fits both {matches[0]} and {matches[1]}. Give a longer path to tell the videos apart."
             )
-        videos[name] = fitting[0]
-    sources = set(videos.values())
-    for table in shards.iter_index(out_uri, ["clip_id", "source"]) if videos else ():
-        ids.update(row["clip_id"] for row in table.to_pylist() if row["source"] in sources)
-    unknown = set(others) - videos.keys() - removals.clip_ids(out_uri)
-    return ids, unknown - _find_videos(removals.videos(out_uri), uri, unknown).keys()
+        videos[name] = matches[0]
+
+    if videos:
+        sources = set(videos.values())
+        for table in shards.iter_index(dataset_folder, ["clip_id", "source"]):
+            ids.update(row["clip_id"] for row in table.to_pylist() if row["source"] in sources)
+
+    unknown = set(video_names) - videos.keys() - removals.clip_ids(dataset_folder)
+    return ids, unknown - _find_videos(removals.videos(dataset_folder), uri, unknown).keys()
 
 
 def _find_videos(candidates: Iterable[str], uri: str, names: Collection[str]) -> dict[str, list[str]]:
-    """Maps each name that fits some videos to those videos. A name is a path from the list's folder, or the end of a path."""
+    """Maps each video name in the user's list at `uri` to the `candidates` that it matches, if there are any.
+
+    A name is first tried as a path relative to the list's folder, and then as the end of a path.
+    """
     folder = files.absolute(uri).rpartition("/")[0]
     sources = {_composed(source): source for source in candidates}
     by_file_name = defaultdict[str, list[str]](list)
     for path in sorted(sources):
         by_file_name[path.rpartition("/")[2]].append(path)
+
     videos = {}
     for name in names:
-        whole = _composed(files.absolute(files.join(folder, name)))
-        namesakes = by_file_name.get(whole.rpartition("/")[2], ())
-        fitting = [whole] if whole in sources else [path for path in namesakes if path.endswith(_composed(f"/{name}"))]
-        if fitting:
-            videos[name] = [sources[path] for path in fitting]
+        full_path = _composed(files.absolute(files.join(folder, name)))
+        if full_path in sources:
+            matches = [full_path]
+        else:
+            namesakes = by_file_name.get(full_path.rpartition("/")[2], ())
+            matches = [path for path in namesakes if path.endswith(_composed(f"/{name}"))]
+        if matches:
+            videos[name] = [sources[path] for path in matches]
     return videos
 
 
@@ -122,7 +149,11 @@ def _composed(path: str) -> str:
 
 
 def _read_names(uri: str, option: str) -> Iterator[str]:
-    """The clips and videos that a list keeps or drops."""
+    """Yields the clip IDs and video paths in a `keep_list` or `drop_list` file.
+
+    The file has one name per line, or is a table. In a table, columns such as `keep` and `drop` decide which rows
+    count.
+    """
     table = tables.Table(uri, lambda name: tables.column_name(name) in _NAMING + _DECIDING, "a column clip_id or video")
     if table.is_plain_text() and not table.has_header():
         for where, name in tables.names(uri):
@@ -132,13 +163,15 @@ def _read_names(uri: str, option: str) -> Iterator[str]:
                 )
             yield name
         return
+
     num_overruled = 0
     for row in table:
         columns = set(map(tables.column_name, table.columns))
         row = replace(row, cells={tables.column_name(name): value for name, value in row.cells.items()})
-        naming = next((column for column in _NAMING if column in columns), "")
-        if naming not in row.cells:
+        name_column = next((column for column in _NAMING if column in columns), "")
+        if name_column not in row.cells:
             raise InputError(f"{row.where}: names no clip, expected its ID in a column clip_id, or a column video")
+
         says_drop = "drop" in row.cells and _is_true(row, "drop")
         if option == "keep_list":
             is_listed = not says_drop and ("keep" not in columns or _is_used(row))
@@ -146,12 +179,12 @@ def _read_names(uri: str, option: str) -> Iterator[str]:
             is_listed = says_drop or "drop" not in columns
             num_overruled += is_listed and str(row.cells.get("keep")).strip().lower() in _TRUE
         if is_listed:
-            yield str(row.cells[naming]).strip()
+            yield str(row.cells[name_column]).strip()
     _report_unread(table, option, num_overruled)
 
 
 def _is_used(row: tables.Row) -> bool:
-    """Whether a row with a column `keep` stays. In a copy of a selection, that is whether consumers would use it."""
+    """Returns whether a row with a column `keep` keeps its clip. In a copy of a selection, the weights count too."""
     if _is_true(row, "keep"):
         return "weight" not in row.cells or row.number("weight") != 0
     return "partialweight" in row.cells and row.number("partialweight") > 0
@@ -165,13 +198,16 @@ def _is_true(row: tables.Row, column: str) -> bool:
 
 
 def _report_unread(table: tables.Table, option: str, num_overruled: int) -> None:
-    """Says what of a table has no effect, where its author may expect one."""
+    """Tells the user about columns of a `keep_list` or `drop_list` table that may not have the expected effect.
+
+    `num_overruled` is the number of rows that a `drop_list` drops although their column `keep` is true.
+    """
     columns = set(map(tables.column_name, table.columns))
     if num_overruled:
-        found = f"drops {terminal.number(num_overruled, 'row')} whose column keep is true"
+        problem = f"drops {terminal.number(num_overruled, 'row')} whose column keep is true"
         log.warning(
             terminal.plain(
-                f"{table.uri}: {found}. A drop_list ignores that column; use the file as a keep_list to apply it."
+                f"{table.uri}: {problem}. A drop_list ignores that column; use the file as a keep_list to apply it."
             )
         )
     if option == "keep_list" and "partialweight" in columns:

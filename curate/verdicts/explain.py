@@ -43,7 +43,7 @@ _COMPLAINTS = {
 
 @dataclass(frozen=True, kw_only=True)
 class ExplainedScore:
-    """One score of a clip with its thresholds."""
+    """One quality score of a clip with its thresholds and outcome, as `--explain` and the report show it."""
 
     name: str
     value: float | None = None
@@ -55,7 +55,7 @@ class ExplainedScore:
 
 @dataclass(frozen=True, kw_only=True)
 class ExplainedCheck:
-    """One check with its scores."""
+    """The result of one quality check on a clip, with its scores, as `--explain` and the report show it."""
 
     name: str
     about: str
@@ -64,15 +64,16 @@ class ExplainedCheck:
     scores: tuple[ExplainedScore, ...]
 
 
-def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
-    """Every score, threshold and verdict of a clip under this recipe, and its row of the present selection.
+def explain(dataset_folder: str, clip_id: str, recipe: CurateRecipe) -> str:
+    """Returns the text of `curate --explain`: a clip's scores and thresholds, and why it is kept or not.
 
-    Raises InputError if the dataset folder has no such clip.
+    Raises InputError if the dataset has no such clip.
     """
-    row = find_row(out_uri, clip_id)
+    row = find_row(dataset_folder, clip_id)
     clip_id = row["clip_id"]  # the user may have given a prefix
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
     lines += [f"{row['status']}{': ' if row['reason'] else ''}{row['reason']}"]
+
     for check in explained_checks(row, recipe):
         is_measured = any(score.value is not None for score in check.scores)
         lines.append(f"{check.name}: {check.outcome or ('no thresholds' if is_measured else 'not measured')}")
@@ -81,9 +82,12 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
             lines.append(f"  {score.name} {value}" + (f" ({score.thresholds})" if score.thresholds else ""))
             if score.outcome in ("flag", "fail"):
                 lines.append(f"    {' '.join((score.about or check.about).split())}")
-    selected = find_selected(out_uri, clip_id) if is_current(out_uri) else None
+
+    selected = find_selected(dataset_folder, clip_id) if is_current(dataset_folder) else None
     if selected is None:
-        lines.append(f"This clip has not been curated yet: run `{terminal.command('worldreel', 'curate', out_uri)}`")
+        lines.append(
+            f"This clip has not been curated yet: run `{terminal.command('worldreel', 'curate', dataset_folder)}`"
+        )
     else:
         kept = f"kept, weight {selected['weight']:g}, split {selected['split']}" if selected["keep"] else "not kept"
         lines += [f"selection: {selected['outcome']}, {kept}", *(f"  {reason}" for reason in selected["reasons"])]
@@ -92,7 +96,10 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
 
 
 def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[ExplainedCheck]:
-    """Every check that is switched on, then the scores that no threshold judges."""
+    """Applies the recipe's thresholds to one clip's index row, and yields each check's scores and outcome.
+
+    A last entry, `not judged`, holds the scores that have no threshold.
+    """
     scores = {
         name.removeprefix(SCORE): value for name, value in row.items() if name.startswith(SCORE) and value is not None
     }
@@ -103,7 +110,8 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
     checks = next(checks for checks, rows in rules.checks_of_rows(table, recipe) if len(rows))
     judged = rules.JudgedTable(table)
     judged.apply_checks(checks, np.arange(1))
-    beyond: dict[str, Outcome] = {finding.gate: finding.outcome for finding in judged.findings}
+    outcomes: dict[str, Outcome] = {finding.gate: finding.outcome for finding in judged.findings}
+
     not_judged = {name for name in scores if frame_ranges.SEPARATOR not in name}
     for name, check in checks:
         if check is None:
@@ -114,7 +122,7 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
             ExplainedScore(
                 name=score,
                 value=scores.get(score),
-                outcome=beyond.get(f"{name}.{score}", "pass") if score in scores else None,
+                outcome=outcomes.get(f"{name}.{score}", "pass") if score in scores else None,
                 thresholds=", ".join(
                     f"{effect} {side} {threshold:g}" for effect, side, threshold in thresholds.active()
                 ),
@@ -122,25 +130,27 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
             )
             for score, thresholds in thresholds_of(check).items()
         ]
+
         not_judged -= {score.name for score in explained}
         worst: Outcome | None = max(
             filter(None, (score.outcome for score in explained)), key=OUTCOMES.index, default=None
         )
         yield ExplainedCheck(name=name, about=type(check).__doc__ or "", outcome=worst, scores=tuple(explained))
+
     if not_judged:
         rest = tuple(ExplainedScore(name=name, value=scores[name]) for name in sorted(not_judged))
         yield ExplainedCheck(name="not judged", about="These scores have no threshold.", outcome=None, scores=rest)
 
 
 def plain_verdict(selected: ColumnValues) -> str:
-    """Whether a row of the selection is kept, for people."""
+    """Words a clip's verdict for the user, such as "Kept" or "Partly usable"."""
     if not selected["keep"]:
         return "Partly usable" if selected.get("partial_weight") else "Dropped"
     return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
 
 
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
-    """The quality and the usable labels of a row of the selection, as names and values; none for an older selection."""
+    """Returns a clip's quality and usable labels as rows of name and text. Older selections give no rows."""
     quality = selected.get("quality")
     if quality is None:
         return []
@@ -148,28 +158,32 @@ def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
 
 
 def describe_usable_labels(selected: SelectionRow) -> str:
-    """Lists the usable labels of a row of the selection, as in `video, flow; cameras, depth in frames 0 to 16`."""
+    """Says which labels of a clip may be trained on, as in `video, flow; cameras, depth in frames 0 to 16`."""
     exclusions = exclusion_columns.decode(selected)
     incomplete = exclusion_columns.unusable_labels(selected)
     usable = {label: frames_with(exclusions, (label,), selected["num_frames"] or 0) for label in (*LABELS, ACROSS)}
+
+    # Labels that are usable in the same frames share a phrase.
     labels_by_frames: dict[str, list[str]] = {}
     for label in LABELS:
         if usable[label] and label in incomplete:
             frames = " and ".join(f"{first} to {last}" for first, last in usable[label])
             labels_by_frames.setdefault(frames, []).append(label)
-    in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
-    classes = {one["instance"]: one["class"] for one in selected.get("object_motion") or ()}
-    excluded = [one.region for one in exclusions if isinstance(one.region, int)]
-    if excluded and usable["scene_flow"]:
-        names = ", ".join(name_instance(instance_id, classes) for instance_id in excluded)
-        in_part.append(f"scene flow of {names} without its motion in depth")
+    phrases = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
+
+    # The other exclusions affect only some objects or pixels, or only the motion in depth.
+    classes = {motion["instance"]: motion["class"] for motion in selected.get("object_motion") or ()}
+    excluded_instances = [exclusion.region for exclusion in exclusions if isinstance(exclusion.region, int)]
+    if excluded_instances and usable["scene_flow"]:
+        names = ", ".join(name_instance(instance_id, classes) for instance_id in excluded_instances)
+        phrases.append(f"scene flow of {names} without its motion in depth")
     if usable[ACROSS] and not usable["scene_flow"]:
-        in_part.append("scene flow without its motion in depth")
+        phrases.append("scene flow without its motion in depth")
     if UNSURE_DEPTH in exclusions and usable["depth"]:
-        in_part.append("without low-confidence depth")
+        phrases.append("without low-confidence depth")
     if BEHIND_SCENE in exclusions and usable["depth"]:
-        in_part.append("without the moving pixels that lie behind the background")
-    return "; ".join([label_words(label for label in LABELS if label not in incomplete), *in_part])
+        phrases.append("without the moving pixels that lie behind the background")
+    return "; ".join([label_words(label for label in LABELS if label not in incomplete), *phrases])
 
 
 def name_instance(instance_id: int, classes: Mapping[int, str]) -> str:
@@ -183,9 +197,10 @@ def label_words(labels: Iterable[str]) -> str:
 
 
 def plain_reasons(reasons: Iterable[str], *, as_stored: bool = False) -> dict[str, str]:
-    """Maps each complaint among a clip's stored reasons to its details, such as the scores that cause it.
+    """Rewords the stored reasons why a clip was flagged or rejected, as a mapping from explanation to details.
 
-    With `as_stored`, the details and the reasons of filters keep their stored wording, which scripts may parse.
+    An example is `{"The frames are too dark": "luminance 12, threshold 20"}`. With `as_stored`, the details and the
+    reasons of filters keep their stored wording, which scripts may parse.
     """
     details: dict[str, list[str]] = {}
     for reason in reasons:
@@ -208,13 +223,16 @@ def _describe_score(text: str, *, as_stored: bool) -> str:
 
 
 def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
-    """The column `object_motion` for people, each phrase once: `dog left`, `object away`."""
+    """Words the column `object_motion` as distinct phrases, such as `dog left` or `object away`."""
     phrases = (f"{instance['class'] or 'object'} {instance['direction']}".strip() for instance in instances)
     return list(dict.fromkeys(phrase.replace("_", " ") for phrase in phrases))
 
 
 def complaint(reason: str) -> str:
-    """Says in plain words what is wrong with a clip, given a stored reason or only the name that it begins with."""
+    """Turns a stored rejection reason, or just the name of its check or filter, into a plain explanation.
+
+    For example, `image: luminance is 12, below 20` becomes "The frames are too dark".
+    """
     name, _, text = reason.partition(": ")
     field = Checks.model_fields.get(FORMER_CHECKS.get(name, name))
     if field is None:

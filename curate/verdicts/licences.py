@@ -32,15 +32,19 @@ _NON_COMMERCIAL = re.compile(r"\bnc\b|non[- ]?commercial")
 """Finds a restriction behind a name that matches a glob, as in `BSD-3-Clause, non-commercial use only`."""
 
 
-def refusal(config: Licences, pixels: str | None, annotators: Iterable[str]) -> str:
-    """The reason why a clip with these licences is not kept; empty if it is."""
-    if config.allowed is not None and not _is_allowed(pixels or "", config.allowed):
-        return f"licences: {pixels or 'no licence'} of the pixels is not among those allowed"
+def refusal(config: Licences, video_licence: str | None, model_licences: Iterable[str]) -> str:
+    """Returns why the licence filter drops a clip, or an empty string if the clip passes.
+
+    `model_licences` are those of the models that labeled the clip. They matter only for commercial use.
+    """
+    if config.allowed is not None and not _is_allowed(video_licence or "", config.allowed):
+        return f"licences: {video_licence or 'no licence'} of the pixels is not among those allowed"
     if not config.commercial_ok:
         return ""
-    if not _allows_commercial_use(pixels or ""):
-        return f"licences: {pixels or 'no licence'} of the pixels is not known to allow commercial use"
-    for licence in annotators:
+
+    if not _allows_commercial_use(video_licence or ""):
+        return f"licences: {video_licence or 'no licence'} of the pixels is not known to allow commercial use"
+    for licence in model_licences:
         if not _allows_commercial_use(licence):
             return f"licences: {licence} of an annotator is not known to allow commercial use"
     return ""

@@ -26,28 +26,35 @@ COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 
 
 def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
-    """The quality of each clip; 0 if it was not annotated. Reasons that say nothing about labels, as a licence, do not count."""
+    """Grades the labels of each clip from 0 to 1, for ranking. A clip that was not annotated gets 0.
+
+    The grade falls as the measured errors approach their thresholds, and with failed or flagged checks. Filters that
+    say nothing about the labels, such as the licence, do not count.
+    """
     grade = np.ones(len(judged.table), np.float32)
     allowance = _motion_allowance(judged.table)
-    graded = set[str]()
+    graded_checks = set[str]()
     for checks, rows in rules.checks_of_rows(judged.table, recipe):
         for name, check in checks:
             if isinstance(check, Check) and check.is_confidence and (ratios := _ratios(judged.table, check)):
                 worst = np.fmax.reduce(ratios) / (allowance if "depth" in check.doubts else 1)
                 grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
-                graded.add(name)
+                graded_checks.add(name)
+
+    # Failures, and flags that the grade does not reflect yet, cost a fixed factor.
     factor = judged.annotated().astype(np.float32)
     factor[judged.regions[Exclusion(ACROSS)]] *= FACTORS["fail"]
     for finding in judged.findings:
-        if finding.labels and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded):
+        if finding.labels and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded_checks):
             factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
     return factor * grade
 
 
 def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
-    """How many times the usual errors a clip may have for its motion; 1 if that is not known.
+    """Returns the factor, at least 1, by which each clip's errors are discounted because it has fast motion.
 
-    Clips of earlier releases have only `motion`, the flow over half a second at 640 wide.
+    Without it, static clips would always rank first. Clips of earlier releases have only the score `motion`, which is
+    the flow over half a second at 640 wide.
     """
     from_screening = rules.column(table, "motion") * (720 / 640) / (table["fps"].to_numpy() / 2)
     flow_px = rules.column(table, "flow_px")
@@ -56,7 +63,10 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
 
 
 def _ratios(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
-    """Each error of a check over its rejecting threshold. Scores with a lower threshold are shares of good pixels."""
+    """Divides each error that a check measures by its failure threshold, so that clips above 1 fail.
+
+    A score with a lower threshold is a fraction of good pixels, so its error is 1 minus the score.
+    """
     ratios = []
     for score, thresholds in thresholds_of(check).items():
         values = rules.column(table, "size_error" if score == "large_size_error" else score)  # small objects count too

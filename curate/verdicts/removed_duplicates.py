@@ -6,13 +6,16 @@ from ...shared import shards
 from ...shared.shards.selection import DUPLICATE_OF_REMOVED, has_selection, iter_row_groups
 
 
-def read(out_uri: str) -> dict[str, str]:
-    """Maps the ID of each duplicate of a removed clip to the ID of that clip. Removed clips that have returned do
-    not count."""
-    if not has_selection(out_uri):
+def read(dataset_folder: str) -> dict[str, str]:
+    """Reads from the selection which clips duplicate a clip that the user has removed from the dataset.
+
+    Returns the removed clip's ID by the ID of each duplicate. Removed clips that were added again do not count.
+    """
+    if not has_selection(dataset_folder):
         return {}
+
     originals = {}
-    for rows in iter_row_groups(out_uri, ["clip_id", "reasons"]):
+    for rows in iter_row_groups(dataset_folder, ["clip_id", "reasons"]):
         reasons = rows["reasons"].flatten()
         is_duplicate = pc.starts_with(reasons, DUPLICATE_OF_REMOVED)  # pyright: ignore[reportAttributeAccessIssue]
         duplicates = rows["clip_id"].take(rows["reasons"].value_parent_indices().filter(is_duplicate))
@@ -20,7 +23,8 @@ def read(out_uri: str) -> dict[str, str]:
             originals[duplicate] = reason.removeprefix(DUPLICATE_OF_REMOVED)
     if not originals:
         return {}
+
     absent = set(originals.values())
-    for table in shards.iter_index(out_uri, ["clip_id"]):
+    for table in shards.iter_index(dataset_folder, ["clip_id"]):
         absent.difference_update(table["clip_id"].to_pylist())
     return {duplicate: original for duplicate, original in originals.items() if original in absent}

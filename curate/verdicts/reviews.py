@@ -23,12 +23,15 @@ STORED = "selection.reviews.json"
 
 
 def read(uri: str) -> dict[str, str]:
-    """Clip id to mark. Raises InputError if the file does not hold reviews."""
+    """Reads a file of manual reviews as marks by clip ID. Raises InputError if it does not hold reviews."""
     return update({}, uri)
 
 
 def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
-    """The marks with those that the file adds, changes or revokes. Raises InputError if it does not hold reviews."""
+    """Merges a JSON file of manual reviews into `marks`, which maps clip IDs to verdicts such as `keep` or `drop`.
+
+    The file may add, change or revoke marks. Returns a new dictionary, and raises InputError if the file is invalid.
+    """
     if not uri:
         return dict(marks)
     if uri.lower().endswith((".csv", ".tsv", ".parquet", ".jsonl")):
@@ -36,40 +39,48 @@ def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
             f"{uri}: is a table, expected the reviews.json that the report saves. "
             "To filter clips with a table, use --set keep_list=FILE or drop_list=FILE"
         )
+
     reviews = tables.read_json(uri)
     if not isinstance(reviews, dict) or not all(isinstance(mark, str | None) for mark in reviews.values()):
         raise InputError(f"{uri}: expected a JSON object that maps clip IDs to marks, such as `keep` or `drop`.")
+
     reviews = {clip.strip(): " ".join((mark or "").lower().split()) or REVOKED for clip, mark in reviews.items()}
     if unknown := sorted(set(reviews.values()) - {*MARKS, REVOKED}):
         raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}, {REVOKED}")
     return {clip: mark for clip, mark in {**marks, **reviews}.items() if mark != REVOKED}
 
 
-def read_stored(out_uri: str) -> dict[str, str] | None:
-    """The marks that the dataset folder keeps; None if it has no file of them."""
-    uri = files.join(out_uri, STORED)
+def read_stored(dataset_folder: str) -> dict[str, str] | None:
+    """Reads the reviews that are stored with the dataset, or returns None if it has no such file."""
+    uri = files.join(dataset_folder, STORED)
     return read(uri) if files.exists(uri) else None
 
 
-def check_new(out_uri: str, marks: Mapping[str, str], uri: str | None) -> None:
-    """Warns about new marks in the file `uri` that match no clip. Raises InputError if no mark at all matches a
-    clip."""
-    stored = read_stored(out_uri) or {}
+def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) -> None:
+    """Warns if new manual reviews from the file `uri` refer to clips that the dataset does not have.
+
+    Raises InputError if no review matches any clip, because the file then belongs to another dataset.
+    """
+    stored = read_stored(dataset_folder) or {}
     if not uri or marks.keys() <= stored.keys():
         return
-    unknown = set(marks) - stored.keys() - removals.clip_ids(out_uri)
-    for table in shards.iter_index(out_uri, ["clip_id"]):
+
+    unknown = set(marks) - stored.keys() - removals.clip_ids(dataset_folder)
+    for table in shards.iter_index(dataset_folder, ["clip_id"]):
         unknown.difference_update(table["clip_id"].to_pylist())
     if not unknown:
         return
-    found = f"{uri}: reviews {terminal.number(len(unknown), 'clip')} that {out_uri} does not have, such as {min(unknown)[:80]}"
-    if unknown == marks.keys() and not absent.is_partial(out_uri):
-        raise InputError(f"{found}, and no other clips. Pass the reviews file that you saved in this dataset's report.")
-    log.warning(terminal.plain(found))
+
+    problem = f"{uri}: reviews {terminal.number(len(unknown), 'clip')} that {dataset_folder} does not have, such as {min(unknown)[:80]}"
+    if unknown == marks.keys() and not absent.is_partial(dataset_folder):
+        raise InputError(
+            f"{problem}, and no other clips. Pass the reviews file that you saved in this dataset's report."
+        )
+    log.warning(terminal.plain(problem))
 
 
-def store(out_uri: str, marks: Mapping[str, str]) -> None:
+def store(dataset_folder: str, marks: Mapping[str, str]) -> None:
     """Replaces the marks that the dataset folder keeps. A folder that never had any gets no file."""
-    uri = files.join(out_uri, STORED)
+    uri = files.join(dataset_folder, STORED)
     if marks or files.exists(uri):
         files.write_whole(uri, json.dumps(dict(marks), indent=1, sort_keys=True).encode())

@@ -59,10 +59,10 @@ _DERIVED = {
 
 
 class Finding(NamedTuple):
-    """The clips of a table for which one gate gives a reason."""
+    """The clips of a table that one threshold or filter flags or rejects, with the reason for each."""
 
     gate: str
-    """`check.score`, or a name without a dot for what is no score, such as `licences`."""
+    """The name of the threshold's score as `check.score`, or that of a filter, such as `licences`."""
     rows: Rows
     reasons: list[str]
     """The reason for each of `rows`."""
@@ -72,7 +72,10 @@ class Finding(NamedTuple):
 
 
 class JudgedTable:
-    """Rows of an index, and the verdicts that were given so far. `keep` is the worst outcome that is kept."""
+    """A batch of index rows that collects the verdicts of thresholds and filters on its clips.
+
+    `keep` is the worst outcome with which a clip is kept.
+    """
 
     def __init__(self, table: pa.Table, keep: Outcome = "flag") -> None:
         self.table = table
@@ -87,7 +90,7 @@ class JudgedTable:
         self._failed = np.zeros((len(table), len(JUDGED)), np.int32)
 
     def reject(self, finding: Finding) -> None:
-        """Adds a failure that no score decides."""
+        """Records that a filter or a manual review rejects some clips, in all their frames."""
         if len(finding.rows):
             self.findings.append(finding)
             self._fail(finding.rows, finding.labels, frame_ranges.ALL)
@@ -98,23 +101,29 @@ class JudgedTable:
                 self._apply_thresholds(name, check, score, thresholds, rows)
 
     def _apply_thresholds(self, name: str, check: Config, score: str, thresholds: Thresholds, rows: Rows) -> None:
-        """Every threshold has its effect, but only the strongest that a clip is beyond gives a reason."""
+        """Compares one score of the clips in `rows` with its thresholds, and records failures, exclusions and flags.
+
+        Every threshold that a clip crosses takes effect, but only the most severe one is reported as a reason.
+        """
         values = column(self.table, score)
         has_reason = np.zeros(len(values), bool)
         for threshold in thresholds.active():
             labels, _ = meaning(check, score, threshold.side)
             beyond = rows[self._is_beyond(score, threshold)[rows]]
             effect = "fail" if self._keep == "pass" else threshold.effect
+
             if effect == "fail" and len(beyond):
                 self._fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
             if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
-                for exclusion, of_region in self._regions_of(check, score, labels):
-                    self.regions[exclusion][rows] |= self._is_beyond(of_region, threshold)[rows]
+                for exclusion, region_score in self._regions_of(check, score, labels):
+                    self.regions[exclusion][rows] |= self._is_beyond(region_score, threshold)[rows]
             self._is_flagged[beyond] |= effect == "flag"
-            if len(new := beyond[~has_reason[beyond]]):
+
+            unreported = beyond[~has_reason[beyond]]
+            if len(unreported):
                 limit = f"{threshold.side} {threshold.value:g}"
-                reasons = [f"{name}: {score} is {value:.3g}, {limit}" for value in values[new].tolist()]
-                self.findings.append(Finding(f"{name}.{score}", new, reasons, threshold.outcome, labels))
+                reasons = [f"{name}: {score} is {value:.3g}, {limit}" for value in values[unreported].tolist()]
+                self.findings.append(Finding(f"{name}.{score}", unreported, reasons, threshold.outcome, labels))
             has_reason[beyond] = True
 
     def _fail(self, rows: Rows, labels: tuple[str, ...], where: np.ndarray | int) -> None:
@@ -122,31 +131,41 @@ class JudgedTable:
         self._failed[rows] |= np.outer(where, np.isin(JUDGED, labels))
 
     def _regions_of(self, check: Config, score: str, labels: tuple[str, ...]) -> list[tuple[Exclusion, str]]:
-        """The regions in which a score locates errors, each with the name of the score that judges it."""
+        """Lists the parts of a clip's labels that a bad score can exclude from training while the clip is kept.
+
+        A depth score can exclude a region of the depth. A motion score can exclude the scene flow of all objects or of
+        single ones. Each exclusion is paired with the name of the score that decides it.
+        """
         if "depth" in labels:
             return [(depth_region_of(check), score)]
+
         stored = set(self.table.column_names)
-        of_instances = [
+        instance_exclusions = [
             (Exclusion("scene_flow", region=instance), name)
             for instance, name in enumerate(_instance_names(score))
             if SCORE + name in stored
         ]
-        return [*((Exclusion(label), score) for label in labels), *of_instances]
+        return [*((Exclusion(label), score) for label in labels), *instance_exclusions]
 
     def _is_beyond(self, score: str, threshold: Threshold) -> Bool[np.ndarray, " N"]:
         return is_beyond(column(self.table, score), threshold.side, threshold.value)
 
     def _ranges_beyond(self, score: str, threshold: Threshold, rows: Rows) -> Int64[np.ndarray, " N"]:
-        """The set of frame ranges that are beyond the threshold; all of a clip that has the score only as a whole."""
+        """Returns a bit mask of each clip's frame ranges that cross the threshold, or of all if none is known to."""
         names = enumerate(frame_ranges.score_names(score))
         where = sum(self._is_beyond(name, threshold)[rows] * 2**number for number, name in names)
         return np.where(where == 0, frame_ranges.ALL, where)
 
     @cached_property
     def failed(self) -> Int32[np.ndarray, "N L"]:
-        """For each label, the set of frame ranges in which it fails, or `frame_ranges.ABSENT`."""
+        """For each clip and label, a bit mask of the frame ranges that failed a check.
+
+        The value is `frame_ranges.ABSENT` if the clip lacks the label. Motion masks that depend on the cameras fail
+        with them.
+        """
         failed = self._failed.copy()
         failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)
+
         for label, slots in _SLOTS.items():
             lacks = np.all([annotator(self.table, slot).is_null().to_numpy() for slot in slots], axis=0)
             failed[lacks, JUDGED.index(label)] = frame_ranges.ABSENT
@@ -180,7 +199,11 @@ class JudgedTable:
         return np.bincount(np.concatenate([np.zeros(0, np.int64), *rejected]), minlength=len(self.table))
 
     def reasons(self) -> pa.ListArray:
-        """All reasons of each row, the main one first: those that reject, and among them causes before their effects."""
+        """Returns, for each clip, the list of reasons why it was rejected or flagged, with the main reason first.
+
+        Rejections come before flags. Otherwise they keep the order of the checks, which has causes before their
+        effects.
+        """
         findings = sorted(self.findings, key=lambda finding: finding.outcome != "fail")
         rows = np.concatenate([np.zeros(0, np.int64), *(finding.rows for finding in findings)])
         texts = pa.array([text for finding in findings for text in finding.reasons], pa.string())
@@ -204,9 +227,14 @@ def judge(
     lists: Sequence[ClipList] = (),
     removed_originals: Mapping[str, str] | None = None,
 ) -> JudgedTable:
-    """Judges every clip by its own row. `reviews` maps clip IDs to a person's marks, which overrule the thresholds.
+    """Applies reviews, filters and thresholds to a batch of clips, without comparing the clips with each other.
 
-    `removed_originals` maps the IDs of duplicates to those of their originals.
+    Args:
+        table: The clips' index rows.
+        recipe: The thresholds and filters.
+        reviews: Manual verdicts by clip ID, such as `keep` or `drop`, which overrule the thresholds.
+        lists: The user's lists of clips to keep or to drop.
+        removed_originals: For each duplicate of a removed clip, that clip's ID. Such duplicates are rejected.
     """
     judged = JudgedTable(table, recipe.keep)
     if reviews:
@@ -214,12 +242,14 @@ def judge(
     for mark, labels in EXCLUDED_BY_MARK.items():
         rows = np.flatnonzero(judged.marks == mark)
         judged.reject(Finding("review", rows, [f"review: a person said {mark}"] * len(rows), labels=labels))
+
     if removed_originals:
         originals = np.array([removed_originals.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
         rows = np.flatnonzero((originals != "") & (judged.marks != "keep"))
         judged.reject(
             Finding("removed", rows, [DUPLICATE_OF_REMOVED + original for original in originals[rows].tolist()])
         )
+
     for finding in _judge_facts(table, recipe, lists):
         judged.reject(finding)
     for checks, rows in checks_of_rows(table, recipe):
@@ -228,15 +258,20 @@ def judge(
 
 
 def columns(recipe: CurateRecipe) -> set[str]:
-    """The columns of an index by which this recipe judges."""
-    every = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
+    """Returns the names of the index columns that must be read to apply the recipe's thresholds and filters."""
+    check_sets = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
     scores = {"mask_detected", *(stored for derived in _DERIVED.values() for stored in derived[:2])}
-    for score, thresholds in (item for checks in every for _, check in checks for item in thresholds_of(check).items()):
-        of_instances = _instance_names(score) if isinstance(thresholds, RegionThresholds) else ()
-        scores |= {score, *frame_ranges.score_names(score), *of_instances}
-    facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
-    terms = {"licence", "annotator_licences"} if _judges_licences(recipe) else set()
-    return {SCORE + score for score in scores} | facts | terms
+    for checks in check_sets:
+        for _, check in checks:
+            for score, thresholds in thresholds_of(check).items():
+                scores |= {score, *frame_ranges.score_names(score)}
+                if isinstance(thresholds, RegionThresholds):
+                    scores.update(_instance_names(score))
+
+    metadata = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
+    if _judges_licences(recipe):
+        metadata |= {"licence", "annotator_licences"}
+    return {SCORE + score for score in scores} | metadata
 
 
 def _instance_names(score: str) -> list[str]:
@@ -263,7 +298,10 @@ def _stored_column(table: pa.Table, score: str) -> np.ndarray:
 
 
 def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Checks, Rows]]:
-    """Yields checks with the rows that they judge: those of the first matching `per_source` entry, or else the recipe's."""
+    """Groups clips by the thresholds that apply to them, and yields each group's checks and row indices.
+
+    A clip gets the overrides of the first `per_source` entry that matches it, or else the recipe's own checks.
+    """
     rest = np.arange(len(table))
     for entry in recipe.per_source:
         matches = _matches(table, "dataset", entry.dataset) & _matches(table, "source", entry.source)
@@ -280,30 +318,38 @@ def _masks_need_cameras(table: pa.Table) -> Bool[np.ndarray, " N"]:
 
 
 def annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
-    """Returns the name of the method or dataset that filled this slot of each clip, or null."""
+    """Returns the name of the method or dataset that provided a label, such as `depth`, for each clip, or null."""
     return pc.map_lookup(table["annotators"], slot, "first")  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _judge_facts(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
-    """Filters that need no score: annotation, lists of clips, length, frame rate, mixture and licence."""
+    """Yields the clips that each metadata filter rejects, with the reasons.
+
+    The filters look at the annotation status, the user's lists of clips, the length, frame rate, dataset and licence.
+    """
     annotated = _annotated(table)
     missing = np.flatnonzero(~annotated)
     causes = table.select(["status", "reason"]).take(pa.array(missing)).to_pylist()
     texts = [f"{row['status']}: {row['reason']}" if row["reason"] else row["status"] for row in causes]
     yield Finding("annotation", missing, texts)
-    for listed in lists:
-        rows = np.flatnonzero(annotated & listed.drops(table["clip_id"].to_pylist()))
-        yield Finding(listed.option, rows, [listed.reason] * len(rows))
+
+    for clip_list in lists:
+        rows = np.flatnonzero(annotated & clip_list.drops(table["clip_id"].to_pylist()))
+        yield Finding(clip_list.option, rows, [clip_list.reason] * len(rows))
+
     short = np.flatnonzero(annotated & (table["num_frames"].to_numpy() < recipe.min_frames))
     yield Finding("min_frames", short, [f"min_frames: shorter than {recipe.min_frames} frames"] * len(short))
+
     if recipe.fps is not None:
         fps = table["fps"].to_numpy()
         other = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= 0.05))  # NaN is another rate
         yield Finding("fps", other, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[other].tolist()])
+
     if recipe.mixture:
         dataset = table["dataset"].fill_null("").to_numpy().astype(str)
         unnamed = np.flatnonzero(annotated & ~np.isin(dataset, list(recipe.mixture)))
         yield Finding("mixture", unnamed, [f"mixture: names no share of {name}" for name in dataset[unnamed]])
+
     if _judges_licences(recipe):
         refusal = cache(lambda pixels, annotators: licences.refusal(recipe.licences, pixels, annotators))
         terms = zip(table["licence"].to_pylist(), table["annotator_licences"].to_pylist())

@@ -23,7 +23,7 @@ COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
 def count_outdated(judged: JudgedTable) -> int:
-    """The number of clips that lack a newer score, which may save some of their labels or show a transition."""
+    """Counts the clips that lack a score of a newer release, which may save some labels or reveal a transition."""
     has = {name: ~np.isnan(rules.column(judged.table, name)) for name in _SCORES}
     is_old = np.any([has[old] & ~has[new] for old, new in _NEWER.items()], axis=0)
     may_be_saved = is_old & (judged.levels() == rules.FAIL)
@@ -32,7 +32,10 @@ def count_outdated(judged: JudgedTable) -> int:
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
-    """Gate -> annotated clips without its score. Default thresholds are left out: many are meant for some labels only."""
+    """Counts, for each threshold that the user has set, the annotated clips that lack its score and so always pass.
+
+    The keys are `check.score`. Default thresholds are left out, because many are meant for some labels only.
+    """
     annotated = judged.annotated()
     defaults = dict(Checks())
     counts = Counter[str]()
@@ -46,15 +49,18 @@ def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
     return +counts
 
 
-def check_names(out_uri: str, counts: Counter[str], num_annotated: int) -> None:
-    """Raises InputError for a threshold whose name is neither an option nor a score of any clip: it is likely misspelled."""
-    for gate, number in counts.items():
-        if number == num_annotated and is_listed_score(gate):
+def check_names(dataset_folder: str, counts: Counter[str], num_annotated: int) -> None:
+    """Raises InputError if the user set a threshold on a custom score that no clip has, which is likely a typo.
+
+    `counts` has the number of clips that lack each score.
+    """
+    for gate, num_missing in counts.items():
+        if num_missing == num_annotated and is_listed_score(gate):
             score = gate.partition(".")[2]
-            columns = next(shards.iter_index(out_uri)).column_names
+            columns = next(shards.iter_index(dataset_folder)).column_names
             others = {name.removeprefix(SCORE) for name in columns if name.startswith(SCORE)} - {score}
-            meant = "".join(f" (did you mean {name}?)" for name in difflib.get_close_matches(score, others, 1))
+            suggestion = "".join(f" (did you mean {name}?)" for name in difflib.get_close_matches(score, others, 1))
             raise InputError(
-                f"checks.{gate}: no clip of {out_uri} has this score{meant}; add the column {SCORE}{score} to the list of videos "
+                f"checks.{gate}: no clip of {dataset_folder} has this score{suggestion}; add the column {SCORE}{score} to the list of videos "
                 f"and run `worldreel annotate` again, or --set checks.{gate}=null"
             )

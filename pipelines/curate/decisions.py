@@ -22,6 +22,8 @@ MAX_NAMED_OPTIONS = 6
 
 @dataclass(frozen=True, kw_only=True)
 class Decisions:
+    """The options and the manual reviews with which `curate` runs."""
+
     recipe: CurateRecipe
     marks: dict[str, str]
     notes: list[str]
@@ -29,7 +31,7 @@ class Decisions:
 
 
 def resolve(
-    out: str,
+    dataset_folder: str,
     recipe_name: str | None,
     overrides: Sequence[str],
     reviews_file: str | None,
@@ -37,20 +39,30 @@ def resolve(
     fresh: bool = False,
     writes: bool = True,
 ) -> Decisions:
-    """Combines what the dataset folder was last curated with and the arguments `--recipe`, `--set`, `--reviews` and `--fresh`.
+    """Combines the options and reviews of the previous `curate` run with the command-line arguments.
 
-    Raises InputError if an option is wrong, a file cannot be read, or a command that `writes` would undo an edit.
+    Args:
+        dataset_folder: The dataset to curate.
+        recipe_name: `--recipe`, which replaces the previous options.
+        overrides: The values of `--set`.
+        reviews_file: `--reviews`, which is merged into the previous reviews.
+        fresh: Whether to ignore the previous options and reviews.
+        writes: Whether the command will overwrite the selection.
+
+    Raises:
+        InputError: If an option is wrong, a file cannot be read, or writing would undo an edit of the selection.
     """
-    saved = None if fresh else read_options(out)
+    saved = None if fresh else read_options(dataset_folder)
     notes = []
-    if writes and selection.is_edited(out):
-        uri = selection.selection_uri(out)
+    if writes and selection.is_edited(dataset_folder):
+        uri = selection.selection_uri(dataset_folder)
         if not (fresh or reviews_file or any(override.startswith(clip_lists.OPTIONS) for override in overrides)):
             raise InputError(
                 f"{uri}: was edited by another program, and curate would overwrite the edit. To apply the edit, save the "
                 "table under another name and add `--set keep_list=FILE`. To discard the edit, add `--set keep_list=null`."
             )
         notes.append(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
+
     if saved is not None and recipe_name is None:
         recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
         if options := _name_changes(CurateRecipe(), recipe, only_from=saved):
@@ -66,19 +78,21 @@ def resolve(
 
     _check_addresses(recipe)
     notes += _describe_implied_exclusions(recipe)
+
+    # Reviews are stored with the dataset, so the file that they came from may be gone by now.
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
-    earlier = {} if fresh or revokes_all else _read_marks(out, saved, notes)
+    earlier_marks = {} if fresh or revokes_all else _read_marks(dataset_folder, saved, notes)
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
     is_gone = not reviews_file and saved is not None and file and file == saved.reviews and _is_gone(file)
-    marks = reviews.update(earlier, None if is_gone else file)
-    if held := sum(marks.get(clip) == mark for clip, mark in earlier.items()):
-        clips = "1 clip" if held == 1 else f"{held} clips"
+    marks = reviews.update(earlier_marks, None if is_gone else file)
+    if num_reused := sum(marks.get(clip) == mark for clip, mark in earlier_marks.items()):
+        clips = "1 clip" if num_reused == 1 else f"{num_reused} clips"
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
 
 
 def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
-    """Yields a note for each score of which the user set `flag_above`, but not the `exclude_above` that comes with it."""
+    """Yields a note wherever the user set only a score's `flag_above`, but its `exclude_above` also applies."""
     for name, check in recipe.checks:
         for score, thresholds in thresholds_of(check).items():
             if not isinstance(thresholds, RegionThresholds) or thresholds.exclude_above is None:
@@ -92,7 +106,7 @@ def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
 
 
 def _check_addresses(recipe: CurateRecipe) -> None:
-    """Raises InputError for a list on a server that does not give it out."""
+    """Raises InputError if the recipe's `keep_list` or `drop_list` is a URL that cannot be downloaded."""
     for option in clip_lists.OPTIONS:
         uri = getattr(recipe, option)
         if uri and files.is_web(uri) and _is_gone(uri):
@@ -103,7 +117,7 @@ def _check_addresses(recipe: CurateRecipe) -> None:
 
 
 def _is_gone(file: str) -> bool:
-    """Also true for an address that cannot be read without the signature that it came with."""
+    """Returns whether a file is missing, or is a URL that cannot be read, such as one without its signature."""
     try:
         return not files.exists(file)
     except (InputError, files.StorageError):
@@ -118,11 +132,15 @@ def _with_absolute_files(recipe: CurateRecipe) -> CurateRecipe:
     return recipe.changed(**{option: files.absolute(file) for option, file in named.items() if file})
 
 
-def read_options(out: str) -> CurateRecipe | None:
-    """The options that the dataset folder was last curated with; None if it has none. Raises InputError if they cannot be read."""
-    uri = files.join(out, selection.OPTIONS)
+def read_options(dataset_folder: str) -> CurateRecipe | None:
+    """Reads the options that the dataset was last curated with, or returns None if there are none.
+
+    Raises InputError if their file is invalid.
+    """
+    uri = files.join(dataset_folder, selection.OPTIONS)
     if not files.exists(uri):
         return None
+
     text = files.read_bytes(uri)
     try:
         options = yaml.safe_load(text)
@@ -136,13 +154,18 @@ def read_options(out: str) -> CurateRecipe | None:
         ) from None
 
 
-def _read_marks(out: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
-    """The marks that the dataset folder has. An earlier release stored only the name of their file."""
-    if (stored := reviews.read_stored(out)) is not None:
+def _read_marks(dataset_folder: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
+    """Reads the manual reviews of the previous `curate` run, by clip ID.
+
+    Earlier releases stored only the path of the reviews file. If that file is missing, only the rejections can be
+    recovered from the selection, and a line that says so is appended to `notes`.
+    """
+    if (stored := reviews.read_stored(dataset_folder)) is not None:
         return stored
     if saved is None or not saved.reviews:
         return {}
-    marks = upgrade.marks_in_selection(out)
+
+    marks = upgrade.marks_in_selection(dataset_folder)
     if files.exists(saved.reviews):
         return reviews.update(marks, saved.reviews)
     notes.append(
@@ -162,13 +185,18 @@ def _name_changes(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRec
 
     With `only_from`, it lists only the values that this other recipe has too.
     """
-    found = _differences(base, recipe)
+    changes = _differences(base, recipe)
     if only_from is not None:
-        found = {path: values for path, values in _differences(base, only_from).items() if found.get(path) == values}
-    paths = sorted(found, key=lambda path: path.startswith("checks."))
-    values = {path: found[path][1] for path in paths[:MAX_NAMED_OPTIONS]}
-    named = [
+        changes = {
+            path: values for path, values in _differences(base, only_from).items() if changes.get(path) == values
+        }
+
+    paths = sorted(changes, key=lambda path: path.startswith("checks."))
+    values = {path: changes[path][1] for path in paths[:MAX_NAMED_OPTIONS]}
+    assignments = [
         path if isinstance(value, dict) else f"{path}={json.dumps(value, ensure_ascii=False)}"
         for path, value in values.items()
     ]
-    return ", ".join(named) + (f" and {len(paths) - MAX_NAMED_OPTIONS} more" if len(paths) > MAX_NAMED_OPTIONS else "")
+    return ", ".join(assignments) + (
+        f" and {len(paths) - MAX_NAMED_OPTIONS} more" if len(paths) > MAX_NAMED_OPTIONS else ""
+    )

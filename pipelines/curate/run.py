@@ -51,7 +51,10 @@ def curate(
 
 
 def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = False) -> str:
-    """Writes the report of a selection, and returns the path of its page. `verbose` prints its table of losses."""
+    """Writes the HTML report of a curated dataset, and returns its path.
+
+    `verbose` also prints how much of the data each training loss would use.
+    """
     from . import supervision  # it imports torch, which a dry run does not need
 
     with selection.write(out) as target:
@@ -64,7 +67,7 @@ def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = 
 
 
 def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe, losses: list[str]) -> None:
-    """Commits report/index.html, with a page for some clips, and report/summary.json."""
+    """Writes report/index.html with its histograms and clip previews, and the statistics in report/summary.json."""
     from ...curate.report import gallery, histograms, page
 
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
@@ -74,6 +77,7 @@ def _write_report(target: Output, out: str, summary: Summary, recipe: CurateReci
         messages.warning(
             f"The report lacks previews of {clips} that could not be read. The first error was: {damaged[0]}"
         )
+
     numbers = json.dumps(summary.numbers(), indent=1) + "\n"
     html = page.page(out, summary, recipe, scores, cards, losses=losses)
     for name, text in (("summary.json", numbers), ("index.html", html)):

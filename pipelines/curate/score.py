@@ -91,7 +91,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
 
 
 class Scorer:
-    """Measures clips in a worker."""
+    """The worker of `worldreel tools score`, which reads one clip per task and measures its missing quality scores."""
 
     def __init__(self, *, folder: str, versions: dict[str, str]) -> None:
         """Raises InputError unless this machine has the checks of the main process, in the same `versions`."""
@@ -122,14 +122,14 @@ class Scorer:
 
 @dataclass
 class _ShardUpdate:
-    """What has been measured in one shard so far."""
+    """The newly measured scores of one shard's clips, which are collected until its index is rewritten."""
 
     name: str
     num_waiting_clips: int = 0
     values: dict[str, ColumnValues] = field(default_factory=dict)
     """The new values of the index, by clip ID."""
     attempts: set[str] = field(default_factory=set)
-    """The new content of the fact `_ATTEMPTS`."""
+    """A hash for each clip that still lacks a score after it was measured, so that it is not tried again."""
 
 
 class _Indexes:
@@ -157,7 +157,10 @@ class _Indexes:
             yield name, rows, set(self._result(name).facts.get(_ATTEMPTS, "").split())
 
     def commit(self, updates: list[_ShardUpdate]) -> None:
-        """Stores the new values and attempts of these shards in one atomic step."""
+        """Writes newly measured scores into the indexes of several shards, in one atomic step.
+
+        It also stores which clips still lack a score, so that the next run does not measure them again.
+        """
         # A shard that was copied into the folder must be in the record before its index may be replaced.
         self._target.commit({self._key(update.name): self._result(update.name) for update in updates})
 
@@ -201,7 +204,10 @@ class _Scoring:
         self._skipped_clips_by_plug_in = Counter[str]()
 
     def run(self) -> Counter[str]:
-        """Returns how many clips were `scored`, were `complete` already, or `failed`."""
+        """Scores all incomplete clips on the workers, and commits the indexes of finished shards in batches.
+
+        Returns how many clips were `scored`, were `complete` already, or `failed`.
+        """
         finished_updates = []
         next_commit_time = 0.0
         for task, outcome in self._cpu_workers.run(self._make_tasks()):
@@ -235,6 +241,7 @@ class _Scoring:
             )
 
     def _make_tasks(self) -> Iterator[Task]:
+        """Yields a task for each clip that lacks a score, unless the same checks have already tried to measure it."""
         for name, rows, earlier_attempts in self._indexes.read():
             update = _ShardUpdate(name)
             tasks = []
@@ -258,6 +265,7 @@ class _Scoring:
             yield from tasks
 
     def _add_values(self, update: _ShardUpdate, row: IndexRow, values: ColumnValues) -> None:
+        """Adds a clip's newly measured scores to the pending update of its shard's index."""
         self._counts["scored" if values else "complete"] += 1
         if values:
             update.values[row["clip_id"]] = values

@@ -20,13 +20,13 @@ from ...shared.shards.selection import USABILITY, check_current, is_current, ite
 log = logging.getLogger(__name__)
 
 
-def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
-    """Prints the ID, verdict, source and reasons of each clip. A pipe gets exactly one line per clip, which scripts
-    rely on.
+def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
+    """Prints the ID, verdict, source and reasons of each clip, for `worldreel clips`.
 
-    Raises InputError if only `kept` clips are wanted and the folder has not been curated.
+    A pipe gets exactly one line per clip, which scripts rely on. Raises InputError if only `kept` clips are wanted and
+    the folder has not been curated.
     """
-    for clip in list_clips(out, kept=kept, reason=reason):
+    for clip in list_clips(dataset_folder, kept=kept, reason=reason):
         if as_json:
             print(json.dumps(clip, ensure_ascii=False))
         elif sys.stdout.isatty():
@@ -38,12 +38,11 @@ def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bo
 
 
 def _lines_for_people(clip: dict[str, Any]) -> list[str]:
-    """Returns a line with the clip's state, and an indented line for each reason."""
+    """Formats a clip as a line with its ID, verdict and source, and an indented line for each reason against it."""
     state = {"annotated": "labeled", "screened": "skipped"}.get(clip["verdict"], clip["verdict"])
     if state in ("kept", "dropped"):
-        state = plain_verdict(
-            clip | {"keep": state == "kept", "outcome": "flag" if clip["reasons"] else "pass"}
-        ).lower()
+        outcome = "flag" if clip["reasons"] else "pass"
+        state = plain_verdict(clip | {"keep": state == "kept", "outcome": outcome}).lower()
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
     return [f"{clip['clip_id']}  {state:<13}  {source}", *(f"  {reason}" for reason in _in_words(clip["reasons"]))]
 
@@ -55,17 +54,22 @@ def _in_words(reasons: list[str], *, as_stored: bool = False) -> list[str]:
 
 
 def show_similar(
-    out: str, *, text: str | None, like: str | None, top: int, kept: bool, reason: str | None, as_json: bool
+    dataset_folder: str, *, text: str | None, like: str | None, top: int, kept: bool, reason: str | None, as_json: bool
 ) -> None:
-    """Print the clips that are most similar to the text, or to the clip `like`: id, cosine similarity, source and caption."""
+    """Prints the `top` clips whose embeddings are most similar to a text, or to the clip with the ID `like`.
+
+    Each line has the ID, cosine similarity, source and caption. `kept` and `reason` filter the clips as in
+    `list_clips`.
+    """
     from ...curate.corpus.search import nearest
     from ...curate.corpus.sorted_rows import hash_texts
 
     if text is not None and like is not None:
         raise InputError("--search and --like are both given, expected one of them")
+
     wanted = None
     if kept or reason is not None:
-        ids = (clip["clip_id"] for clip in list_clips(out, kept=kept, reason=reason))
+        ids = (clip["clip_id"] for clip in list_clips(dataset_folder, kept=kept, reason=reason))
         wanted = np.sort(hash_texts(pa.array(ids, pa.string())))
 
     def is_wanted(ids: pa.ChunkedArray) -> np.ndarray:
@@ -75,28 +79,31 @@ def show_similar(
         hashes = hash_texts(ids)
         return is_other & (np.searchsorted(wanted, hashes, "right") > np.searchsorted(wanted, hashes))
 
-    matches = nearest(out, _query(out, text, like), top, is_wanted)
+    matches = nearest(dataset_folder, _query(dataset_folder, text, like), top, is_wanted)
     for clip in matches.rows.to_pylist():
-        facts = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
-        print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(facts)))
+        fields = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
+        print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(fields)))
     if matches.num_without:
         log.warning(
-            f"The search skipped {terminal.number(matches.num_without, 'clip')} without an embedding; {_how_to_embed(out)}"
+            f"The search skipped {terminal.number(matches.num_without, 'clip')} without an embedding; {_how_to_embed(dataset_folder)}"
         )
 
 
-def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
+def _query(dataset_folder: str, text: str | None, like: str | None) -> np.ndarray:
+    """Returns the embedding to search for: that of the clip `like`, or else `text` encoded by the dataset's model."""
     from ...annotate.text.embedding import Embedding, Encoder
     from ...curate.find import find_row
     from ..annotate.captions import model_of_run
 
     if like is not None:
-        if not (embedding := find_row(out, like)["embedding"]):
-            raise InputError(f"{out}: clip {like} has no embedding; {_how_to_embed(out)}")
+        if not (embedding := find_row(dataset_folder, like)["embedding"]):
+            raise InputError(f"{dataset_folder}: clip {like} has no embedding; {_how_to_embed(dataset_folder)}")
         return np.array(embedding, np.float32)
-    shards.folder_of(out)  # refuses a folder that does not exist
-    if not isinstance(model := model_of_run(out, "embedding"), Embedding):
-        raise InputError(f"{out}: has no embeddings to search; {_how_to_embed(out)}")
+
+    shards.folder_of(dataset_folder)  # refuses a folder that does not exist
+    if not isinstance(model := model_of_run(dataset_folder, "embedding"), Embedding):
+        raise InputError(f"{dataset_folder}: has no embeddings to search; {_how_to_embed(dataset_folder)}")
+
     from transformers import logging
 
     logging.set_verbosity_error()
@@ -104,21 +111,29 @@ def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
     return Encoder(model.changed(gpus=0)).of_text(text or "")
 
 
-def _how_to_embed(out: str) -> str:
-    return f"to compute embeddings, run {messages.command('tools', 'embed', out)}"
+def _how_to_embed(dataset_folder: str) -> str:
+    return f"to compute embeddings, run {messages.command('tools', 'embed', dataset_folder)}"
 
 
-def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
-    """The clips of the selection or, if none is up to date, of the indexes. One batch at a time is in memory."""
-    for clip in _read_selection(out) if kept or is_current(out) else _read_indexes(out):
-        if (not kept or clip["verdict"] == "kept" or clip.get("kept_frames")) and (
-            reason is None or _has_reason(clip["reasons"], reason)
-        ):
+def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
+    """Yields each clip's ID, source, verdict and reasons, from the selection or, if none is current, the indexes.
+
+    With `kept`, it yields only clips that have kept frames, and with `reason` only those whose reasons contain this
+    text. One batch at a time is in memory.
+    """
+    clips = _read_selection(dataset_folder) if kept or is_current(dataset_folder) else _read_indexes(dataset_folder)
+    for clip in clips:
+        if kept and clip["verdict"] != "kept" and not clip.get("kept_frames"):
+            continue
+        if reason is None or _has_reason(clip["reasons"], reason):
             yield clip
 
 
 def _has_reason(reasons: list[str], text: str) -> bool:
-    """Returns whether the text is part of a reason, as it is stored, is printed, or was printed by an earlier release."""
+    """Returns whether the search text occurs in the reasons why a clip was flagged or rejected.
+
+    It may match their stored wording, their printed wording, or that of an earlier release.
+    """
     piped_wording = "; ".join(_in_words(reasons, as_stored=True))
     former_wording = piped_wording
     for complaint, former_complaint in FORMER_COMPLAINTS.items():
@@ -128,16 +143,16 @@ def _has_reason(reasons: list[str], text: str) -> bool:
     return any(text in wording for wording in wordings)
 
 
-def _read_selection(out: str) -> Iterator[dict[str, Any]]:
-    absent = check_current(out)
-    for rows in iter_selection(out, ["clip_id", "source", "keep", "reasons", "shard", *USABILITY.names]):
+def _read_selection(dataset_folder: str) -> Iterator[dict[str, Any]]:
+    absent = check_current(dataset_folder)
+    for rows in iter_selection(dataset_folder, ["clip_id", "source", "keep", "reasons", "shard", *USABILITY.names]):
         for row in rows:
             if row.pop("shard") not in absent:
                 yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
 
 
-def _read_indexes(out: str) -> Iterator[dict[str, Any]]:
-    for table in shards.iter_index(out, ["clip_id", "status", "source", "reason"]):
+def _read_indexes(dataset_folder: str) -> Iterator[dict[str, Any]]:
+    for table in shards.iter_index(dataset_folder, ["clip_id", "status", "source", "reason"]):
         for row in table.to_pylist():
             reason = row.pop("reason")
             yield {"verdict": row.pop("status"), **row, "reasons": [reason] if reason else []}

@@ -17,7 +17,10 @@ _AS_JSON = TypeAdapter(dict[str, ClipCounts])
 
 
 def describe(target: Output, *, reads_shards: bool) -> list[str]:
-    """Returns the lines of the table of losses, or none if no clip can be trained on."""
+    """Returns the lines of a table that shows how much of the selected data each training loss would use.
+
+    It is empty if no clip can be trained on. With `reads_shards`, clips are read to count their moving pixels.
+    """
     selection = Selection(target.folder)
     try:
         stream = Stream(selection, splits=_RECIPE.splits, partial_clips=_RECIPE.partial_clips)
@@ -28,11 +31,11 @@ def describe(target: Output, *, reads_shards: bool) -> list[str]:
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:
-    """The counts stay with the report, so that `curate` with other thresholds reads no clip again."""
-    earlier = {}
+    """Counts the clips' moving pixels, and caches the counts with the report so that later runs reread no clip."""
+    cached_counts = {}
     if target.is_up_to_date(_COUNTS, ""):
-        earlier = _AS_JSON.validate_json(files.read_bytes(target.uri(_COUNTS)))
-    counts = supervision.count_pixels(_RECIPE, target.folder, selection, earlier)
-    if counts != earlier:
+        cached_counts = _AS_JSON.validate_json(files.read_bytes(target.uri(_COUNTS)))
+    counts = supervision.count_pixels(_RECIPE, target.folder, selection, cached_counts)
+    if counts != cached_counts:
         target.put(_COUNTS, "", {_COUNTS: _AS_JSON.dump_json(counts)})
     return counts

@@ -12,6 +12,8 @@ _NOISE = 0.05
 
 
 class Alignment(NamedTuple):
+    """The corresponding frames of two clips that overlap in time."""
+
     own: np.ndarray
     matched: np.ndarray
     """`own` and `matched` are the indices of corresponding frames."""
@@ -20,7 +22,10 @@ class Alignment(NamedTuple):
 
 
 def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray, "K T"]:
-    """For each shift in time, the smallest first, the other clip's frame for each of `count` frames; -1 where it has none."""
+    """Lists the frame correspondences between two clips for every possible time shift, the smallest shift first.
+
+    Each row has the other clip's frame index for each of `count` frames, or -1. `step` is the ratio of the frame rates.
+    """
     positions = np.arange(count) * step
     shifts = np.arange(-np.ceil(positions[-1]), other_count, 0.5)
     shifts = shifts[np.argsort(np.abs(shifts), kind="stable")]
@@ -31,9 +36,15 @@ def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray,
 def align_motion(
     cells: Float[np.ndarray, "T D"], other: Float[np.ndarray, "S D"], step: float, max_mismatch: float
 ) -> Alignment | None:
-    """Of the overlaps with the same motion, that with the most similar frames; None if there is none.
+    """Finds the time shift at which two clips show the same motion, or returns None if there is none.
 
-    `step` frames of `other` last as long as one of `cells`.
+    If several shifts fit, the one with the most similar frames wins.
+
+    Args:
+        cells: The first clip's frames, as flattened gray thumbnails.
+        other: Those of the second clip.
+        step: The second clip's frame rate divided by that of the first.
+        max_mismatch: The largest accepted difference in motion, from 0 (identical) to 1 (unrelated).
     """
     matched = match_frames(len(cells), len(other), step)
     matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
@@ -41,6 +52,8 @@ def align_motion(
     weights = is_used / is_used.sum(1, keepdims=True)
     other_weights = np.zeros((len(matched), len(other)))
     np.add.at(other_weights, (np.arange(len(matched))[:, None], matched), weights)
+
+    # For all shifts at once, compute the means and second moments of the overlapping frames.
     cells = cells - cells.mean(1, keepdims=True, dtype=np.float64)
     other = other - other.mean(1, keepdims=True, dtype=np.float64)
     product = (weights * (cells @ other.T)[np.arange(len(cells)), matched]).sum(1)
@@ -48,11 +61,15 @@ def align_motion(
     other_energy = other_weights @ (other**2).sum(1)
     mean = weights @ cells
     other_mean = other_weights @ other
+
+    # Subtracting the mean over time removes the static scene, and leaves the motion.
     noise = _NOISE * cells.shape[1]
     variance = energy - (mean**2).sum(1) + other_energy - (other_mean**2).sum(1)
     mismatch = 1 - 2 * (product - (mean * other_mean).sum(1)) / (variance + noise)
-    if not len(fitting := np.flatnonzero(mismatch <= max_mismatch)):
+    fitting = np.flatnonzero(mismatch <= max_mismatch)
+    if not len(fitting):
         return None
+
     similarity = product / np.sqrt((energy + noise) * (other_energy + noise))
     best = fitting[similarity[fitting].argmax()]
     return Alignment(np.flatnonzero(is_used[best]), matched[best, is_used[best]], float(mismatch[best]))

@@ -62,15 +62,14 @@ class Finder:
         """For each clip, the bits for which its `original` bars it."""
 
     def remaining(self, is_chosen: np.ndarray) -> Indices:
-        """Those of the chosen clips that are not known to be duplicates, or that may bar others; the best first."""
+        """Returns the chosen clips that are not known to be duplicates, or that may bar others, the best first."""
         may_bar = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
         return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
 
     def search_sketches(self) -> None:
-        """Examines the clips whose sketches overlap.
+        """Searches for duplicates by the clips' tiny thumbnails (sketches), in rounds until no more are found.
 
-        A clip is paired with a few others only. So of many duplicates of one video several may remain, which meet in
-        the next round.
+        A round pairs each clip with only a few others, so several copies of one video may remain until the next round.
         """
         clips = self.remaining(self._stored.has_sketch)
         for _ in range(_MAX_ROUNDS):
@@ -83,7 +82,11 @@ class Finder:
             clips = remaining[np.isin(remaining, self.overlaps)]
 
     def examine_withheld(self, clips: Indices, group: np.ndarray, *, may_be_cropped: bool = False) -> None:
-        """Compares clips with the best withheld one of their group, for each reason that bars them."""
+        """Checks whether clips show footage that the user has dropped or held out from training.
+
+        `group` is equal for clips that look alike. Each clip is compared with its group's best dropped, test or
+        validation clip, if it must not share footage with that.
+        """
         for bit in 1 << np.arange(8):
             is_withheld = self._withheld[clips] & bit > 0
             if not is_withheld.any():
@@ -94,13 +97,15 @@ class Finder:
             self.examine(pairs[may_bar], may_be_cropped=may_be_cropped)
 
     def examine(self, pairs: Pairs, *, may_be_cropped: bool = False) -> None:
-        """Compares the frames of these pairs, and decides anew which clips are duplicates."""
+        """Compares the frames of candidate pairs of clips, and updates which clips are duplicates."""
         pairs = pairs[self._source[pairs[:, 0]] != self._source[pairs[:, 1]]]
         ranks = np.unique(np.sort(self._rank[pairs]), axis=0)  # pairs with a common clip follow each other
         pairs = self._ranked[ranks[:, ::-1]]
-        found = self._stored.compare(pairs, may_be_cropped=may_be_cropped)
-        self.overlaps = np.concatenate([self.overlaps, pairs[found["is_shared"]]])
-        self._comparisons = np.concatenate([self._comparisons, found[found["is_shared"]]])
+
+        results = self._stored.compare(pairs, may_be_cropped=may_be_cropped)
+        self.overlaps = np.concatenate([self.overlaps, pairs[results["is_shared"]]])
+        self._comparisons = np.concatenate([self._comparisons, results[results["is_shared"]]])
+
         self._demote_enlarged()
         self._decide()
 
@@ -109,13 +114,13 @@ class Finder:
         self._rank[self._ranked] = np.arange(len(self._ranked))
 
     def _demote_enlarged(self) -> None:
-        """Ranks each enlarged duplicate as if its source were just smaller than that of its original."""
+        """Ranks each upscaled copy as if its resolution were just below its original's, so it cannot win by size."""
         pixels = self._stored.source_pixels[self.overlaps]
         is_enlarged = (pixels > pixels[:, ::-1]) & _lacks_detail(self._comparisons["details"])
         if is_enlarged.any():
-            counted = self._stored.source_pixels.copy()
-            np.minimum.at(counted, self.overlaps[is_enlarged], pixels[:, ::-1][is_enlarged] - 1)
-            self._set_ranks(counted)
+            effective_pixels = self._stored.source_pixels.copy()
+            np.minimum.at(effective_pixels, self.overlaps[is_enlarged], pixels[:, ::-1][is_enlarged] - 1)
+            self._set_ranks(effective_pixels)
 
     def _propose(self, clips: Indices) -> Pairs:
         def sketch_of(index: int) -> np.ndarray:
@@ -124,23 +129,33 @@ class Finder:
         return clips[proposals.by_sketches(sketch_of, self._fps[clips], self._source[clips])]
 
     def _decide(self) -> None:
+        """Marks a clip as a duplicate if better clips, which are not duplicates themselves, show over half of it.
+
+        The clip that shows the most of it becomes its `original`.
+        """
         self.original[:] = -1
         self._bar()
+
         is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
         worse = self.overlaps[is_worse]
         better = self.overlaps[~is_worse]
-        of_worse = self._comparisons["spans"][is_worse]
+        worse_spans = self._comparisons["spans"][is_worse]
+
+        # Go from the best clip to the worst, so that all better clips are already decided.
         order = np.lexsort((self._rank[better], self._rank[worse]))
         for clip, indices in itertools.groupby(order, key=lambda index: worse[index]):
             if self.barred[clip]:
                 continue
             staying = [index for index in indices if self.original[better[index]] < 0]
-            spans = of_worse[staying]
+            spans = worse_spans[staying]
             if _covered_share(spans) > 0.5:
                 self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
     def _bar(self) -> None:
-        """Marks the clips that show withheld footage. Of several clips that bar one, the best is its `original`."""
+        """Marks the clips that must be rejected because they share footage with a dropped or held-out clip.
+
+        If several such clips match, the best one becomes the `original`.
+        """
         pairs = np.concatenate([self.overlaps, self.overlaps[:, ::-1]])
         pairs = pairs[self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] > 0]
         pairs = pairs[np.argsort(self._rank[pairs[:, 1]])]

@@ -16,7 +16,7 @@ _INDEX = np.int32
 
 
 def group_alike(phash: Hashes, max_distance_bits: int) -> Int64[np.ndarray, " N"]:
-    """A group number for each hash. Hashes within the distance of one another, directly or through others, have the same."""
+    """Clusters perceptual hashes by Hamming distance, with single linkage, and returns each one's group number."""
     values, inverse = np.unique(phash, return_inverse=True)
     group = np.arange(len(values), dtype=_INDEX)
     while not np.array_equal(lowest := _lowest_near(values, group, max_distance_bits), group):
@@ -32,18 +32,23 @@ def follow_to_roots(parent: np.ndarray) -> np.ndarray:
 
 
 def _lowest_near(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:
-    """The lowest rank among the hashes within the distance of each distinct hash, itself included."""
+    """Returns, for each hash, the lowest `rank` of all hashes within the Hamming `distance`, including itself.
+
+    To avoid comparing all pairs, it compares only hashes that agree in three whole blocks of bits, as near ones must.
+    """
     lowest = rank.copy()
     for key_bits in _key_masks(distance):
         keys = values & key_bits
         order = np.argsort(keys, kind="stable").astype(_INDEX)
         keys = keys[order]
-        here = np.arange(len(order) - 1, dtype=_INDEX)
+
+        # Compare each hash with its first, second, ... successor in this order, while their keys are equal.
+        starts = np.arange(len(order) - 1, dtype=_INDEX)
         step = 1
-        while len(here := here[here + step < len(order)]):
-            here = here[keys[here + step] == keys[here]]  # equal keys are neighbors
-            a = order[here]
-            b = order[here + step]
+        while len(starts := starts[starts + step < len(order)]):
+            starts = starts[keys[starts + step] == keys[starts]]  # equal keys are neighbors
+            a = order[starts]
+            b = order[starts + step]
             near = np.bitwise_count(values[a] ^ values[b]) <= distance
             np.minimum.at(lowest, a[near], rank[b[near]])
             np.minimum.at(lowest, b[near], rank[a[near]])

@@ -31,7 +31,7 @@ _HIT = np.dtype([("probe", np.int64), ("clip", np.int32), ("distance", np.float3
 
 
 def with_leaders(group: np.ndarray, count: int) -> Pairs:
-    """Pairs each clip with the first `count` clips of its group."""
+    """Returns index pairs that match each clip with the first `count` clips of its group, if they come before it."""
     order = np.argsort(group, kind="stable")
     first = np.searchsorted(group[order], group[order])
     pairs = []
@@ -42,7 +42,11 @@ def with_leaders(group: np.ndarray, count: int) -> Pairs:
 
 
 def by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.ndarray) -> Pairs:
-    """Pairs of clips of different sources whose sketches overlap in time."""
+    """Proposes pairs of clips from different videos that may be duplicates, judging by tiny thumbnails (sketches).
+
+    A pair needs a nearly identical frame, or similar frames and the same motion. `sketch_of` returns the thumbnails of
+    the clip with an index.
+    """
     hits = _find_probes(sketch_of, source)
     pairs = np.c_[hits["probe"] // _PROBES, hits["clip"]]
     nearest = _lowest(pairs[:, 0], hits["distance"], 1)
@@ -51,8 +55,8 @@ def by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.
     def mismatch(pair: list[int]) -> float:
         slow, fast = sorted(pair, key=lambda clip: fps[clip])
         step = float(fps[fast] / fps[slow])
-        found = align_motion(sketch_of(slow).astype(float), sketch_of(fast).astype(float), step, _MAX_MISMATCH)
-        return np.inf if found is None else found.mismatch
+        alignment = align_motion(sketch_of(slow).astype(float), sketch_of(fast).astype(float), step, _MAX_MISMATCH)
+        return np.inf if alignment is None else alignment.mismatch
 
     pairs = np.unique(np.sort(pairs), axis=0)
     mismatches = np.array([mismatch(pair.tolist()) for pair in pairs])
@@ -61,13 +65,17 @@ def by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.
 
 
 def _find_probes(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:
-    """For each probe the clips of other sources that have the nearest frames, as `_HIT`."""
+    """Takes a few frames of each clip as probes, and finds the clips of other videos with the most similar frames.
+
+    Returns a structured array with the `probe`, the matching `clip` and their `distance`.
+    """
     from scipy.spatial import KDTree
 
     chunks = np.array_split(np.arange(len(source)), len(source) // _CHUNK + 1)
     probes = (np.concatenate([_choose_probes(sketch_of(clip)) for clip in clips.tolist()]) for clips in chunks)
     tree = KDTree(np.concatenate([_describe(frames) for frames in probes]), leafsize=32)
-    found = []
+
+    chunk_hits = []
     for clips in chunks:
         sketches = [sketch_of(clip) for clip in clips.tolist()]
         frames = _describe(np.concatenate(sketches))
@@ -76,10 +84,13 @@ def _find_probes(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.n
         hits = np.zeros((len(frames), _NEIGHBORS), _HIT)
         hits["distance"], hits["probe"] = near
         hits["clip"] = clips.repeat([len(sketch) for sketch in sketches])[:, None]
+
+        # Keep only the nearest frame for each probe and clip of another video.
         hits = hits[np.isfinite(hits["distance"])]
         hits = hits[source[hits["probe"] // _PROBES] != source[hits["clip"]]]
-        found.append(hits[_lowest(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
-    hits = np.concatenate(found)
+        chunk_hits.append(hits[_lowest(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
+
+    hits = np.concatenate(chunk_hits)
     return hits[_lowest(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
 
 
@@ -88,7 +99,7 @@ def _choose_probes(sketch: Sketch) -> Sketch:
 
 
 def _describe(frames: Sketch) -> Float32[np.ndarray, "N D"]:
-    """The lowest cosine frequencies of each frame, as a unit vector that does not depend on brightness and contrast."""
+    """Describes each frame by its lowest DCT frequencies, normalized to ignore brightness and contrast."""
     from scipy.fft import dctn
 
     spectrum = np.asarray(dctn(frames.reshape(-1, HEIGHT, WIDTH).astype(np.float32), axes=(1, 2), norm="ortho"))

@@ -53,7 +53,7 @@ Overlap = list[tuple[float, float]]
 
 @dataclass(frozen=True, eq=False)
 class Footage:
-    """The downscaled frames by which two clips are compared."""
+    """A clip's downscaled frames and sharpness, by which it is compared with a possible duplicate."""
 
     frames: UInt8[np.ndarray, "T h w 3"]
     """Frames in luma and chroma: encoders keep colors less exactly, and in RGB that would count as a difference."""
@@ -61,10 +61,11 @@ class Footage:
     middle: UInt8[np.ndarray, "H W"]
     """The middle frame, gray and larger, by which cropped and mirrored duplicates are aligned."""
     detail: Float64[np.ndarray, "T 3"]
-    """Of each frame at its stored size: its fine detail as far as encoding cannot explain it, all of that, and its strong edges."""
+    """Three measures of each frame's sharpness at its stored size; see `_measure_detail`."""
 
     @classmethod
     def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
+        """Downscales a clip's RGB frames for the comparison with duplicates, and measures their sharpness."""
         small = (cv2.resize(frame, SIZE, interpolation=cv2.INTER_AREA) for frame in rgb)
         frames = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2YCrCb) for frame in small])
         gray = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb]
@@ -79,8 +80,11 @@ class Footage:
 
 
 def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> Float64[np.ndarray, " 3"]:
-    """Norms of the Laplacian in units of the frame's size and contrast, so that resized and brightened duplicates are
-    comparable."""
+    """Measures a frame's sharpness from its Laplacian, normalized so that resized or brightened copies compare.
+
+    Returns three values: the fine detail raised to at least the level of compression noise, the fine detail itself, and
+    the strength of the edges.
+    """
     laplacian = cv2.Laplacian(gray, cv2.CV_32F)
     fine = float(laplacian.std())
     coarser = cv2.GaussianBlur(laplacian, (0, 0), _EDGE_SIGMA)
@@ -88,20 +92,24 @@ def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> Float64[np.ndarray, " 3"]
     return np.array([max(fine, _ENCODING_LAPLACIAN), fine, edges]) * gray.size / (float(gray.std()) + 1)
 
 
-def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> Overlap | None:
-    """Where the clips show the same recording; None if they do not. Without motion, that must be half of the shorter one.
+def find_overlap(clip: Footage, other: Footage, *, may_be_cropped: bool = False) -> Overlap | None:
+    """Finds the time spans in which two clips show the same recording, or returns None if they do not.
 
-    Either may be re-encoded, resized, brightened, trimmed or of another rate; with `may_be_cropped` also cropped or mirrored.
+    Either clip may be re-encoded, resized, brightened, trimmed or of another frame rate, and with `may_be_cropped` also
+    cropped or mirrored. Without motion, the overlap must cover half of the shorter clip.
     """
-    if one.fps > other.fps:
-        overlap = find_overlap(other, one, may_be_cropped=may_be_cropped)
+    if clip.fps > other.fps:
+        overlap = find_overlap(other, clip, may_be_cropped=may_be_cropped)
         return overlap and overlap[::-1]
-    frames = one.frames.astype(np.float32)
+
+    frames = clip.frames.astype(np.float32)
     other_frames = other.frames.astype(np.float32)
-    step = other.fps / one.fps
+    step = other.fps / clip.fps
     if overlap := _overlap(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
         return overlap
-    if not may_be_cropped or (transform := _find_transform(one.middle, other.middle)) is None:
+
+    # Warp the clip onto the other one, and compare the area that both show.
+    if not may_be_cropped or (transform := _find_transform(clip.middle, other.middle)) is None:
         return None
     inside = cv2.warpAffine(np.ones(SIZE[::-1], np.float32), transform, SIZE) > 0.99
     inside = cv2.erode(inside.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
@@ -109,21 +117,22 @@ def find_overlap(one: Footage, other: Footage, *, may_be_cropped: bool = False) 
     return _overlap(warped, other_frames, step, inside) if inside.mean() > 0.25 else None
 
 
-def have_same_motion(one: Footage, other: Footage) -> bool:
-    """Whether the same details move in the same way in a frame range of both clips, even under a logo, subtitles or other colors.
+def have_same_motion(clip: Footage, other: Footage) -> bool:
+    """Returns whether two clips show the same moving details for a while, despite logos, subtitles or color changes.
 
     That does not make one a duplicate: two renderings of one scene may differ only by a small object.
     """
-    slow, fast = sorted((one, other), key=lambda footage: footage.fps)
+    slow, fast = sorted((clip, other), key=lambda footage: footage.fps)
     frames = slow.frames.astype(np.float32)
     other_frames = fast.frames.astype(np.float32)
     everywhere = np.ones(SIZE[::-1], bool)
     step = fast.fps / slow.fps
-    moving = align_motion(_cells(frames, everywhere), _cells(other_frames, everywhere), step, _MAX_MISMATCH)
-    if moving is None:
+    alignment = align_motion(_cells(frames, everywhere), _cells(other_frames, everywhere), step, _MAX_MISMATCH)
+    if alignment is None:
         return False
-    details = _moving_details(frames[moving.own])
-    other_details = _moving_details(other_frames[moving.matched])
+
+    details = _moving_details(frames[alignment.own])
+    other_details = _moving_details(other_frames[alignment.matched])
     deviations = np.sqrt((details.var() + _DETAIL_NOISE) * (other_details.var() + _DETAIL_NOISE))
     return bool((details * other_details).mean() > _MIN_DETAIL_CORRELATION * deviations)
 
@@ -136,16 +145,26 @@ def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
 
 
 def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
-    """The overlap in time in which no region differs. `step` frames of `other` last as long as one of `frames`."""
+    """Aligns two clips in time, and returns the span that they share in each, or None if their frames differ.
+
+    `step` is the frame rate of `other` divided by that of `frames`. Only the pixels `inside` are compared.
+    """
     frames, other = (
         np.stack([cv2.GaussianBlur(frame, (0, 0), _BLUR_SIGMA) for frame in clip]) for clip in (frames, other)
     )
+
     moving = align_motion(_cells(frames, inside), _cells(other, inside), step, _MAX_MISMATCH)
     if moving and _agree(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
         return [_span(moving.own, len(frames)), _span(moving.matched, len(other))]
-    own, matched = _align_in_time(frames, other, step, inside)
-    if _holds_motion(frames, own) and _holds_motion(other, matched) and _agree(frames[own], other[matched], inside):
-        return [_span(own, len(frames)), _span(matched, len(other))]
+
+    # If aligning the motion fails, as in a still scene, align the pixel values.
+    indices, matched = _align_in_time(frames, other, step, inside)
+    if (
+        _holds_motion(frames, indices)
+        and _holds_motion(other, matched)
+        and _agree(frames[indices], other[matched], inside)
+    ):
+        return [_span(indices, len(frames)), _span(matched, len(other))]
     return None
 
 
@@ -160,31 +179,40 @@ def _span(indices: np.ndarray, count: int) -> tuple[float, float]:
 
 
 def _agree(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 0.0) -> bool:
-    """Whether corresponding frames differ in no still region, and in at most this share of the moving pixels."""
+    """Returns whether two aligned clips show the same frames, apart from compression, color and timing differences.
+
+    No still region may differ. If the clips were sampled at slightly different moments, up to `unsteady_share` of the
+    moving pixels may. Only the pixels `inside` are compared.
+    """
     frames = _match_colors(frames, other, inside)
     difference = _regional(frames - other)
+
     # Clips that were sampled at other moments differ where both of them change from frame to frame.
     changes = [_change_nearby(clip) for clip in (frames, other)]
     motion = np.minimum(*changes)
     noise = _noise(difference[:, inside])
+
     judged = np.repeat(inside[None], len(frames), axis=0)
     if len(frames) > 2:
         judged[[0, -1]] = False  # at the ends, motion is known on one side only
     differs = judged & (difference > noise + motion)
     moves = judged & (motion > NOISE_LEVELS)
+
     if (differs & (np.maximum(*changes) <= NOISE_LEVELS)).any():
         return False
     is_at_other_moments = difference[moves].sum() > _OTHER_MOMENTS * motion[moves].sum()
     if differs.sum() > (unsteady_share * moves.sum() if is_at_other_moments else 0):
         return False
+
     is_excused_by_motion = (judged & (difference > noise)).any()
     return not (is_excused_by_motion and _differ_in_objects(frames, other, inside))
 
 
 def _differ_in_objects(frames: Frames, other: Frames, inside: Mask) -> bool:
-    """Whether a quarter of the frames differ in some region after the camera's motion is taken out.
+    """Returns whether objects move differently in two aligned clips, after compensating for the camera's motion.
 
-    A moving camera changes every pixel, which would excuse an object that takes another path in each take.
+    A quarter of the sampled frames must differ in some region. Without this test, a moving camera would hide that an
+    object takes another path in each take, because it changes every pixel.
     """
     inner = range(1, len(frames) - 1)
     judged = cv2.erode(inside.astype(np.uint8), np.ones((7, 7), np.uint8), borderValue=(0,)) > 0
@@ -204,7 +232,10 @@ def _steadied_change(frames: Frames, t: int) -> Map:
 
 
 def _steadied_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[np.ndarray, "h w 3"]) -> Map:
-    """The `_regional` difference that remains when a frame is moved onto the target as the camera would move it."""
+    """Warps a frame onto the target to remove the camera's motion, and returns the remaining local difference.
+
+    The optical flow uses a large window, so that it follows the camera but no small object.
+    """
     flow = np.zeros((*frame.shape[:2], 2), np.float32)
     options = {"pyr_scale": 0.5, "levels": 2, "iterations": 2, "poly_n": 5, "poly_sigma": 1.1, "flags": 0}
     cv2.calcOpticalFlowFarneback(target[..., 0], frame[..., 0], flow, winsize=_CAMERA_WINDOW_PX, **options)
@@ -219,18 +250,23 @@ def _noise(differences: Float32[np.ndarray, "..."]) -> float:
 
 
 def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
-    """Indices of corresponding frames, at the shift in time with the least squared difference."""
-    own, others = (clip[:, inside].reshape(len(clip), -1).astype(np.float64) for clip in (frames, other))
-    own = own - own.mean()
-    others = others - others.mean()
-    errors = (own**2).sum(1)[:, None] + (others**2).sum(1) - 2 * own @ others.T
-    shifted = match_frames(len(own), len(others), step)
+    """Finds the time shift with the least squared difference between two clips.
+
+    Returns the indices of the corresponding frames in each clip. `step` is the frame rate of `other` divided by that of
+    `frames`.
+    """
+    pixels, other_pixels = (clip[:, inside].reshape(len(clip), -1).astype(np.float64) for clip in (frames, other))
+    pixels = pixels - pixels.mean()
+    other_pixels = other_pixels - other_pixels.mean()
+    errors = (pixels**2).sum(1)[:, None] + (other_pixels**2).sum(1) - 2 * pixels @ other_pixels.T
+
+    shifted = match_frames(len(pixels), len(other_pixels), step)
     pairings = [(np.flatnonzero(matched >= 0), matched[matched >= 0]) for matched in shifted]
     longest = max(len(overlap) for overlap, _ in pairings)
     # A shorter overlap must fit much better.
     return min(
         (pairing for pairing in pairings if len(pairing[0]) > longest / 2),
-        key=lambda pairing: (errors[pairing].mean() + own.shape[1]) * (longest / len(pairing[0])) ** 2,
+        key=lambda pairing: (errors[pairing].mean() + pixels.shape[1]) * (longest / len(pairing[0])) ** 2,
     )
 
 
@@ -242,9 +278,9 @@ def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
 
 def _match_colors(frames: Frames, other: Frames, inside: Mask) -> Frames:
     """Matches the mean and the contrast of each channel of `frames` to those of `other`."""
-    own, others = (clip[:, inside].reshape(-1, 3).astype(np.float64) for clip in (frames, other))
-    gain = (others.std(0) + 1) / (own.std(0) + 1)
-    return ((frames - own.mean(0)) * gain + others.mean(0)).astype(np.float32)
+    colors, other_colors = (clip[:, inside].reshape(-1, 3).astype(np.float64) for clip in (frames, other))
+    gain = (other_colors.std(0) + 1) / (colors.std(0) + 1)
+    return ((frames - colors.mean(0)) * gain + other_colors.mean(0)).astype(np.float32)
 
 
 def _regional(difference: Frames) -> Float32[np.ndarray, "T h w"]:
@@ -262,10 +298,14 @@ def _change_nearby(frames: Frames) -> Float32[np.ndarray, "T h w"]:
 def _find_transform(
     image: UInt8[np.ndarray, "H W"], other: UInt8[np.ndarray, "H W"]
 ) -> Float64[np.ndarray, "2 3"] | None:
-    """The affine map, perhaps a mirroring one, from small frames of `image` to those of `other`; None if features show none."""
+    """Estimates the affine transform, which may mirror, from `image` to `other` with SIFT and RANSAC.
+
+    The transform applies to frames downscaled to `SIZE`. Returns None if too few features match.
+    """
     sift = cv2.SIFT.create(500, contrastThreshold=0.01, enable_precise_upscale=True)
     everywhere = np.full_like(image, 255)
     targets, target_descriptors = sift.detectAndCompute(other, everywhere)
+
     best = None
     most_inliers = _MIN_INLIERS - 1
     for is_mirrored in (False, True):
@@ -275,6 +315,7 @@ def _find_transform(
         matches = cv2.BFMatcher(crossCheck=True).match(descriptors, target_descriptors)
         if len(matches) < _MIN_INLIERS:
             continue
+
         points = np.array([(features[match.queryIdx].pt, targets[match.trainIdx].pt) for match in matches])
         if is_mirrored:
             points[:, 0, 0] = image.shape[1] - 1 - points[:, 0, 0]

@@ -36,13 +36,16 @@ none."""
 
 
 class StoredClips:
-    """Clips, numbered in the order of `add`. Call `finish` after the last, and `close` to free the file of their sketches."""
+    """Reads and compares the stored frames of possible duplicates. Clips are numbered in the order of `add`.
 
-    def __init__(self, out_uri: str, *, may_write: bool) -> None:
-        self._folder = shards.folder_of(out_uri)
+    Call `finish` after the last `add`, and `close` to free the file of their sketches.
+    """
+
+    def __init__(self, dataset_folder: str, *, may_write: bool) -> None:
+        self._folder = shards.folder_of(dataset_folder)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
-        self._known_sketches = Memo(out_uri, "sketches-1", may_write=may_write)
-        self._known_overlaps = Memo(out_uri, "overlaps-4", may_write=may_write)
+        self._known_sketches = Memo(dataset_folder, "sketches-1", may_write=may_write)
+        self._known_overlaps = Memo(dataset_folder, "overlaps-4", may_write=may_write)
         self._added_rows: list[pa.Table] = []
         self._added_facts: list[np.ndarray] = []
         self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
@@ -53,6 +56,7 @@ class StoredClips:
         self._sketches.close()
 
     def add(self, table: pa.Table) -> None:
+        """Registers a batch of clips for the duplicate search: where their frames are stored, and their thumbnails."""
         parts = _video_parts(table["parts"].combine_chunks())
         with_frames = np.flatnonzero(parts.value_lengths().to_numpy() > 1)
         facts = np.full(len(table), -1, _FACTS)
@@ -61,20 +65,24 @@ class StoredClips:
         facts["pixels"] = table["source_pixels"].fill_null(-1).to_numpy()
         for clip, text in zip(with_frames, table["sketch"].take(with_frames).to_pylist()):
             facts["sketch"][clip] = self._keep_sketch(text, int(facts["frames"][clip]))
+
         self._added_facts.append(facts)
         self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
 
     def finish(self, wanted: np.ndarray) -> None:
-        """Makes the sketches that the `wanted` clips lack, as those of earlier releases do."""
+        """Prepares the added clips for the duplicate search, and computes missing thumbnails for the `wanted` ones.
+
+        Earlier releases stored no thumbnails (sketches), so their clips are decoded, unless the result is cached.
+        """
         self._rows = pa.concat_tables(self._added_rows)
         self._facts = np.concatenate(self._added_facts)
         self._added_facts.clear()
+
         lacking = np.flatnonzero(wanted & self.has_frames & ~self.has_sketch).tolist()
         if len(lacking) >= _ANNOUNCED_FROM:
             log.info(f"Decoding {len(lacking):,} clips to search for duplicates. Later runs reuse the result.")
-        for clip, columns in self._known_sketches.answer(
-            {self._key(clip): clip for clip in lacking}, self._make_sketch
-        ):
+        clips_by_key = {self._key(clip): clip for clip in lacking}
+        for clip, columns in self._known_sketches.answer(clips_by_key, self._make_sketch):
             self._facts["sketch"][clip] = self._keep_sketch(columns["sketch"], int(self._facts["frames"][clip]))
             self._facts["pixels"][clip] = columns["source_pixels"]
         self._sketches.flush()
@@ -97,42 +105,44 @@ class StoredClips:
         return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
 
     def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> np.ndarray:
-        """The `COMPARISON` of each pair.
+        """Compares the frames of each pair of clips, and returns whether and where they share footage (`COMPARISON`).
 
-        A clip that cannot be read shares nothing. If one was stored without frames, the proposal of the pair decides.
+        Results are cached. A clip that cannot be read shares nothing. If a clip was stored without frames, its pairs
+        cannot be verified and count as duplicates.
         """
         is_comparable = self.has_frames[pairs[:, 0]] & self.has_frames[pairs[:, 1]]
-        found = np.zeros(len(pairs), COMPARISON)
-        found["is_shared"] = ~is_comparable
-        found["spans"][~is_comparable] = 0, 1
-        # The order within a pair follows the thresholds, and must not change the question.
+        results = np.zeros(len(pairs), COMPARISON)
+        results["is_shared"] = ~is_comparable
+        results["spans"][~is_comparable] = 0, 1
+
+        # The order within a pair depends on the thresholds, and must not change the cache key.
         ordered = {
             index: sorted(pairs[index].tolist(), key=self._key) for index in np.flatnonzero(is_comparable).tolist()
         }
-        questions = {f"{self._key(a)} {self._key(b)} {may_be_cropped}": index for index, (a, b) in ordered.items()}
-        if len(questions) >= _ANNOUNCED_FROM:
-            log.info(f"Checking {len(questions):,} pairs of similar clips for duplicates.")
+        pairs_by_key = {f"{self._key(a)} {self._key(b)} {may_be_cropped}": index for index, (a, b) in ordered.items()}
+        if len(pairs_by_key) >= _ANNOUNCED_FROM:
+            log.info(f"Checking {len(pairs_by_key):,} pairs of similar clips for duplicates.")
 
         def compare_pair(index: int) -> Answer | None:
-            one, other = map(self._footage, ordered[index])
-            if one is None or other is None:
+            footage, other = map(self._footage, ordered[index])
+            if footage is None or other is None:
                 return None
-            overlap = find_overlap(one, other, may_be_cropped=may_be_cropped)
+            overlap = find_overlap(footage, other, may_be_cropped=may_be_cropped)
             if overlap is None:
-                return {"is_shared": have_same_motion(one, other), "stretches": None, "details": None}
-            details = [one.detail_in(overlap[0]), other.detail_in(overlap[1])]
+                return {"is_shared": have_same_motion(footage, other), "stretches": None, "details": None}
+            details = [footage.detail_in(overlap[0]), other.detail_in(overlap[1])]
             return {"is_shared": True, "stretches": overlap, "details": details}
 
-        for index, answer in self._known_overlaps.answer(questions, compare_pair):
-            found["is_shared"][index] = answer["is_shared"]
+        for index, answer in self._known_overlaps.answer(pairs_by_key, compare_pair):
+            results["is_shared"][index] = answer["is_shared"]
             if answer["stretches"]:
                 step = 1 if ordered[index][0] == pairs[index, 0] else -1
-                found["spans"][index] = answer["stretches"][::step]
-                found["details"][index] = answer["details"][::step]
-        return found
+                results["spans"][index] = answer["stretches"][::step]
+                results["details"][index] = answer["details"][::step]
+        return results
 
     def _keep_sketch(self, text: str | None, num_frames: int) -> int:
-        """Writes a sketch into the temporary file, and returns its offset; -1 if the text is none."""
+        """Decodes a clip's thumbnails into the temporary file, and returns their offset, or -1 if `text` has none."""
         cells = sketch.parse(text, num_frames)
         if cells is None:
             return -1
