@@ -18,7 +18,7 @@ from worldreel.curate.verdicts import licences
         (str(["CC-BY-4.0", "proprietary"]), True),
     ],
 )
-def test_a_permissive_licence_does_not_hide_a_non_commercial_one(name, is_refused):
+def test_commercial_filter_requires_every_licence_of_a_clip_to_allow_commercial_use(name, is_refused):
     config = Licences(commercial_ok=True)
     assert bool(licences.refusal(config, name, [])) == is_refused
     assert bool(licences.refusal(config, "own", [name])) == is_refused

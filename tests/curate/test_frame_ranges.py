@@ -48,14 +48,14 @@ def out(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.mark.parametrize("num_frames", [1, 5, 9, 24, 49, 104, 105, 1000])
-def test_every_step_is_in_one_frame_range(num_frames: int) -> None:
-    found = frame_ranges.split(num_frames)
-    assert (found[0].first, found[-1].last) == (0, num_frames - 1)
-    assert all(one.last == other.first and other.first % 4 == 0 for one, other in pairwise(found))
-    assert len(found) <= frame_ranges.MAX_RANGES
+def test_frame_ranges_cover_the_clip_without_gaps(num_frames: int) -> None:
+    clip_ranges = frame_ranges.split(num_frames)
+    assert (clip_ranges[0].first, clip_ranges[-1].last) == (0, num_frames - 1)
+    assert all(earlier.last == later.first and later.first % 4 == 0 for earlier, later in pairwise(clip_ranges))
+    assert len(clip_ranges) <= frame_ranges.MAX_RANGES
 
 
-def test_one_wrong_camera_costs_its_frame_range(out: str, truth: AnnotatedClip) -> None:
+def test_one_wrong_camera_pose_excludes_only_the_geometry_of_its_frame_range(out: str, truth: AnnotatedClip) -> None:
     (clip,) = parquet.read_table(f"{out}/selection.parquet").to_pylist()
     assert (clip["keep"], clip["trusted"]) == (False, ["video", "flow", "dynamic"])
     assert clip["trusted_frames"]["cameras"] == clip["kept_frames"] == runs((8, 24))
@@ -75,7 +75,10 @@ def test_one_wrong_camera_costs_its_frame_range(out: str, truth: AnnotatedClip) 
         ((1, 20, 20, 20, 20, 1), [], []),
     ],
 )
-def test_kept_frames_follow_the_recipe(turns: tuple, options: list[str], kept: list, tmp_path: Path) -> None:
+def test_frame_ranges_with_too_fast_rotation_are_dropped_according_to_the_options(
+    turns: tuple, options: list[str], kept: list, tmp_path: Path
+) -> None:
+    """`turns` has the camera's rotation score for each range of 8 frames: 20 fails, and 12 is flagged."""
     scores = {f"score_pose_turn_deg@{number}": float(turn) for number, turn in enumerate(turns)}
     out = write(tmp_path, [row("a", annotators=LABELED, score_pose_turn_deg=float(max(turns)), **scores)])
     assert curated(out, *options)["a"]["kept_frames"] == kept
@@ -86,14 +89,17 @@ def test_a_clip_without_scores_of_frame_ranges_loses_all_frames(tmp_path: Path) 
     assert (clip["kept_frames"], clip["trusted_frames"]["cameras"], clip["trusted_frames"]["depth"]) == ([], [], None)
 
 
-def test_training_samples_windows_of_the_kept_frames(out: str) -> None:
+def test_training_samples_only_frames_that_passed_the_checks_unless_partial_clips_is_set(out: str) -> None:
     short, whole = (Size(frames=frames, height=48, width=64) for frames in (9, 25))
     stream = Stream(out, sizes=[short, whole])
-    draws = [stream[position] for position in range(40)]
-    assert {(draw.start, draw.size.frames, draw.unusable_labels) for draw in draws} == {
+    samples = [stream[position] for position in range(40)]
+
+    assert {(sample.start, sample.size.frames, sample.unusable_labels) for sample in samples} == {
         (n, 9, frozenset()) for n in (8, 12, 16)
     }
-    assert stream.at_each_window(draws[0])[0].start == 8
+    assert stream.at_each_window(samples[0])[0].start == 8
+
+    # A window of the whole clip includes the bad frames.
     with pytest.raises(InputError, match="set partial_clips=true to use 1"):
         Stream(out, sizes=[whole])
     assert Stream(out, sizes=[whole], partial_clips=True)[0].unusable_labels == {

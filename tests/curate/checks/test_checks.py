@@ -118,6 +118,7 @@ def flickering_masks(clip: AnnotatedClip) -> AnnotatedClip:
 
 
 def estimated(clip: AnnotatedClip) -> AnnotatedClip:
+    """Gives the depth a confidence, by which the checks tell estimates from ground truth."""
     return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.5)))
 
 
@@ -153,7 +154,7 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
         ("rigid_flow", lambda clip: estimated(longer_focal(clip))),
     ],
 )
-def test_each_check_rejects_its_error(check: str, change: Change) -> None:
+def test_quality_check_fails_on_the_label_corruption_that_it_targets(check: str, change: Change) -> None:
     outcome, reason = judge(measure.scores(change(true("orbit"))))[check]
     assert outcome == "fail"
     assert reason.startswith(f"{check}: ")
@@ -162,8 +163,8 @@ def test_each_check_rejects_its_error(check: str, change: Change) -> None:
 @pytest.mark.parametrize(
     ("speed_px", "off", "score"), [(8, 0.05, 0.4), (8, 1.0, 8), (40, 0.05, 1.0), (40, 1.0, 20), (200, 0.05, 1.0)]
 )
-def test_fast_objects_are_judged_by_parts_of_their_motion(speed_px: float, off: float, score: float) -> None:
-    """Before a static camera everything moves to the right, by flow as fast as said (px at 720 wide), by scene flow a part less."""
+def test_scene_flow_error_is_relative_to_the_speed_of_fast_objects(speed_px: float, off: float, score: float) -> None:
+    """Everything moves right by `speed_px` (at 720 wide), and the scene flow is too short by the fraction `off`."""
     clip = true("static")
     shape = clip.motion.scene_flow.shape[:3]
     px = speed_px * clip.shape[2] / 720
@@ -175,20 +176,24 @@ def test_fast_objects_are_judged_by_parts_of_their_motion(speed_px: float, off: 
         scene_flow=np.broadcast_to(np.float32(((1 - off) * step, 0, 0)), (*shape, 3)).copy(),
         scene_flow_valid=np.ones(shape, bool),
     )
+
     clip = clip.with_(
         depth=replace(clip.depth, z=np.full_like(clip.depth.z, 2), valid=np.ones_like(clip.depth.valid)),
         flow=replace(clip.flow, forward=flow),
         motion=moves,
     )
+
     assert measure.scores(clip)["sf_reproj_px"] == pytest.approx(score, rel=1e-3)
 
 
-def test_missed_objects_make_patches_and_tight_masks_make_none() -> None:
-    """A ribbon of wrong pixels around each object is no missed object, however many they are."""
+def test_outlier_patch_score_detects_unmasked_objects_but_tolerates_tight_masks() -> None:
+    """A motion mask that is too tight leaves only a thin ribbon of reprojection outliers around each object."""
     clip = true("static")
     tight = np.stack([minimum_filter(frame, size=5) for frame in clip.motion.dynamic])
+
     ribbon = measure.scores(clip.with_(motion=replace(clip.motion, dynamic=tight)))
     missed = measure.scores(missed_objects(clip))
+
     assert ribbon["rigid_outliers"] > 0.02
     assert ribbon["rigid_patches"] < 0.002
     assert missed["rigid_patches"] > 0.1
@@ -196,25 +201,27 @@ def test_missed_objects_make_patches_and_tight_masks_make_none() -> None:
     assert measure.scores(clip)["rigid_patches"] == 0
 
 
-def test_only_estimated_depth_must_cover_most_static_pixels() -> None:
+def test_coverage_check_rejects_sparse_depth_only_if_it_is_estimated() -> None:
     clip = true("orbit")
     valid = clip.depth.valid & (np.arange(128) % 20 < 11)
     sparse = clip.with_(depth=replace(clip.depth, valid=valid, z=clip.depth.z * valid))
+
     assert "coverage" not in judge(measure.scores(sparse))
     assert judge(measure.scores(estimated(sparse)))["coverage"][0] == "fail"
     assert judge(measure.scores(estimated(clip))) == {}
 
 
-def test_estimated_depth_may_miss_noisy_flow_by_more() -> None:
+def test_reprojection_error_of_3_px_fails_ground_truth_but_only_flags_estimated_depth() -> None:
     """Flow over four frames is off by 3 px at 720 wide."""
     clip = true("orbit")
     error = np.float32((3 * 128 / 720, 0))
     key_flow = replace(clip.key_flow, forward=clip.key_flow.forward + error, backward=clip.key_flow.backward - error)
     clip = clip.with_(key_flow=key_flow)
-    assert [judge(measure.scores(one))["rigid_flow"][0] for one in (clip, estimated(clip))] == ["fail", "flag"]
+
+    assert [judge(measure.scores(variant))["rigid_flow"][0] for variant in (clip, estimated(clip))] == ["fail", "flag"]
 
 
-def test_estimated_masks_may_follow_a_limb_that_flow_loses_but_must_not_jump() -> None:
+def test_mask_check_tolerates_a_swinging_limb_but_rejects_a_jumping_mask() -> None:
     """Flow says that nothing moves. A limb of 2 x 10 px swings beside a body of 30 x 20 px."""
     clip = estimated(true("static"))
     flow = replace(clip.flow, forward=np.zeros_like(clip.flow.forward), backward=np.zeros_like(clip.flow.backward))
@@ -223,42 +230,47 @@ def test_estimated_masks_may_follow_a_limb_that_flow_loses_but_must_not_jump() -
     swings[::2, 32:34, 60:70] = True
     swings[1::2, 42:44, 60:70] = True
     jumps = np.stack([np.roll(mask, 6 * (t % 2), axis=1) for t, mask in enumerate(swings)])
+
     verdicts = [
         judge(measure.scores(clip.with_(flow=flow, motion=replace(clip.motion, dynamic=masks))))
         for masks in (swings, jumps)
     ]
+
     assert "mask" not in verdicts[0]
     assert verdicts[1]["mask"][0] == "fail"
 
 
-def test_the_drift_of_scale_does_not_judge_depth_that_has_a_witness() -> None:
+def test_scale_drift_is_not_measured_if_the_clip_has_a_held_out_depth_score() -> None:
     clip = estimated(true("orbit"))
     assert "scale_drift" in measure.scores(clip)
     assert "scale_drift" not in measure.scores(clip.with_(scores={"depth_held_out": 0.05}))
 
 
-def test_a_mask_is_lost_only_if_it_comes_back() -> None:
+def test_mask_lost_score_detects_a_gap_but_not_an_object_that_stops() -> None:
     clip = estimated(true("orbit"))
     stops, gap = (clip.motion.dynamic.copy() for _ in range(2))
     stops[11:] = False
     gap[11:13] = False
-    stopped, lost = (measure.scores(clip.with_(motion=replace(clip.motion, dynamic=one))) for one in (stops, gap))
+
+    stopped, lost = (measure.scores(clip.with_(motion=replace(clip.motion, dynamic=masks))) for masks in (stops, gap))
+
     assert max(stopped["mask_lost"], lost["mask_lost@0"]) < 0.1 < 0.8 < lost["mask_lost@1"]
 
 
-def test_scores_that_are_no_longer_measured_still_judge_older_clips() -> None:
+def test_retired_scores_still_reject_older_clips() -> None:
     stored = {"sampson_px": 2.0, "estimated_patches": 0.2}
     assert not stored.keys() & measure.scores(estimated(true("orbit"))).keys()
-    assert {name: found[0] for name, found in judge(stored).items()} == {"sampson": "fail", "rigid_flow": "fail"}
+    assert {name: verdict[0] for name, verdict in judge(stored).items()} == {"sampson": "fail", "rigid_flow": "fail"}
 
 
-def test_overlays_are_not_judged() -> None:
+def test_quality_checks_ignore_pixels_under_an_overlay() -> None:
     """A banner over the lower half has no depth, and its flow is noise."""
     clip = true("orbit")
     overlay = np.broadcast_to(np.arange(96)[:, None] >= 40, clip.shape).copy()
     forward = np.where(overlay[1:, ..., None], np.float32(3), clip.flow.forward)
     depth = replace(clip.depth, valid=clip.depth.valid & ~overlay, z=clip.depth.z * ~overlay)
     covered = estimated(clip.with_(flow=replace(clip.flow, forward=forward), depth=depth))
+
     assert {"coverage", "flow_cycle"} <= judge(measure.scores(covered)).keys()
     assert judge(measure.scores(covered.with_(overlay=overlay))) == {}
 
@@ -268,12 +280,13 @@ def test_shaking_zooming_and_resting_cameras_pass() -> None:
     assert judge(scores | {"is_static_camera": 1.0, "is_rotation_only": 1.0}) == {}
 
 
-def test_edges_are_judged_where_surfaces_move_apart() -> None:
-    """With a static camera only dynamic objects show how wide surfaces are; static boundaries would dilute the score."""
+def test_depth_edge_check_rejects_dilated_objects_and_needs_flow_discontinuities() -> None:
+    """With a static camera, only moving objects reveal misplaced edges. Static edges would dilute the score."""
     clip = true("static")
     assert "edge_outliers" in measure.scores(clip)
     assert "depth_edges" not in judge(measure.scores(clip))
     assert judge(measure.scores(wide(clip)))["depth_edges"][0] == "fail"
+
     resting = clip.with_(key_flow=replace(clip.key_flow, forward=np.zeros_like(clip.key_flow.forward)))
     assert "edge_outliers" not in measure.scores(resting), "nothing moves apart: nothing is known"
 
@@ -283,23 +296,28 @@ def wide(clip: AnnotatedClip) -> AnnotatedClip:
     return clip.with_(depth=replace(clip.depth, z=np.stack([minimum_filter(frame, size=9) for frame in clip.depth.z])))
 
 
-def test_checks_are_checks_and_scores_have_one_home() -> None:
-    scores = measure.scores(true("orbit"))
+def test_checks_refer_only_to_existing_scores_and_corruptions() -> None:
     errors = {corruption.name for corruption in CORRUPTIONS}
     for _, check in Checks():
         assert isinstance(check, Check)
         assert {*check.notices, *check.advice} <= set(thresholds_of(check))
         assert errors.issuperset(error for of_score in check.notices.values() for error in of_score)
+
+
+def test_every_measured_score_belongs_to_exactly_one_check() -> None:
+    scores = measure.scores(true("orbit"))
+
     names = [score for _, check in Checks() for score in type(check).model_fields]
     assert len(names) == len(set(names))
     described = {"dist_level"}
     assert {re.split("[@#]", name)[0] for name in scores} <= {*names, *described, *FORMER_SCORES}
 
 
-def test_partly_filled_clips_have_fewer_scores() -> None:
+def test_scoring_omits_the_scores_whose_labels_a_clip_lacks() -> None:
     whole = true("lateral")
     bare = AnnotatedClip(id="bare", rgb=whole.rgb, fps=8.0, source="x", frames=whole.frames)
     assert measure.scores(bare) == {"transition_share": 0}
+
     assert set(measure.scores(bare.with_(flow=whole.flow))) == {
         "transition_share",
         "flow_px",
@@ -308,30 +326,33 @@ def test_partly_filled_clips_have_fewer_scores() -> None:
         "fb_ok_worst@0",
         "fb_ok_worst@1",
     }
+
     posed = measure.scores(bare.with_(cameras=whole.cameras))
     assert "pose_turn_deg" in posed
     assert "parallax" not in posed
-    one = AnnotatedClip(
+
+    single_frame = AnnotatedClip(
         id="one", rgb=whole.rgb[:1], fps=8.0, source="x", frames=whole.frames[:1],
         depth=replace(whole.depth, z=whole.depth.z[:1], valid=whole.depth.valid[:1]),
         cameras=replace(whole.cameras, world_from_cam=np.eye(4)[None], intrinsics=whole.cameras.intrinsics[:1]),
     )  # fmt: skip
-    assert measure.scores(one)["depth_cover"] == 1.0
-    assert all(np.isfinite(v) for v in measure.scores(one).values())
+    assert measure.scores(single_frame)["depth_cover"] == 1.0
+    assert all(np.isfinite(v) for v in measure.scores(single_frame).values())
 
 
-def test_nothing_static_or_nothing_valid_is_no_crash() -> None:
+def test_scoring_handles_full_or_empty_motion_masks_and_no_valid_depth() -> None:
     clip = true("orbit")
     for where in (np.ones_like(clip.motion.dynamic), np.zeros_like(clip.motion.dynamic)):
         scores = measure.scores(clip.with_(motion=replace(clip.motion, dynamic=where)))
         assert all(np.isfinite(v) for v in scores.values())
+
     nothing = np.zeros_like(clip.depth.valid)
     scores = measure.scores(clip.with_(depth=replace(clip.depth, valid=nothing, z=np.zeros_like(clip.depth.z))))
     assert scores["depth_cover"] == 0
     assert "rigid_flow_px" not in scores
 
 
-def test_a_static_camera_without_depth_is_told_why() -> None:
+def test_static_camera_without_depth_is_rejected_for_lack_of_parallax() -> None:
     clip = true("static")
     blank = replace(clip.depth, valid=np.zeros_like(clip.depth.valid), z=np.zeros_like(clip.depth.z))
     scores = measure.scores(with_cameras(clip, degenerate="static_camera").with_(depth=blank))
@@ -339,11 +360,12 @@ def test_a_static_camera_without_depth_is_told_why() -> None:
     assert judge(scores)["coverage"][1] == "coverage: is_without_parallax is 1, above 0"
 
 
-def test_pixel_scores_are_of_a_frame_720_wide() -> None:
-    """One error, in pixels of half the size, is half as many pixels; its score is the same."""
+def test_reprojection_score_does_not_depend_on_the_resolution() -> None:
+    """An error of 0.5 px at 80 wide and one of 1 px at 160 wide are both 4.5 px at 720 wide."""
     small, large = (
         scene.clip("orbit", frames=5, height=h, width=w, focal=f) for h, w, f in ((60, 80, 75.0), (120, 160, 150.0))
     )
+
     errors_px = []
     for clip, error in ((small, 0.5), (large, 1.0)):
         wrong = replace(
@@ -352,32 +374,33 @@ def test_pixel_scores_are_of_a_frame_720_wide() -> None:
             backward=clip.flow.backward - np.float32((error, 0)),
         )
         errors_px.append(measure.scores(clip.with_(flow=wrong))["rigid_flow_px"])
+
     assert errors_px == pytest.approx([4.5, 4.5], rel=1e-3)
 
 
-def test_judge_takes_the_worst_and_tells_why() -> None:
+def test_check_reports_the_most_severe_crossed_threshold_with_its_reason() -> None:
     off = dict.fromkeys(("rigid_flow_worst_px", "rigid_key_px", "rigid_outliers", "rigid_patches"))
     off |= dict.fromkeys(("estimated_key_px", "estimated_outliers", "estimated_patches"))
     check = Checks().rigid_flow.changed(rigid_flow_px=Thresholds(flag_above=1, fail_above=2), **off)
     assert list(thresholds_of(check)) == ["rigid_flow_p90_px", "rigid_flow_px"]
     checks = Checks().model_copy(update={"rigid_flow": check})
+
     assert judge({}, checks) == {}
     assert judge({"rigid_flow_px": 2.0}, checks)["rigid_flow"][0] == "flag"
     verdict = judge({"rigid_flow_px": 2.5, "rigid_flow_p90_px": 9.0}, checks)["rigid_flow"]
     assert verdict == ("fail", "rigid_flow: rigid_flow_px is 2.5, above 2")
 
 
-def test_an_unreliable_mask_is_flagged_and_one_of_an_earlier_run_is_not_judged() -> None:
-    name = "motion_mask_stability"
-    assert [judge(scores).get("mask", ("pass",))[0] for scores in ({name: 0.2}, {name: 0.4}, {})] == [
-        "flag",
-        "pass",
-        "pass",
-    ]
+def test_mask_check_flags_low_stability_and_passes_a_clip_without_that_score() -> None:
+    cases = ({"motion_mask_stability": 0.2}, {"motion_mask_stability": 0.4}, {})
+
+    outcomes = [judge(scores).get("mask", ("pass",))[0] for scores in cases]
+
+    assert outcomes == ["flag", "pass", "pass"]
 
 
-def test_a_check_that_is_no_more_than_options_is_judged() -> None:
-    """Packages of users may have such ones: `Check` came later."""
+def test_plug_in_thresholds_apply_without_subclassing_check() -> None:
+    """Plug-ins that are older than the base class `Check` derive from `Config`."""
 
     class Redness(Config):
         complaint: ClassVar[str] = "the frame is nearly all red"
@@ -406,7 +429,7 @@ def rotated(degrees: np.ndarray) -> np.ndarray:
 
 
 def statistics(poses: np.ndarray, fps: float = 5.0, depth: float = 0.5) -> dict[str, float]:
-    """At 5 poses a second and with everything half a unit away, as SpatialVID scales its clips."""
+    """Scores a camera path in a dummy clip. The default frame rate and depth give SpatialVID's units."""
     clip = AnnotatedClip(
         id="path", rgb=np.zeros((len(poses), 8, 8, 3), np.uint8), fps=fps, source="x", frames=np.arange(len(poses))
     )
@@ -417,101 +440,108 @@ def statistics(poses: np.ndarray, fps: float = 5.0, depth: float = 0.5) -> dict[
     return measure.scores(clip.with_(cameras=cameras, depth=replace(scene.tiny().depth, z=z, valid=z > 0)))
 
 
-def test_path_and_level_by_hand() -> None:
+def test_camera_travel_scores_match_hand_computed_values() -> None:
     centers = np.array([[0, 0, 0], [0.3, 0, 0], [0.3, 0.4, 0], [0.3, 0.4, 0.2]])
     scores = statistics(poses_of(centers))
     assert scores["move_dist"] == pytest.approx(0.9)
     assert scores["dist_level"] == 2  # 0.28 is reached, 0.92 is not
-    assert statistics(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(
-        0.09
-    )  # the same in a room ten times as large
+    assert statistics(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(0.09)  # a room ten times as large
     assert scores["parallax"] == pytest.approx(0.9 / 0.5)
 
 
-def test_poses_are_taken_five_times_a_second() -> None:
+def test_camera_travel_is_measured_from_five_poses_per_second() -> None:
     zigzag = np.zeros((25, 3))
     zigzag[1::2, 0] = 0.1
     assert statistics(poses_of(zigzag), fps=5.0)["move_dist"] == pytest.approx(2.4)
     assert statistics(poses_of(zigzag), fps=10.0)["move_dist"] == pytest.approx(0)  # every second pose: always at 0
 
 
-def test_a_turning_camera_stays_where_it_is() -> None:
-    """Their cam-from-world translation gives a path of 2.57 here, and an anomaly when the turn begins."""
+def test_panning_in_place_adds_nothing_to_the_camera_path_length() -> None:
+    """SpatialVID measures the cam-from-world translation instead of the center, and gets 2.57 instead of 1."""
     forward = np.linspace((0, 0, 0), (0, 0, 1), 11)
     pan = np.r_[np.zeros(11), np.linspace(0, 90, 16)[1:]]
     centers = np.r_[forward, np.tile(forward[-1], (15, 1))]
+
     scores = statistics(poses_of(centers, rotated(pan)))
+
     assert scores["move_dist"] == pytest.approx(1.0)
     assert scores["rot_angle_rad"] == pytest.approx(np.pi / 2)
-    theirs = -np.einsum("tji,tj->ti", rotated(pan), centers)
-    assert np.linalg.norm(np.diff(theirs, axis=0), axis=1).sum() == pytest.approx(2.57, abs=0.01)
+    spatialvid_path = -np.einsum("tji,tj->ti", rotated(pan), centers)
+    assert np.linalg.norm(np.diff(spatialvid_path, axis=0), axis=1).sum() == pytest.approx(2.57, abs=0.01)
 
 
-def test_a_pan_far_from_the_start_is_no_anomaly() -> None:
-    """3 units from the start a camera stands still and begins to pan, 6 degrees a pose: -Rᵀc leaps by 2 · 3 sin 3° = 0.31."""
+def test_panning_far_from_the_origin_does_not_count_as_a_camera_jump() -> None:
+    """SpatialVID sees a jump: 3 units from the origin, a pan of 6° moves its -Rᵀc by 2 · 3 sin 3° = 0.31."""
     centers = np.tile((0.0, 0, 3), (20, 1))
     pan = rotated(np.r_[np.zeros(8), 6.0 * np.arange(12)])
     assert statistics(poses_of(centers, pan))["pose_anomaly"] == 0
-    theirs = -np.einsum("tji,tj->ti", pan, centers)
-    assert np.linalg.norm(np.diff(theirs, axis=0), axis=1).max() == pytest.approx(6 * np.sin(np.radians(3)))
-    assert camera_path.count_anomalies(theirs) > 0
+    spatialvid_path = -np.einsum("tji,tj->ti", pan, centers)
+    assert np.linalg.norm(np.diff(spatialvid_path, axis=0), axis=1).max() == pytest.approx(6 * np.sin(np.radians(3)))
+    assert camera_path.count_anomalies(spatialvid_path) > 0
 
 
-def test_what_is_forward_is_told_by_the_camera_that_moves() -> None:
-    """After a right angle's pan to the right, driving on is a dolly; along the first camera's axes it would be a truck."""
+def test_camera_travel_direction_is_relative_to_the_current_camera() -> None:
+    """After a pan of 90° to the right, driving on is a dolly. Along the first camera's axes, it would be a truck."""
     centers = np.r_[np.zeros((7, 3)), np.linspace((0, 0, 0), (2, 0, 0), 9)[1:]]
     pan = rotated(np.r_[np.linspace(0, 90, 7), np.full(8, 90.0)])
     scores = statistics(poses_of(centers, pan))
     assert (scores["dolly"], scores["truck"], scores["pedestal"]) == pytest.approx((1, 0, 0), abs=1e-12)
+
     back_and_up = statistics(poses_of(np.linspace((0, 0, 0), (0, -3, -4), 6)))  # y leads down
     assert (back_and_up["dolly"], back_and_up["truck"], back_and_up["pedestal"]) == pytest.approx((-0.8, 0, 0.6))
+
     still = statistics(poses_of(np.linspace((0, 0, 0), (0.05, 0, 0), 6)))  # dist_level 0
     assert "truck" not in still
 
 
-def test_a_rotation_has_no_sign() -> None:
+def test_total_rotation_of_a_full_turn_is_two_pi() -> None:
     """q and -q are one rotation: a turn through 180 degrees sums to its angle, whatever the quaternion's sign."""
     scores = statistics(poses_of(np.zeros((37, 3)), rotated(np.linspace(0, 360, 37))))
     assert scores["rot_angle_rad"] == pytest.approx(2 * np.pi)
 
 
-def test_anomaly_by_hand() -> None:
-    """At rest, then a jump of 0.1 at pose 4: p̂ misses it; and the next, whose v₁ still holds the jump, misses too."""
+def test_camera_jump_count_detects_a_large_step_but_no_small_step_or_acceleration() -> None:
+    """A jump is counted where the extrapolated position is off by more than 0.03 twice in a row."""
     centers = np.zeros((8, 3))
     centers[4:, 0] = 0.1
     assert camera_path.count_anomalies(centers) == 2  # misses at 4, 5, 6: two pairs running
+
     slow = np.zeros((8, 3))
     slow[4:, 0] = 0.012  # guesses err by 0.012, 0.018 and 0.006
     assert camera_path.count_anomalies(slow) == 0
+
     smooth = np.zeros((12, 3))
     smooth[:, 0] = 0.002 * np.arange(12) ** 2  # constant acceleration of 0.004: each guess errs by 0.002
     assert camera_path.count_anomalies(smooth) == 0
 
 
-def test_turns_by_hand() -> None:
+def test_turn_count_detects_a_corner_but_no_line_or_smooth_arc() -> None:
     line = np.linspace((0, 0, 0), (3, 0, 0), 60)
-    assert camera_path.count_turns(line) == 0
     corner = np.r_[np.linspace((0, 0, 0), (1, 0, 0), 30), np.linspace((1, 0, 0), (1, 0, 1), 31)[1:]]
-    assert (
-        camera_path.count_turns(corner) == 1
-    )  # a right angle: the direction to the end leaves that of the start by up to 90 degrees
     angle = np.linspace(0, 2, 49)
-    arc = np.stack(
-        (np.cos(angle), np.sin(angle), 0 * angle), 1
-    )  # seen from its points, the ends are always as far apart
-    assert camera_path.count_turns(arc) == 0
-    assert camera_path.count_turns(np.zeros((10, 3))) == 0  # theirs crashes on a motionless camera
+    arc = np.stack((np.cos(angle), np.sin(angle), 0 * angle), 1)
+
+    assert camera_path.count_turns(line) == 0
+    assert camera_path.count_turns(corner) == 1
+    assert camera_path.count_turns(arc) == 0  # all points of an arc see its ends under the same angle
+
+
+def test_motionless_camera_has_no_turns() -> None:
+    assert camera_path.count_turns(np.zeros((10, 3))) == 0  # SpatialVID's code crashes here
     assert camera_path.count_turns(np.zeros((2, 3))) == 0
 
 
-def test_few_poses_are_no_anomaly() -> None:
-    """Theirs counts fewer than four poses as anomalous; what cannot be measured is left out."""
+def test_camera_jumps_are_not_measured_with_fewer_than_four_poses() -> None:
+    """SpatialVID counts such a path as anomalous."""
     assert "pose_anomaly" not in statistics(poses_of(np.zeros((3, 3))))
 
 
 def test_static_cameras_have_no_jerk() -> None:
     assert "pose_jerk" not in measure.scores(true("static"))
     assert "pose_jerk" not in measure.scores(true("pure_rotation"))
+
+
+def test_jerk_is_zero_at_constant_speed_and_two_for_a_zigzag() -> None:
     even = camera_path.jerk(np.linspace((0, 0, 0), (1, 0, 0), 20))
     assert even == pytest.approx(0, abs=1e-9)
     back_and_forth = np.zeros((21, 3))

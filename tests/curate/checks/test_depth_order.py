@@ -47,7 +47,10 @@ def scores_with(clip: AnnotatedClip, depth: RawDepth | None) -> dict[str, float]
         ("reversed", None, {"ground"}),
     ],
 )
-def test_only_a_witness_rejects_what_is_inside_out(start: str, network: str | None, rejected_by: set[str]) -> None:
+def test_depth_reversed_solution_is_rejected_by_the_depth_network_or_the_ground_cue(
+    start: str, network: str | None, rejected_by: set[str]
+) -> None:
+    """Swapping near and far explains the flow equally well, so no other check fails."""
     clip = solved(start)
     assert (clip.cameras.world_from_cam[-1, 0, 3] > 0) == (start == "right")  # the true camera moves to the right
     verdicts = judge(scores_with(clip, network and of_network(DEPTHS[network])))
@@ -55,18 +58,18 @@ def test_only_a_witness_rejects_what_is_inside_out(start: str, network: str | No
 
 
 @pytest.mark.slow
-def test_inverse_depth_agrees_too() -> None:
+def test_network_agreement_supports_inverse_depth() -> None:
     assert scores_with(solved("right"), of_network(DEPTHS["right"], inverse=True))["network_agreement"] > 0.8
 
 
 @pytest.mark.slow
-def test_a_flat_scene_has_no_order() -> None:
+def test_depth_order_is_not_scored_in_a_flat_scene() -> None:
     flat = np.broadcast_to(np.linspace(5, 5.1, 96, dtype=np.float32)[:, None], TRUTH.shape).copy()
     assert "network_agreement" not in scores_with(solved("right"), of_network(flat))
     assert "ground_cue" not in measure.scores(TRUTH.with_(depth=replace(TRUTH.depth, z=flat, source="multiview")))
 
 
-def test_other_depth_may_show_a_ceiling() -> None:
+def test_ground_cue_is_measured_only_for_triangulated_depth() -> None:
     z = np.broadcast_to(np.linspace(2, 6, 96, dtype=np.float32)[:, None], TRUTH.shape).copy()
     ceiling = replace(TRUTH.depth, z=z, source="network")
     assert "ground_cue" not in measure.scores(TRUTH.with_(depth=ceiling))

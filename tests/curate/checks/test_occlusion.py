@@ -82,13 +82,13 @@ def dataset(tmp_path: Path) -> str:
 
 
 @pytest.mark.parametrize("has_instances", [True, False])
-def test_only_the_wrong_object_in_the_wrong_frames_is_found(has_instances: bool) -> None:
+def test_occlusion_check_marks_exactly_the_pixels_behind_the_background(has_instances: bool) -> None:
     mask = find_contradictions(wrong_clip(has_instances=has_instances)).mask
 
     assert np.array_equal(mask, upper_square(WRONG_FRAMES))
 
 
-def test_an_object_is_found_only_where_it_covers_a_wall_that_is_too_near() -> None:
+def test_occlusion_check_marks_an_object_only_while_it_covers_nearer_background() -> None:
     clip = before_a_wall()
     is_patch = np.zeros(clip.shape, bool)
     is_patch[:, :22, :30] = True
@@ -100,7 +100,7 @@ def test_an_object_is_found_only_where_it_covers_a_wall_that_is_too_near() -> No
 
 
 @pytest.mark.parametrize(("bar_px", "mask_covers_bars"), [(1, False), (6, False), (2, True)])
-def test_an_object_behind_a_fence_passes(bar_px: int, mask_covers_bars: bool) -> None:
+def test_occlusion_check_accepts_an_object_seen_through_a_fence(bar_px: int, mask_covers_bars: bool) -> None:
     clip = before_a_wall()
     period_px = 2 * bar_px + 2
     is_bar = np.broadcast_to(np.arange(clip.shape[2]) % period_px < bar_px, clip.shape)
@@ -113,7 +113,7 @@ def test_an_object_behind_a_fence_passes(bar_px: int, mask_covers_bars: bool) ->
 
 
 @pytest.mark.parametrize("has_instances", [True, False])
-def test_a_parked_object_that_drives_away_passes(has_instances: bool) -> None:
+def test_occlusion_check_accepts_a_parked_object_that_drives_away(has_instances: bool) -> None:
     clip = before_a_wall(speed_px=0, has_instances=has_instances)
     frames_driven = (np.arange(NUM_FRAMES, dtype=np.float32) - 10).clip(min=0)[:, None, None]
     z = clip.depth.z + 0.1 * frames_driven * clip.motion.dynamic
@@ -122,7 +122,7 @@ def test_a_parked_object_that_drives_away_passes(has_instances: bool) -> None:
     assert not find_contradictions(clip.with_(depth=replace(clip.depth, z=z), motion=motion)).mask.any()
 
 
-def test_the_background_follows_a_camera_that_moves_backward() -> None:
+def test_occlusion_check_compensates_for_a_camera_that_moves_backward() -> None:
     clip = before_a_wall()
     distance = np.arange(NUM_FRAMES, dtype=np.float32)
     poses = clip.cameras.world_from_cam.copy()
@@ -134,7 +134,7 @@ def test_the_background_follows_a_camera_that_moves_backward() -> None:
     assert np.nanmax(contradictions.worst_shares) == 0
 
 
-def test_an_object_is_not_compared_with_what_a_nearer_object_beside_it_hides() -> None:
+def test_occlusion_check_ignores_background_hidden_by_a_neighboring_object() -> None:
     clip = before_a_wall()
     ids = np.zeros(clip.shape, np.int32)
     ids[:, 10:30, 10:20] = 1  # a distant walker, whose background is never visible
@@ -148,7 +148,9 @@ def test_an_object_is_not_compared_with_what_a_nearer_object_beside_it_hides() -
 
 
 @pytest.mark.parametrize("soft_weights", [True, False])
-def test_only_the_depth_behind_the_wall_loses_its_weight(dataset: str, soft_weights: bool) -> None:
+def test_depth_loss_weight_is_zero_only_where_an_object_lies_behind_the_background(
+    dataset: str, soft_weights: bool
+) -> None:
     row = curate(dataset, f"pixels.soft_weights={soft_weights}")
 
     item = worldreel.ClipDataset(dataset, labels=["depth"], weights=True)[0]
@@ -166,7 +168,7 @@ def test_kept_clips_lack_the_wrong_depth_and_the_scene_flow_that_leads_to_it(dat
     assert clip.depth.confidence is None
 
 
-def test_the_trainer_excludes_the_same_pixels_in_every_window(dataset: str) -> None:
+def test_training_masks_pixels_behind_the_background_in_every_sampled_window(dataset: str) -> None:
     stream = Stream(dataset, batch=1, sizes=[Size(frames=9, height=48, width=64)])
     parts = {"rgb", "depth", "cameras", "motion.key_scene_flow", "motion.key_scene_flow_valid"}
 
@@ -177,7 +179,7 @@ def test_the_trainer_excludes_the_same_pixels_in_every_window(dataset: str) -> N
         assert np.array_equal(batch.along_weight[0, :-1], ~upper_square(slice(4, 9))[latent_frames[:-1]])
 
 
-def test_switching_the_check_off_changes_what_checkpoints_and_the_latent_cache_record(dataset: str) -> None:
+def test_disabling_the_occlusion_check_changes_the_data_hash_and_the_latent_cache_key(dataset: str) -> None:
     before = Stream(dataset, batch=1)
     window_before = before[0].window
 
@@ -188,7 +190,7 @@ def test_switching_the_check_off_changes_what_checkpoints_and_the_latent_cache_r
     assert after[0].window != window_before
 
 
-def test_an_older_clip_keeps_its_verdict_until_it_is_scored(tmp_path: Path) -> None:
+def test_occlusion_check_applies_to_an_older_clip_once_its_scores_are_added(tmp_path: Path) -> None:
     folder = write_run(tmp_path, wrong_clip())
     assert not curate(folder)["behind_scene"]
 
@@ -198,7 +200,9 @@ def test_an_older_clip_keeps_its_verdict_until_it_is_scored(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("soft_weights", [True, False])
-def test_the_summary_of_losses_counts_the_excluded_pixels(dataset: str, soft_weights: bool) -> None:
+def test_loss_summary_counts_the_pixels_excluded_for_lying_behind_the_background(
+    dataset: str, soft_weights: bool
+) -> None:
     row = curate(dataset)
 
     counts = moving_pixels.count(dataset, row, PixelFilter(soft_weights=soft_weights))
@@ -217,7 +221,7 @@ def test_pixels_are_counted_again_after_the_check_is_switched_off(dataset: str) 
     assert with_check != without_check
 
 
-def test_exports_tell_this_exclusion_from_that_of_low_confidence_depth(dataset: str) -> None:
+def test_export_cache_key_distinguishes_occlusion_from_low_confidence_exclusions(dataset: str) -> None:
     (before,) = ClipFilter(kept=True).rows(dataset, Counter())
     path = f"{dataset}/selection.parquet"
     table = parquet.read_table(path)
@@ -234,7 +238,7 @@ def audited_room() -> AnnotatedClip:
 
 
 @pytest.mark.slow
-def test_the_audit_reports_an_object_behind_the_room_and_removes_only_its_depth() -> None:
+def test_audit_reports_an_object_behind_the_walls_and_invalidates_only_its_pixels() -> None:
     room = audited_room()
     clip = with_depth(room, room.motion.dynamic, 20.0)
 

@@ -19,6 +19,8 @@ class Measures(OnlyJudges):
 
 
 @pytest.mark.parametrize(("plug_in", "judges"), [(Measures, {"mine"}), (OnlyJudges, {"mine", "held_out"})])
-def test_who_judges_a_score_of_the_same_name(plug_in: type[Check], judges: set[str]) -> None:
+def test_built_in_threshold_is_disabled_only_if_a_plug_in_measures_the_same_score(
+    plug_in: type[Check], judges: set[str]
+) -> None:
     checks = create_model("Checks", __base__=Checks, mine=(plug_in | None, plug_in()))
     assert judge({"depth_error": 99.0}, checks()).keys() == judges

@@ -42,36 +42,41 @@ def receding(clip: AnnotatedClip, *instances: int) -> AnnotatedClip:
 
 
 @pytest.mark.parametrize("seed", slow_except(range(15), 2))
-def test_true_labels_pass_every_check(seed: int, tmp_path: Path) -> None:
+def test_ground_truth_of_articulated_motion_passes_every_quality_check(seed: int, tmp_path: Path) -> None:
     height, width = ((64, 96), (96, 144))[seed % 2]
     truth = jointed.scene(seed, height=height, width=width, far_walkers=seed % 4 // 2).clip
     other = truth if seed % 2 else estimated(truth.with_(motion=replace(truth.motion, instances=None)))
     assert judge(measure.scores(other)) == {}
+
     row = curated(tmp_path, estimated(truth))
     assert (row["keep"], row["reasons"], row["doubted_instances"]) == (True, [], [])
     assert row["quality"] > 0.9
 
 
 @pytest.mark.slow
-def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) -> None:
+def test_wrong_motion_of_a_small_object_excludes_only_that_objects_scene_flow(tmp_path: Path) -> None:
     truth = estimated(jointed.scene(0, far_walkers=2).clip)
     assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size
     truth = truth.with_(motion=replace(truth.motion, classes=("", "person")))
+
     row = curated(tmp_path, receding(truth, 2))
     assert (row["keep"], row["doubted_instances"]) == (True, [2])
     assert "scene flow of person 2 without its motion in depth" in explain(str(tmp_path), truth.id, ALL)
 
+    # The Python API and the trainer mask the same pixels.
     expected = truth.motion.instances != 2
     (clip,) = worldreel.read_clips(tmp_path, kept=True)
     assert np.array_equal(clip.motion.scene_flow_valid, expected[:-1])
     assert np.array_equal(clip.motion.key_scene_flow_valid, expected[:-1:4])
     item = worldreel.ClipDataset(str(tmp_path), labels=["scene_flow"])[0]
     assert np.array_equal(item["scene_flow_valid"][:16], expected[:-1])
+
     stream = Stream(str(tmp_path), seed=0, batch=1, sizes=[Size(frames=17, height=96, width=144)])
     parts = {"rgb", "depth", "cameras", "motion.key_scene_flow", "motion.key_scene_flow_valid"}
     batch = reader.read(stream, str(tmp_path), parts, Reading(), [0]).batch
     assert np.array_equal(batch.scene_flow_valid[0, :-1], expected[:-1:4])
 
+    # Without the check, nothing is excluded.
     select.curate(str(tmp_path), curate_recipe(ALL, [*OPTIONS, "checks.body_size=null"]))
     assert next(worldreel.read_clips(tmp_path, kept=True)).motion.scene_flow_valid.all()
     assert Stream(str(tmp_path), seed=0, batch=1).hash != stream.hash
@@ -86,20 +91,22 @@ def test_scene_flow_that_is_mostly_wrong_is_excluded(camera: str, tmp_path: Path
 
 
 @pytest.mark.parametrize(("gap", "is_steady", "doubted"), [(16, False, [1]), (16, True, []), (1, False, [])])
-def test_motion_in_depth_that_no_network_saw_is_excluded(
+def test_unsteady_scene_flow_is_excluded_if_the_depth_network_skipped_frames(
     gap: int, is_steady: bool, doubted: list[int], tmp_path: Path
 ) -> None:
-    """A person boxes on the spot, or glides sideways as a whole."""
+    """A person boxes on the spot, or glides steadily sideways. The depth network ran on every `gap`-th frame."""
     clip = estimated(jointed.scene(22).clip).with_(scores={"depth_gap_frames": gap})
     if is_steady:
         gliding = clip.motion.dynamic[:-1, ..., None] * np.float32([0.02, 0, 0])
         clip = clip.with_(motion=replace(clip.motion, scene_flow=gliding))
+
     row = curated(tmp_path, clip, "checks.scene_flow=null")
+
     assert row["doubted_instances"] == doubted
     assert ("scene_flow" in row["trusted"], "dynamic" in row["trusted"]) == (not doubted, True)
 
 
-def test_only_a_stored_recipe_judges_by_the_score_that_took_bowing_for_shrinking() -> None:
+def test_retired_body_size_score_applies_only_if_the_recipe_sets_its_threshold() -> None:
     stored = curate_recipe({"checks": {"body_size": {"body_size_error": {"fail_above": 0.9}}}})
     assert judge({"body_size_error": 1.5}, stored.checks)["body_size"][0] == "fail"
     assert judge({"body_size_error": 1.5}) == {}

@@ -30,6 +30,7 @@ def out(tmp_path: Path) -> str:
 
 
 def kept(out: str, *options: str) -> dict[str, float]:
+    """Curates the dataset, and returns the sampling weights of the kept clips by their IDs."""
     select.curate(out, curate_recipe("default", options))
     return {clip["clip_id"]: clip["weight"] for clip in read_selection(out).to_pylist() if clip["keep"]}
 
@@ -41,10 +42,13 @@ def totals(weights: dict[str, float], part: int) -> dict[str, float]:
     return dict(sums)
 
 
-def test_weights_balance_several_facets_at_once(out: str) -> None:
+def test_balancing_equalizes_camera_motion_and_object_class_at_once(out: str) -> None:
     weights = kept(out, "balance.by=[camera_motion, class]")
     assert totals(weights, 0) == pytest.approx({"dolly_in": 10, "static": 10}, rel=1e-3)
     assert totals(weights, 1) == pytest.approx({"dog": 10, "None": 10}, rel=1e-3)
+
+
+def test_balancing_raises_weights_by_at_most_max_factor(out: str) -> None:
     limited = kept(out, "balance.by=[camera_motion]", "balance.max_factor=2")
     assert totals(limited, 0) == pytest.approx({"dolly_in": 12, "static": 8}, rel=1e-3)
 
@@ -55,14 +59,14 @@ def test_caps_drop_clips_with_a_reason(out: str) -> None:
     assert "10 not kept: Its group already has the maximum number of clips" in said
 
 
-def test_a_cap_keeps_clips_without_flags_in_any_order(tmp_path: Path) -> None:
+def test_cap_per_video_prefers_unflagged_clips_regardless_of_index_order(tmp_path: Path) -> None:
     rows = [row(f"c{i}", source="one.mp4", score_dyn_ratio=0.9 if i > 3 else 0.1) for i in range(20)]
     first = kept(write(tmp_path / "a", rows), "balance.max_clips.source=3")
     assert first == kept(write(tmp_path / "b", rows[:2:-1], rows[:3]), "balance.max_clips.source=3")
     assert set(first) < {"c0", "c1", "c2", "c3"}
 
 
-def test_the_summary_has_the_composition_before_and_after(out: str, tmp_path: Path) -> None:
+def test_summary_counts_annotated_and_kept_clips_per_object_class(out: str, tmp_path: Path) -> None:
     write(tmp_path, [row("old"), row("broken", status="failed")], names="y")
     summary = select.curate(out, curate_recipe("default", ["balance.max_clips.class=5"]))
     classes = [(group["name"], group["annotated"], group["kept"]) for group in summary.composition["class"]]
@@ -73,7 +77,7 @@ def unit(vectors: np.ndarray) -> np.ndarray:
     return (vectors / np.linalg.norm(vectors, axis=-1, keepdims=True)).astype(np.float32)
 
 
-def test_a_duplicate_with_another_hash_yields_to_the_clip_with_the_users_caption(
+def test_embedding_deduplication_keeps_the_copy_with_the_users_caption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, near, far = unit(np.array([[1, 0, 0], [1, 0.2, 0], [1, 0, 0.7]])).tolist()
@@ -85,31 +89,39 @@ def test_a_duplicate_with_another_hash_yields_to_the_clip_with_the_users_caption
         row("without"),
     ]
     out = write(tmp_path, rows[:1], rows[2:])
+
     assert set(kept(out)) == {"original", "other", "without"}
     assert "looks like original" in worldreel("clips", out, "--reason", "duplicates")
+
+    # Clips of one video are not compared.
     assert len(kept(write(tmp_path / "one source", rows[:2]))) == 2
+
+    # Without FAISS, the comparison of embeddings must be switched off.
     monkeypatch.setitem(sys.modules, "faiss", None)
     assert "pip install faiss-cpu" in refusal("curate", out)
     assert len(kept(out, "duplicates.min_similarity=null")) == 4
 
 
-def test_the_approximate_index_finds_duplicates_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_approximate_embedding_search_finds_duplicates_without_false_matches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(similar, "EXACT_UP_TO", 1000)
     rng = np.random.default_rng(0)
     vectors = unit(rng.normal(size=(30, 64))[rng.integers(0, 30, 3000)] + 0.6 * rng.normal(size=(3000, 64)))
     vectors[-200:] = unit(vectors[:200] + 0.03 * rng.normal(size=(200, 64)))
+
     embeddings = similar.Embeddings()
     original = embeddings.originals(embeddings.add(vectors), np.arange(3000, dtype=np.uint64), 0.93)
     embeddings.close()
+
     assert (original[:-200] == -1).all()
     assert (original[-200:] == np.arange(200)).mean() > 0.97
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
-def test_the_gallery_filters_by_words_and_shows_captions_as_text(tmp_path: Path) -> None:
+def test_report_gallery_escapes_captions_and_filters_by_camera_motion_and_class(tmp_path: Path) -> None:
     caption = '<b>bold</b> "it\'s"'
     out = write(tmp_path, clips(2, "pan_left", "traffic light", caption=caption) + clips(3, "static", "dog"))
     worldreel("curate", out, "--set=report.previews=0")
+
     with Browser(tmp_path / "profile") as browser:
         browser.open((tmp_path / "report" / "index.html").as_uri())
         assert browser.run("document.querySelector('.caption').textContent") == caption

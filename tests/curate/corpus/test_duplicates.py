@@ -23,7 +23,7 @@ ROOM = cv2.resize(_NOISE, (WIDTH, HEIGHT), interpolation=cv2.INTER_CUBIC)
 
 
 def take(angle: float, count: int = 9, still: int = 0) -> np.ndarray:
-    """A fixed camera sees a box, a hundredth of the frame, rest for `still` frames and then leave the center in one direction."""
+    """Renders a small box that rests for `still` frames, and then leaves the image center in the direction `angle`."""
     frames = np.repeat(ROOM[None], count, axis=0)
     for number, frame in enumerate(frames):
         distance = 4 * max(number - still, 0)
@@ -61,7 +61,7 @@ def dropped(out: str) -> dict[str, list[str]]:
 
 
 @pytest.mark.slow
-def test_takes_of_one_camera_stay_and_a_duplicate_of_any_of_them_goes(tmp_path: Path) -> None:
+def test_deduplication_keeps_different_takes_of_a_fixed_camera_and_drops_their_copies(tmp_path: Path) -> None:
     clips = {f"take{number}": take(number * np.pi / 4) for number in range(8)}
     clips |= {f"copy{number}": reencoded(resized(clips[f"take{number}"], 80, 120)) for number in (1, 4, 6)}
     expected = {f"copy{number}": [f"duplicates: looks like take{number}"] for number in (1, 4, 6)}
@@ -70,7 +70,7 @@ def test_takes_of_one_camera_stay_and_a_duplicate_of_any_of_them_goes(tmp_path: 
 
 
 def flight(seed: int, count: int = 36) -> np.ndarray:
-    """A camera pans over a landscape of its own."""
+    """Renders a camera pan over a random landscape."""
     noise = np.random.default_rng(seed).integers(30, 220, (6, 24, 3), np.uint8)
     landscape = cv2.resize(noise, (4 * HEIGHT, HEIGHT), interpolation=cv2.INTER_CUBIC)
     return np.stack([landscape[:, 5 * number : 5 * number + WIDTH] for number in range(count)])
@@ -99,9 +99,10 @@ def split_keys(out: Path) -> dict[str, int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("start", "has_sketch"), [(1, True), (6, True), (8, False)])
-def test_a_duplicate_goes_wherever_it_begins(start: int, has_sketch: bool, tmp_path: Path) -> None:
+def test_deduplication_drops_a_trimmed_copy_at_any_start_frame(start: int, has_sketch: bool, tmp_path: Path) -> None:
     for name, frames in (("original", flight(0)), ("copy", reencoded(flight(0)[start:])), ("other", flight(1, 12))):
         write_video(tmp_path, name, frames, has_sketch=has_sketch)
+
     assert set(dropped(str(tmp_path))) == {"copy-0", "copy-12"}
     keys = split_keys(tmp_path)
     assert keys["original"] == keys["copy"] != keys["other"]
@@ -127,10 +128,11 @@ def graded(frames: np.ndarray) -> np.ndarray:
 
 
 @pytest.mark.parametrize("edit", [with_logo, graded])
-def test_an_edited_duplicate_stays_in_the_split_of_its_original(edit, tmp_path: Path) -> None:
+def test_copy_with_a_logo_or_tint_is_kept_in_the_split_of_its_original(edit, tmp_path: Path) -> None:
     write_video(tmp_path, "original", take(0, 12))
     write_video(tmp_path, "edited", edit(take(0, 14)[2:]))
     write_video(tmp_path, "other take", edit(take(3, 12)))
+
     assert dropped(str(tmp_path)) == {}
     keys = split_keys(tmp_path)
     assert keys["original"] == keys["edited"] != keys["other take"]
@@ -145,7 +147,7 @@ def test_takes_under_the_same_changing_light_do_not_share_a_split(tmp_path: Path
 
 
 @pytest.mark.parametrize(("large", "small"), ["ab", "ba"])
-def test_the_larger_source_stays_though_both_are_stored_at_one_size(large: str, small: str, tmp_path: Path) -> None:
+def test_deduplication_keeps_the_copy_with_the_higher_source_resolution(large: str, small: str, tmp_path: Path) -> None:
     write_video(tmp_path, large, flight(0, 12), scale=2)
     write_video(tmp_path, small, flight(0, 12))
     assert set(dropped(str(tmp_path))) == {f"{small}-0"}
@@ -153,28 +155,30 @@ def test_the_larger_source_stays_though_both_are_stored_at_one_size(large: str, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("original", "enlarged"), ["ab", "ba"])
-def test_an_enlarged_duplicate_does_not_displace_its_original(original: str, enlarged: str, tmp_path: Path) -> None:
+def test_deduplication_prefers_the_original_to_an_upscaled_copy(original: str, enlarged: str, tmp_path: Path) -> None:
     grain = np.random.default_rng(0).integers(0, 30, (HEIGHT, WIDTH, 1), np.uint8)
     frames = take(0, 12) // 2 + grain
     write_video(tmp_path, original, frames)
     write_video(tmp_path, enlarged, resized(resized(frames, 64, 96)), scale=2)
+
     assert dropped(str(tmp_path)) == {f"{enlarged}-0": [f"duplicates: looks like {original}-0"]}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("amount", [0.3, 1.0])
-def test_a_smaller_sharpened_duplicate_does_not_displace_its_original(amount: float, tmp_path: Path) -> None:
+def test_deduplication_prefers_the_original_to_a_smaller_sharpened_copy(amount: float, tmp_path: Path) -> None:
     tiles = np.random.default_rng(0).integers(0, 50, (12, 18, 1), np.uint8).repeat(3, axis=2)
     frames = flight(0, 12) // 4 * 3 + cv2.resize(tiles, (WIDTH, HEIGHT), interpolation=cv2.INTER_NEAREST)
     blurred = (cv2.GaussianBlur(frame, (0, 0), 0.6) for frame in frames)
     sharpened = np.stack([cv2.addWeighted(frame, 1 + amount, soft, -amount, 0) for frame, soft in zip(frames, blurred)])
     write_video(tmp_path, "original", frames, scale=2)
     write_video(tmp_path, "sharpened", sharpened)
+
     assert set(dropped(str(tmp_path))) == {"sharpened-0"}
 
 
 @pytest.mark.slow
-def test_the_blocks_of_a_smaller_compressed_duplicate_are_no_detail(tmp_path: Path) -> None:
+def test_deduplication_does_not_mistake_compression_artifacts_for_detail(tmp_path: Path) -> None:
     write_video(tmp_path, "original", flight(0, 12), scale=2)
     write_video(tmp_path, "compressed", reencoded(flight(0, 12)))
     assert set(dropped(str(tmp_path))) == {"compressed-0"}
@@ -188,44 +192,51 @@ def test_one_of_many_duplicates_stays(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_second_selection_reads_no_frames_unless_its_cache_is_damaged(tmp_path: Path) -> None:
+def test_duplicate_search_rebuilds_a_damaged_cache_and_then_reads_no_frames(tmp_path: Path) -> None:
     write_video(tmp_path, "original", flight(0, 24), has_sketch=False)
     write_video(tmp_path, "copy", flight(0, 24)[5:], has_sketch=False)
     assert set(dropped(str(tmp_path))) == {"copy-0"}
+
     for path in tmp_path.glob(".worldreel/copies/*/*"):
         path.write_bytes(b"torn")
     assert set(dropped(str(tmp_path))) == {"copy-0"}
+
+    # With the shards zeroed, the result can only come from the cache.
     for tar in tmp_path.glob("shards/*.tar"):
         tar.write_bytes(bytes(tar.stat().st_size))
     assert set(dropped(str(tmp_path))) == {"copy-0"}
 
 
 @pytest.mark.slow
-def test_few_pairs_are_proposed_among_many_takes_and_the_duplicates_are_among_them() -> None:
+def test_thumbnail_search_proposes_all_true_duplicates_among_few_candidate_pairs() -> None:
     random = np.random.default_rng(0)
     takes = random.uniform(50, 200, 48) + random.normal(0, 1, (200, 18, 48)).cumsum(1)
     sketches = np.concatenate([takes[:, :12], takes[:20, 6:] * 0.9 + 10]).round().astype(np.uint8)
+
     pairs = proposals.by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
+
     assert {(number, 200 + number) for number in range(20)} <= set(map(tuple, np.sort(pairs).tolist()))
     assert len(pairs) < 2 * len(sketches)
 
 
-def test_nothing_is_remembered_of_a_removed_clip(tmp_path: Path) -> None:
+def test_removing_a_clip_deletes_it_from_the_duplicate_search_cache(tmp_path: Path) -> None:
     for name in ("stays", "removed"):
         write_video(tmp_path, name, flight(0, 12), has_sketch=False)
     dropped(str(tmp_path))
+
     drop_clips(str(tmp_path), ["removed-0"])
+
     remembered = str([parquet.read_table(path).to_pylist() for path in tmp_path.glob(".worldreel/copies/*/*")])
     assert "stays-0" in remembered
     assert "removed-0" not in remembered
 
 
-def test_a_duplicate_may_be_sampled_at_other_moments() -> None:
+def test_overlap_is_found_between_the_even_and_odd_frames_of_a_video() -> None:
     overlap = find_overlap(Footage.of(flight(0)[:24:2], 8), Footage.of(flight(0)[13::2], 8))
     assert np.allclose(overlap, [(0.54, 1), (0, 0.46)], atol=0.05)
 
 
-def test_takes_along_one_camera_path_differ_by_a_small_object() -> None:
+def test_clips_that_differ_by_a_small_object_are_not_duplicates() -> None:
     with_box = flight(0, 12)
     with_box[:, 40:50, 60:70] = 255
     assert not find_overlap(Footage.of(flight(0, 12), 8), Footage.of(with_box, 8))
@@ -243,7 +254,7 @@ def slider_take(row: int, start: int) -> Footage:
 
 
 @pytest.mark.slow
-def test_takes_from_a_slider_differ_by_the_path_of_a_pale_box() -> None:
+def test_clips_with_one_camera_path_but_different_object_paths_are_not_duplicates() -> None:
     first = slider_take(row=20, start=0)
     assert find_overlap(first, slider_take(row=20, start=1))
     assert not find_overlap(first, slider_take(row=60, start=1))
@@ -263,11 +274,11 @@ def test_duplicates_may_be_trimmed_brightened_or_of_another_rate() -> None:
 
 
 @pytest.mark.parametrize("other", [take(3, still=5), take(0, still=5)[::-1], take(0, still=9)])
-def test_takes_that_share_a_still_beginning_differ(other: np.ndarray) -> None:
+def test_clips_that_share_only_still_frames_are_not_duplicates(other: np.ndarray) -> None:
     assert not find_overlap(Footage.of(take(0, still=5), 8), Footage.of(other, 8))
 
 
-def test_clips_that_cannot_be_read_are_no_duplicates(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_deduplication_keeps_unreadable_clips_and_warns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     out = write(tmp_path, {"a": take(0), "b": take(0)}, phash=7)
     assert select.curate(out, ALL, dry_run=True).kept == 1
     tar = tmp_path / "shards" / "a.tar"

@@ -22,15 +22,15 @@ def video(name: str, folder: str = "/videos", **more: Any) -> list[dict[str, Any
 
 
 def splits(folder: Path, videos: list[list[dict[str, Any]]], *options: str) -> dict[str, str]:
-    """Curates a run that has these videos now. Returns the split of each by its name."""
+    """Writes a dataset with exactly these videos, curates it, and returns each video's split by its name."""
     out = write(folder, [clip for clips in videos for clip in clips])
     select.curate(out, curate_recipe(ALL, [*SHARES, *options]))
-    found = {(clip_id.partition(":")[0], clip["split"]) for clip_id, clip in selected(out).items()}
-    assert len(found) == len(videos)
-    return dict(found)
+    assigned = {(clip_id.partition(":")[0], clip["split"]) for clip_id, clip in selected(out).items()}
+    assert len(assigned) == len(videos)
+    return dict(assigned)
 
 
-def test_videos_keep_their_splits_and_duplicates_join_them_through_any_history(tmp_path: Path) -> None:
+def test_splits_stay_stable_and_duplicates_share_them_as_videos_are_added_and_moved(tmp_path: Path) -> None:
     rng = random.Random(0)
     phash = dict[str, int]()
     before = dict[str, str]()
@@ -44,10 +44,13 @@ def test_videos_keep_their_splits_and_duplicates_join_them_through_any_history(t
             for more in [{"source_sha256": None} if name.endswith("1") else {}]  # as of a dataset
         ]
         rng.shuffle(videos)
+
         now = splits(tmp_path, videos)
+
         assert now.items() >= before.items()
         assert len({(phash[name], split) for name, split in now.items()}) == len(set(phash.values()))
         before = now
+
     assert len(set(before.values())) == 3
 
 
@@ -57,16 +60,20 @@ def test_a_file_that_changes_keeps_its_split(tmp_path: Path) -> None:
     assert after == {name.replace("old", "new"): split for name, split in before.items()}
 
 
-def test_the_content_and_the_seed_decide_in_a_new_run(tmp_path: Path) -> None:
-    here, there, other = (
+def test_splits_depend_on_video_content_and_seed_but_not_on_the_path(tmp_path: Path) -> None:
+    original, moved, reseeded = (
         splits(tmp_path / folder, [video(str(name), f"/{folder}") for name in range(300)], f"splits.seed={seed}")
         for folder, seed in (("a", 0), ("b", 0), ("c", 1))
     )
-    assert here == there
-    assert sum(here[name] == other[name] for name in here) / 300 == pytest.approx(0.25 + 0.09 + 0.04, abs=0.1)
+    assert original == moved
+    assert sum(original[name] == reseeded[name] for name in original) / 300 == pytest.approx(
+        0.25 + 0.09 + 0.04, abs=0.1
+    )
 
 
-def test_the_selection_of_an_earlier_release_keeps_its_splits(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_curate_preserves_the_splits_that_an_earlier_release_assigned(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     def earlier_split(source: str) -> str:
         share = int.from_bytes(hashlib.blake2b(f"5:{source}".encode(), digest_size=8).digest()) / 2**64
         return "test" if share < 0.2 else "validation" if share < 0.5 else "train"
@@ -76,29 +83,37 @@ def test_the_selection_of_an_earlier_release_keeps_its_splits(tmp_path: Path, ca
     sources = {name: f"https://host/{name}.mp4?ticket=1" for name in names}
     rows = read_selection(tmp_path).to_pylist()
     write_selection(tmp_path, [pa.Table.from_pylist([r | {"source": sources[r["clip_id"][:-2]]} for r in rows])])
+
     for folder in ("/moved", "/moved/again"):
-        found = splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
-        assert found == {name: earlier_split(source) for name, source in sources.items()}
+        assigned = splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
+        assert assigned == {name: earlier_split(source) for name, source in sources.items()}
     assert "are in a different split" in caplog.text
 
 
-def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_group_regex_keeps_all_parts_of_a_recording_in_one_split(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     def parts(count: int, folder: str) -> list[list[dict[str, Any]]]:
         return [video(f"{name}_part{part}", folder) for name in range(20) for part in range(count)] + [video("alone")]
 
     apart = splits(tmp_path, parts(3, "/a"))
     grouped = splits(tmp_path, parts(3, "/a"), "splits.group=(.*)_part")
     assert f"{sum(apart[name] != grouped[name] for name in apart)} videos to another split" in caplog.text
+
+    # Parts that are added later join their group.
     later = splits(tmp_path, parts(5, "/b"), "splits.group=(.*)_part")
     assert later.items() >= grouped.items()
     assert len({(name.partition("_")[0], split) for name, split in later.items()}) == 21
     assert len(set(later.values())) == 3
-    for pattern, said in (("take", "matches no video's path"), ("(", "not a valid regular expression")):
-        with pytest.raises(InputError, match=said):
+
+    for pattern, message in (("take", "matches no video's path"), ("(", "not a valid regular expression")):
+        with pytest.raises(InputError, match=message):
             splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
 
 
-def test_duplicates_follow_a_given_split_or_are_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_duplicate_of_a_test_video_joins_its_split_or_is_reported_as_a_leak(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     videos = [video("held", split="test", phash=1), video("copy", phash=1), video("leak", split="train", phash=1)]
     no_shares = ["splits.validation=0", "splits.test=0"]
     assert splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
@@ -110,18 +125,18 @@ def given(split: str | None, count: int = 40) -> list[list[dict[str, Any]]]:
     return [video(str(name), split=split) for name in range(count)]
 
 
-def test_a_split_that_no_video_is_given_is_sampled_from_train(tmp_path: Path) -> None:
-    drawn = splits(tmp_path / "plain", given(None))
-    assert splits(tmp_path / "only train", given("train")) == drawn
-    found = splits(tmp_path / "with test", [*given("train"), video("own", split="test")])
-    assert found == {name: split.replace("test", "train") for name, split in drawn.items()} | {"own": "test"}
+def test_missing_validation_or_test_split_is_sampled_from_the_training_videos(tmp_path: Path) -> None:
+    random_splits = splits(tmp_path / "plain", given(None))
+    assert splits(tmp_path / "only train", given("train")) == random_splits
+    assigned = splits(tmp_path / "with test", [*given("train"), video("own", split="test")])
+    assert assigned == {name: split.replace("test", "train") for name, split in random_splits.items()} | {"own": "test"}
     assert set(splits(tmp_path / "strict", given("train"), "splits.given=true").values()) == {"train"}
 
 
-def test_what_was_held_out_stays_so_when_it_or_its_duplicate_is_given_train(tmp_path: Path) -> None:
+def test_held_out_videos_and_their_duplicates_stay_held_out_when_later_listed_as_train(tmp_path: Path) -> None:
     before = splits(tmp_path, [video(str(name), phash=255 << name) for name in range(0, 56, 4)])
     assert len(set(before.values())) == 3
     videos = [video(name, phash=255 << int(name), split="train") for name in before]
     duplicates = [video(f"copy of {name}", phash=255 << int(name), split="train") for name in before]
-    found = splits(tmp_path, [*videos, *duplicates, video("v", split="validation"), video("t", split="test")])
-    assert all(found[name] == found[f"copy of {name}"] == split for name, split in before.items())
+    assigned = splits(tmp_path, [*videos, *duplicates, video("v", split="validation"), video("t", split="test")])
+    assert all(assigned[name] == assigned[f"copy of {name}"] == split for name, split in before.items())

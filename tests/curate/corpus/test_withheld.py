@@ -22,30 +22,34 @@ def used(out: Path | str, *options: str, **marks: str) -> set[str]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_withheld_footage_is_never_trained_on_and_other_footage_always(seed: int, tmp_path: Path) -> None:
+def test_train_split_has_all_usable_footage_except_copies_of_dropped_or_held_out_clips(
+    seed: int, tmp_path: Path
+) -> None:
     """Clips without frames are duplicates if their hashes are equal."""
     rng = random.Random(seed)
     hashes = [rng.getrandbits(63) for _ in range(30)]
     footage = {f"clip{number}": rng.choice(hashes) for number in range(90)}
-    given = {name: rng.choice([None, None, "train", "train", "train", "validation", "test"]) for name in footage}
+    given_splits = {name: rng.choice([None, None, "train", "train", "train", "validation", "test"]) for name in footage}
     listed, reviewed, failing = (set(rng.sample(sorted(footage), 6)) for _ in range(3))
     rows = [
-        row(name, phash=bits, split=given[name], height=rng.choice([96, 240]), fps=8.0 + 16 * (name in failing))
+        row(name, phash=bits, split=given_splits[name], height=rng.choice([96, 240]), fps=8.0 + 16 * (name in failing))
         for name, bits in footage.items()
     ]
     (tmp_path / "drop.txt").write_text("\n".join(listed))
     out = write(tmp_path, rows)
+
     kept = used(out, f"drop_list={tmp_path}/drop.txt", "fps=8", **dict.fromkeys(reviewed, "drop"))
+
     dropped = {footage[name] for name in listed | reviewed}
-    held_out = {footage[name] for name in footage if given[name] in ("validation", "test")}
-    in_test = {footage[name] for name in footage if given[name] == "test" and name not in failing}
+    held_out = {footage[name] for name in footage if given_splits[name] in ("validation", "test")}
+    in_test = {footage[name] for name in footage if given_splits[name] == "test" and name not in failing}
     by_split = {
         split: sorted(footage[name] for name in kept if selected(out)[name]["split"] == split)
         for split in ("train", "test")
     }
     assert dropped.isdisjoint(footage[name] for name in kept)
     assert by_split["train"] == sorted({footage[name] for name in footage.keys() - failing} - dropped - held_out)
-    assert in_test - dropped <= {footage[name] for name in kept if given[name] == "test"}
+    assert in_test - dropped <= {footage[name] for name in kept if given_splits[name] == "test"}
 
 
 def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = None) -> None:
@@ -61,16 +65,19 @@ def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = No
 
 
 @pytest.mark.slow
-def test_a_dropped_clip_takes_trimmed_and_marked_duplicates_along(
+def test_dropping_a_clip_also_drops_its_trimmed_and_watermarked_copies(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     write_video(tmp_path, "original", flight(0)[12:24])
     write_video(tmp_path, "trimmed", flight(0)[6:30])
     write_video(tmp_path, "marked", with_logo(flight(0)[12:24]))
     write_video(tmp_path, "other", flight(1, 12))
+
     assert used(tmp_path, **{"original-0": "drop"}) == {"other-0"}
     assert "Also dropped 3 clips" in caplog.text
     assert selected(str(tmp_path))["marked-0"]["reasons"] == ["dropped: shows footage of original-0"]
+
+    # A review of `keep` restores a copy.
     assert used(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
     assert "Kept 1 clip with the same footage" in caplog.text
 
@@ -83,7 +90,7 @@ def test_a_training_video_loses_only_the_held_out_footage(tmp_path: Path, caplog
     assert "long in train, like short in test" in caplog.text
 
 
-def test_wrong_labels_and_a_keep_list_say_nothing_of_a_duplicate(tmp_path: Path) -> None:
+def test_rejecting_a_clip_for_its_labels_or_by_a_keep_list_keeps_its_duplicate(tmp_path: Path) -> None:
     out = write(tmp_path, [row("large", phash=1, height=480), row("small", phash=1)])
     (tmp_path / "keep.json").write_text(json.dumps({"clip_id": "small"}))
     assert used(out, large="wrong depth") == used(out, f"keep_list={tmp_path}/keep.json") == {"small"}
@@ -97,17 +104,20 @@ def test_the_duplicate_of_a_clip_with_a_refused_licence_is_reported(
     assert "such as repost (matches closed)" in caplog.text
 
 
-def test_the_duplicate_of_a_removed_clip_stays_out_until_that_returns(
+def test_duplicate_of_a_removed_clip_is_rejected_until_the_original_is_added_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rows = [row("large", phash=1, height=480), row("small", phash=1), row("tiny", phash=1, height=48)]
     out = write(tmp_path, rows)
     assert used(out) == {"large"}
+
     drop_clips(out, ["tiny"])
     assert "also in 1 clip of other videos, such as large" in caplog.text
+
     drop_clips(out, ["large"])
     write(tmp_path, rows[1:2])
     assert used(out) == used(out) == set()
     assert selected(out)["small"]["reasons"] == ["removed: looks like large"]
+
     write(tmp_path, rows[:2])
     assert used(out, "duplicates=null") == {"large", "small"}

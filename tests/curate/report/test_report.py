@@ -55,14 +55,18 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.mark.slow
-def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_html_report_is_self_contained_and_lists_each_clip_once_with_its_reasons(
+    out: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     summary = curation.curate(out, ALL)
+
     report = Path(out) / "report"
     page = (report / "index.html").read_text()
     assert "Kept 3 of 4 clips" in capsys.readouterr().out
     assert summary.kept == 3
     assert not re.findall(r'(?:src|href)="(?!clips/|#)', page)  # nothing is fetched
     assert len(set(re.findall(r'data-id="([^"]*)"', page))) == page.count("data-id=") == 5
+
     pages = re.findall(r'href="(clips/[^"]*)"', page)
     assert len(pages) == 4
     assert all((report / name).exists() for name in pages)
@@ -72,7 +76,7 @@ def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest
 
 
 @pytest.mark.slow
-def test_camera_motion_does_not_read_as_an_object(out: str) -> None:
+def test_report_describes_camera_motion_without_the_words_truck_and_dolly(out: str) -> None:
     curation.curate(out, ALL)
     pages = [path.read_text() for path in (Path(out) / "report").rglob("*.html")]
     assert any(re.search(r"<span>camera: [^<]*moves forward", page) for page in pages)
@@ -80,18 +84,22 @@ def test_camera_motion_does_not_read_as_an_object(out: str) -> None:
 
 
 @pytest.mark.slow
-def test_pages_of_clips_are_made_once(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_reuses_clip_previews_and_deletes_those_no_longer_shown(
+    out: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     curation.curate(out, ALL)
     before = sorted((Path(out) / "report" / "clips").iterdir())
     monkeypatch.setattr(shards, "read_clip", lambda *_: pytest.fail("a shard was read again"))
+
     curation.curate(out, curate_recipe(ALL, ["checks.scale_drift=null"]))
     assert sorted((Path(out) / "report" / "clips").iterdir()) == before
+
     curation.curate(out, curate_recipe(ALL, ["report.previews=1"]))
     assert len(list((Path(out) / "report" / "clips").iterdir())) == 3
 
 
 @pytest.mark.slow
-def test_without_previews_no_shard_is_opened(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_without_previews_reads_no_shard(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise AssertionError("a shard was read")
 
@@ -102,7 +110,9 @@ def test_without_previews_no_shard_is_opened(out: str, monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
-def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_report_shows_an_error_instead_of_the_preview_of_a_corrupt_clip(
+    out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """One flipped byte of one clip, and a tar that has lost all its clips."""
     shutil.copytree(Path(out, "shards"), tmp_path / "shards")
     whole, *_ = shards.read_index(f"{tmp_path}/shards/a-000000.tar").to_pylist()
@@ -113,6 +123,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
         tar.seek(-1, os.SEEK_CUR)
         tar.write(bytes([byte ^ 255]))
     (tmp_path / "shards" / "a-000001.tar").write_bytes(b"")
+
     assert curation.curate(str(tmp_path), ALL).kept == 3
     assert "lacks previews of 3 clips that could not be read" in capsys.readouterr().err
     page = Path(tmp_path, "report", "index.html").read_text()
@@ -122,26 +133,30 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
 
 
 @pytest.mark.slow
-def test_moving_a_threshold_tells_what_it_keeps(out: str) -> None:
+def test_report_histogram_predicts_the_share_of_clips_kept_at_other_thresholds(out: str) -> None:
     from worldreel.curate.report.histograms import histograms
 
     recipe = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=0.1"])
     summary = select(out, recipe, dry_run=True)
-    found = {h.score: h for h in histograms(summary.sample, recipe)}
-    only = curate_recipe(
+    with_all_checks = {h.score: h for h in histograms(summary.sample, recipe)}
+
+    drift_only = curate_recipe(
         recipe, [f"checks.{name}=null" for name in type(ALL.checks).model_fields if name != "scale_drift"]
     )
-    drift = {h.score: h for h in histograms(select(out, only, dry_run=True).sample, only)}["scale_drift"]
+    drift = {h.score: h for h in histograms(select(out, drift_only, dry_run=True).sample, drift_only)}["scale_drift"]
+
     shares = dict(drift.moves)["above 0.1"]
     assert [bound for bound, _ in shares] == pytest.approx([0.05, 0.075, 0.1, 0.15, 0.2])
     assert shares[2][1] == 0.75
     assert shares[-1][1] == 1.0  # its drift is 0.17
-    assert dict(found["scale_drift"].moves)["above 0.1"][-1][1] == 0.75  # other gates reject it still
+    assert dict(with_all_checks["scale_drift"].moves)["above 0.1"][-1][1] == 0.75  # other gates reject it still
 
 
-def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_explain_prints_the_outcome_of_every_check_for_one_clip(out: str, capsys: pytest.CaptureFixture[str]) -> None:
     select(out, ALL)
+
     curation.curate(out, ALL, explain="drifting")
+
     text = capsys.readouterr().out
     assert "scale_drift: fail" in text
     assert "flow_cycle: pass" in text
@@ -149,17 +164,20 @@ def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str
     assert "not judged: not measured" not in text
     assert "image: not measured" in text
     assert "selection: fail, not kept" in text
+
+    # Per-source thresholds apply too.
     loose = curate_recipe(
         {"per_source": [{"dataset": "scene", "set": {"scale_drift.scale_drift.fail_above": 9.0}}]}, []
     )
     assert "scale_drift: flag" in explain(out, "drifting", loose)
+
     assert "failed: <b>no</b> video" in explain(out, "broken", ALL)
     with pytest.raises(InputError, match="holds no clip brokem; the nearest is broken "):
         explain(out, "brokem", ALL)
 
 
 @pytest.mark.slow
-def test_a_run_of_which_nothing_is_kept_fails_and_has_its_page(out: str) -> None:
+def test_curate_fails_but_still_writes_the_report_if_no_clip_is_kept(out: str) -> None:
     with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept. Open .*index\.html to see why"):
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))
     assert "min_frames" in Path(out, "report", "index.html").read_text()

@@ -41,42 +41,52 @@ def curated(out: str, *options: str) -> dict[str, dict[str, Any]]:
         ({"status": "failed"}, (), 0),
     ],
 )
-def test_a_failed_check_costs_its_labels(changes: dict, trusted: tuple, partial_weight: float, tmp_path: Path) -> None:
+def test_failed_check_excludes_only_the_affected_labels_from_training(
+    changes: dict, trusted: tuple, partial_weight: float, tmp_path: Path
+) -> None:
+    """`trusted` lists the labels that stay usable. `partial_weight` is the sampling weight of a partly usable clip."""
     out = write(tmp_path, [row("good"), row("clip", **changes)])
     clip = curated(out, "min_frames=9", "checks.image.luminance.fail_below=5")["clip"]
     assert (tuple(clip["trusted"]), clip["partial_weight"]) == (trusted, partial_weight)
 
 
-def test_flags_and_reviews_cost_their_labels(tmp_path: Path) -> None:
+def test_reviews_exclude_labels_but_flags_do_so_only_with_keep_pass(tmp_path: Path) -> None:
     out = write(tmp_path, [row("flagged", score_scale_drift=0.025), row("mask"), row("dropped")])
     (tmp_path / "reviews.json").write_text(json.dumps({"mask": "wrong mask", "dropped": "drop"}))
+
     clips = curated(out, f"reviews={tmp_path}/reviews.json")
     assert [len(clips[name]["trusted"]) for name in ("flagged", "mask", "dropped")] == [6, 4, 0]
     assert [clips[name]["partial_weight"] for name in ("flagged", "mask", "dropped")] == [0, 0.5, 0]
+
     strict = curated(out, "keep=pass", "partial_weight=0.25")["flagged"]
     assert (strict["keep"], "depth" in strict["trusted"], strict["partial_weight"]) == (False, False, 0.25)
 
 
-def test_duplicates_and_caps_reach_partial_clips_first(tmp_path: Path) -> None:
-    doubtful = {"score_scale_drift": 1.0, "caption": "a street"}
-    duplicates = [row("whole", phash=1), row("copy", phash=1, **doubtful)]
-    crowd = [row("first", source="v"), row("second", source="v", **doubtful)]
+def test_deduplication_and_caps_drop_partly_usable_clips_before_fully_usable_ones(tmp_path: Path) -> None:
+    bad_depth = {"score_scale_drift": 1.0, "caption": "a street"}
+    duplicates = [row("whole", phash=1), row("copy", phash=1, **bad_depth)]
+    same_video = [row("first", source="v"), row("second", source="v", **bad_depth)]
+
     clips = curated(
-        write(tmp_path, [*duplicates, *crowd, row("alone", phash=-1, **doubtful)]), "balance.max_clips.source=1"
+        write(tmp_path, [*duplicates, *same_video, row("alone", phash=-1, **bad_depth)]), "balance.max_clips.source=1"
     )
+
     assert {name for name, clip in clips.items() if clip["keep"]} == {"whole", "first"}
     assert {name for name, clip in clips.items() if clip["partial_weight"]} == {"alone"}
 
 
-def test_the_best_clips_and_hours(tmp_path: Path) -> None:
+def test_best_option_keeps_the_highest_quality_clips_up_to_a_count_or_duration(tmp_path: Path) -> None:
     rows = [row(f"c{n}", score_rigid_flow_px=n / 10, num_frames=48) for n in range(6)]
     out = write(tmp_path, [*rows, row("failed", score_scale_drift=1.0), row("flagged", score_luminance=10.0)])
+
+    # The quality falls with the error, and orders the gallery.
     clips = curated(out)
     qualities = [clips[name]["quality"] for name in ("c0", "c1", "c2", "c3", "flagged", "failed")]
     assert qualities == sorted(set(qualities), reverse=True)
     assert 0 < qualities[-1] < qualities[0] == 1
     cards = living.cards(out, curate_recipe(ALL, ["report.previews=0"]))
     assert (cards[0].clip_id, cards[-1].clip_id, cards[-1].verdict) == ("c0", "failed", "Partly usable")
+
     for option, best in (("best.clips=2", {"c0", "c1"}), (f"best.hours={20 / 3600}", {"c0", "c1", "c2"})):
         clips = curated(out, option)
         assert {name for name, clip in clips.items() if clip["keep"] or clip["partial_weight"]} == best
@@ -84,19 +94,19 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("motion", "frames"), [("score_flow_px", 1), ("score_motion", 4)])
-def test_an_error_counts_less_where_more_moves(motion: str, frames: int, tmp_path: Path) -> None:
+def test_quality_ranking_tolerates_larger_errors_in_fast_clips(motion: str, frames: int, tmp_path: Path) -> None:
     still = row("still", score_rigid_flow_px=0.3, **{motion: 1.0})
     fast = row("fast", score_rigid_flow_px=0.6, **{motion: 40.0 * frames})
     clips = curated(write(tmp_path, [still, fast]), "best.clips=1")
     assert (clips["still"]["keep"], clips["fast"]["keep"]) == (False, True)
 
 
-def test_a_still_clip_that_passes_is_more_likely_right_than_wrong(tmp_path: Path) -> None:
+def test_still_clip_that_passes_has_a_quality_above_one_half(tmp_path: Path) -> None:
     clip = curated(write(tmp_path, [row("a", score_depth_held_out=0.09, score_flow_px=0.3)]))["a"]
     assert clip["quality"] > 0.5
 
 
-def test_a_guessed_focal_length_is_called_so() -> None:
+def test_weak_focal_length_is_explained_as_a_guess() -> None:
     assert list(plain_reasons(["degenerate: is_focal_weak is 1, above 0"])) == ["The focal length is a guess"]
 
 
@@ -105,30 +115,34 @@ def test_the_main_reason_comes_first(tmp_path: Path) -> None:
     assert [reason.partition(":")[0] for reason in clip["reasons"]] == ["flow_cycle", "scale_drift", "image"]
 
 
-def test_a_selection_without_the_new_columns_opens(tmp_path: Path) -> None:
+def test_explain_and_clip_listing_read_an_older_selection_without_the_newer_columns(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a")])
     curated(out)
     assert "usable labels: video, flow, cameras, depth, masks, scene flow" in explain(out, "a", ALL)
+
     file = tmp_path / "selection.parquet"
     parquet.write_table(parquet.read_table(file, columns=SELECTION.names), file)
+
     assert "selection: pass, kept" in explain(out, "a", ALL)
     assert [clip["verdict"] for clip in list_clips(out)] == ["kept"]
 
 
-def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
+def test_old_names_of_checks_and_options_are_equivalent_to_their_new_names() -> None:
     old = ["checks.picture.luminance.fail_below=5", "checks.things=null", "report.pictures=3"]
     new = ["checks.image.luminance.fail_below=5", "checks.instances=null", "report.previews=3"]
     assert curate_recipe(ALL, old) == curate_recipe(ALL, new) != ALL
+
     of_source = PerSource(set={"things.num_movers.fail_above": 1})
     assert (
         checks_for(ALL.checks, of_source)
         == curate_recipe(ALL, ["checks.instances.num_dynamic_instances.fail_above=1"]).checks
     )
+
     assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["It may contain a cut"]
 
 
 @pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", False), ("sf_reproj_px", False)])
-def test_an_exclusion_of_motion_in_depth_leaves_the_motion_across_the_ray(
+def test_lateral_scene_flow_stays_usable_if_only_the_motion_in_depth_is_unreliable(
     score: str, across: bool, tmp_path: Path
 ) -> None:
     clip = curated(write(tmp_path, [row("clip", **{f"score_{score}": 9.0})]))["clip"]
@@ -136,7 +150,7 @@ def test_an_exclusion_of_motion_in_depth_leaves_the_motion_across_the_ray(
     assert clip["across_frames"] == ([{"first": 0, "last": 48}] if across else [])
 
 
-def test_a_guessed_focal_length_does_not_make_a_clip_rarer(tmp_path: Path) -> None:
+def test_guessed_focal_length_flags_a_clip_without_lowering_its_weight(tmp_path: Path) -> None:
     clips = curated(write(tmp_path, [row("guess", score_is_focal_weak=1.0), row("wide", score_fov_deg=110.0)]))
     assert {name: (clip["outcome"], clip["weight"]) for name, clip in clips.items()} == {
         "guess": ("flag", 1),
@@ -153,7 +167,7 @@ def test_a_guessed_focal_length_does_not_make_a_clip_rarer(tmp_path: Path) -> No
         ({"score_size_error": 9.0}, 0.2, 0),
     ],
 )
-def test_excluded_motion_rejects_a_clip_only_if_large_objects_are_far_off(
+def test_unreliable_scene_flow_rejects_a_clip_only_if_large_objects_have_large_errors(
     scores: dict, dynamic_share: float, weight: float, tmp_path: Path
 ) -> None:
     clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, **scores)]))["clip"]
@@ -171,7 +185,7 @@ def test_excluded_motion_rejects_a_clip_only_if_large_objects_are_far_off(
         ("sintel", None, 1.0, True),
     ],
 )
-def test_masks_from_rejected_cameras_need_a_witness(
+def test_motion_masks_derived_from_bad_cameras_are_usable_only_if_a_detector_confirms_them(
     source: str, detected: float | None, poor_fit: float, is_trusted: bool, tmp_path: Path
 ) -> None:
     scores = {"score_is_poor_fit": poor_fit} | ({"score_mask_detected": detected} if detected else {})

@@ -18,13 +18,13 @@ def out(tmp_path: Path) -> str:
     return write(tmp_path, scored, [row("unknown", dataset="own"), row("torn", status="failed")])
 
 
-def test_a_score_of_the_list_rejects_clips_under_its_own_name(out: str) -> None:
+def test_threshold_on_a_custom_score_rejects_clips_and_names_the_score(out: str) -> None:
     summary = select.curate(out, curate_recipe(ALL, [NSFW]))
     assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe", "unknown"}
     assert "  1 not kept: The score nsfw is above its threshold" in printed(summary)
 
 
-def test_its_threshold_holds_for_the_next_selection(out: str) -> None:
+def test_threshold_on_a_custom_score_is_saved_for_the_next_run(out: str) -> None:
     select.curate(out, curate_recipe(ALL, [NSFW]))
     assert select.curate(out, read_options(out)).failed_by == {"image.nsfw": 1}
 
@@ -39,7 +39,9 @@ def test_its_threshold_holds_for_the_next_selection(out: str) -> None:
         ("per_source=[{dataset: video, set: {image.nsfw.fail_above: 0.5}}]", []),
     ],
 )
-def test_clips_without_the_score_of_a_users_threshold_are_counted(option: str, expected: list[str], out: str) -> None:
+def test_curate_warns_how_many_clips_lack_the_score_for_a_user_set_threshold(
+    option: str, expected: list[str], out: str
+) -> None:
     lines = printed(select.curate(out, curate_recipe(ALL, [option])))
     assert [
         line.removeprefix("Your threshold ").partition(". ")[0] for line in lines if "could not judge" in line

@@ -1,4 +1,4 @@
-"""What was decided for a run holds until it is revoked."""
+"""The options and reviews of `curate` persist between runs until the user changes them."""
 
 import json
 import shutil
@@ -35,12 +35,13 @@ def review(**marks: str | None) -> str:
 
 
 @pytest.mark.slow
-def test_options_hold_until_a_recipe_replaces_them(out: str) -> None:
+def test_curate_reuses_the_previous_options_until_a_recipe_replaces_them(out: str) -> None:
     assert kept(out, "--set=licences.commercial_ok=true") == {"a", "b"}
     worldreel("curate", out, "--dry-run", "--fresh")
     assert kept(out) == {"a", "b"}
     (note,) = decisions.resolve(out, None, [], None).notes
     assert "Using the options of the previous run (licences.commercial_ok=true" in note
+
     (note,) = decisions.resolve(out, "default", [], None).notes
     assert "replaces the options" in note
     assert "licences.commercial_ok=true" in note
@@ -48,11 +49,15 @@ def test_options_hold_until_a_recipe_replaces_them(out: str) -> None:
 
 
 @pytest.mark.slow
-def test_marks_outlive_their_file_and_the_options(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_manual_reviews_persist_after_their_file_is_deleted_or_the_recipe_changes(
+    out: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert kept(out, review(a="drop", bad="keep")) == {"b", "private", "bad"}
     assert kept(out, review(b="wrong depth")) == {"private", "bad"}
+
     Path("reviews.json").unlink()
     assert "reviews.json" in refusal("curate", out, "--reviews=reviews.json")
+
     monkeypatch.chdir(out)
     review(private="drop")  # another file of the same name
     assert "reviews of 3 clips" in decisions.resolve(out, None, [], None).notes[-1]
@@ -62,13 +67,13 @@ def test_marks_outlive_their_file_and_the_options(out: str, monkeypatch: pytest.
 
 @pytest.mark.slow
 @pytest.mark.parametrize("revoke", ["--fresh", "--set=reviews=null"])
-def test_marks_are_revoked_singly_or_all(out: str, revoke: str) -> None:
+def test_manual_reviews_can_be_revoked_singly_or_all_at_once(out: str, revoke: str) -> None:
     kept(out, review(a="drop", b="drop", bad="keep"))
     assert kept(out, review(a=None, bad="none")) == {"a", "private"}
     assert kept(out, revoke) == kept(out) == {"a", "b", "private"}
 
 
-def test_the_marks_of_an_earlier_release_are_taken_from_its_selection(out: str) -> None:
+def test_reviews_of_an_earlier_release_are_recovered_from_its_selection(out: str) -> None:
     kept(out, review(a="wrong mask"))
     Path(out, reviews.STORED).unlink()
     Path("reviews.json").unlink()
@@ -78,7 +83,7 @@ def test_the_marks_of_an_earlier_release_are_taken_from_its_selection(out: str) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["", "keep: [", "keep: never"])
-def test_damaged_options_are_not_dropped_in_silence(out: str, text: str) -> None:
+def test_curate_rejects_damaged_saved_options_and_suggests_fresh(out: str, text: str) -> None:
     kept(out)
     Path(out, "selection.yaml").write_text(text)
     assert "--fresh" in refusal("curate", out)
@@ -97,12 +102,14 @@ class Signed(Handler):
 
 
 @pytest.mark.slow
-def test_the_signature_of_an_address_is_not_stored(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_curate_does_not_store_the_signatures_of_signed_urls(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with ThreadingHTTPServer(("127.0.0.1", 0), Signed) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         address = f"http://127.0.0.1:{server.server_port}/%s?signature=SECRET"
+
         assert kept(out, f"--set=keep_list={address % 'list.txt'}", f"--reviews={address % 'marks.json'}") == {"a"}
         assert not [path for path in Path(out).rglob("*") if path.is_file() and b"SECRET" in path.read_bytes()]
+
         monkeypatch.setattr(url_secrets, "_signed", {})  # as in a new process
         web.open_file.cache_clear()
         assert "--set keep_list=" in refusal("curate", out)
@@ -119,7 +126,7 @@ def test_the_signature_of_an_address_is_not_stored(out: str, monkeypatch: pytest
     ],
     ids=["option", "stored"],
 )
-def test_a_threshold_that_has_lost_its_effect_is_reported(
+def test_curate_warns_about_an_obsolete_threshold(
     stored: str, overrides: list[str], out: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     Path(out, "selection.yaml").write_text(stored)
@@ -130,7 +137,9 @@ def test_a_threshold_that_has_lost_its_effect_is_reported(
 @pytest.mark.slow
 @pytest.mark.parametrize("listed", ["clip_id", "source"])
 @pytest.mark.parametrize("removed", ["clip_id", "source"])
-def test_a_drop_list_still_matches_what_was_removed(listed: str, removed: str, annotated: Path, tmp_path: Path) -> None:
+def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(
+    listed: str, removed: str, annotated: Path, tmp_path: Path
+) -> None:
     folder = shutil.copytree(annotated / "data", tmp_path / "out")
     clips = [clip for clip in shards.read_index(folder).to_pylist() if clip["source"].endswith("good.mp4")]
     write(folder, [row("other")])
@@ -150,8 +159,12 @@ def test_a_drop_list_still_matches_what_was_removed(listed: str, removed: str, a
     [("{flag_above: 0.3}", True), ("{flag_above: 0.3, exclude_above: 0.5}", False), ("{fail_above: 2}", False)],
 )
 @pytest.mark.parametrize("in_file", [True, False])
-def test_an_implied_exclusion_is_announced(out: str, thresholds: str, is_announced: bool, in_file: bool) -> None:
+def test_curate_notes_that_exclude_above_still_applies_if_only_flag_above_is_set(
+    out: str, thresholds: str, is_announced: bool, in_file: bool
+) -> None:
     Path("mine.yaml").write_text(f"checks: {{body_size: {{size_error: {thresholds}}}}}")
     option = "--recipe=mine.yaml" if in_file else f"--set=checks.body_size.size_error={thresholds}"
-    said = terminal_output("curate", out, "--dry-run", option)
-    assert ("--set checks.body_size.size_error.exclude_above=null" in said) == is_announced
+
+    output = terminal_output("curate", out, "--dry-run", option)
+
+    assert ("--set checks.body_size.size_error.exclude_above=null" in output) == is_announced

@@ -45,7 +45,9 @@ def used(out: str) -> set[str]:
         ("pose_turn_deg.fail_above", "The camera rotates too fast to be tracked", "abc"),
     ],
 )
-def test_only_an_error_leaves_a_clip_partly_usable(out: str, bound: str, words: str, left: str) -> None:
+def test_content_filter_drops_a_clip_while_a_label_error_leaves_it_partly_usable(
+    out: str, bound: str, words: str, left: str
+) -> None:
     assert f"not kept: {words}" in curate(out, f"checks.camera_path.{bound}=1.5")
     assert used(out) == set(left)
 
@@ -64,11 +66,16 @@ def test_only_an_error_leaves_a_clip_partly_usable(out: str, bound: str, words: 
         ("keep_list", "video,note\nb.mp4,good\n", "b"),
     ],
 )
-def test_a_list_holds_until_it_is_revoked(out: str, option: str, text: str, left: str, tmp_path: Path) -> None:
+def test_keep_and_drop_lists_of_any_layout_also_apply_to_later_curate_runs(
+    out: str, option: str, text: str, left: str, tmp_path: Path
+) -> None:
     (tmp_path / "list.csv").write_text(text)
+
     curate(out, f"{option}={tmp_path}/list.csv")
     curate(out)
     assert used(out) == set(left)
+
+    # A list that has disappeared is an error, and is not ignored.
     (tmp_path / "list.csv").unlink()
     with pytest.raises(InputError, match=f"--set {option}=null"):
         curate(out)
@@ -78,7 +85,9 @@ def test_a_list_holds_until_it_is_revoked(out: str, option: str, text: str, left
     ("text", "said"),
     [("x\n", "keeps no clip"), ("0,a\n", "line 1: has several cells"), ("clip_id,keep\na,\n", "true or false")],
 )
-def test_an_unclear_list_is_refused(out: str, text: str, said: str, tmp_path: Path) -> None:
+def test_curate_rejects_a_keep_list_that_is_malformed_or_matches_no_clip(
+    out: str, text: str, said: str, tmp_path: Path
+) -> None:
     (tmp_path / "list.csv").write_text(text)
     with pytest.raises(InputError, match=said):
         curate(out, f"keep_list={tmp_path}/list.csv")
@@ -96,11 +105,12 @@ def test_reviews_that_match_nothing_are_refused(out: str, tmp_path: Path) -> Non
         select.curate(out, curate_recipe(ALL, [f"reviews={tmp_path}/reviews.json"]))
 
 
-def test_a_name_that_fits_two_videos_is_refused(tmp_path: Path) -> None:
+def test_drop_list_needs_a_longer_path_if_a_file_name_matches_two_videos(tmp_path: Path) -> None:
     out = write(tmp_path, [row(name, source=f"/videos/{name}/cafe\u0301.mp4") for name in "ab"])
     (tmp_path / "list.txt").write_text("café.mp4\n")
     with pytest.raises(InputError, match="fits both"):
         curate(out, f"drop_list={tmp_path}/list.txt")
+
     (tmp_path / "list.txt").write_text("a/café.mp4\n")
     curate(out, f"drop_list={tmp_path}/list.txt")
     assert used(out) == {"b"}
@@ -121,17 +131,18 @@ def test_the_column_keep_of_a_drop_list_is_reported(out: str, tmp_path: Path, ca
         ("parts", lambda table, file: table.to_parquet(file, partition_cols=["split", "keep"])),
     ],
 )
-def test_an_unchanged_copy_of_the_selection_changes_nothing(
+def test_using_a_copy_of_the_selection_as_keep_list_changes_nothing(
     out: str, name: str, save: Callable, tmp_path: Path
 ) -> None:
     curate(out)
     before = pd.read_parquet(f"{out}/selection.parquet")
     save(before, tmp_path / name)
+
     assert "newly" not in curate(out, f"keep_list={tmp_path / name}")
     pd.testing.assert_frame_equal(pd.read_parquet(f"{out}/selection.parquet"), before)
 
 
-def test_the_comparison_counts_clips_in_part(out: str) -> None:
+def test_comparison_with_the_previous_selection_counts_partly_usable_clips(out: str) -> None:
     curate(out)
     assert "0 newly kept, 1 newly rejected." in curate(out, "partial_weight=0")
     assert "0 newly rejected, 1 newly partly usable." in curate(out, "partial_weight=0.5")
@@ -144,13 +155,14 @@ def test_unknown_ids_are_reported(out: str, tmp_path: Path, caplog: pytest.LogCa
 
 
 @pytest.mark.parametrize("program", ["pandas", "arrow"])
-def test_an_edit_is_reported_and_never_undone(
+def test_curate_refuses_to_overwrite_a_hand_edited_selection_but_accepts_a_copy_as_keep_list(
     out: str, program: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     curate(out, "pixels.min_confidence=0.5")
     file = f"{out}/selection.parquet"
     selection.drop_clips(out, ["other"])
     assert not selection.is_edited(out)
+
     if program == "pandas":
         pd.read_parquet(file).assign(keep=lambda table: table["clip_id"] == "a").to_parquet(file)
     else:
@@ -159,10 +171,12 @@ def test_an_edit_is_reported_and_never_undone(
     selection.check_current(out)
     assert "was edited" in caplog.text
     assert ("dropped its pixel filter" in caplog.text) == (program == "pandas")
+
     with pytest.raises(InputError, match="would overwrite the edit"):
         curate(out)
     with pytest.raises(InputError, match="Copy it"):
         curate(out, f"keep_list={file}")
+
     curate(out, f"keep_list={shutil.copy(file, tmp_path)}")
     assert used(out) == ({"a", "c"} if program == "pandas" else {"a"})  # the row of c was not touched
     assert not selection.is_edited(out)
@@ -178,7 +192,7 @@ def _with_the_whole_footer(table: pa.Table, footer: dict[bytes, bytes]) -> pa.Ta
 
 @pytest.mark.parametrize("restore", [_without_metadata, _with_the_whole_footer])
 @pytest.mark.parametrize(("column", "value"), [("keep", False), ("split", "test"), ("shard_version", "x")])
-def test_an_edit_is_noticed_whatever_it_does_to_the_metadata(
+def test_hand_edited_selection_is_detected_with_or_without_its_parquet_metadata(
     out: str, restore: Callable[..., pa.Table], column: str, value: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     curate(out)
@@ -187,6 +201,7 @@ def test_an_edit_is_noticed_whatever_it_does_to_the_metadata(
     values = pa.array([value] * len(table), table[column].type)
     table = table.set_column(table.column_names.index(column), column, values)
     parquet.write_table(restore(table, parquet.read_metadata(file).metadata), file, compression="zstd")
+
     for _ in range(2):
         with pytest.raises(InputError, match="would overwrite the edit"):
             curate(out)

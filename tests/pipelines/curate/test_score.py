@@ -50,19 +50,21 @@ def write_shard(out: Path, name: str, *clips: AnnotatedClip) -> None:
     shards.write_shard(out / "shards", name, items)
 
 
-def test_scores_are_added_and_tars_stay(tmp_path: Path) -> None:
+def test_scoring_adds_missing_scores_to_the_index_without_changing_the_tar(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit").with_(scores={"luminance": 99.0, "fb_ok": 0.123}), scene.tiny("dolly")]
     failed = {"clip_id": "broken", "status": "failed", "reason": "x"}
     items = [(clip.id, shards.encode(clip, STORE), shards.index_row(clip)) for clip in clips]
     shards.write_shard(tmp_path / "shards", "a-000000", [*items, ("broken", {}, failed)])
     tar = (tmp_path / "shards" / "a-000000.tar").read_bytes()
+
     assert score.add_scores(str(tmp_path)) == 2
+
     assert (tmp_path / "shards" / "a-000000.tar").read_bytes() == tar
     rows = {row["clip_id"]: row for row in shards.read_index(tmp_path).to_pylist()}
     for clip in clips:
         expected = measure.scores(clip) | clip.scores
-        found = {name[6:]: v for name, v in rows[clip.id].items() if name.startswith("score.") and v is not None}
-        assert {name: found[name] for name in expected} == pytest.approx(expected, rel=1e-5, abs=1e-6)
+        stored = {name[6:]: v for name, v in rows[clip.id].items() if name.startswith("score.") and v is not None}
+        assert {name: stored[name] for name in expected} == pytest.approx(expected, rel=1e-5, abs=1e-6)
     assert rows[clips[0].id]["score.luminance"] == 99.0
     assert rows["broken"]["score.fb_ok"] is None
     shards.verify(tmp_path / "shards", "a-000000")
@@ -82,7 +84,7 @@ def test_a_dataset_that_was_just_labeled_is_complete(annotated: Path, tmp_path: 
     assert read_ids == []
 
 
-def test_only_the_clip_that_lacks_a_score_is_read(tmp_path: Path, read_ids: list[str]) -> None:
+def test_scoring_reads_only_the_clips_that_lack_a_score(tmp_path: Path, read_ids: list[str]) -> None:
     older = scored("dolly")
     older = replace(older, scores={name: value for name, value in older.scores.items() if name != "fb_ok"})
     write_shard(tmp_path, "a", scored("orbit"), older)
@@ -93,7 +95,7 @@ def test_only_the_clip_that_lacks_a_score_is_read(tmp_path: Path, read_ids: list
     assert shards.read_index(tmp_path)["score.fb_ok"].null_count == 0
 
 
-def test_a_damaged_clip_costs_only_itself(tmp_path: Path) -> None:
+def test_scoring_reports_a_corrupt_clip_and_still_scores_the_others(tmp_path: Path) -> None:
     write_shard(tmp_path, "a", scene.tiny("orbit"), scene.tiny("dolly"))
     damaged = shards.read_index(tmp_path).to_pylist()[0]
     with (tmp_path / "shards" / "a.tar").open("r+b") as tar:
@@ -107,7 +109,7 @@ def test_a_damaged_clip_costs_only_itself(tmp_path: Path) -> None:
     assert shards.read_index(tmp_path)["score.fb_ok"].is_valid().to_pylist() == [False, True]
 
 
-def test_a_killed_command_does_not_measure_its_finished_shards_again(tmp_path: Path, read_ids: list[str]) -> None:
+def test_interrupted_scoring_resumes_without_repeating_finished_shards(tmp_path: Path, read_ids: list[str]) -> None:
     write_shard(tmp_path, "a", scene.tiny("orbit"))
     write_shard(tmp_path, "b", scene.tiny("dolly"))
 
@@ -136,7 +138,7 @@ def install(check: Check, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "Checks", lambda: [*Checks(), ("plug_in", check)])
 
 
-def test_a_score_that_cannot_be_measured_is_tried_once(
+def test_scoring_does_not_retry_a_score_that_could_not_be_measured(
     tmp_path: Path, read_ids: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_shard(tmp_path, "a", scored("orbit"))
@@ -157,7 +159,7 @@ def test_the_user_learns_why_a_plug_in_is_not_tried_again(tmp_path: Path, monkey
     assert "The check plug_in was skipped for 1 clip" in terminal_output("tools", "score", tmp_path)
 
 
-def test_a_score_that_could_not_be_measured_is_tried_again_with_a_new_caption(
+def test_scoring_retries_an_unmeasurable_score_after_the_caption_changes(
     tmp_path: Path, read_ids: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_shard(tmp_path, "a", scored("orbit"))
@@ -178,7 +180,7 @@ def test_a_worker_refuses_to_start_without_a_plug_in_of_the_main_process(tmp_pat
 
 
 @pytest.mark.slow
-def test_workers_measure_a_plug_in_again_after_its_code_was_fixed(
+def test_scoring_retries_a_plug_in_check_after_its_code_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_shard(tmp_path / "out", "a", scored("orbit"))

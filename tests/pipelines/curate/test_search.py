@@ -41,11 +41,12 @@ def test_dropped_clips_are_listed_only_under_their_reason(out: str, capsys: pyte
     assert not list(search.list_clips(out, reason="blurred"))
 
 
-def test_reasons_are_listed_and_found_in_words(tmp_path: Path) -> None:
+def test_clips_command_filters_rejection_reasons_by_score_name_or_plain_wording(tmp_path: Path) -> None:
     truth = scene.tiny()
     clip = replace(truth, cameras=replace(truth.cameras, degenerate="depth_ambiguous"))
     out = shot.store([clip], tmp_path / "out")
     select.curate(str(out), CurateRecipe())
+
     words = f"{explain.complaint('degenerate')} (depth ambiguous)"
     assert words in worldreel("clips", out, "--reason", "is_depth_ambiguous")
     assert words in worldreel("clips", out, "--reason", "depth ambiguous")
@@ -55,7 +56,9 @@ def test_reasons_are_listed_and_found_in_words(tmp_path: Path) -> None:
     ("score", "former_words"),
     [("mask_error", "dynamic masks"), ("doubted_cover", "doubtful depth"), ("is_scale_guessed", "guessed its meters")],
 )
-def test_reasons_are_found_by_the_words_of_earlier_releases(score: str, former_words: str, tmp_path: Path) -> None:
+def test_clips_reason_filter_accepts_the_wording_of_earlier_releases(
+    score: str, former_words: str, tmp_path: Path
+) -> None:
     out = write_run(tmp_path / "out", replace(scene.tiny(), id="faulty", scores={score: 1.0}))
     select.curate(out, load(CurateRecipe, {}, ["checks.meters.is_scale_guessed.fail_above=0"]))
 
