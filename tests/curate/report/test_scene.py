@@ -37,9 +37,9 @@ def test_triangles_lie_on_the_true_surfaces(truth: AnnotatedClip) -> None:
     scene_3d = build_scene(truth)
     static = truth.pointmap()[truth.depth.valid & ~truth.motion.dynamic]
     distances, _ = KDTree(static).query(world_triangles(scene_3d).mean(1))
-    assert (
-        np.percentile(distances, 99) < 0.03 * scene_3d.distance
-    )  # the rest are faces seen edge-on, a pixel or two wide
+
+    # The remaining triangles are faces seen edge-on, a pixel or two wide.
+    assert np.percentile(distances, 99) < 0.03 * scene_3d.distance
 
 
 def test_static_mesh_fills_background_behind_a_moving_object_from_other_frames() -> None:
