@@ -23,9 +23,10 @@ else:
 
 
 class PackageRoot(BuildHookInterface):
-    """Makes `worldreel` a typed package and adds the aliases, in a wheel and in an editable installation."""
+    """A build hook that makes `worldreel` a typed package, and adds alias modules for its old import names."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        """Adds the alias modules to the build, and either the wheel's package files or an editable install's stubs."""
         if version == "editable":
             self._link_stubs()
             # Python reads .pth files in the order of their names, and the aliases must come before the checkout.
@@ -39,7 +40,10 @@ class PackageRoot(BuildHookInterface):
         self._generated.cleanup()
 
     def _write_aliases(self, pth_name: str) -> dict[str, str]:
-        """Writes the aliases, and a .pth file that only adds their folder to the path. Returns their places in the wheel."""
+        """Generates the alias modules for the old import names, and a .pth file that puts their folder on the path.
+
+        Returns a mapping from each temporary file to its path in the wheel.
+        """
         self._generated = tempfile.TemporaryDirectory()
         folder = Path(self._generated.name)
         (folder / ALIASES).mkdir()
@@ -49,7 +53,7 @@ class PackageRoot(BuildHookInterface):
         return {str(folder / name): name for name in contents}
 
     def _link_stubs(self) -> None:
-        """Editors do not follow the `__path__` of `worldreel.py`, so they get links with the layout of a wheel."""
+        """Creates symlinks with the layout of a wheel for editors, which do not follow `worldreel.__path__`."""
         stubs = Path(self.root, STUBS)
         stubs.mkdir(parents=True, exist_ok=True)
         links = {"__init__.pyi": "worldreel.py", **{name: name for name in PACKAGES}}

@@ -48,9 +48,10 @@ def install() -> None:
 
 
 def redirect(name: str) -> None:
-    """Repeats the import of an old name that is under way, so that it gives the user's package or else `worldreel.NAME`.
+    """Restarts the running import of an old package name, to load the user's package or else `worldreel.NAME`.
 
-    Python prefers our module to a user's folder without `__init__.py`, even if that folder comes first in `sys.path`.
+    This is needed because Python prefers our alias module to a user's folder without `__init__.py`, even if that folder
+    comes first in `sys.path`.
     """
     install()
     del sys.modules[name]
@@ -64,15 +65,20 @@ def run_as_main(name: str) -> None:
 
 
 class _Finder:
-    """Finds modules by their old names, and gives modules their old attributes."""
+    """An import hook that keeps the module and attribute names of earlier releases working."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Resolves an old module name, such as `shared.shards`, unless the user has a package of that name.
+
+        It also adds the deprecated attributes to the modules in `_RENAMED`. Returns None for all other imports.
+        """
         if name.startswith(_PREFIX) and name.removeprefix(_PREFIX) in _RENAMED:
             return _with_old_attributes(name, _find_elsewhere(name, path))
         if name.partition(".")[0] not in PACKAGES:
             return None
         if name in PACKAGES:
             return _find_elsewhere(name, None) or _alias(name)
+
         parent = sys.modules.get(name.rpartition(".")[0])
         if parent is not None and parent.__name__.startswith(_PREFIX):
             return _alias(name)
@@ -85,7 +91,7 @@ _FINDER = _Finder()
 
 
 def _find_elsewhere(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
-    """What the other finders make of a name. They do not look for a top-level name among our own packages."""
+    """Looks for a module with all import finders but ours. For top-level names, worldreel's folders are skipped."""
     for finder in sys.meta_path:
         if finder is _FINDER or not hasattr(finder, "find_spec"):
             continue
@@ -113,16 +119,17 @@ def _has_python_files(folder: str) -> bool:
 
 
 def _alias(name: str) -> ModuleSpec | None:
-    """The old name of one of our modules, or None if we have no such module."""
+    """Returns a spec that imports `worldreel.NAME` under its old name `NAME`, or None if there is no such module."""
     try:
-        new = find_spec(_PREFIX + name)
+        current_spec = find_spec(_PREFIX + name)
     except ModuleNotFoundError:
         return None
-    if new is None:
+    if current_spec is None:
         return None
-    loader: Any = _AliasLoader(new)
-    spec = ModuleSpec(name, loader, origin=new.origin)
-    spec.submodule_search_locations = new.submodule_search_locations
+
+    loader: Any = _AliasLoader(current_spec)
+    spec = ModuleSpec(name, loader, origin=current_spec.origin)
+    spec.submodule_search_locations = current_spec.submodule_search_locations
     return spec
 
 
@@ -137,7 +144,7 @@ class _EmptyLoader:
 
 
 class _AliasLoader(_EmptyLoader):
-    """Puts the module of the new name in the place of an empty one."""
+    """An import loader that makes a module's old name refer to the same module object as its current name."""
 
     def __init__(self, new: ModuleSpec) -> None:
         self._new: Any = new
@@ -151,7 +158,10 @@ class _AliasLoader(_EmptyLoader):
 
 
 def _with_old_attributes(name: str, spec: ModuleSpec | None) -> ModuleSpec:
-    """Lets a module answer for its renamed attributes. A module that is gone (`spec` is None) has no others."""
+    """Returns a module spec whose module also resolves deprecated attribute names, through `__getattr__`.
+
+    If the module has been removed (`spec` is None), an empty module takes its place.
+    """
     loader: Any = _EmptyLoader() if spec is None else spec.loader
     run = loader.exec_module
 
@@ -164,7 +174,7 @@ def _with_old_attributes(name: str, spec: ModuleSpec | None) -> ModuleSpec:
 
 
 def _look_up(module: str, old: str) -> Any:
-    """Returns what an attribute is called today, with a DeprecationWarning."""
+    """Returns the object that a module's deprecated attribute name refers to, and warns with its new name."""
     names = _RENAMED[module]
     if old in names:
         new = _PREFIX + names[old]
@@ -172,6 +182,7 @@ def _look_up(module: str, old: str) -> Any:
         new = f"{_PREFIX}{names['*']}.{old}"
     else:
         raise AttributeError(f"module {_PREFIX + module!r} has no attribute {old!r}")
+
     warnings.warn(f"{module}.{old} is now {new}", DeprecationWarning, stacklevel=3)
     new_module, _, new_name = new.rpartition(".")
     return getattr(import_module(new_module), new_name)

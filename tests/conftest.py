@@ -60,7 +60,10 @@ LONGEST = (
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Collection imports torch and diffusers. The garbage collector would search their million objects again and again."""
+    """Pauses garbage collection while tests are collected, and then freezes the imported objects.
+
+    Collection imports torch and diffusers, whose million objects would otherwise be scanned again and again.
+    """
     gc.disable()
     try:
         return (yield)
@@ -102,7 +105,7 @@ def shown_messages() -> None:
 
 @pytest.fixture(scope="module", autouse=True)
 def kept_memory() -> Iterator[None]:
-    """As in a worker, freed memory is used again: the kernel need not clear fresh pages for every array."""
+    """Makes the allocator reuse freed memory, as workers do, so that the kernel need not clear pages for each array."""
     from worldreel.shared.process import heap
 
     heap.keep()
@@ -121,7 +124,10 @@ Once = Callable[[str, Callable[[Path], object]], Path]
 
 @pytest.fixture(scope="session")
 def once(tmp_path_factory: pytest.TempPathFactory) -> Once:
-    """`once(name, make)` is a folder that `make(folder)` fills once for the whole suite, in whichever process asks first."""
+    """Provides `once(name, make)`, which returns a folder that `make(folder)` fills only once for the whole suite.
+
+    A file lock lets parallel pytest processes share the folder.
+    """
     base = tmp_path_factory.getbasetemp()
     base = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
 
@@ -139,9 +145,10 @@ def once(tmp_path_factory: pytest.TempPathFactory) -> Once:
 
 @pytest.fixture(scope="session")
 def annotated(once: Once) -> Path:
-    """`videos` (one good, three that are none) and `data`, what `worldreel annotate` makes of them: 2 clips of 9 frames, 96x128.
+    """Runs `worldreel annotate` once for the suite, and returns a folder with its input and output.
 
-    All tests share it: read it, or copy `data` before a command writes to it.
+    `videos` holds one valid video and three unusable files. `data` is the dataset, with 2 clips of 9 frames at 96x128.
+    All tests share the folder, so copy `data` before a command writes to it.
     """
 
     def make(folder: Path) -> None:
@@ -165,7 +172,10 @@ def annotated(once: Once) -> Path:
 
 @pytest.fixture(scope="session")
 def trained(once: Once, annotated: Path) -> Path:
-    """`data`, the run above with a selection, and `run`, a model trained on it with a step a stage. Shared like `annotated`."""
+    """Returns a folder with a curated dataset (`data`) and a training run of one step per stage (`run`).
+
+    All tests share the folder, so copy it before a command writes to it.
+    """
 
     def make(folder: Path) -> None:
         from tests.support.command import ONE_STEP_EACH, worldreel
@@ -179,11 +189,12 @@ def trained(once: Once, annotated: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def s3_server() -> Iterator[str]:
-    """The endpoint of a server on a free port of this machine: MinIO under `make test-buckets`, and otherwise moto."""
+    """Starts a local S3 server and yields its endpoint. It is MinIO under `make test-buckets`, and otherwise moto."""
     if minio.VARIABLE in os.environ:
         with minio.serve() as endpoint:
             yield endpoint
         return
+
     code = (
         "from moto.server import ThreadedMotoServer as S; s = S(ip_address='127.0.0.1', port=0); s.start();"
         "print(); print(s.get_host_and_port()[1], flush=True); import threading; threading.Event().wait()"

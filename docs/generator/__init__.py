@@ -15,7 +15,7 @@ _INCLUDE = re.compile(r"^(<!-- include: (\S+) -->\n```\w*\n).*?^```$", re.MULTIL
 
 
 def render() -> dict[Path, str]:
-    """The text that each page of the manual should have."""
+    """Returns the up-to-date text of every page of the manual, by its path."""
     pages = {path: _INCLUDE.sub(_include, path.read_text()) for path in (ROOT / "docs").rglob("*.md")}
     for name, module in _PAGES.items():
         title, *blocks = filter(None, module.blocks())

@@ -12,6 +12,7 @@ from .markdown import table
 
 
 def blocks() -> Iterator[str]:
+    """Yields the Markdown blocks of the manual's section on the built-in recipes."""
     yield "## Built-in recipes"
     yield "The recipes of `annotate` differ in the methods that compute the labels. [Annotate](../annotate.md) helps you choose."
     header = ("Recipe", "Flow", "Cameras", "Depth", "Objects", "Captions")

@@ -18,6 +18,7 @@ A score without default thresholds has no effect until you set one."""
 
 
 def blocks() -> Iterator[str]:
+    """Yields the Markdown blocks of the reference page of quality checks, with a table of scores for each check."""
     yield "# Checks"
     yield _INTRODUCTION
     for name, check in Checks():
@@ -32,9 +33,11 @@ def blocks() -> Iterator[str]:
 
 
 def _list_effects(check: Check, score: str) -> str:
+    """Formats the table cell that lists a score's default thresholds and what each of them does to a clip."""
     thresholds = getattr(check, score)
     if not isinstance(thresholds, Thresholds):
         return "none"
+
     effects = {}
     for line in describe_thresholds(check, score, all_fail=False):
         names, _, effect = line.partition(": ")

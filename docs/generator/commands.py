@@ -12,6 +12,7 @@ from .markdown import link, table
 
 
 def blocks() -> Iterator[str]:
+    """Yields the Markdown blocks of the command reference: an overview, then each command's usage and arguments."""
     commands = dict(list_commands(typer.main.get_command(cli.app), "worldreel"))
     yield "# Commands"
     yield (
@@ -19,6 +20,7 @@ def blocks() -> Iterator[str]:
         "you change with `--set` or `--recipe` are listed in [Options and recipes](options.md)."
     )
     yield table(("Command", "Purpose"), ((link(name), one.help.partition("\n\n")[0]) for name, one in commands.items()))
+
     for name, command in commands.items():
         parameters = [parameter for parameter in command.params if not parameter.hidden]
         arguments = [_usage(parameter) for parameter in parameters if parameter.param_type_name == "argument"]
@@ -29,7 +31,7 @@ def blocks() -> Iterator[str]:
 
 
 def list_commands(group: Any, prefix: str) -> Iterator[tuple[str, Any]]:
-    """Each command that the help shows, with the words that run it."""
+    """Yields the full name and the Click object of every command in a group, recursively, except hidden ones."""
     for name, command in group.commands.items():
         if command.hidden:
             continue

@@ -32,10 +32,12 @@ _Row = tuple[str, str, str, str]
 
 
 def blocks() -> Iterator[str]:
+    """Yields the Markdown blocks of the reference page that lists the recipes and the options of each command."""
     yield "# Options and recipes"
     yield _INTRODUCTION
     yield "\n".join(f"* {link(name)}" for name in ("Built-in recipes", *(f"Options of {name}" for name in ROOTS)))
     yield from built_in_recipes.blocks()
+
     headings: dict[type[Config], str] = {}
     first_headings: dict[_Row, str] = {}
     for command, root in ROOTS.items():
@@ -47,7 +49,11 @@ def blocks() -> Iterator[str]:
 def _describe_group(
     group: type[Config], default: Any, prefix: str, headings: dict[type[Config], str], first_headings: dict[_Row, str]
 ) -> Iterator[str]:
-    """The table of a group's options, and a section for each of its subgroups that has no entry in `headings` yet."""
+    """Yields the Markdown table of a config class's options, followed by a section for each nested config class.
+
+    `default` is the value that the parent config gives this group, and `prefix` is the group's dotted path. `headings`
+    collects the classes that have a section, so that each is described once. `first_headings` does the same for rows.
+    """
     schema = group.model_json_schema()
     rows = []
     sections = []
@@ -59,6 +65,7 @@ def _describe_group(
         if subgroups == [Checks]:
             rows.append((f"`{prefix}{name}`", "", "see [Checks](checks.md)", describe(group, name)))
             continue
+
         path = f"{prefix}{name}.N" if get_origin(field.annotation) is tuple else prefix + name
         links = []
         for subgroup in subgroups:
@@ -67,9 +74,13 @@ def _describe_group(
                 headings[subgroup] = heading
                 sections.append((subgroup, value, path))
             links.append(link(headings[subgroup], heading.replace(f"{path}.kind=", "")))
-        allowed = ", ".join(links) or help_text.describe_values(schema["properties"][name], schema.get("$defs", {}))
-        shown = "required" if field.is_required() and type(default) is not group else _format_default(value)
-        rows.append((f"`{prefix}{name}`", shown, allowed, describe(group, name)))
+
+        allowed_values = ", ".join(links) or help_text.describe_values(
+            schema["properties"][name], schema.get("$defs", {})
+        )
+        default_text = "required" if field.is_required() and type(default) is not group else _format_default(value)
+        rows.append((f"`{prefix}{name}`", default_text, allowed_values, describe(group, name)))
+
     yield from _list_options(rows, headings[group], first_headings)
     for subgroup, value, path in sections:
         yield f"### {headings[subgroup]}"
@@ -107,6 +118,7 @@ def subgroups_of(field: FieldInfo) -> list[type[Config]]:
 
 
 def _find_classes(annotation: Any) -> Iterator[type[Config]]:
+    """Yields every config class that a type annotation allows, looking inside unions, tuples and plug-in kinds."""
     parts = get_args(annotation)
     if get_origin(annotation) is Annotated and isinstance(parts[1], Kinds):
         yield from parts[1].members(parts[0])

@@ -18,11 +18,13 @@ In the shape of an array, T is the number of frames, H the height and W the widt
 
 
 def blocks() -> Iterator[str]:
+    """Yields the Markdown blocks of the API reference: each public name's signature, docstring and members."""
     public = {f"worldreel.{name}": getattr(worldreel, name) for name in reversed(worldreel.__all__)}
     public |= {label.__name__: label for label in _LABELS}
     yield "# Python API"
     yield _INTRODUCTION
     yield "\n".join(f"* {link(f'`{name}`')}" for name in public)
+
     for name, value in public.items():
         tree = source.parse(value)
         yield f"## `{name}`"
@@ -37,6 +39,7 @@ def blocks() -> Iterator[str]:
 
 
 def _list_members(tree: ast.ClassDef) -> Iterator[tuple[str, str, str]]:
+    """Yields a table row (name, type, description) for each field and each documented method of a class."""
     descriptions = source.attribute_docstrings(tree)
     for node in tree.body:
         match node:

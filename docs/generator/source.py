@@ -14,10 +14,10 @@ def parse(defined: Any) -> Any:
 
 
 def attribute_docstrings(tree: ast.Module | ast.ClassDef) -> dict[str, str]:
-    """The docstring below each assignment of a module or class, by the assigned name."""
-    found = {}
+    """Returns the docstring below each assignment of a module or class, by the assigned name."""
+    docstrings = {}
     for assignment, below in pairwise(tree.body):
         match assignment, below:
             case ((ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name))), ast.Expr(ast.Constant(str(text)))):
-                found[name] = inspect.cleandoc(text)
-    return found
+                docstrings[name] = inspect.cleandoc(text)
+    return docstrings

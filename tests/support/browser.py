@@ -19,7 +19,7 @@ FLAGS = (
 
 
 class Browser:
-    """One page. `requests` are the addresses that it asked for, `errors` what it complained of."""
+    """A headless Chromium with one page. It logs the page's URLs in `requests` and JavaScript errors in `errors`."""
 
     def __init__(self, profile: Path, width: int = 1280, height: int = 800, scale: float = 1) -> None:
         assert CHROMIUM is not None
@@ -64,7 +64,7 @@ class Browser:
         self.wait(ready)
 
     def wait(self, condition: str, seconds: float = 60, until: Callable[[], bool] = lambda: True) -> None:
-        """Until an expression of the page, and one of ours, is true."""
+        """Waits until both the JavaScript expression `condition` and the callback `until` are true."""
         end = time.monotonic() + seconds
         while not self.run(f"Boolean({condition})") or not until():
             if time.monotonic() > end:
@@ -72,7 +72,7 @@ class Browser:
             time.sleep(0.05)
 
     def run(self, script: str) -> Any:
-        """The value of an expression; a promise's, once it is there."""
+        """Evaluates JavaScript in the page and returns its value, awaiting it if it is a promise."""
         answer = self.send("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in answer:
             raise RuntimeError(answer["exceptionDetails"].get("exception", {}).get("description", answer))
@@ -88,11 +88,13 @@ class Browser:
         return base64.b64decode(self.send("Page.captureScreenshot", captureBeyondViewport=whole)["data"])
 
     def send(self, method: str, **params: Any) -> dict[str, Any]:
+        """Sends a DevTools command and returns its result, logging the events that arrive in the meantime."""
         self._number += 1
         message = {"id": self._number, "method": method, "params": params}
         if self._session and not method.startswith(("Target.", "Browser.")):
             message["sessionId"] = self._session
         os.write(self._out, json.dumps(message).encode() + b"\0")
+
         while (answer := self._read()).get("id") != self._number:
             self._note(answer)
         if "error" in answer:
@@ -100,6 +102,7 @@ class Browser:
         return answer["result"]
 
     def _read(self) -> dict[str, Any]:
+        """Reads the next null-terminated JSON message from Chromium's debugging pipe."""
         while b"\0" not in self._rest:
             data = os.read(self._in, 1 << 16)
             if not data:

@@ -20,12 +20,15 @@ ONE_STEP_EACH = (
 
 
 def worldreel(*arguments: object, code: int = 0) -> str:
-    """Run `worldreel ARGUMENTS` in this process, as a user would: what it prints, or says on standard error if `code` is not 0."""
+    """Runs `worldreel ARGUMENTS` in this process, and asserts that it exits with `code`.
+
+    Returns its standard output, or its standard error if `code` is not 0.
+    """
     out = io.StringIO()
     error = io.StringIO()
     with patch.object(sys, "argv", ["worldreel", *map(str, arguments)]), redirect_stdout(out), redirect_stderr(error):
-        ended = cli.run()
-    assert ended == code, out.getvalue() + error.getvalue()
+        exit_code = cli.run()
+    assert exit_code == code, out.getvalue() + error.getvalue()
     return error.getvalue() if code else out.getvalue()
 
 
@@ -39,8 +42,8 @@ def terminal_output(*arguments: object, code: int = 0) -> str:
 
 
 def refusal(*arguments: object) -> str:
-    """The message with which a command refuses: the last line on standard error, and nothing that looks like a traceback."""
-    said = worldreel(*arguments, code=1).strip().splitlines()
-    assert said[-1].startswith("worldreel: ")
-    assert not any(line.startswith(("Traceback", "  File")) for line in said)
-    return said[-1]
+    """Runs a command that must fail without a traceback, and returns the last line of its standard error."""
+    error_lines = worldreel(*arguments, code=1).strip().splitlines()
+    assert error_lines[-1].startswith("worldreel: ")
+    assert not any(line.startswith(("Traceback", "  File")) for line in error_lines)
+    return error_lines[-1]

@@ -24,6 +24,7 @@ ALL = CurateRecipe(evaluation_clips=10)
 
 
 def row(clip_id: str, **changes: Any) -> dict[str, Any]:
+    """Builds a clip's index row with default values. An argument `score_NAME` sets the column `score.NAME`."""
     scores = {name.removeprefix("score_"): changes.pop(name) for name in list(changes) if name.startswith("score_")}
     base = {
         "clip_id": clip_id, "status": "annotated", "reason": "", "source": f"s3://b/{clip_id}.mp4", "dataset": "video",
@@ -35,7 +36,7 @@ def row(clip_id: str, **changes: Any) -> dict[str, Any]:
 
 
 def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
-    """A shard a group: tars are written, for no one to open."""
+    """Writes one shard for each group of index rows. The tar files hold only placeholders."""
     for number, rows in enumerate(groups):
         items = [(r["clip_id"], {"json": b"{}"} if r["status"] == "annotated" else {}, r) for r in rows]
         shards.write_shard(str(out / "shards"), f"{names}-{number:06d}", items)
@@ -55,9 +56,9 @@ def selected(out: str) -> dict[str, dict[str, Any]]:
 
 
 def judge(scores: dict[str, float], checks: Config = _CHECKS) -> dict[str, tuple[str, str]]:
-    """Check -> (its worst outcome, the reason) for one clip; a check that finds nothing is left out."""
+    """Applies the quality checks to a clip's scores. Returns (worst outcome, reason) of each check that objects."""
     table = pa.table({SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()} | {"id": ["x"]})
     judged = rules.JudgedTable(table)
     judged.apply_checks(checks, np.arange(1))
-    found = sorted(judged.findings, key=lambda finding: OUTCOMES.index(finding.outcome))
-    return {finding.gate.partition(".")[0]: (finding.outcome, finding.reasons[0]) for finding in found}
+    findings = sorted(judged.findings, key=lambda finding: OUTCOMES.index(finding.outcome))
+    return {finding.gate.partition(".")[0]: (finding.outcome, finding.reasons[0]) for finding in findings}

@@ -10,7 +10,10 @@ Frames = np.ndarray
 
 
 def _written(canvas: np.ndarray, text: str, x: float, y: float, *, size: float = 1.0, thickness: int = 1) -> np.ndarray:
-    """The opacity of a text whose baseline starts at these shares of width and height."""
+    """Renders text as an opacity map of the canvas's size.
+
+    Its baseline starts at `x`, `y`, as fractions of that size.
+    """
     height, width = canvas.shape[:2]
     opacity = np.zeros((height, width), np.uint8)
     scale = size * (height * width) ** 0.5 / 600
@@ -95,15 +98,15 @@ def in_bars(frames: Frames, left: int, top: int, right: int, bottom: int, color:
 
 
 def in_blurred_padding(frames: Frames, side: int) -> Frames:
-    """Between the sides of an enlarged and blurred copy, as platforms show portrait video."""
+    """Pads each frame on the left and right with an enlarged, blurred copy, as platforms show portrait video."""
     _, height, width, _ = frames.shape
-    kept = round(height * width / (width + 2 * side))
+    crop_height = round(height * width / (width + 2 * side))
     padded = []
     for frame in frames:
-        behind = cv2.resize(frame[(height - kept) // 2 :][:kept], (width + 2 * side, height))
-        behind = cv2.blur(cv2.blur(behind, (height // 12 | 1,) * 2), (height // 12 | 1,) * 2)
-        behind[:, side : side + width] = frame
-        padded.append(behind)
+        background = cv2.resize(frame[(height - crop_height) // 2 :][:crop_height], (width + 2 * side, height))
+        background = cv2.blur(cv2.blur(background, (height // 12 | 1,) * 2), (height // 12 | 1,) * 2)
+        background[:, side : side + width] = frame
+        padded.append(background)
     return np.stack(padded)
 
 
@@ -115,7 +118,7 @@ def at_rate(frames: Frames, fps: float, stored_fps: float) -> Frames:
 def panning(
     count: int, height: int = 120, width: int = 160, *, seed: int = 0, pace: tuple[int, int] = (3, 1)
 ) -> Frames:
-    """A scene to disturb: a texture with coarse and fine detail that moves by `pace` pixels a frame, to the left and up."""
+    """Generates frames of a random multi-scale texture that moves left and up by `pace` pixels per frame."""
     random = np.random.default_rng(seed)
     size = (width + pace[0] * count, height + pace[1] * count)
     layers = (

@@ -15,9 +15,11 @@ def join(first: Sequence[np.ndarray], second: Sequence[np.ndarray], kind: str, l
 
 
 def _mix(old: np.ndarray, new: np.ndarray, kind: str, share: float) -> np.ndarray:
+    """Blends two frames for a transition such as a fade or a wipe. `share` is its progress, from 0 to 1."""
     if kind.startswith("fade"):
         blank = 255.0 if kind.endswith("white") else 0.0
         return blank + abs(1 - 2 * share) * ((old if share < 0.5 else new) - blank)
+
     y = np.linspace(0, 1, old.shape[0])[:, None, None]
     x = np.linspace(0, 1, old.shape[1])[:, None]
     weights = {

@@ -19,6 +19,8 @@ _WAVES = 24
 
 @dataclass(frozen=True, kw_only=True)
 class Scene:
+    """A rendered clip of an articulated person, with the geometry that gives exact flow between any two frames."""
+
     clip: AnnotatedClip
     """Its instances are of the class `person`. Like a dataset's labels, its depth has no confidence."""
     action: str
@@ -49,15 +51,17 @@ def scene(
     width: int = 144,
     far_walkers: int = 0,
 ) -> Scene:
-    """Renders a room at 8 frames a second. Any 15 seeds in a row give every action before every camera.
+    """Renders an articulated person in a room at 8 fps, with exact labels.
 
-    The person is instance 1; `far_walkers` adds small instances. Scenes are cached, so do not write to their arrays.
+    Any 15 consecutive seeds cover all combinations of action and camera motion. The person is instance 1, and
+    `far_walkers` adds small people in the distance. Scenes are cached, so do not write to their arrays.
     """
     rng = np.random.default_rng(seed)
     action = action or ACTIONS[seed % len(ACTIONS)]
     camera = camera or CAMERAS[seed % len(CAMERAS)]
     seconds = (np.arange(frames) - (frames - 1) / 2) / FPS
     half_view = np.tan(np.radians(rng.uniform(50, 70)) / 2)
+
     bodies = _person(rng, action, seconds, half_view) + _furniture(rng, frames, has_post=action == "passes_post")
     for instance in range(2, 2 + far_walkers):
         bodies += _walker(rng, seconds, (rng.uniform(-3, 3), rng.uniform(8, 10)), rng.uniform(0, 360), 0.8, instance)
@@ -69,6 +73,7 @@ def scene(
         stage_from_cam=_camera_path(rng, camera, seconds),
         intrinsics=(focal, focal, width / 2, height / 2),
     )
+
     hits = [raycast.cast(world, t, raycast.centers(height, width)) for t in range(frames)]
     name = f"jointed-{seed}-{action}-{camera}"
     clip = raycast.annotated(world, hits, _paint(rng, world, hits), name, f"jointed://{name}", f"a person {action}")
@@ -78,7 +83,11 @@ def scene(
 
 
 def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_view: float) -> list[Body]:
-    """`seconds` are 0 in the middle of the clip."""
+    """Returns the animated body parts of a person who performs `action`.
+
+    `seconds` are the frame times, with 0 in the middle of the clip. `half_view` is the tangent of half the field of
+    view.
+    """
     at = (rng.uniform(-0.4, 0.4), rng.uniform(3.3, 4.2))
     across = float(rng.choice((-90, 90)))
     duration = np.ptp(seconds)
@@ -88,6 +97,7 @@ def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_vie
         return _walker(rng, seconds, (0, at[1]), across, min(1.2, 4 / duration), 1)
     if action == "enters_and_leaves":
         return _walker(rng, seconds, (0, 2.6), across, 2 * (2.6 * half_view + 0.7) / duration, 1)
+
     still = np.zeros_like(seconds)
     phase = rng.uniform(0, 2 * np.pi)
     if action == "bows":
@@ -100,6 +110,7 @@ def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_vie
         bow = still + 8
         arms = np.stack((50 + 45 * punch, 50 - 45 * punch))
         sway = 15 * punch
+
     x = at[0] + 0.2 * np.sin(seconds)
     yaw = 180 + rng.uniform(-50, 50) + sway
     hip = poses(x, still + _FLOOR_M - HIP_M, still + at[1], yaw_deg=yaw)
@@ -114,7 +125,7 @@ def _walker(
     speed: float,
     instance: int,
 ) -> list[Body]:
-    """A person who passes `at` (right, ahead) in the middle of the clip, at `speed` meters a second."""
+    """Returns the body parts of a person who walks at `speed` m/s, and passes `at` (right, ahead) in mid-clip."""
     swing = np.outer((1, -1), np.sin(2 * np.pi * rng.uniform(0.7, 1) * seconds + rng.uniform(0, 2 * np.pi)))
     right, ahead = np.outer((np.sin(np.radians(heading_deg)), np.cos(np.radians(heading_deg))), speed * seconds)
     hip = poses(at[0] + right, np.full_like(seconds, _FLOOR_M - HIP_M), at[1] + ahead, yaw_deg=heading_deg)
@@ -123,7 +134,7 @@ def _walker(
 
 
 def _furniture(rng: np.random.Generator, frames: int, *, has_post: bool) -> list[Body]:
-    """Static boxes beside and behind the person, and a post of 0.25 m before them."""
+    """Returns static boxes beside and behind the person, and optionally an occluding post of 0.25 m in front."""
     places = [
         (right + rng.uniform(-0.3, 0.3), ahead) for right, ahead in ((-2.8, 5.6), (-1.4, 7.2), (1.6, 7), (3, 5.4))
     ]
@@ -137,7 +148,10 @@ def _furniture(rng: np.random.Generator, frames: int, *, has_post: bool) -> list
 
 
 def _camera_path(rng: np.random.Generator, camera: str, seconds: np.ndarray) -> np.ndarray:
-    """stage_from_cam. Long clips move more slowly, so that the person stays in view."""
+    """Returns the poses (stage_from_cam) of a fixed, turning or traveling camera.
+
+    In long clips the camera moves more slowly, so that the person stays in view.
+    """
     assert camera in CAMERAS, camera
     progress = seconds / max(np.ptp(seconds), 2) * rng.choice((-1, 1))
     zero = np.zeros_like(seconds)
@@ -150,25 +164,30 @@ def _camera_path(rng: np.random.Generator, camera: str, seconds: np.ndarray) -> 
 
 
 def _paint(rng: np.random.Generator, world: World, hits: list[Hits]) -> np.ndarray:
-    """T H W 3: a texture of random waves that moves with each body, and is as fine as the pixels can show."""
+    """Shades ray hits into RGB frames (T H W 3), with a fine texture of random waves that moves with each body."""
     directions = rng.normal(size=(_WAVES, 3))
     wavelengths_m = np.geomspace(7, 70, _WAVES) * 6 / world.intrinsics[0]  # 7 to 70 pixels at a distance of 6 m
     waves = directions / np.linalg.norm(directions, axis=1, keepdims=True) * 2 * np.pi / wavelengths_m[:, None]
     colors = (rng.normal(size=(_WAVES, 1)) + 0.4 * rng.normal(size=(_WAVES, 3))) * 0.18 / np.sqrt(_WAVES)
     tints = rng.uniform(0.3, 0.7, (len(world.bodies) + 1, 1, 3)) + rng.uniform(-0.06, 0.06, (1, 6, 1))
+
     frames = []
-    for one in hits:
-        points = np.moveaxis(one.local * np.where(world.instances[one.body] == 1, 1.5, 1) + 3.0 * one.body, 0, -1)
-        frames.append(tints[one.body, one.face] + np.sin((points @ waves.T).astype(np.float32)) @ colors)
+    for frame_hits in hits:
+        points = np.moveaxis(
+            frame_hits.local * np.where(world.instances[frame_hits.body] == 1, 1.5, 1) + 3.0 * frame_hits.body, 0, -1
+        )
+        frames.append(tints[frame_hits.body, frame_hits.face] + np.sin((points @ waves.T).astype(np.float32)) @ colors)
     return (np.stack(frames).clip(0, 1) * 255).round().astype(np.uint8)
 
 
 def _jointed_body(
     stage_from_hip: np.ndarray, *, bow_deg: np.ndarray, arms_deg: np.ndarray, legs_deg: np.ndarray, instance: int
 ) -> list[Body]:
-    """The ten parts of a person of 1.75 m who faces along the z axis of the hip, which is `HIP_M` above the soles.
+    """Poses the ten rigid parts of a 1.75 m tall person by forward kinematics.
 
-    The angles turn forward: the trunk in each frame, and the left and right limbs (2, frames). Elbows and knees follow.
+    The person faces along the z axis of the hip, which is `HIP_M` above the soles. Positive angles turn forward.
+    `bow_deg` is the trunk's angle in each frame, and the angles of the left and right limbs have shape (2, frames).
+    Elbows and knees follow from them.
     """
     zero = np.zeros(len(stage_from_hip))
 
@@ -185,6 +204,6 @@ def _jointed_body(
         hip = joint(stage_from_hip, side * 0.1, 0, leg)
         elbow = joint(shoulder, 0, 0.3, 10 + np.abs(arm) / 3)
         knee = joint(hip, 0, HIP_M / 2, np.minimum(leg, 0))
-        parts += [part(one, 0.15, 0.055, 0.17, 0.055) for one in (shoulder, elbow)]
-        parts += [part(one, HIP_M / 4, 0.08, HIP_M / 4, 0.08) for one in (hip, knee)]
+        parts += [part(pivot, 0.15, 0.055, 0.17, 0.055) for pivot in (shoulder, elbow)]
+        parts += [part(pivot, HIP_M / 4, 0.08, HIP_M / 4, 0.08) for pivot in (hip, knee)]
     return parts

@@ -1,4 +1,4 @@
-"""Helps to test runs whose source changes: videos of one size, what a run holds, and a kill before any change to storage."""
+"""Helpers for testing datasets whose source videos change: they write videos, read results and simulate crashes."""
 
 import contextlib
 import functools
@@ -25,7 +25,7 @@ _SIZE = 20_000
 
 @functools.cache
 def footage(seed: int) -> bytes:
-    """A video that gives two clips with `quick.recipe`. All have the same size, so that only their bytes tell them apart."""
+    """Encodes a random video that gives two clips with `quick.recipe`, padded to the same file size for every seed."""
     texture = (
         np.random.default_rng(seed).integers(0, 256, (6, 16, 3), dtype=np.uint8).repeat(8, axis=0).repeat(8, axis=1)
     )
@@ -41,10 +41,10 @@ def put(folder: Path | str, **seeds: int) -> None:
 
 
 def clips(out: Path | str) -> dict[tuple[str, int], tuple[str, int]]:
-    """ID and sum of the pixels of each clip, by the name of its video and its first frame."""
-    found = list(shards.read_clips(out, ["rgb"]))
-    by_place = {(Path(clip.source).stem, int(clip.frames[0])): (clip.id, int(clip.rgb.sum())) for clip in found}
-    assert len(by_place) == len(found)
+    """Returns each clip's ID and pixel sum, by the name of its video and its first frame."""
+    stored_clips = list(shards.read_clips(out, ["rgb"]))
+    by_place = {(Path(clip.source).stem, int(clip.frames[0])): (clip.id, int(clip.rgb.sum())) for clip in stored_clips}
+    assert len(by_place) == len(stored_clips)
     return by_place
 
 
@@ -54,7 +54,10 @@ def stored_bytes(out: Path) -> dict[str, bytes]:
 
 
 def contents(out: Path) -> dict[str, tuple[dict[str, Any], dict[str, bytes]]]:
-    """The row and the labels of each clip, by its ID. Its tar is left out, and so is its JSON member, which the row corrects."""
+    """Returns each clip's index row and encoded labels by its ID, for comparing datasets regardless of sharding.
+
+    The clip's location in its tar is left out, and so is its JSON file, which the index row overrides.
+    """
     rows = shards.read_index(out).to_pylist()
     placement = ("shard", "parts", VERSION)
     assert len({row["clip_id"] for row in rows}) == len(rows)
@@ -73,36 +76,39 @@ def curate(out: Path | str, **options: Any) -> None:
 
 
 def selected(out: Path | str) -> dict[tuple[str, int], dict[str, Any]]:
-    """The verdicts of the selection, with the pixels that its offsets lead to, by the keys of `clips`."""
+    """Returns each clip's curation verdict and pixel sum, by the name of its video and its first frame.
+
+    The pixels are read through the selection table's byte offsets, so stale offsets show.
+    """
     table = selection.read_selection(out)
     assert table is not None
-    found = {}
+    verdicts = {}
     for row in table.to_pylist():
         clip = shards.read_clip(out, row, ["rgb"])
         verdict = {name: row[name] for name in ("keep", "weight", "outcome", "split", "caption")}
-        found[Path(row["source"]).stem, int(clip.frames[0])] = verdict | {"pixels": int(clip.rgb.sum())}
-    return found
+        verdicts[Path(row["source"]).stem, int(clip.frames[0])] = verdict | {"pixels": int(clip.rgb.sum())}
+    return verdicts
 
 
 def files_with(text: str, folder: Path) -> set[str]:
-    """The files below a folder that have this text in their name or their content, compressed tables included."""
+    """Returns the files below a folder whose name or content contains `text`, looking inside Parquet tables too."""
     from pyarrow import parquet
 
-    found = set()
+    matching_paths = set()
     for path in filter(Path.is_file, folder.rglob("*")):
         content = str(parquet.read_table(path).to_pylist()).encode() if path.suffix == ".parquet" else path.read_bytes()
         if text in path.name or text.encode() in content:
-            found.add(str(path.relative_to(folder)))
-    return found
+            matching_paths.add(str(path.relative_to(folder)))
+    return matching_paths
 
 
 def ids_in_tars(out: Path) -> set[str]:
-    """The clips that a reader finds who knows nothing of the index."""
-    found = set()
+    """Returns the IDs of all clips in the tar files, whether or not the index lists them."""
+    clip_ids = set()
     for path in (out / "shards").rglob("*.tar"):
         with tarfile.open(path) as tar:
-            found |= {name.partition(".")[0] for name in tar.getnames()}
-    return found
+            clip_ids |= {name.partition(".")[0] for name in tar.getnames()}
+    return clip_ids
 
 
 def correct_index(out: Path, name: str, changes: dict[str, dict[str, Any]]) -> None:
@@ -118,13 +124,15 @@ def cards(out: Path | str, recipe: CurateRecipe) -> list[gallery.Card]:
 
 
 def as_earlier_release(out: Path) -> None:
-    """Takes from a run what earlier releases did not store: stamps, hashes and the record."""
+    """Makes a dataset look as if an earlier release wrote it: no stamps or hashes of videos, and no `.worldreel`."""
     for path in (out / "manifest").glob("*.jsonl"):
         lines = [json.loads(line) for line in path.read_text().splitlines()]
         path.write_text("".join(json.dumps({k: v for k, v in line.items() if k != "stamp"}) + "\n" for line in lines))
     for path in (out / "shards").glob("*.parquet"):
         ids = shards.read_index(path.with_suffix(".tar"))["clip_id"].to_pylist()
-        path.write_bytes(shards.edit_index(path.parent, path.stem, {each: {"source_sha256": None} for each in ids}))
+        path.write_bytes(
+            shards.edit_index(path.parent, path.stem, {clip_id: {"source_sha256": None} for clip_id in ids})
+        )
     shutil.rmtree(out / ".worldreel")
 
 
@@ -151,7 +159,10 @@ def before_each_change(action: Callable[[str], object]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def killed_after(changes: int) -> Iterator[list[bool]]:
-    """Lets this many files be written, moved or removed, and ends every later attempt. The list is empty if there was none."""
+    """Simulates a crash after `changes` file writes, moves or removals, by interrupting every later one.
+
+    Yields a list that stays empty if nothing was interrupted.
+    """
     attempts = itertools.count()
     kills = []
 

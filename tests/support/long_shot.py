@@ -58,14 +58,16 @@ class LongShot:
         )
 
     def estimated_clip(self, index: int, *, focal_factor: float = 1.0, scale_drift: float = 1.0) -> AnnotatedClip:
-        """Returns a clip as the camera solver might store it: in a unit of its own, and with these errors.
+        """Returns a clip as the camera solver might estimate it: at an arbitrary scale, and with optional errors.
 
-        `scale_drift` is the factor by which lengths grow from its first frame to its last.
+        `focal_factor` multiplies the focal length. Lengths grow by the factor `scale_drift` from the first frame to the
+        last.
         """
         clip = self.measured_clip(index)
         scales = np.geomspace(1, scale_drift, self.clip_frames) / np.median(clip.depth.z)
         poses = clip.cameras.world_from_cam.copy()
         poses[1:, :3, 3] = np.cumsum(np.diff(poses[:, :3, 3], axis=0) * scales[1:, None], axis=0)
+
         cameras = Cameras(
             world_from_cam=poses,
             intrinsics=clip.cameras.intrinsics * (focal_factor, focal_factor, 1, 1),
@@ -88,9 +90,11 @@ class LongShot:
         return (raycast.centers(*self.size) - np.array(self.size)[::-1, None, None] / 2).astype(np.float32)
 
     def _cast(self, t: int) -> raycast.Hits:
+        """Casts a ray through each pixel of frame `t`, with radial distortion, and returns the wall hits."""
         xy = distorted = self._pixels_from_center / self._intrinsics(t)[0]
         for _ in range(10 if self.k1 else 0):
             xy = distorted / (1 + self.k1 * (xy**2).sum(0))
+
         half = np.array(self.half_room_m)
         room = raycast.World(
             low=-half, high=half, bodies=(), stage_from_cam=self.stage_from_cam, intrinsics=(1.0, 1.0, 0.0, 0.0)

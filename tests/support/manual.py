@@ -30,6 +30,7 @@ class Example(NamedTuple):
 
 
 def find_examples(page: Path) -> Iterator[Example]:
+    """Yields each shell command in a Markdown page, with the output shown for it and the comments above its block."""
     for above, language, text in _BLOCK.findall(page.read_text()):
         comments = dict(re.findall(r"<!-- ([\w ]+): (.*) -->", above))
         text = text.replace("\\\n", " ")

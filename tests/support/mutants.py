@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def mutant(number: int, good: bytes, rng: random.Random) -> tuple[str, bytes]:
-    """A name and bytes made from a good mp4: flipped, cut, emptied, misnamed, or lying about its size."""
+    """Corrupts a valid mp4 in one of ten ways, chosen by `number`, and returns a file name and the new content."""
     kind = ("flip", "many", "cut", "zeros", "hole", "text", "wrong", "huge", "empty", "swap")[number % 10]
     data = bytearray(good)
     if kind == "flip":
@@ -36,26 +36,26 @@ def mutant(number: int, good: bytes, rng: random.Random) -> tuple[str, bytes]:
 
 
 def huge(good: bytes, rng: random.Random) -> bytes:
-    """The same file, whose boxes declare gigabytes, a million frames, or a frame of 65535 pixels a side."""
+    """Corrupts an mp4's header so that it declares a huge data size, frame count or resolution."""
     data = bytearray(good)
-    what = rng.choice((b"stsz", b"avc1", b"tkhd", b"mdat", b"stco"))
-    place = data.find(what)
-    if place < 0:
+    box_type = rng.choice((b"stsz", b"avc1", b"tkhd", b"mdat", b"stco"))
+    box_offset = data.find(box_type)
+    if box_offset < 0:
         return bytes(data)
-    if what == b"avc1":  # width and height of the sample entry
-        data[place + 28 : place + 32] = struct.pack(">HH", 65535, 65535)
-    elif what == b"tkhd":
-        data[place + 80 : place + 88] = struct.pack(">II", 65535 << 16, 65535 << 16)
-    elif what == b"mdat":
-        data[place - 4 : place] = struct.pack(">I", 0xFFFFFFF0)
+    if box_type == b"avc1":  # width and height of the sample entry
+        data[box_offset + 28 : box_offset + 32] = struct.pack(">HH", 65535, 65535)
+    elif box_type == b"tkhd":
+        data[box_offset + 80 : box_offset + 88] = struct.pack(">II", 65535 << 16, 65535 << 16)
+    elif box_type == b"mdat":
+        data[box_offset - 4 : box_offset] = struct.pack(">I", 0xFFFFFFF0)
     else:  # how many samples or chunks there are
-        at = place + (12 if what == b"stsz" else 8)
-        data[at : at + 4] = struct.pack(">I", rng.choice((1_000_000, 0x7FFFFFFF, 0xFFFFFFFF)))
+        count_offset = box_offset + (12 if box_type == b"stsz" else 8)
+        data[count_offset : count_offset + 4] = struct.pack(">I", rng.choice((1_000_000, 0x7FFFFFFF, 0xFFFFFFFF)))
     return bytes(data)
 
 
 def folder(path: Path, good: list[bytes], count: int, seed: int = 0) -> list[str]:
-    """Writes so many of them; their names."""
+    """Writes `count` corrupted copies of the `good` videos into a folder, and returns their names."""
     rng = random.Random(seed)
     names = []
     for number in range(count):

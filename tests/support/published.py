@@ -14,13 +14,17 @@ def select(out: Path, validation: float = 0.5) -> None:
 
 
 def held_out_run(out: Path) -> Path:
-    """Makes `out` a curated run of four videos, of which some are held out. The last has an overlay, and so other members."""
+    """Writes a curated dataset of four clips with a training and a validation split, and returns its folder.
+
+    Only the last clip has an overlay mask, so the clips do not all store the same files.
+    """
     clip = scene.tiny("orbit", frames=9)
     overlay = np.zeros(clip.shape, bool)
     overlay[:, :2, :2] = True
     clips = [clip.with_(id=f"c{number}", source=f"video{number}.mp4", licence="CC-BY-4.0") for number in range(4)]
     shot.store([*clips[:3], clips[3].with_(overlay=overlay)], out)
     select(out)
+
     rows = read_selection(out).to_pylist()
     assert {row["split"] for row in rows if row["keep"] and row["clip_id"] != "c3"} == {"train", "validation"}
     return out

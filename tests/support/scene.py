@@ -53,8 +53,7 @@ def tiny(kind: str = "lateral", *, frames: int = 9, seed: int = 0) -> AnnotatedC
 def clip(
     kind: str, *, frames: int = 49, height: int = 240, width: int = 320, focal: float = 300.0, seed: int = 0
 ) -> AnnotatedClip:
-    """Returns rendered frames with exact metric ground truth for every label. The result is cached: do not modify its
-    arrays."""
+    """Renders a clip of a test scene with exact metric labels. The result is cached, so do not modify its arrays."""
     world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
     return annotated(
         world,
@@ -89,20 +88,23 @@ def visible(
     seed: int = 0,
     stride: int = 1,
 ) -> np.ndarray:
-    """P H W: True where the forward flow ends inside the image, on the surface it came from (exact, by a ray through its end)."""
+    """Returns the exact mask (pairs, H, W) of the pixels that are still visible `stride` frames later."""
     world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
-    seen = []
+    masks = []
     for t in range(0, frames - stride, stride):
         hits = cast(world, t, centers(height, width))
         uv, z = project(world, hits, t + stride)
         inside = (uv >= 0).all(0) & (uv[0] <= width) & (uv[1] <= height)
-        there = cast(world, t + stride, uv)
-        seen.append(inside & (there.body == hits.body) & (np.abs(there.z - z) < 1e-6 * z))
-    return np.stack(seen)
+        target_hits = cast(world, t + stride, uv)
+        masks.append(inside & (target_hits.body == hits.body) & (np.abs(target_hits.z - z) < 1e-6 * z))
+    return np.stack(masks)
 
 
 def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed: int) -> Textured:
-    """The world of this kind. Speeds are per frame, so a longer clip travels farther."""
+    """Builds the room, objects and camera path of a test scene.
+
+    Speeds are per frame, so longer clips travel farther.
+    """
     if kind not in KINDS:
         raise ValueError(f"scene {kind!r}: expected one of {', '.join(KINDS)}")
     rng = np.random.default_rng([seed, KINDS.index(kind)])
@@ -111,6 +113,7 @@ def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed
     low, high = np.array([-4.2, -2.0, -4.0]), np.array([4.2, 1.6, 8.0])
     if planar:  # one wall is all that any camera sees
         low, high = np.array([-90.0, -90.0, -90.0]), np.array([90.0, 90.0, 6.0])
+
     stage_from_cam = _camera(kind, i, rng)
     furniture = () if planar else _furniture(frames, rng)
     return Textured(
@@ -125,7 +128,10 @@ def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed
 
 
 def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-    """stage_from_cam of every frame; `i` counts frames from the middle one."""
+    """Returns the camera poses (stage_from_cam) for a kind of motion, such as `orbit`.
+
+    `i` counts from the middle frame.
+    """
     zero = np.zeros_like(i)
     speed = rng.uniform(0.9, 1.1)
     if kind in ("static", "pure_rotation"):
@@ -173,7 +179,7 @@ def _furniture(frames: int, rng: np.random.Generator) -> tuple[Body, ...]:
 def _dynamic_objects(
     kind: str, i: np.ndarray, stage_from_cam: np.ndarray, rng: np.random.Generator
 ) -> tuple[Body, ...]:
-    """One box that sways and rotates; one that moves with the camera; or four large ones."""
+    """Returns a test scene's moving boxes: one that follows the camera, or one or four that sway."""
     half = np.array([0.5, 0.5, 0.5])
     phase = rng.uniform(-0.4, 0.4)
     if kind == "follow":
@@ -193,6 +199,7 @@ def _dynamic_objects(
 def _swaying(
     half: np.ndarray, position: tuple[float, float, float], i: np.ndarray, instance: int, phase: float
 ) -> Body:
+    """Returns a box with half extents `half` that rotates and sways around `position` over the frames `i`."""
     angle = 2 * np.pi * i / 64 + phase
     sign = 1 - 2 * (instance % 2)
     x = position[0] + 0.55 * sign * np.sin(angle)
@@ -203,10 +210,11 @@ def _swaying(
 
 
 def render(world: Textured, height: int, width: int) -> np.ndarray:
-    """T H W 3: the mean of `SUPERSAMPLING`² rays per pixel."""
+    """Ray-casts the textured scene into RGB frames (T H W 3), averaging `SUPERSAMPLING`² rays per pixel."""
     texel_m, atlas = _textures(world, world.intrinsics[0])
     size = atlas.shape[1] - 1
     uv = centers(height, width, SUPERSAMPLING).astype(np.float32)
+
     frames = []
     for t in range(len(world.stage_from_cam)):
         hits = cast(world, t, uv)
@@ -217,17 +225,20 @@ def render(world: Textured, height: int, width: int) -> np.ndarray:
         row = np.where(across_x, z, np.where(across_y, x, y))
         column, row = (along - size * np.floor(along / size) for along in (column, row))  # `%` takes ten times as long
         row += hits.body * np.float32(size + 1)
+
         fine = cv2.remap(atlas, column.astype(np.float32), row.astype(np.float32), cv2.INTER_LINEAR)
         frames.append(cv2.resize(fine, (width, height), interpolation=cv2.INTER_AREA))
     return np.stack(frames)
 
 
 def _textures(world: Textured, focal: float) -> tuple[float, np.ndarray]:
-    """Returns meters per texel, and one periodic texture per body, stacked: noise without wavelengths below 2.5 pixels at 6
-    m."""
+    """Returns the texel size in meters, and an atlas with one periodic noise texture per body.
+
+    The noise has no wavelengths below 2.5 pixels at a distance of 6 m.
+    """
     texel_m = 2.5 * 6.0 / focal / 4
     contrasts = (max(world.contrast, 14.0) if instance else world.contrast for instance in world.instances)
-    return texel_m, np.concatenate([_texture(world.seed, texel_m, n, one) for n, one in enumerate(contrasts)])
+    return texel_m, np.concatenate([_texture(world.seed, texel_m, n, contrast) for n, contrast in enumerate(contrasts)])
 
 
 @lru_cache(maxsize=128)

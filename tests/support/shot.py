@@ -37,13 +37,16 @@ def clips(path: Path) -> list[AnnotatedClip]:
 
 
 def _part(whole: AnnotatedClip, number: int, unit: float) -> AnnotatedClip:
+    """Cuts clip `number` out of a long clip, with labels relative to its first camera and lengths scaled by `unit`."""
     first = number * CLIP_FRAMES
     frames = slice(first, first + CLIP_FRAMES)
     steps = slice(first, first + CLIP_FRAMES - 1)
+
     clip_from_world = np.linalg.inv(whole.cameras.world_from_cam[first])
     poses = clip_from_world @ whole.cameras.world_from_cam[frames]
     poses[:, :3, 3] *= unit
     poses[:, 3] = 0, 0, 0, 1
+
     return AnnotatedClip(
         id=f"clip{number}",
         rgb=whole.rgb[frames],

@@ -9,6 +9,7 @@ from tests.support import jointed
 
 @pytest.mark.parametrize("seed", range(5))
 def test_flow_carries_the_texture_of_the_body_to_any_frame(seed: int) -> None:
+    """Warping frame 9 to frame 6 with the ground-truth flow removes most of the photometric error on the person."""
     scene = jointed.scene(seed)
     gray = scene.clip.rgb.mean(-1, dtype=np.float32)
     ends = np.dstack(np.meshgrid(np.arange(144), np.arange(96))).astype(np.float32) + scene.flow(6, 9)
@@ -21,6 +22,8 @@ def test_flow_carries_the_texture_of_the_body_to_any_frame(seed: int) -> None:
 
 @pytest.mark.slow
 def test_the_body_is_occluded_and_enters_and_leaves() -> None:
+    """The person's mask shrinks behind the post, and is empty before the person enters and after they leave."""
+
     def areas(action: str) -> np.ndarray:
         motion = jointed.scene(0, action=action, camera="fixed").clip.motion
         assert motion is not None

@@ -12,21 +12,21 @@ SMALL = {"frames": 5, "height": 96, "width": 128, "focal": 120.0}
 
 
 def color_at_end(rgb: np.ndarray, flow: np.ndarray, stride: int = 1) -> np.ndarray:
-    """Mean absolute 8-bit difference between each pixel and the color where its flow ends."""
+    """Returns the photometric error of optical flow: each pixel's mean absolute difference from its target's color."""
     height, width = rgb.shape[1:3]
     u, v = np.meshgrid(np.arange(width), np.arange(height), indexing="xy")  # cv2 counts pixel centers from 0
-    steps = []
-    for pair, lead in enumerate(flow):
-        this = rgb[pair * stride]
+    errors = []
+    for pair, pair_flow in enumerate(flow):
+        earlier = rgb[pair * stride]
         later = rgb[(pair + 1) * stride]
-        found = cv2.remap(
+        warped = cv2.remap(
             later.astype(np.float32),
-            (u + lead[..., 0]).astype(np.float32),
-            (v + lead[..., 1]).astype(np.float32),
+            (u + pair_flow[..., 0]).astype(np.float32),
+            (v + pair_flow[..., 1]).astype(np.float32),
             cv2.INTER_CUBIC,
         )
-        steps.append(np.abs(found - this).mean(-1))
-    return np.stack(steps)
+        errors.append(np.abs(warped - earlier).mean(-1))
+    return np.stack(errors)
 
 
 def median_step(kind: str, wrong_by_px: float = 0.0, size: dict = SMALL) -> float:
@@ -60,7 +60,7 @@ def test_key_flow_and_backward_flow_too(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["lateral", "orbit", "dolly", "handheld", "pure_rotation"])
 def test_static_points_land_on_the_next_depth(kind: str) -> None:
-    """A still pixel, lifted by depth and pose and seen from the next camera, is where flow says, at that camera's depth."""
+    """At static pixels, the ground-truth flow equals the flow induced by the depth and the camera motion."""
     clip = scene.clip(kind, **SMALL)
     height, width = clip.shape[1:]
     fx, fy, cx, cy = clip.cameras.intrinsics[0]
@@ -68,9 +68,9 @@ def test_static_points_land_on_the_next_depth(kind: str) -> None:
     for t in range(clip.shape[0] - 1):
         z = clip.depth.z[t].astype(np.float64)
         p_cam = np.stack(((u - cx) / fx * z, (v - cy) / fy * z, z, np.ones_like(z)), -1)
-        here = clip.cameras.world_from_cam[t]
-        then = clip.cameras.world_from_cam[t + 1]
-        x, y, depth, _ = np.moveaxis(p_cam @ (np.linalg.inv(then) @ here).T, -1, 0)
+        pose = clip.cameras.world_from_cam[t]
+        next_pose = clip.cameras.world_from_cam[t + 1]
+        x, y, depth, _ = np.moveaxis(p_cam @ (np.linalg.inv(next_pose) @ pose).T, -1, 0)
         flow = np.stack((fx * x / depth + cx - u, fy * y / depth + cy - v), -1)
         still = ~clip.motion.dynamic[t]
         assert np.abs(flow - clip.flow.forward[t])[still].max() < 1e-3
@@ -78,6 +78,7 @@ def test_static_points_land_on_the_next_depth(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["orbit", "many_moving", "follow"])
 def test_dynamic_points_land_where_scene_flow_takes_them(kind: str) -> None:
+    """Projecting each 3-D point after adding its scene flow reproduces the optical flow, at strides 1 and 4."""
     clip = scene.clip(kind, **SMALL)
     points = clip.pointmap()  # of the code under test; what it must agree with is rendered
     for flow, scene_flow, stride in (
@@ -112,6 +113,8 @@ def test_share_of_moving_pixels(kind: str, low: float, high: float) -> None:
 
 
 def test_cameras_move_as_named() -> None:
+    """The static, rotating, lateral and dolly test scenes have the camera motion that their names promise."""
+
     def rigid(kind: str) -> np.ndarray:
         return scene.clip(kind, frames=17, height=24, width=32, focal=30.0).cameras.world_from_cam
 
@@ -125,6 +128,7 @@ def test_cameras_move_as_named() -> None:
 
 
 def test_planar_is_one_plane_and_the_dynamic_object() -> None:
+    """All static points of the `planar` test scene lie on one plane."""
     clip = scene.clip("planar", **SMALL)
     still = ~clip.motion.dynamic
     points = clip.pointmap()[still].astype(np.float64)

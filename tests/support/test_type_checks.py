@@ -17,7 +17,10 @@ def test_functions_are_checked() -> None:
 
 
 def test_wrong_shapes_and_wrong_types_are_refused() -> None:
-    """Each in a function of its own, because only the first calls are checked for certain."""
+    """The run-time type checker rejects a wrong array shape and a wrong argument type.
+
+    Each case has its own function, because only a function's first calls are always checked.
+    """
 
     def shaped(pose: Float[np.ndarray, "4 4"]) -> None: ...
 

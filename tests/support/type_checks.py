@@ -28,7 +28,10 @@ _beartype = beartype(conf=BeartypeConf(is_pep484_tower=True, is_random=False))
 
 
 def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
-    """Like jaxtyping's, which is not asked before the first call: it takes a millisecond to prepare its checks."""
+    """Replaces `jaxtyping.jaxtyped` with a faster decorator that type-checks only calls 1, 2, 4, 8 and so on.
+
+    The checks are prepared at the first call, because that takes a millisecond per function.
+    """
     if decorated is None:
         return partial(jaxtyped, typechecker=typechecker)
     if inspect.isclass(decorated):
@@ -63,9 +66,9 @@ def _with_checks(function: Any) -> Any:
 
 
 def _get_code(loader: Any, name: str) -> CodeType | None:
-    """A module's code with its checks, compiled under a name of its own.
+    """Loads a module's instrumented bytecode, using jaxtyping's separate bytecode cache for this module only.
 
-    jaxtyping's loader keeps to that name while the module runs, too. Every library that it imports was compiled again.
+    jaxtyping's own loader keeps using that cache while the module runs, which recompiles every library that it imports.
     """
     place = partial(_import_hook._optimized_cache_from_source, loader._typechecker.get_hash())
     with patch("importlib._bootstrap_external.cache_from_source", place):

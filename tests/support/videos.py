@@ -14,7 +14,7 @@ import numpy as np
 
 
 def pattern(number: int, height: int, width: int) -> np.ndarray:
-    """Frame `number`: a drifting texture, brighter at the top left, and a patch of a color of its own."""
+    """Draws a test frame: a drifting texture, brighter at the top left, with a patch whose color encodes `number`."""
     v, u = np.mgrid[0:height, 0:width].astype(np.float64)
     wave = np.sin((u + 3.1 * number) / 7) * np.cos((v - 1.7 * number) / 5)
     rgb = 110 + 60 * wave[..., None] + np.stack((40 - u * 40 / width, 40 - v * 40 / height, 0 * u), axis=-1)
@@ -73,7 +73,7 @@ def write(
 
 
 def write_sizes(path: Path, parts: Iterable[Iterable[np.ndarray]], fps: int = 24) -> str:
-    """A webm whose frame size changes, as in calls: each part has images of one size."""
+    """Writes a WebM whose resolution changes midway, as in video calls. Each of the `parts` has frames of one size."""
     with av.open(str(path), "w") as out:
         stream: Any = None
         start = 0
@@ -106,7 +106,7 @@ def numbered(count: int, height: int = 64, width: int = 96) -> Iterable[np.ndarr
 
 
 def write_audio(path: Path, seconds: float = 0.5) -> str:
-    """A file with sound and no images."""
+    """Writes a media file with an audio stream but no video stream, and returns its path."""
     with av.open(str(path), "w") as out:
         stream: Any = out.add_stream("aac", rate=16000)
         tone = np.sin(np.arange(int(16000 * seconds)) / 8).astype(np.float32)
@@ -118,7 +118,7 @@ def write_audio(path: Path, seconds: float = 0.5) -> str:
 
 
 def turn(path: Path, matrix: tuple[float, float, float, float]) -> None:
-    """Writes the upper left 2 x 2 of the display matrix into the track header of an mp4."""
+    """Marks an mp4 as rotated or mirrored, by setting the upper left 2 x 2 of its display matrix."""
     data = bytearray(path.read_bytes())
     at = data.index(b"tkhd") + 4
     assert data[at] == 0, "expected a track header of version 0"

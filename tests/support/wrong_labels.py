@@ -40,7 +40,7 @@ ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
 
 
 def wrong_from(start: int, cause: str, clip: AnnotatedClip) -> AnnotatedClip:
-    """The clip with true labels before frame `start`, and with one error from there on."""
+    """Returns the clip with correct labels before frame `start`, and the label error named `cause` from there on."""
     if cause == "depth scale":
         return edits.scale_depth(clip, np.where(np.arange(clip.shape[0]) >= max(start, 1), 1.1, 1.0))
     wrong = ERRORS[cause](clip)

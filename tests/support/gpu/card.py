@@ -20,15 +20,18 @@ def needs_gpu(test):
 
 @contextmanager
 def memory(free=None):
-    """The simulated GPU's bytes `now`, `peak` and `total`. Within the block, only `free` more bytes can be allocated."""
+    """Yields the simulated GPU's memory counters (`now`, `peak` and `total`, in bytes), with the peak reset.
+
+    If `free` is given, only that many more bytes can be allocated within the block.
+    """
     if not IS_SIMULATED:
         pytest.skip("needs the simulated GPU")
     gc.collect()
-    counted = sys.modules["second_device"].memory
-    total = counted.total
-    counted.peak = counted.now
-    counted.total = total if free is None else counted.now + int(free)
+    counters = sys.modules["second_device"].memory
+    total = counters.total
+    counters.peak = counters.now
+    counters.total = total if free is None else counters.now + int(free)
     try:
-        yield counted
+        yield counters
     finally:
-        counted.total = total
+        counters.total = total

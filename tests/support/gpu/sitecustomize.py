@@ -5,9 +5,10 @@ import sys
 
 
 class _AfterTorch:
-    """Installs the device as soon as torch is imported, so that processes without torch start as fast as ever."""
+    """An import hook that installs the simulated GPU when torch is imported, so that other processes start quickly."""
 
     def find_spec(self, name, path=None, target=None):
+        """Returns torch's module spec, with a loader that installs the simulated GPU after the import."""
         if name != "torch" or not (spec := importlib.machinery.PathFinder.find_spec(name)):
             return None
         run = spec.loader.exec_module

@@ -10,7 +10,11 @@ COLUMNS = "name,x,y,z,yaw,pitch,roll,focal_length,sensor_width,sensor_height,hfo
 
 
 def write(root: Path, scene: str = "20221011_1_250_batch01hand", name: str = "seq_000001", **choices: object) -> Path:
-    """One sequence of BEDLAM; `kind`: which world, `compression` of depth, `depth_every`: at 6 frames/s every fifth has depth."""
+    """Writes a tiny sequence in BEDLAM's layout, and returns the scene's folder.
+
+    `choices` may set the `kind` of test scene, the `compression` of depth, and `depth_every` (in the real dataset at 6
+    fps, every fifth frame has depth).
+    """
     true = drawing.true(str(choices.get("kind", "lateral")))
     folder = root / scene
     for t in range(len(true.z)):
@@ -28,7 +32,10 @@ def write(root: Path, scene: str = "20221011_1_250_batch01hand", name: str = "se
 
 
 def write2(root: Path, scene: str = "20240416_1_250_room", name: str = "seq_000000", *, sharp: bool = True) -> Path:
-    """One sequence of BEDLAM2. The camera table of the blurred rendering belongs to another scene, so using it fails."""
+    """Writes a tiny sequence in BEDLAM2's layout, and returns the scene's folder.
+
+    The camera table of the motion-blurred rendering is wrong on purpose, so that an importer that uses it fails.
+    """
     true = drawing.true()
     folder = root / scene
     for t in range(len(true.z)):
@@ -45,7 +52,7 @@ def write2(root: Path, scene: str = "20240416_1_250_room", name: str = "seq_0000
 
 
 def _masks(folder: Path, name: str, t: int, instances: np.ndarray) -> None:
-    """The upper half of a person is its body, the lower its clothing; hair is drawn over the first row again."""
+    """Writes one frame's BEDLAM masks. A person's upper half is both body and hair, and the lower half is clothing."""
     drawing.image(folder / f"{name}_{t:04d}_env.png", np.where(instances == 0, 255, 0).astype(np.uint8))
     for person in range(1, int(instances.max()) + 1):
         where = instances == person
@@ -57,12 +64,16 @@ def _masks(folder: Path, name: str, t: int, instances: np.ndarray) -> None:
 
 
 def table(true: drawing.Truth) -> str:
-    """Unreal's rows: centimeters, degrees, millimeters. Its world is x forward, y right, z up: (y, -z, x) of it is ours."""
+    """Formats the cameras as BEDLAM's CSV, with positions in cm, angles in degrees and lens sizes in mm.
+
+    Unreal's axes are x forward, y right and z up, so its (y, -z, x) is our (x, y, z).
+    """
     rows = [COLUMNS]
     sensor_width = 36.0
     focal = true.k[0, 0] / drawing.WIDTH * sensor_width
     sensor_height = focal / true.k[1, 1] * drawing.HEIGHT
     hfov = np.degrees(2 * np.arctan(sensor_width / 2 / focal))
+
     for t, pose in enumerate(true.world_from_cam):
         right, down, forward, position = (np.array([v[2], v[0], -v[1]]) for v in pose[:3].T)
         yaw = np.arctan2(forward[1], forward[0])

@@ -46,7 +46,7 @@ class Truth:
 
     @property
     def p_world(self) -> np.ndarray:
-        """T H W 3, in the world of the scene."""
+        """Unprojects the depth maps to points in world coordinates (T H W 3)."""
         rays = self.rays()
         p_cam = rays * self.z[..., None]
         return (
@@ -55,7 +55,7 @@ class Truth:
         )
 
     def rays(self) -> np.ndarray:
-        """H W 3, z = 1."""
+        """Returns the camera ray through each pixel's center (H W 3), scaled to z = 1."""
         height, width = self.z.shape[1:]
         u, v = np.meshgrid(np.arange(width) + 0.5, np.arange(height) + 0.5)
         fx = self.k[0, 0]
@@ -79,13 +79,15 @@ def true(
     width: int = WIDTH,
     focal: float | None = None,
 ) -> Truth:
-    """The scene, seen from cameras that start rotated and away from the origin."""
+    """Renders a test scene's ground truth, in a world frame in which the first camera is rotated and off the origin."""
     size = {"frames": frames, "height": height, "width": width, "focal": focal or FOCAL * width / WIDTH, "seed": seed}
     clip = scene.clip(kind, **size)
+
     start = np.eye(4)
     start[:3, :3] = cv2.Rodrigues(np.array([0.3, -0.9, 0.2]))[0]
     start[:3, 3] = (1.5, -2.0, 0.7)
     world_from_cam = start @ clip.cameras.world_from_cam
+
     fx, fy, cx, cy = clip.cameras.intrinsics[0]
     return Truth(
         clip=clip,
@@ -140,10 +142,10 @@ def quaternion_wxyz(rotation: np.ndarray) -> np.ndarray:
 
 
 def tracks(true: Truth, every: int = 3) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Tracks pixels of the first frame. Returns points (T N 3, in the scene's world), visibility (T N) and instance IDs
-    (N).
+    """Computes ground-truth 3-D tracks for a grid of pixels of the first frame.
 
-    A track moves with its body, and is visible where the frame shows the same depth.
+    Returns world points (T N 3), visibility (T N) and instance IDs (N). A track moves with its body, and is visible
+    where the frame shows the same depth.
     """
     frames = len(true.z)
     rows, columns = (grid.ravel() for grid in np.mgrid[1:HEIGHT:every, 1:WIDTH:every])
@@ -171,6 +173,7 @@ def _moved(true: Truth, p_world: np.ndarray, instance: np.ndarray, t: int) -> np
 
 
 def _shown(true: Truth, p_world: np.ndarray, t: int) -> np.ndarray:
+    """Returns which world points are visible in frame `t`: inside the image, and within 2 % of its depth map."""
     cam = true.cam_from_world[t]
     p_cam = p_world @ cam[:3, :3].T + cam[:3, 3]
     uv = p_cam @ true.k.T

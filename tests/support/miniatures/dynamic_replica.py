@@ -12,7 +12,10 @@ from tests.support.miniatures import drawing
 def write(
     root: Path, *, format_: str = "ndc_isotropic", kind: str = "lateral", split: str = "train", **flags: bool
 ) -> Path:
-    """One sequence, left camera with everything, right camera without tracks. Returns the split's folder."""
+    """Writes a tiny stereo sequence in Dynamic Replica's layout, and returns the split's folder.
+
+    Only the left camera has tracks.
+    """
     true = drawing.true(kind)
     folder = root / split
     records: list[dict[str, Any]] = []
@@ -27,43 +30,47 @@ def write(
 def _frame(
     folder: Path, true: drawing.Truth, t: int, sequence: str, camera: str, format_: str, *, tracks: bool = True
 ) -> dict[str, Any]:
+    """Writes the files of one Dynamic Replica frame, and returns its entry for the frame annotations."""
     stem = f"{sequence}_{camera}-{t:04d}"
-    where = f"{sequence}_{camera}"
-    paths = {kind: f"{where}/{kind}/{stem}.{'jpg' if kind == 'images' else 'png'}" for kind in KINDS}
+    camera_folder = f"{sequence}_{camera}"
+    paths = {kind: f"{camera_folder}/{kind}/{stem}.{'jpg' if kind == 'images' else 'png'}" for kind in KINDS}
     z = true.z[t].copy()
     z[0, :4] = 0
-    drawing.image(folder / f"{where}/images/{stem}.png", true.clip.rgb[t])
+    drawing.image(folder / f"{camera_folder}/images/{stem}.png", true.clip.rgb[t])
     drawing.image(folder / paths["depths"], drawing.half_bits(z))
     drawing.image(folder / paths["masks"], np.where(true.instances[t] > 0, 255, 0).astype(np.uint8))
     drawing.image(folder / paths["instance_id_maps"], _ids(true, t))
+
     record = {
         "sequence_name": sequence,
         "frame_number": t,
         "frame_timestamp": t / 30,
         "camera_name": camera,
-        "image": {"path": f"{where}/images/{stem}.png", "size": [drawing.HEIGHT, drawing.WIDTH]},
+        "image": {"path": f"{camera_folder}/images/{stem}.png", "size": [drawing.HEIGHT, drawing.WIDTH]},
         "depth": {"path": paths["depths"], "scale_adjustment": 1.0},
         "mask": {"path": paths["masks"]},
         "instance_id_map_path": {"path": paths["instance_id_maps"]},
         "viewpoint": viewpoint(true, t, format_),
         "trajectories": {"path": None},
     }
+
     for direction, other, flows in (
         ("forward", t + 1, true.clip.flow.forward),
         ("backward", t - 1, true.clip.flow.backward),
     ):
         name = f"flow_{direction}"
-        there = 0 <= other < len(true.z)
-        record[name] = {"path": paths[name] if there else None}
-        record[f"{name}_mask"] = {"path": paths[f"{name}_mask"] if there else None}
-        if there:
+        has_neighbor = 0 <= other < len(true.z)
+        record[name] = {"path": paths[name] if has_neighbor else None}
+        record[f"{name}_mask"] = {"path": paths[f"{name}_mask"] if has_neighbor else None}
+        if has_neighbor:
             flow = flows[min(t, other)]
             drawing.image(folder / paths[name], drawing.half_bits(np.concatenate((flow[..., 0], flow[..., 1]), axis=1)))
-            known = np.full(flow.shape[:2], 255, np.uint8)
-            known[5:8, 5:8] = 0
-            drawing.image(folder / paths[f"{name}_mask"], known)
+            valid_mask = np.full(flow.shape[:2], 255, np.uint8)
+            valid_mask[5:8, 5:8] = 0
+            drawing.image(folder / paths[f"{name}_mask"], valid_mask)
+
     if tracks and camera == "left":
-        record["trajectories"] = {"path": _tracks(folder, where, stem, true, t)}
+        record["trajectories"] = {"path": _tracks(folder, camera_folder, stem, true, t)}
     return record
 
 
@@ -84,7 +91,10 @@ def _ids(true: drawing.Truth, t: int) -> np.ndarray:
 
 
 def viewpoint(true: drawing.Truth, t: int, format_: str) -> dict[str, Any]:
-    """PyTorch3D: p_cam = p_world R + T, x to the left and y up; focal and center in half image sizes."""
+    """Converts the camera of frame `t` to PyTorch3D's convention.
+
+    There, p_cam = p_world R + T, x points left and y up, and the intrinsics are in units of half the image size.
+    """
     flip = np.diag([-1.0, -1.0, 1.0])
     cam = flip @ true.cam_from_world[t, :3]
     half = np.array([drawing.WIDTH, drawing.HEIGHT]) / 2
@@ -101,15 +111,16 @@ def viewpoint(true: drawing.Truth, t: int, format_: str) -> dict[str, Any]:
 
 
 def _tracks(folder: Path, where: str, stem: str, true: drawing.Truth, t: int) -> str:
+    """Saves the 3-D tracks of frame `t` in Dynamic Replica's format, and returns the file's relative path."""
     p_world, visible, instance = drawing.tracks(true)
     path = f"{where}/trajectories/{stem}.pth"
     (folder / path).parent.mkdir(parents=True, exist_ok=True)
-    found = {
+    tensors = {
         "traj_2d": torch.zeros(p_world.shape[1], 3),
         "traj_3d_world": torch.from_numpy(p_world[t]).float(),
         "verts_inds_vis": torch.from_numpy(visible[t]),
         "instances": torch.from_numpy(instance),
         "img": torch.from_numpy(true.clip.rgb[t]),
     }
-    torch.save(found, folder / path)
+    torch.save(tensors, folder / path)
     return path

@@ -14,20 +14,24 @@ TAG = 202021.25
 
 
 def kitti(root: Path) -> drawing.Truth:
-    """Virtual KITTI 2. K has its origin at the center of the first pixel; flow and scene flow are 16-bit colors."""
+    """Writes a tiny scene in Virtual KITTI 2's layout, and returns its ground truth.
+
+    K has its origin at the center of the first pixel. Flow and scene flow are stored as 16-bit colors.
+    """
     true = drawing.true()
-    top = root / "Scene01/clone"
+    folder = root / "Scene01/clone"
     height, width = true.z.shape[1:]
     size = np.array([width - 1, height - 1])
     k = (true.k[0, 0], true.k[1, 1], true.k[0, 2] - 0.5, true.k[1, 2] - 0.5)
     intrinsic = ["frame cameraID K[0,0] K[1,1] K[0,2] K[1,2]"]
     extrinsic = ["frame cameraID r1,1 r1,2 r1,3 t1 ..."]
+
     for t in range(len(true.z)):
         raw = np.rint(100 * true.z[t]).astype(np.uint16)
         raw[0, :4] = 65535
-        drawing.image(top / f"frames/rgb/Camera_0/rgb_{t:05d}.jpg", true.clip.rgb[t])
-        drawing.image(top / f"frames/depth/Camera_0/depth_{t:05d}.png", raw)
-        path = top / f"frames/instanceSegmentation/Camera_0/instancegt_{t:05d}.png"
+        drawing.image(folder / f"frames/rgb/Camera_0/rgb_{t:05d}.jpg", true.clip.rgb[t])
+        drawing.image(folder / f"frames/depth/Camera_0/depth_{t:05d}.png", raw)
+        path = folder / f"frames/instanceSegmentation/Camera_0/instancegt_{t:05d}.png"
         path.parent.mkdir(parents=True, exist_ok=True)
         _palette(true.instances[t]).save(path)
         for camera in (0, 1):
@@ -35,23 +39,25 @@ def kitti(root: Path) -> drawing.Truth:
             shift[0, 3] = -0.5 * camera
             intrinsic.append(f"{t} {camera} " + " ".join(f"{n:.12g}" for n in k))
             extrinsic.append(f"{t} {camera} " + " ".join(f"{n:.12g}" for n in (shift @ true.cam_from_world[t]).ravel()))
+
     for t in range(len(true.z) - 1):
-        known = np.ones((height, width))
-        known[9, 9] = 0
+        valid = np.ones((height, width))
+        valid[9, 9] = 0
         for kind, number, flow in (
             ("forwardFlow", t, true.clip.flow.forward[t]),
             ("backwardFlow", t + 1, true.clip.flow.backward[t]),
         ):
-            color = np.concatenate(((flow / size + 1) / 2, known[..., None]), axis=-1)
+            color = np.concatenate(((flow / size + 1) / 2, valid[..., None]), axis=-1)
             drawing.image(
-                top / f"frames/{kind}/Camera_0/flow_{number:05d}.png", np.rint(65535 * color).astype(np.uint16)
+                folder / f"frames/{kind}/Camera_0/flow_{number:05d}.png", np.rint(65535 * color).astype(np.uint16)
             )
         color = (_in_camera(true, t) / 10 + 1) / 2
         drawing.image(
-            top / f"frames/forwardSceneFlow/Camera_0/sceneFlow_{t:05d}.png", np.rint(65535 * color).astype(np.uint16)
+            folder / f"frames/forwardSceneFlow/Camera_0/sceneFlow_{t:05d}.png", np.rint(65535 * color).astype(np.uint16)
         )
-    drawing.text(top / "intrinsic.txt", "\n".join(intrinsic) + "\n")
-    drawing.text(top / "extrinsic.txt", "\n".join(extrinsic) + "\n")
+
+    drawing.text(folder / "intrinsic.txt", "\n".join(intrinsic) + "\n")
+    drawing.text(folder / "extrinsic.txt", "\n".join(extrinsic) + "\n")
     return true
 
 
@@ -71,7 +77,10 @@ def _in_camera(true: drawing.Truth, t: int) -> np.ndarray:
 
 
 def spring(root: Path) -> drawing.Truth:
-    """Frames count from 1. Maps have twice the resolution, and values in image pixels."""
+    """Writes a tiny scene in the Spring dataset's layout, and returns its ground truth.
+
+    Frames count from 1. Disparity and flow maps have twice the resolution, but their values are in image pixels.
+    """
     true = drawing.true()
     folder = root / "train/0001"
     focal = true.k[0, 0]
@@ -87,6 +96,7 @@ def spring(root: Path) -> drawing.Truth:
             _hdf5(folder / f"flow_FW_left/flow_FW_left_{n:04d}.flo5", "flow", true.clip.flow.forward[t])
         if t:
             _hdf5(folder / f"flow_BW_left/flow_BW_left_{n:04d}.flo5", "flow", true.clip.flow.backward[t - 1])
+
     k = (true.k[0, 0], true.k[1, 1], true.k[0, 2], true.k[1, 2])
     drawing.text(folder / "cam_data/intrinsics.txt", "".join(" ".join(map(repr, map(float, k))) + "\n" for _ in true.z))
     rows = (" ".join(map(repr, map(float, pose.ravel()))) + "\n" for pose in true.cam_from_world)
@@ -101,22 +111,26 @@ def _hdf5(path: Path, key: str, values: np.ndarray) -> None:
 
 
 def sintel(root: Path) -> drawing.Truth:
-    """K has its origin at the center of the first pixel; masks are white where something is wrong."""
+    """Writes a tiny scene in MPI Sintel's layout, and returns its ground truth.
+
+    K has its origin at the center of the first pixel. Masks are white at occluded or invalid pixels.
+    """
     true = drawing.true()
-    half = root / "training"
+    folder = root / "training"
     k = true.k - np.array([[0, 0, 0.5], [0, 0, 0.5], [0, 0, 0]])
+
     for t in range(len(true.z)):
         name = f"alley_1/frame_{t + 1:04d}"
-        drawing.image(half / f"final/{name}.png", true.clip.rgb[t])
-        _tagged(half / f"depth/{name}.dpt", true.z[t])
+        drawing.image(folder / f"final/{name}.png", true.clip.rgb[t])
+        _tagged(folder / f"depth/{name}.dpt", true.z[t])
         camera = struct.pack("<f", TAG) + k.astype("<f8").tobytes() + true.cam_from_world[t, :3].astype("<f8").tobytes()
-        _bytes(half / f"camdata_left/{name}.cam", camera)
+        _bytes(folder / f"camdata_left/{name}.cam", camera)
         if t + 1 < len(true.z):
-            _tagged(half / f"flow/{name}.flo", true.clip.flow.forward[t])
+            _tagged(folder / f"flow/{name}.flo", true.clip.flow.forward[t])
             hidden = np.zeros(true.z[t].shape, np.uint8)
             hidden[4, 4] = 255
-            drawing.image(half / f"occlusions/{name}.png", hidden)
-            drawing.image(half / f"invalid/{name}.png", np.roll(hidden, 3))
+            drawing.image(folder / f"occlusions/{name}.png", hidden)
+            drawing.image(folder / f"invalid/{name}.png", np.roll(hidden, 3))
     return true
 
 
@@ -135,7 +149,7 @@ def still(height: int = drawing.HEIGHT, width: int = drawing.WIDTH) -> drawing.T
 
 
 def _ned(true: drawing.Truth) -> str:
-    """tx ty tz qx qy qz qw of a body that flies x forward, y right, z down."""
+    """Formats the camera poses as TartanAir's lines `tx ty tz qx qy qz qw`, with x forward, y right and z down."""
     cam_from_body = np.array([[0.0, 1, 0], [0, 0, 1], [1, 0, 0]])
     lines = []
     for pose in true.world_from_cam:
@@ -145,7 +159,7 @@ def _ned(true: drawing.Truth) -> str:
 
 
 def tartanair(root: Path, env: str = "office") -> drawing.Truth:
-    """The moving box is masked as dynamic."""
+    """Writes a tiny scene in TartanAir's layout, with the moving box masked, and returns its ground truth."""
     true = still()
     folder = root / env / "Easy/P001"
     for t in range(len(true.z)):
@@ -163,7 +177,11 @@ def tartanair(root: Path, env: str = "office") -> drawing.Truth:
 
 
 def tartanair_v2(root: Path, *, npz: bool = False) -> drawing.Truth:
-    """Square; depth's bytes are blue, green, red, alpha; flow is blue and green, its mask red."""
+    """Writes a tiny square scene in TartanAir V2's layout, and returns its ground truth.
+
+    The four bytes of a depth value are stored as BGRA. Flow is in a PNG's blue and green channels with its mask in red,
+    or with `npz` in NumPy files.
+    """
     true = still(48, 48)
     folder = root / "Office/Data_easy/P001"
     for t in range(len(true.z)):
@@ -193,13 +211,18 @@ def _npy(path: Path, values: np.ndarray) -> None:
 
 
 def kubric(root: Path, *, depth: str = "png", swapped: bool = True, rays: bool = True) -> drawing.Truth:
-    """`depth`: 16 bits with a range, or floats; The real format has `swapped` flow (rows, columns) and `rays` (lengths)."""
+    """Writes a tiny scene in Kubric's layout, and returns its ground truth.
+
+    `depth` is the file type: a 16-bit "png" with a range, or floats otherwise. As in the real format, `swapped` stores
+    flow as (rows, columns), and `rays` stores ray lengths in place of z.
+    """
     true = drawing.true("many_moving")
     folder = root / "movi_a/0"
     slant = np.linalg.norm(true.rays(), axis=-1) if rays else 1.0
     flows = {"forward_flow": true.clip.flow.forward, "backward_flow": true.clip.flow.backward}
     ranges: dict[str, Any] = {"depth": {"min": 0.5, "max": 20.0}}
     ranges |= {kind: {"min": float(flow.min()), "max": float(flow.max())} for kind, flow in flows.items()}
+
     for t in range(len(true.z)):
         rgba = np.dstack((true.clip.rgb[t], np.full(true.z[t].shape, 255, np.uint8)))
         drawing.image(folder / f"rgba_{t:05d}.png", rgba)
@@ -211,14 +234,17 @@ def kubric(root: Path, *, depth: str = "png", swapped: bool = True, rays: bool =
         else:
             _npy(folder / f"depth_{t:05d}.npy", length.astype(np.float32))
         drawing.image(folder / f"segmentation_{t:05d}.png", true.instances[t].astype(np.uint8))
+
     for kind, flow in flows.items():
-        for t, one in enumerate(flow):
+        for t, frame_flow in enumerate(flow):
             number = t if kind == "forward_flow" else t + 1
             low, high = ranges[kind]["min"], ranges[kind]["max"]
             codes = np.rint(
-                (one[..., ::-1] if swapped else one) / 1.0 * 65535 / (high - low) - low * 65535 / (high - low)
+                (frame_flow[..., ::-1] if swapped else frame_flow) / 1.0 * 65535 / (high - low)
+                - low * 65535 / (high - low)
             )
             drawing.image(folder / f"{kind}_{number:05d}.png", np.dstack((codes, codes[..., 0] * 0)).astype(np.uint16))
+
     opengl = true.world_from_cam @ np.diag([1.0, -1, -1, 1])
     bodies = [_body(true, number) for number in range(1, 5)]
     drawing.document(
@@ -254,7 +280,10 @@ def _body(true: drawing.Truth, number: int) -> np.ndarray:
 
 
 def realestate10k(root: Path, *, frames: bool = True) -> drawing.Truth:
-    """Writes the text file, with intrinsics as fractions of the image size, and the frames that users extract themselves."""
+    """Writes a RealEstate10K pose file and optionally the extracted frames, and returns their ground truth.
+
+    Its intrinsics are fractions of the image size.
+    """
     true = drawing.true("dolly")
     fractions = (true.k[0, 0] / drawing.WIDTH, true.k[1, 1] / drawing.HEIGHT, 0.5, 0.5)
     lines = ["https://www.youtube.com/watch?v=x"]

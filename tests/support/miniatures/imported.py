@@ -23,7 +23,7 @@ def only_scene(dataset: Dataset, root: Path) -> Scene:
 
 
 def clip(dataset: Dataset, root: Path, fps: float, scene: Scene | None = None, **size: int) -> AnnotatedClip:
-    """The only clip of the only scene, self-checks passed."""
+    """Imports the only clip of a dataset's only scene, and asserts that it passes the importer's consistency checks."""
     scene = scene or only_scene(dataset, root)
     config = cut(fps, **size)
     (span,) = importing.spans(scene, config, selfcheck.check(scene))

@@ -14,7 +14,10 @@ METERS_A_UNIT = 40.0
 def write(
     root: Path, *, together: bool = False, metric: bool = True, splits: list[list[int]] | None = None, **changes: Any
 ) -> Path:
-    """One recording; `together`: everything below one UID folder. `changes` replace entries of split_0.json."""
+    """Writes a tiny recording in OmniWorld-Game's layout, and returns `root`.
+
+    `together` puts all of its files below one UID folder. `changes` replace entries of the camera files.
+    """
     true = drawing.true()
     notes = root / (UID if together else f"annotations/OmniWorld-Game/{UID}/{UID}_others")
     depths = root / (UID if together else f"annotations/OmniWorld-Game/{UID}/{UID}_depth_0000")
@@ -23,6 +26,7 @@ def write(
         drawing.image(videos / f"color/{t:06d}.png", true.clip.rgb[t])
         drawing.image(depths / f"depth/{t:06d}.png", _raw_depth(true, t))
         drawing.image(notes / f"gdino_mask/{t:06d}.png", np.zeros(true.z[t].shape, np.uint8))
+
     splits = splits or [list(range(len(true.z)))]
     for k, numbers in enumerate(splits):
         drawing.document(notes / f"camera/split_{k}.json", _cameras(true, numbers) | changes)
@@ -51,6 +55,7 @@ def _raw_depth(true: drawing.Truth, t: int) -> np.ndarray:
 
 
 def _cameras(true: drawing.Truth, numbers: list[int]) -> dict[str, Any]:
+    """Returns the content of an OmniWorld camera file for the frames with these numbers."""
     cam = true.cam_from_world[numbers]
     return {
         "focals": [float(true.k[0, 0])] * len(numbers),
@@ -65,12 +70,14 @@ def _cameras(true: drawing.Truth, numbers: list[int]) -> dict[str, Any]:
 
 
 def coco(mask: np.ndarray) -> dict[str, Any]:
-    """COCO's compressed runs: down the columns, zeros first; from the fourth on differences to the one two before."""
+    """Encodes a binary mask in COCO's compressed run-length format, column by column and starting with zeros."""
     flat = mask.T.ravel().astype(np.int8)
     edges = np.flatnonzero(np.diff(flat)) + 1
     runs = np.diff(np.concatenate(([0], edges, [flat.size]))).tolist()
     if flat[0]:
         runs.insert(0, 0)
+
+    # From the fourth on, a run is stored as the difference to the run two before.
     letters = ""
     for i, run in enumerate(runs):
         value = run - runs[i - 2] if i > 2 else run

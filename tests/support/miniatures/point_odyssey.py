@@ -10,7 +10,10 @@ PALETTE = np.array([(0, 0, 0), (200, 30, 60), (20, 180, 40), (90, 10, 220), (240
 
 
 def write(root: Path, name: str = "kitchen", kind: str = "lateral", split: str = "train", **changes: object) -> Path:
-    """One scene; `changes` replace arrays of anno.npz, or leave them out (None). Returns its folder."""
+    """Writes a tiny scene in PointOdyssey's layout, and returns its folder.
+
+    `changes` replace arrays of anno.npz. A value of None leaves the array out.
+    """
     true = drawing.true(kind)
     folder = root / split / name
     p_world, visible, _ = drawing.tracks(true)
@@ -22,6 +25,7 @@ def write(root: Path, name: str = "kitchen", kind: str = "lateral", split: str =
         drawing.image(folder / f"depths/depth_{t:05d}.png", raw)
         drawing.image(folder / f"masks/mask_{t:05d}.png", PALETTE[true.instances[t]])
         drawing.image(folder / f"normals/normal_{t:05d}.jpg", true.clip.rgb[t])
+
     arrays = {
         "intrinsics": np.tile(true.k, (len(true.z), 1, 1)).astype(np.float32),
         "extrinsics": true.cam_from_world.astype(np.float32),

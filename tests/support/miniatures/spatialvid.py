@@ -14,40 +14,50 @@ FPS = 30
 
 
 def write(root: Path, *, every: int = 1, depth_size: int = 1, torn: int | None = None) -> Path:
-    """One video of the exact scene; every so many frames have cameras, depth and masks. Returns the video."""
+    """Writes a tiny video with labels in SpatialVID's layout, and returns the video's path.
+
+    One in `every` frames has labels. `depth_size` subsamples the depth maps, and `torn` is the index of one to
+    truncate.
+    """
     true = drawing.true(frames=1 + every * (drawing.FRAMES - 1), height=48 * 2, width=64 * 2)
     video = root / f"videos/group_0001/{UUID}.mp4"
     movie(video, true.clip.rgb)
-    notes = root / f"annotations/group_0001/{UUID}"
-    known = np.arange(0, len(true.z), every)
-    cam = true.cam_from_world[known]
+
+    label_folder = root / f"annotations/group_0001/{UUID}"
+    labeled_frames = np.arange(0, len(true.z), every)
+    cam = true.cam_from_world[labeled_frames]
     quats = np.array([drawing.quaternion_wxyz(pose[:3, :3]) for pose in cam])
-    notes.mkdir(parents=True)
-    np.save(notes / "poses.npy", np.concatenate((cam[:, :3, 3], quats[:, [1, 2, 3, 0]]), axis=1))
+    label_folder.mkdir(parents=True)
+    np.save(label_folder / "poses.npy", np.concatenate((cam[:, :3, 3], quats[:, [1, 2, 3, 0]]), axis=1))
     height, width = true.z.shape[1:]
     fractions = np.array([true.k[0, 0] / width, true.k[1, 1] / height, true.k[0, 2] / width, true.k[1, 2] / height])
-    np.save(notes / "intrinsics.npy", np.tile(fractions, (len(known), 1)))
-    drawing.text(notes / "indexes.txt", "".join(f"{k} {frame}\n" for k, frame in enumerate(known)))
-    drawing.document(notes / "caption.json", {"SceneSummary": "a box sways in a room", "CameraMotion": "to the right"})
-    _masks(notes / "dyn_masks.npz", true.instances[known] > 0)
-    _depth(root / f"depths/group_0001/{UUID}.zip", true.z[known][:, ::depth_size, ::depth_size], torn)
+    np.save(label_folder / "intrinsics.npy", np.tile(fractions, (len(labeled_frames), 1)))
+    drawing.text(label_folder / "indexes.txt", "".join(f"{k} {frame}\n" for k, frame in enumerate(labeled_frames)))
+    drawing.document(
+        label_folder / "caption.json", {"SceneSummary": "a box sways in a room", "CameraMotion": "to the right"}
+    )
+    _masks(label_folder / "dyn_masks.npz", true.instances[labeled_frames] > 0)
+    _depth(root / f"depths/group_0001/{UUID}.zip", true.z[labeled_frames][:, ::depth_size, ::depth_size], torn)
+
     table = "id,group id,video path,num frames,fps,Motion Score,aesthetic score,moveDist\n"
     drawing.text(root / "data/train/SpatialVID_HQ_metadata.csv", table + f"{UUID},group_0001,x,5,30,3.5,4.25,0.1\n")
     return video
 
 
 def _depth(path: Path, z: np.ndarray, torn: int | None) -> None:
+    """Writes inverse depth maps as a zip of EXR files. The file with index `torn` is truncated to simulate damage."""
     path.parent.mkdir(parents=True)
     with zipfile.ZipFile(path, "w") as archive:
-        for k, one in enumerate(z):
+        for k, depth_map in enumerate(z):
             part = path.parent / "part.exr"
-            drawing.exr(part, {"Z": (1 / one).astype(np.float16)})
+            drawing.exr(part, {"Z": (1 / depth_map).astype(np.float16)})
             data = part.read_bytes()
             part.unlink()
             archive.writestr(f"{k:05d}.exr", data[:100] if k == torn else data)
 
 
 def _masks(path: Path, masks: np.ndarray) -> None:
+    """Saves binary masks as sparse CSR matrices in one npz file, as SpatialVID does."""
     arrays: dict[str, Any] = {"shape": np.array(masks.shape)}
     for k, mask in enumerate(masks):
         rows, columns = np.nonzero(mask)
@@ -58,7 +68,7 @@ def _masks(path: Path, masks: np.ndarray) -> None:
 
 
 def movie(path: Path, rgb: np.ndarray) -> None:
-    """An H.264 file at 30 frames/s."""
+    """Encodes RGB frames as an H.264 video at 30 fps."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with av.open(str(path), "w") as container:
         stream = container.add_stream("libx264", rate=FPS, options={"crf": "12", "preset": "ultrafast"})
@@ -70,7 +80,7 @@ def movie(path: Path, rgb: np.ndarray) -> None:
 
 
 def panda(root: Path, key: str, *, video: bool = True, **facts: Any) -> None:
-    """One clip of Panda-70M as video2dataset leaves it."""
+    """Writes one Panda-70M clip in video2dataset's output layout. `facts` override entries of its JSON metadata."""
     stem = root / "00000" / key
     defaults = {
         "caption": "a box sways",

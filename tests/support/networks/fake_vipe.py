@@ -45,7 +45,10 @@ MODULES = {
 
 
 def install(folder, real_python=None):
-    """The Python of a new environment with the stand-in. `real_python` lends it ViPE's own configuration code and presets."""
+    """Creates a virtual environment with a fake `vipe` package, and returns the path of its Python.
+
+    If `real_python` is given, ViPE's real configuration code and presets are linked from that environment.
+    """
     venv.create(folder, symlinks=True)
     site = next(folder.glob("lib/python*/site-packages"))
     (site / "fake_vipe.py").symlink_to(__file__)
@@ -53,6 +56,7 @@ def install(folder, real_python=None):
         path = site.joinpath(*module.split("."), "__init__.py")
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(f"from fake_vipe import {names}\n")
+
     if real_python:
         modules = ("vipe", "hydra", "omegaconf", "antlr4")
         ask = f"import vipe; print(vipe.get_config_path(), *(__import__(name).__path__[0] for name in {modules}), sep='\\n')"
@@ -71,7 +75,7 @@ def install(folder, real_python=None):
 
 
 def put_weights(networks):
-    """Empty checkpoints where ViPE would look for these networks."""
+    """Writes empty checkpoints at the paths where ViPE looks for the weights of these networks."""
     for network in networks:
         paths = [network.place]
         if not network.is_url:
@@ -96,19 +100,20 @@ def network(*_, **__):
 
 
 def parse_typed_config(_, hydra_args):
-    given = dict(argument.split("=") for argument in hydra_args)
-    preset = given["pipeline"]
+    """Imitates ViPE's config parser, by building a minimal pipeline config from Hydra's `key=value` overrides."""
+    overrides = dict(argument.split("=") for argument in hydra_args)
+    preset = overrides["pipeline"]
     dense_depth = {"no_vda": "adaptive_unidepth-l", "wide_angle": "null"}.get(preset, "adaptive_unidepth-l_svda")
-    dense_depth = given.get("pipeline.post.depth_align_model", dense_depth)
+    dense_depth = overrides.get("pipeline.post.depth_align_model", dense_depth)
     pipeline = SimpleNamespace(
         init=SimpleNamespace(
             camera_type="mei" if preset == "wide_angle" else "pinhole", instance=SimpleNamespace(phrases=["person"])
         ),
         slam=SimpleNamespace(
-            keyframe_depth="unidepth-l", buffer=int(given.get("pipeline.slam.buffer", 1024)), infill_chunk_size=16
+            keyframe_depth="unidepth-l", buffer=int(overrides.get("pipeline.slam.buffer", 1024)), infill_chunk_size=16
         ),
         post=SimpleNamespace(depth_align_model=None if dense_depth == "null" else dense_depth),
-        output=SimpleNamespace(path=given.get("pipeline.output.path", "vipe_results")),
+        output=SimpleNamespace(path=overrides.get("pipeline.output.path", "vipe_results")),
     )
     return SimpleNamespace(pipeline=pipeline)
 
@@ -144,6 +149,7 @@ class Pipeline:
             print(json.dumps(settings), file=file)
 
     def run(self, stream):
+        """Writes fake ViPE results for a video, or simulates the failure in its name, such as `oom`."""
         print("a library that prints where it should not")
         dense_depth = self.config.post.depth_align_model or ""
         Path(sys.prefix, "buffer").write_text(str(self.slam_cfg.buffer))
@@ -153,6 +159,7 @@ class Pipeline:
             ctypes.string_at(0)
         if stream.name == "keyframes":
             raise IndexError("index 1024")
+
         self._write_cameras(stream)
         if (stream.name == "oom" and dense_depth.endswith("vda")) or stream.name == "oom_always":
             raise OutOfMemoryError("CUDA out of memory")
@@ -161,6 +168,7 @@ class Pipeline:
         self._write_maps(stream, bool(dense_depth))
 
     def _write_cameras(self, stream):
+        """Creates ViPE's output folders, and writes synthetic poses and intrinsics in its format."""
         frames, height, width = _shape(stream)
         for folder in ("pose", "intrinsics", "depth", "mask"):
             (self.out_path / folder).mkdir()
@@ -175,6 +183,10 @@ class Pipeline:
         )
 
     def _write_maps(self, stream, has_depth):
+        """Writes synthetic depth maps and masks in ViPE's format.
+
+        Videos named `missing` or `torn` get damaged depth.
+        """
         frames, height, width = _shape(stream)
         out = self.out_path
         name = stream.name
@@ -222,7 +234,7 @@ def mask(height, width):
 
 
 def exr_half(z, zipped):
-    """One half-float channel Z, in chunks of sixteen rows (ZIP) or of one (none)."""
+    """Encodes a depth map as a half-float OpenEXR file, either in ZIP chunks of 16 rows or uncompressed."""
     height, width = z.shape
     box = struct.pack("<4i", 0, 0, width - 1, height - 1)
     header = b"\x76\x2f\x31\x01" + struct.pack("<I", 2)
@@ -235,17 +247,19 @@ def exr_half(z, zipped):
     ):
         header += name.encode() + b"\0" + kind.encode() + b"\0" + struct.pack("<i", len(value)) + value
     header += b"\0"
+
     rows = 16 if zipped else 1
     chunks = [chunk(y, z[y : y + rows].astype("<f2").tobytes(), zipped) for y in range(0, height, rows)]
     table = io.BytesIO()
-    at = len(header) + 8 * len(chunks)
-    for one in chunks:
-        table.write(struct.pack("<Q", at))
-        at += len(one)
+    offset = len(header) + 8 * len(chunks)
+    for encoded_chunk in chunks:
+        table.write(struct.pack("<Q", offset))
+        offset += len(encoded_chunk)
     return header + table.getvalue() + b"".join(chunks)
 
 
 def chunk(y, raw, zipped):
+    """Encodes the OpenEXR chunk that starts at row `y`. With `zipped`, it is compressed if that makes it smaller."""
     data = raw
     if zipped:
         split = np.frombuffer(raw[0::2] + raw[1::2], np.uint8).astype(int)

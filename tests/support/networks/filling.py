@@ -17,7 +17,7 @@ BLOCK = 2**14
 
 
 def unit(name: str, count: int) -> np.ndarray:
-    """`count` float32 values in [-1, 1): splitmix64 of the name's crc32 and the flat index."""
+    """Returns `count` reproducible float32 values in [-1, 1), by splitmix64 of the name's CRC-32 and the index."""
     first = ((zlib.crc32(name.encode()) << 32) + 0x9E3779B97F4A7C15) % 2**64
     top = np.empty(count, np.float32)
     for start in range(0, count, BLOCK):
@@ -40,7 +40,7 @@ def noise(name: str, shape: tuple[int, ...]) -> Tensor:
 
 
 def value(name: str, shape: tuple[int, ...], gain: float = 1.0) -> np.ndarray:
-    """The tensor of this key; the first rule that matches its last dotted part or its shape wins."""
+    """Returns reproducible test weights for a state dict key, in a range that suits the kind of parameter."""
     last = name.rsplit(".", 1)[-1]
     if last == "num_batches_tracked":
         return np.zeros(shape, np.int64)
@@ -52,6 +52,7 @@ def value(name: str, shape: tuple[int, ...], gain: float = 1.0) -> np.ndarray:
 
 
 def _offset_and_span(last: str, shape: tuple[int, ...], gain: float, v: np.ndarray) -> np.ndarray:
+    """Scales uniform noise `v` to a plausible range for a parameter whose key ends in `last`, such as `bias`."""
     f = np.float32
     if last == "running_mean" or last in TOKENS:
         return f(0.1) * v

@@ -10,10 +10,10 @@ from worldreel.annotate.networks import moge
 
 
 class StandIn(nn.Module):
-    """Answers as `MoGe2` does, for the frames of one clip. What it gets wrong does not depend on the order it is asked in.
+    """A fake `MoGe2` that returns one clip's ground-truth depth with realistic errors, whatever the order of calls.
 
-    Each frame has a scale of its own (`jitter`, standard deviation of ln z), a bias that changes slowly over the frame (`bias`,
-    half of it the same in all frames), and a focal length of its own. Depth edges are soft.
+    Each frame has its own scale error (`jitter`, the standard deviation of ln z), a smooth spatial bias (`bias`, half
+    of it shared by all frames), and its own focal length. Depth edges are blurred.
     """
 
     def __init__(

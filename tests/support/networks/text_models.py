@@ -17,7 +17,10 @@ WORDS = ["<unk>", "<pad>", "a", "dog", "cat", "runs", "sits", "red", "green", ".
 
 
 class ChatServer(ThreadingHTTPServer):
-    """It answers with the number and the mean brightness of the images, after it has sent the replies in `script`."""
+    """A fake OpenAI chat server.
+
+    It sends the replies in `script`, and then reports the images' count and brightness.
+    """
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -35,15 +38,19 @@ def completion(text: str | None, finish_reason: str = "stop") -> tuple[int, str]
 
 
 class _Handler(BaseHTTPRequestHandler):
+    """The request handler of the fake OpenAI chat server."""
+
     server: ChatServer
 
     def do_POST(self) -> None:
+        """Logs a chat request, and sends the next scripted reply or else its images' count and brightness."""
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.requests.append(body | {"path": self.path, "authorization": self.headers["Authorization"]})
         urls = [part["image_url"]["url"] for part in body["messages"][0]["content"] if part["type"] == "image_url"]
         images = [np.array(Image.open(io.BytesIO(base64.b64decode(url.partition(",")[2])))) for url in urls]
-        seen = completion(f"{len(images)} images of brightness {np.mean(images):.0f}.")
-        status, text = self.server.script.pop(0) if self.server.script else seen
+        default_reply = completion(f"{len(images)} images of brightness {np.mean(images):.0f}.")
+        status, text = self.server.script.pop(0) if self.server.script else default_reply
+
         self.send_response(status)
         if status == 429:
             self.send_header("Retry-After", "3")
@@ -55,6 +62,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def chat_server() -> Iterator[ChatServer]:
+    """Runs a fake OpenAI chat server in a background thread for the duration of the block."""
     with ChatServer() as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
@@ -77,7 +85,7 @@ _VISION = _SMALL | {"image_size": 32, "patch_size": 8}
 
 
 def save_embedder(folder: Path) -> None:
-    """A SigLIP."""
+    """Saves a tiny SigLIP model with random weights, and its processor."""
     import torch
     import transformers as hf
 
@@ -88,7 +96,7 @@ def save_embedder(folder: Path) -> None:
 
 
 def save_captioner(folder: Path, family: str) -> None:
-    """A `smolvlm` or a `llava` that says only words."""
+    """Saves a tiny `smolvlm` or `llava` captioning model with random weights, which generates no special tokens."""
     import torch
     import transformers as hf
 
@@ -102,6 +110,7 @@ def save_captioner(folder: Path, family: str) -> None:
         tokenizer.add_special_tokens({"additional_special_tokens": ["<image>"]})
         images = hf.SiglipImageProcessor(size={"height": 32, "width": 32})
         processor = hf.LlavaProcessor(images, tokenizer, patch_size=8, chat_template=template)
+
     text = _SMALL | {"model_type": "llama", "vocab_size": len(tokenizer), "eos_token_id": None}
     image_token = tokenizer.convert_tokens_to_ids("<image>")
     if family == "smolvlm":
@@ -110,6 +119,7 @@ def save_captioner(folder: Path, family: str) -> None:
         vision = hf.SiglipVisionConfig(**_VISION)
         config = hf.LlavaConfig(text_config=text, vision_config=vision, image_token_index=image_token)
         config.vision_feature_select_strategy = "full"
+
     net = hf.AutoModelForImageTextToText.from_config(config)
     net.generation_config.suppress_tokens = [0, 1, *range(len(WORDS), len(tokenizer))]
     net.save_pretrained(folder)

@@ -52,7 +52,7 @@ def shrink(monkeypatch):
 
 
 def shrink_ours(monkeypatch):
-    """Leaves out the networks of transformers, which take seconds to import."""
+    """Patches the labeling networks to tiny sizes, except those from transformers, which take seconds to import."""
     monkeypatch.setattr(geometry_crafter, "_build", lambda name: GEOMETRY_CRAFTER[name]())
     monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     monkeypatch.setattr(moge2, "LEVELS", (32,) * 4)
@@ -67,9 +67,10 @@ def shrink_ours(monkeypatch):
 
 
 def install(recipe, folder, monkeypatch):
-    """Shrinks the networks in this process, and writes the weights of a recipe where its annotators look for them."""
+    """Makes the labeling networks tiny in this process, and saves random weights for those that the recipe needs."""
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(folder))
     shrink(monkeypatch)
+
     torch.manual_seed(0)
     for _, _, network in weights.needed(recipe):
         if network.is_pretrained:
@@ -85,7 +86,7 @@ def install(recipe, folder, monkeypatch):
 
 
 def captioner(folder):
-    """The folder of a model with SmolVLM's architecture, which knows one word."""
+    """Saves a tiny captioning model with SmolVLM's architecture and a one-word vocabulary, and returns its folder."""
     from tokenizers import Tokenizer, models
 
     tokens = ["word", "<unk>", "<image>", "<fake_token_around_image>", "<end_of_utterance>", "<global-img>"]
@@ -95,6 +96,7 @@ def captioner(folder):
     images = transformers.Idefics3ImageProcessorPil(size=size, max_image_size=size)
     template = "{% for part in messages[0].content %}{{ part.text or '<image>' }}{% endfor %}"
     transformers.Idefics3Processor(images, tokenizer, image_seq_len=1, chat_template=template).save_pretrained(folder)
+
     small = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
     config = transformers.Idefics3Config(
         vision_config=small | {"image_size": 32, "patch_size": 16},

@@ -13,7 +13,7 @@ from worldreel.pipelines.recipes import ANNOTATE
 
 @contextmanager
 def installed(folder):
-    """Writes random weights into the folder, and gives the options with which the recipe uses them."""
+    """Makes all workers of `annotate --recipe open` use tiny random networks, and yields the needed `--set` options."""
     from tests.support.networks import tiny_networks
 
     with pytest.MonkeyPatch.context() as patch:

@@ -10,7 +10,7 @@ from worldreel.shared.clip import AnnotatedClip
 
 
 class TrueMasks:
-    """Segments the scene's instances, and detects those that have a class."""
+    """A fake segmenter and detector that answers from a clip's ground-truth masks. It detects the IDs in `classes`."""
 
     def __init__(self, clip: AnnotatedClip, classes: dict[int, str] | None = None) -> None:
         self.asked = 0
@@ -32,6 +32,7 @@ class TrueMasks:
         return [self.detect_in(frame) for frame in rgb]
 
     def detect_in(self, rgb: np.ndarray) -> list[Detection]:
+        """Returns the normalized ground-truth bounding box of each visible instance that has a class."""
         ids = self._known[rgb.tobytes()]
         pixels = {name: np.argwhere(ids == k)[:, ::-1] / ids.shape[::-1] for k, name in self._classes.items()}
         return [
@@ -49,6 +50,6 @@ def _prompted(ids: np.ndarray, prompt: np.ndarray) -> int:
 
 
 def telling(moves: np.ndarray, segment: segmenter.Segment | None) -> FindDynamic:
-    """The stage that finds dynamic pixels, with evidence that says this."""
+    """Builds the motion segmentation stage with fixed evidence that the pixels in `moves` are dynamic."""
     odds = np.where(moves, evidence.MAX_LOGIT - 2.5, -3).astype(np.float32)
     return FindDynamic(weigh=lambda *_: odds.copy(), segment=segment, every=4, long_side_px=384, still_px=1.5)

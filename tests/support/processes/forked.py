@@ -22,7 +22,7 @@ CONTEXT.set_forkserver_preload(["tests.support.processes.preloaded"])
 
 @contextlib.contextmanager
 def started(function: Callable[..., object], *arguments: object) -> Iterator[BaseProcess]:
-    """The running process. It is killed at the end of the block."""
+    """Starts `function` in a forked process and yields the process, which is killed at the end of the block."""
     with contextlib.chdir(ROOT):  # the server looks for `tests` in its working folder
         forkserver.ensure_running()
     process = CONTEXT.Process(target=_main, args=(dict(os.environ), function, arguments))

@@ -36,7 +36,7 @@ class BucketServer:
 
 @contextmanager
 def serve(address: str = "127.0.0.1") -> Iterator[BucketServer]:
-    """A server in a thread of this process."""
+    """Runs an in-memory S3 server in a thread, and yields a handle that lists its requests and can inject failures."""
     from moto.server import DomainDispatcherApplication, create_backend_app
     from werkzeug.serving import make_server
 

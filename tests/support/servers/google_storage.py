@@ -25,7 +25,7 @@ def plan_failures(statuses: list[int]) -> list[int]:
 
 
 class Bucket(Handler):
-    """One request. Objects and the uploads that were begun belong to the class."""
+    """The request handler of a fake Google Cloud Storage bucket. Objects and open uploads are class attributes."""
 
     protocol_version = "HTTP/1.1"
     objects: ClassVar[dict[str, bytes]] = {}
@@ -35,7 +35,10 @@ class Bucket(Handler):
     name = "bucket"
 
     def parse_request(self) -> bool:
-        """Returns False if the request has been answered with a planned failure."""
+        """Parses an HTTP request, and answers it with the next injected failure, if any.
+
+        Returns whether to handle it.
+        """
         if not super().parse_request():
             return False
         if self.command == "PLAN" or not self.planned_statuses:
@@ -53,6 +56,7 @@ class Bucket(Handler):
         self.answer(200, {"unused": unused})
 
     def do_GET(self) -> None:
+        """Serves the bucket's metadata, a listing, or an object's content or metadata, depending on the URL."""
         path, query = self.parts()
         key = self.key(path)
         if f"/b/{self.name}" not in path and not path.startswith(f"/{self.name}/"):
@@ -69,6 +73,7 @@ class Bucket(Handler):
             self.answer(200, self.facts(key))
 
     def do_POST(self) -> None:
+        """Starts a resumable upload, or stores the object of a multipart upload."""
         path, query = self.parts()
         body = self.body()
         if f"/b/{self.name}/" not in path:
@@ -76,18 +81,19 @@ class Bucket(Handler):
         elif query["uploadType"] == "resumable":
             upload = f"{next(self.numbers)} {query.get('name') or json.loads(body)['name']}"
             self.begun[upload] = b""
-            place = (
+            upload_url = (
                 f"http://{self.headers['Host']}/upload/storage/v1/b/{self.name}/o?upload_id={quote(upload, safe='')}"
             )
-            self.answer(200, {}, {"Location": place})
+            self.answer(200, {}, {"Location": upload_url})
         else:
             boundary = re.search(r'boundary="?([^";]+)', self.headers["Content-Type"])[1].encode()  # type: ignore[index]
-            about, media = (part.split(b"\r\n\r\n", 1)[1][:-2] for part in body.split(b"--" + boundary)[1:3])
-            key = query.get("name") or json.loads(about)["name"]
+            metadata, media = (part.split(b"\r\n\r\n", 1)[1][:-2] for part in body.split(b"--" + boundary)[1:3])
+            key = query.get("name") or json.loads(metadata)["name"]
             self.objects[key] = media
             self.answer(200, self.facts(key))
 
     def do_PUT(self) -> None:
+        """Appends a chunk to a resumable upload, and stores the object after the last chunk."""
         upload = self.parts()[1]["upload_id"]
         self.begun[upload] += self.body()
         if self.headers.get("Content-Range", "").endswith("/*"):
@@ -113,6 +119,7 @@ class Bucket(Handler):
         return ""
 
     def facts(self, key: str) -> dict[str, object]:
+        """Returns an object's metadata in the format of Google Cloud Storage's JSON API."""
         return {
             "kind": "storage#object",
             "name": key,
@@ -124,6 +131,7 @@ class Bucket(Handler):
         }
 
     def listing(self, prefix: str, delimiter: str) -> dict[str, object]:
+        """Lists the objects below `prefix`. With a `delimiter`, nested objects are grouped into folder prefixes."""
         keys = sorted(key for key in self.objects if key.startswith(prefix))
         if not delimiter:
             return {"kind": "storage#objects", "items": [self.facts(key) for key in keys]}
@@ -133,10 +141,11 @@ class Bucket(Handler):
         return {"kind": "storage#objects", "items": items, "prefixes": sorted(folders)}
 
     def download(self, data: bytes) -> None:
-        found = re.match(r"bytes=(\d*)-(\d*)", self.headers.get("Range", "bytes=0-"))
-        assert found is not None
-        first = int(found[1]) if found[1] else max(0, len(data) - int(found[2]))
-        last = min(int(found[2]) if found[1] and found[2] else len(data) - 1, len(data) - 1)
+        """Sends the bytes of `data` that the request's Range header asks for, or all of them if it has none."""
+        byte_range = re.match(r"bytes=(\d*)-(\d*)", self.headers.get("Range", "bytes=0-"))
+        assert byte_range is not None
+        first = int(byte_range[1]) if byte_range[1] else max(0, len(data) - int(byte_range[2]))
+        last = min(int(byte_range[2]) if byte_range[1] and byte_range[2] else len(data) - 1, len(data) - 1)
         if first > last and data:
             self.answer(416, {})
             return

@@ -8,6 +8,7 @@ class Handler(BaseHTTPRequestHandler):
     """Reads plain and chunked requests, and logs nothing."""
 
     def body(self) -> bytes:
+        """Reads the whole request body, with or without chunked transfer encoding."""
         if self.headers.get("Transfer-Encoding") != "chunked":
             return self.rfile.read(int(self.headers.get("Content-Length", 0)))
         data = b""

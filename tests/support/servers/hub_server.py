@@ -20,7 +20,7 @@ REGULAR = (".md", ".py", ".yaml", ".json")
 
 
 class Hub(ThreadingHTTPServer):
-    """`folder`/KINDs/USER/NAME holds what was committed, `folder`/objects the large files."""
+    """A fake Hugging Face Hub. It keeps repositories in `folder`/KINDs/USER/NAME, and LFS files in `folder`/objects."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(("127.0.0.1", 0), _Request)
@@ -41,6 +41,7 @@ class Hub(ThreadingHTTPServer):
 
 @contextmanager
 def serve(folder: Path) -> Iterator[Hub]:
+    """Runs a fake Hugging Face Hub in a background thread for the duration of the block."""
     with Hub(folder) as hub:
         thread = Thread(target=hub.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
@@ -56,46 +57,47 @@ class _Request(Handler):
     server: Hub
 
     def do_GET(self) -> None:
-        """Reading needs no token."""
+        """Serves a repository's metadata, file tree or files, unless a failure was injected. It needs no token."""
         path = unquote(urlsplit(self.path).path)
         if self.server.faults:
             self.answer(self.server.faults.pop(0), {"error": "a fault"})
         elif self.server.lacks_revisions:
             self.send(404, b"", {"X-Error-Code": "RevisionNotFound"})
-        elif found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
-            if (repository := self.repository(*found.groups()[:2])) is not None:
+        elif route := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
+            if (repository := self.repository(*route.groups()[:2])) is not None:
                 siblings = [{"rfilename": file["path"]} for file in self.tree(repository) if file["type"] == "file"]
-                facts = {"id": found[2], "sha": self.sha(repository), "private": found[2] in self.server.private}
+                facts = {"id": route[2], "sha": self.sha(repository), "private": route[2] in self.server.private}
                 self.answer(200, facts | {"siblings": siblings, "tags": []})
-        elif found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/tree/[^/]+/?(.*)", path):
-            if (repository := self.repository(*found.groups()[:2])) is not None:
+        elif route := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/tree/[^/]+/?(.*)", path):
+            if (repository := self.repository(*route.groups()[:2])) is not None:
                 recursive = parse_qs(urlsplit(self.path).query).get("recursive", [""])[0].lower() == "true"
-                self.answer(200, self.tree(repository, found[3], recursive=recursive))
-        elif found := re.fullmatch(r"(/datasets)?/([^/]+/[^/]+)/resolve/[^/]+/(.+)", path):
-            if (repository := self.repository("datasets" if found[1] else "models", found[2])) is not None:
-                self.send_file(repository, found[3])
+                self.answer(200, self.tree(repository, route[3], recursive=recursive))
+        elif route := re.fullmatch(r"(/datasets)?/([^/]+/[^/]+)/resolve/[^/]+/(.+)", path):
+            if (repository := self.repository("datasets" if route[1] else "models", route[2])) is not None:
+                self.send_file(repository, route[3])
         else:
             self.answer(404, {"error": f"no {path}"})
 
     do_HEAD = do_GET
 
     def do_POST(self) -> None:
+        """Serves the Hub's path lookups and, with a valid token, repository creation and commits."""
         body = self.body()
         path = self.path.partition("?")[0]
-        if found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/paths-info/[^/]+", path):
-            asked = parse_qs(body.decode())["paths"]
-            if (repository := self.repository(*found.groups())) is not None:
-                self.answer(200, [file for file in self.tree(repository, recursive=True) if file["path"] in asked])
+        if route := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/paths-info/[^/]+", path):
+            requested = parse_qs(body.decode())["paths"]
+            if (repository := self.repository(*route.groups())) is not None:
+                self.answer(200, [file for file in self.tree(repository, recursive=True) if file["path"] in requested])
         elif self.headers.get("Authorization") == "Bearer reader":
             self.answer(403, {"error": "You don't have the rights to create a model or dataset under this namespace"})
         elif self.headers.get("Authorization") != "Bearer secret":
             self.answer(401, {"error": "Invalid username or password."})
         elif path == "/api/repos/create":
-            asked = json.loads(body)
-            kind = asked.get("type") or "model"
-            name = f"{asked['organization']}/{asked['name']}"
+            requested = json.loads(body)
+            kind = requested.get("type") or "model"
+            name = f"{requested['organization']}/{requested['name']}"
             folder = self.server.folder / f"{kind}s" / name
-            if not folder.exists() and (asked.get("private") or asked.get("visibility") == "private"):
+            if not folder.exists() and (requested.get("private") or requested.get("visibility") == "private"):
                 self.server.private.add(name)
             folder.mkdir(parents=True, exist_ok=True)
             self.answer(200, {"url": f"{self.server.url}/{'datasets/' * (kind == 'dataset')}{name}"})
@@ -114,6 +116,7 @@ class _Request(Handler):
             self.commit(self.server.folder / kind / user / name, [json.loads(line) for line in body.splitlines()])
 
     def do_PUT(self) -> None:
+        """Stores an uploaded LFS file under its SHA-256, or fails once the server's allowance of uploads is used up."""
         data = self.body()
         assert hashlib.sha256(data).hexdigest() == self.path.rpartition("/")[2]
         self.server.accepts -= 1
@@ -130,6 +133,7 @@ class _Request(Handler):
         return asked | {"actions": {"upload": {"href": f"{self.server.url}/objects/{asked['oid']}"}}}
 
     def commit(self, repository: Path, lines: list[dict[str, Any]]) -> None:
+        """Applies a Hub commit's file additions and deletions to the repository's folder, and replies with its hash."""
         for line in lines:
             value = line["value"]
             if line["key"] == "deletedFile":
@@ -144,6 +148,7 @@ class _Request(Handler):
                     else base64.b64decode(value["content"])
                 )
                 target.write_bytes(data)
+
         page = str(repository.relative_to(self.server.folder)).removeprefix("models/")
         sha = self.sha(repository)
         self.answer(200, {"commitUrl": f"{self.server.url}/{page}/commit/{sha}", "commitOid": sha})
@@ -157,7 +162,7 @@ class _Request(Handler):
         return None
 
     def tree(self, repository: Path, inside: str = "", *, recursive: bool = True) -> list[dict[str, Any]]:
-        """Files and folders, as the hub lists them."""
+        """Lists the files and folders below the path `inside` of a repository, in the format of the Hub's API."""
         paths = sorted((repository / inside).rglob("*") if recursive else (repository / inside).glob("*"))
         return [
             {"type": "directory", "path": str(path.relative_to(repository)), "oid": "0" * 40, "size": 0}
@@ -175,13 +180,14 @@ class _Request(Handler):
         return hashlib.sha1(json.dumps(self.tree(repository)).encode()).hexdigest()
 
     def send_file(self, repository: Path, name: str) -> None:
+        """Sends a repository's file, or the requested byte range of it, with the Hub's commit and ETag headers."""
         if not (repository / name).is_file():
             self.answer(404, {"error": "Entry not found"}, {"X-Error-Code": "EntryNotFound"})
             return
         data = (repository / name).read_bytes()
         headers = {"X-Repo-Commit": self.sha(repository), "ETag": f'"{hashlib.sha1(data).hexdigest()}"'}
-        if found := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", "")):
-            first, last = int(found[1]), min(int(found[2] or len(data)), len(data) - 1)
+        if byte_range := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", "")):
+            first, last = int(byte_range[1]), min(int(byte_range[2] or len(data)), len(data) - 1)
             headers["Content-Range"] = f"bytes {first}-{last}/{len(data)}"
             self.answer(206, data[first : last + 1], headers)
         else:

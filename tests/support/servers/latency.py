@@ -14,7 +14,7 @@ _REQUEST = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) /")
 
 @contextlib.contextmanager
 def delayed(endpoint: str, seconds: float) -> Iterator[tuple[str, Callable[[], int]]]:
-    """The proxy's endpoint, and a function that gives the number of requests so far. It has a process of its own."""
+    """Starts a proxy process that delays each request to `endpoint`. Yields its URL and a request-counting function."""
     context = multiprocessing.get_context("spawn")
     count = context.RawValue("q")
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -27,6 +27,8 @@ def delayed(endpoint: str, seconds: float) -> Iterator[tuple[str, Callable[[], i
 
 
 def _serve(listener: socket.socket, endpoint: str, seconds: float, count: Any) -> None:
+    """Forwards connections to the local `endpoint` forever, counting each HTTP request and delaying it by `seconds`."""
+
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):

@@ -22,7 +22,7 @@ CREDENTIALS = {
 
 @contextmanager
 def serve(host: str = "127.0.0.1") -> Iterator[str]:
-    """The endpoint of an empty server on a free port of this machine."""
+    """Runs an empty MinIO server on a free local port, and yields its endpoint once it is ready."""
     with socket.create_server((host, 0)) as free:
         address = f"{host}:{free.getsockname()[1]}"
     settings = {
@@ -31,6 +31,7 @@ def serve(host: str = "127.0.0.1") -> Iterator[str]:
         "MINIO_UPDATE": "off",
         "MINIO_BROWSER": "off",
     }
+
     with tempfile.TemporaryDirectory(prefix="worldreel-minio-") as home:
         command = [os.environ[VARIABLE], "server", f"{home}/data", "--quiet", "--address", address]
         with subprocess.Popen(command, env=os.environ | settings | {"HOME": home}) as server:
@@ -44,6 +45,7 @@ def serve(host: str = "127.0.0.1") -> Iterator[str]:
 
 
 def _is_ready(address: str) -> bool:
+    """Returns whether the MinIO server at `address` passes its health check."""
     try:
         urllib.request.urlopen(f"http://{address}/minio/health/cluster").close()
     except urllib.error.HTTPError as error:
@@ -69,11 +71,15 @@ def create_bucket(endpoint: str, name: str) -> str:
 
 
 def limited_key(endpoint: str, bucket: str, seconds: int = 3600) -> dict[str, str]:
-    """The variables of a temporary key with the policy of the manual. It lives for at least 900 seconds."""
+    """Returns the environment variables of new temporary S3 credentials with the manual's access policy.
+
+    They are valid for at least 900 seconds.
+    """
     import boto3
 
     manual = (Path(__file__).parents[3] / "docs" / "buckets.md").read_text()
     (policy,) = re.findall(r"```json\n(.*?)```", manual, re.DOTALL)
+
     service = boto3.client(
         "sts",
         endpoint_url=endpoint,

@@ -50,7 +50,10 @@ def inherit_conditions(recipe: TrainRecipe, names: list[str], base_folder: Path)
 
 
 def main(folder: Path, cases: list[str]) -> None:
-    """Each case is a recipe and the names of its conditions, joined with plus signs."""
+    """Trains each case with and without the latent cache, so that a test can compare the two runs.
+
+    A case is a recipe's name and the names of its conditioning inputs, joined with plus signs.
+    """
     log.Log.draw = first_samples.write = predictions.write = os.fsync = lambda *_, **__: None
     heap.keep()
     datasets = {
@@ -59,6 +62,7 @@ def main(folder: Path, cases: list[str]) -> None:
         )
         for frames in (9, 17)
     }
+
     for case in cases:
         name, *conditions = case.split("+")
         recipe = inherit_conditions(shrink(name, folder / case), conditions, folder / case / "base")

@@ -23,7 +23,10 @@ def write(
     clip_fps: float | None = None,
     **columns,
 ) -> Path:
-    """Two shards of `copies` times six clips; `columns` are selection columns, as values or functions of the row's number."""
+    """Writes a small training dataset of six rendered clips in two shards, repeated `copies` times.
+
+    `columns` override columns of its selection table, as values or as functions of the row number.
+    """
     store = Store()
     rows = []
     clips = [scene.clip(kind, frames=frames, height=height, width=width, focal=0.9 * width) for kind in KINDS]
@@ -37,6 +40,7 @@ def write(
                 row = shards.index_row(clip, dataset=shard, work_key=clip_id)
                 items.append((clip_id, shards.encode(clip, store), row))
             shards.write_shard(root / "shards", name, items)
+
     for number, row in enumerate(shards.read_index(root / "shards").to_pylist()):
         chosen = {name: row.get(name) for name in SELECTION.names} | {
             "keep": True, "weight": 1.0, "outcome": "pass", "reasons": [], "split": "train",
@@ -48,12 +52,12 @@ def write(
 
 
 def damage(root: Path, number: int) -> str:
-    """Inverts four bytes of the depth of a clip, and returns its ID."""
+    """Corrupts four bytes of a clip's depth in its shard, and returns the clip's ID."""
     row = pq.read_table(root / "selection.parquet").to_pylist()[number]
     depth = next(part for part in row["parts"] if part["name"].startswith("depth"))
     with (root / row["shard"]).open("r+b") as file:
         file.seek(depth["offset"] + depth["size"] // 2)
-        found = file.read(4)
+        original_bytes = file.read(4)
         file.seek(-4, 1)
-        file.write(bytes(byte ^ 255 for byte in found))
+        file.write(bytes(byte ^ 255 for byte in original_bytes))
     return row["clip_id"]

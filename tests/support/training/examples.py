@@ -29,10 +29,10 @@ def built(**config) -> Models:
 
 
 def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:
-    """What a perfect decoder would say."""
+    """Returns a batch's ground-truth labels in the form of the decoder's predictions."""
     camera = pose.encode(of.world_from_cam, of.intrinsics, *of.key_depth.shape[-2:])
     logit = torch.where(of.dynamic, 30.0, -30.0)
-    found = Predicted(
+    predicted = Predicted(
         depth=of.key_depth,
         points=of.points,
         camera=camera,
@@ -40,7 +40,7 @@ def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:
         sky_logit=torch.where(of.sky, 30.0, -30.0),
         scene_flow=of.scene_flow,
     )
-    return changed(found, **{name: value.to(dtype) for name, value in found.tensors().items()})
+    return changed(predicted, **{name: value.to(dtype) for name, value in predicted.tensors().items()})
 
 
 def changed(predicted: Predicted, **parts: torch.Tensor) -> Predicted:

@@ -21,7 +21,7 @@ RATES, EXPLODING, STUMBLING = (1e-3, 2e-3, 5e-4), 3.0, 0.5
 
 
 class Step(NamedTuple):
-    """All that decides one optimizer step. A tuple of steps stands for the weights that they give."""
+    """The settings that determine one optimizer step. A tuple of steps stands for the weights that they produce."""
 
     phase: int
     kind: str
@@ -41,6 +41,8 @@ def is_broken(weights: Weights) -> bool:
 
 @dataclass(frozen=True)
 class Command:
+    """The `--set` options and the `--back-to` step of one `worldreel train` command."""
+
     options: tuple[str, ...] = ()
     back_to: int | None = None
 
@@ -55,12 +57,15 @@ class Command:
 
 @dataclass(frozen=True)
 class Options:
+    """The training options that decide whether a run can be resumed, in a simplified form for randomized tests."""
+
     phases: tuple[tuple[str, int, float], ...]
     """The kind, the steps and the learning rate of each phase."""
     seed: int = 3
     allows_other_data: bool = False
 
     def changed(self, option: str) -> "Options":
+        """Returns a copy with one `--set` option (`name=value`) applied. Options that are not modeled are ignored."""
         name, _, text = option.partition("=")
         value = yaml.safe_load(text)
         phases = list(self.phases)
@@ -84,21 +89,25 @@ class Options:
         return [(index, kind, rate) for index, (kind, steps, rate) in enumerate(self.phases) for _ in range(steps)]
 
     def can_follow(self, weights: Weights, data: int) -> bool:
-        """Finished steps keep their phase and seed, and every other change must apply to some step that remains."""
+        """Returns whether training may resume with these options and dataset version after the steps in `weights`.
+
+        Finished steps must keep their phase and seed, and every other change must apply to some step that remains.
+        """
         done = self.schedule[: len(weights)]
         remaining = self.schedule[len(weights) :]
         if [(step.phase, step.kind, step.seed) for step in weights] != [(*entry[:2], self.seed) for entry in done]:
             return False
+
         last_rates = {step.phase: step.rate for step in weights}
-        over = last_rates.keys() - {index for index, *_ in remaining}
-        if any(self.phases[index][2] != last_rates[index] for index in over):
+        finished_phases = last_rates.keys() - {index for index, *_ in remaining}
+        if any(self.phases[index][2] != last_rates[index] for index in finished_phases):
             return False
         return not weights or weights[-1].data == data or (self.allows_other_data and bool(remaining))
 
 
 @dataclass
 class Model:
-    """What must be in a run folder."""
+    """A reference model of the trainer, which predicts the checkpoints and the exported model in a run folder."""
 
     options: Options
     data: int = 0
@@ -119,12 +128,16 @@ class Model:
         return command.back_to is not None and command != self.went_back
 
     def run(self, command: Command, event: str = "", event_step: int = 0) -> str:
-        """Returns how the command ends. The `event` is a `kill` or a `stop` before a step, or a `kill at the start`."""
+        """Simulates a `worldreel train` command, and returns its expected outcome, such as "refused" or "finished".
+
+        `event` interrupts it: a `kill` or a `stop` at `event_step`, or a `kill at the start`.
+        """
         options = self.options
         goes_back = self.goes_back(command)
         self.advised_step = None
         for option in command.options:
             options = options.changed(option)
+
         first = command.back_to if goes_back else max(self.saved, default=0)
         if first and first not in self.saved:
             return "refused"
@@ -133,6 +146,7 @@ class Model:
             return "refused"
         if not goes_back and self.exported == weights and len(options.schedule) == first:
             return "finished before"
+
         self.options = options
         self.first_base = self.base if self.first_base is None else self.first_base
         if goes_back:
@@ -150,6 +164,7 @@ class Model:
         self.kept = self.kept & self.saved.keys()
 
     def _train(self, weights: Weights, event: str, event_step: int) -> str:
+        """Simulates the remaining training steps and their checkpoints, and returns how the run ends."""
         schedule = self.options.schedule
 
         def has_ended_phase() -> bool:
@@ -176,7 +191,10 @@ class Model:
         return "finished"
 
     def _diverge(self) -> str:
-        """Keeps the last checkpoint whose weights, and those of the 16 steps before, were not broken."""
+        """Simulates a diverged training run, which keeps its last healthy checkpoint and recommends it.
+
+        A checkpoint is healthy if neither its weights nor those of the 16 steps before were broken.
+        """
         sound = [
             step
             for step, weights in self.saved.items()
@@ -196,7 +214,7 @@ def first_options(rng: random.Random, diverges: bool, is_warm: bool) -> Options:
 
 
 def random_command(rng: random.Random, model: Model, diverges: bool) -> Command:
-    """A command that changes up to two options, and may go back, even to a step that was never saved."""
+    """Draws a `train` command that changes up to two options, and may roll back, even to an unsaved step."""
     phases = model.options.phases
     options = []
     for _ in range(rng.choice([0, 1, 1, 1, 2])):

@@ -23,7 +23,7 @@ def after_backward(spy):
 
 
 def late_signal():
-    """Within it, this process, which must be a forked one, gets SIGTERM when a training exports its model."""
+    """Returns a patch that raises SIGTERM just before training exports its model. Use it only in a forked process."""
     save = export.save
 
     def signal_and_save(*arguments):

@@ -15,7 +15,7 @@ TEXT = {"vocab_size": 136, "d_model": 32, "d_kv": 16, "d_ff": 64, "num_layers": 
 
 
 def _tokenizer(folder: Path) -> None:
-    """A sentencepiece model alone, without the `tokenizer.json` that transformers would write."""
+    """Trains and saves a tiny T5 SentencePiece tokenizer, without transformers' `tokenizer.json`."""
     model = io.BytesIO()
     sentencepiece.SentencePieceTrainer.train(
         sentence_iterator=iter(SENTENCES * 4), model_writer=model, vocab_size=36, hard_vocab_limit=False,
@@ -30,6 +30,7 @@ def _tokenizer(folder: Path) -> None:
 
 
 def _cogvideox() -> dict:
+    """Builds the components of a tiny CogVideoX with random weights, by the names of their subfolders."""
     transformer = diffusers.CogVideoXTransformer3DModel(
         num_attention_heads=2,
         attention_head_dim=16,
@@ -59,6 +60,7 @@ def _cogvideox() -> dict:
 
 
 def _wan() -> dict:
+    """Builds the components of a tiny Wan 2.1 with random weights, by the names of their subfolders."""
     transformer = diffusers.WanTransformer3DModel(
         num_attention_heads=2,
         attention_head_dim=16,
@@ -85,6 +87,7 @@ def _wan() -> dict:
 
 
 def _wan22() -> dict:
+    """Builds the components of a tiny Wan 2.2 with random weights, by the names of their subfolders."""
     transformer = diffusers.WanTransformer3DModel(
         num_attention_heads=2,
         attention_head_dim=16,
@@ -117,7 +120,7 @@ PARTS = {"cogvideox": _cogvideox, "wan-2.1": _wan, "wan-2.2": _wan22}
 
 
 def write(name: str, folder: Path) -> Path:
-    """Writes a base in bfloat16, with its transformer in several files, as the published ones are."""
+    """Saves a tiny video diffusion model in its published layout: in bfloat16, with a sharded transformer."""
     torch.manual_seed(0)
     for subfolder, part in PARTS[name]().items():
         if isinstance(part, torch.nn.Module):

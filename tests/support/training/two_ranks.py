@@ -52,13 +52,18 @@ OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 11), batch=2, reading=rank
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:
-    """By `accelerate launch`, as many scripts do it. `damaged` is a dataset folder with a damaged clip."""
+    """Runs this file's training scenarios on two ranks with `accelerate launch`, and asserts that they succeed.
+
+    `root` is an intact dataset folder, and `damaged` is one with a corrupted clip. The runs are written to `folder`.
+    """
     options = f"--multi_gpu --num_processes={NUM_RANKS} --num_machines=1 --mixed_precision=no --dynamo_backend=no"
     launcher = [str(Path(sys.executable).with_name("accelerate")), "launch", *options.split(), "--main_process_port=0"]
     path = os.pathsep.join((str(Path(__file__).parents[3]), os.environ["PYTHONPATH"]))
-    paths = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": path}
-    done = subprocess.run([*launcher, __file__, root, damaged, folder], env=paths, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr[-5000:]
+    environment = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": path}
+    result = subprocess.run(
+        [*launcher, __file__, root, damaged, folder], env=environment, capture_output=True, text=True
+    )
+    assert result.returncode == 0, result.stderr[-5000:]
 
 
 def main(root: str, damaged: str, folder: str) -> None:

@@ -22,7 +22,11 @@ class UnreliableClip:
 
 @cache
 def make(seed: int = 0) -> UnreliableClip:
-    """Sky at the top, an overlay at the bottom, and random blocks of holes, unknown pixels, low confidence and wrong flow."""
+    """Builds a clip whose labels have the defects of real footage, together with the masks of the affected pixels.
+
+    It has sky at the top, an overlay at the bottom, and random blocks of missing depth, unknown motion, low confidence
+    and wrong flow.
+    """
     clip = scene.tiny("many_moving")
     random = np.random.default_rng(seed)
     frames, height, width = clip.shape
@@ -38,6 +42,7 @@ def make(seed: int = 0) -> UnreliableClip:
     unknown = (blocks() < 0.1) & ~motion.dynamic & ~sky
     valid = ~sky & ~holes
     is_known = valid & ~unknown
+
     motion = replace(
         motion,
         sky=sky,

@@ -10,7 +10,10 @@ from worldreel.pipelines.engine.tasks import Task
 
 
 class Probe:
-    """Describes its process. The task `crash` ends the process, and `killed` is killed at its first attempt."""
+    """A test worker that reports its process ID and torch's thread count.
+
+    The task `crash` ends the process, and the task `killed` kills it on the first attempt only.
+    """
 
     def __call__(self, task: Task) -> dict[str, Any]:
         if task.key == "crash":

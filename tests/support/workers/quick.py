@@ -55,7 +55,7 @@ def load_networks() -> sharing.Host:
 
 
 class Labels:
-    """A flat world in front of a camera at rest: every slot filled, nothing computed."""
+    """A fake annotator that instantly fills in a clip's missing labels with a flat, static scene and a fixed camera."""
 
     def __init__(self) -> None:
         self._network = _load_network()

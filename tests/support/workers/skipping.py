@@ -6,7 +6,7 @@ from worldreel.pipelines.engine.tasks import StagesNotLoaded, Task
 
 
 class SkippingWorker:
-    """Reports its skipped stages, unless the task needs one of them."""
+    """A test worker that reports which labeling stages it did not load, and raises if a task needs one of them."""
 
     def __init__(self, skipped_stages: tuple[str, ...]) -> None:
         self._skipped_stages = skipped_stages

@@ -13,7 +13,7 @@ from worldreel.pipelines.recipes import AnnotateRecipe
 
 
 class ThreadPool:
-    """Workers in threads of this process: as many at once as processes, without their start."""
+    """A pool of fake annotation workers in threads, which gives tests concurrency without starting processes."""
 
     def __init__(self, recipe: AnnotateRecipe, count: int, source: str = "") -> None:
         self.workers = [quick.quick_worker(recipe, source)] * count
@@ -41,7 +41,7 @@ class ThreadPool:
 
 
 def failing(recipe: AnnotateRecipe, kind: str, number: int | None = None) -> Callable[[], ThreadPool]:
-    """Workers that fail the tasks of this kind for a.mp4, or only its clip with this number."""
+    """Returns a factory of worker pools that fail this `kind` of task for a.mp4, or only for its clip `number`."""
 
     class Failing(ThreadPool):
         def _do(self, worker: int, task: Task) -> Outcome:

@@ -17,7 +17,7 @@ from worldreel.shared.process import heartbeat
 
 
 class Wild:
-    """Answers at once, or does what the task's key says."""
+    """A test worker that returns at once, or simulates the fault named by the task's key, such as a crash."""
 
     def __init__(self, *, refuse: str = "", hang: bool = False) -> None:
         if refuse:
@@ -44,15 +44,18 @@ class OutOfMemoryError(RuntimeError):
 
 
 def misbehave(video: Path) -> None:
-    """`segv_a.mp4` ends its worker by a segmentation fault, `once_kill_a.mp4` does so the first time only."""
-    what, *rest = video.stem.split("_")
-    if what == "once":
-        what = rest[0]
+    """Simulates the fault that a video's name begins with, such as a segmentation fault for `segv_a.mp4`.
+
+    With the prefix `once_`, as in `once_kill_a.mp4`, the fault happens only the first time.
+    """
+    fault, *rest = video.stem.split("_")
+    if fault == "once":
+        fault = rest[0]
         flag = video.with_suffix(".happened")
         if flag.exists():
             return
         flag.touch()
-    match what:
+    match fault:
         case "raise":
             raise RuntimeError("a bug")
         case "shape":  # a bug, of the class that NumPy raises for shapes

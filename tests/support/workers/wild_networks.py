@@ -30,7 +30,10 @@ def meet(folder: str, name: str) -> None:
 
 @sharing.shareable
 def load_model() -> Callable[[str], Callable[[str], tuple[str, int]]]:
-    """Like SAM, it takes a frame and returns a function that answers questions about it."""
+    """Returns a fake model that, like SAM, embeds an input and returns a function for querying it.
+
+    The input is a task's key, which may name a fault for the query to simulate.
+    """
 
     def embed(key: str) -> Callable[[str], tuple[str, int]]:
         def ask(folder: str) -> tuple[str, int]:
@@ -60,7 +63,11 @@ def load_networks(unless: str = "") -> sharing.Host:
 
 
 class Asking:
-    """A task's `between` and `inside` name folders in which it meets the test: between its two calls, and during the second."""
+    """A test worker that makes two calls to a model in a shared process, and reports the process IDs and timings.
+
+    A task's arguments `between` and `inside` name folders in which the worker waits for the test's signal: between the
+    two calls, or during the second.
+    """
 
     def __init__(self) -> None:
         assert calls.caller is not None
@@ -79,6 +86,7 @@ class Asking:
 
 
 def group(size: int, *, unless: str = "", **limits: Any) -> list[Worker]:
+    """Describes `size` test workers that share one model process, which fails to start if the file `unless` exists."""
     worker = Worker(
         factory="tests.support.workers.wild_networks:Asking",
         path=(str(Path(__file__).parents[3]),),

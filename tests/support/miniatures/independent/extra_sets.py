@@ -15,7 +15,7 @@ SPRING_BASELINE_M = 0.065
 
 
 def tartanair(root: Path, world: World, *, env: str = "office") -> None:
-    """f32 metres, poses camera-to-world in forward, right, down; flow of the camera alone with its mask."""
+    """Writes the scene in TartanAir's layout: float32 depth in meters, masked flow, and NED camera poses."""
     folder = root / env / "Easy" / "P000"
     for t in range(world.num_frames):
         files.image(folder / f"image_left/{t:06d}_left.png", world.rgb[t])
@@ -31,7 +31,10 @@ def tartanair(root: Path, world: World, *, env: str = "office") -> None:
 
 
 def tartanair_v2(root: Path, world: World, *, env: str = "ArchVizTinyHouseDay", npz: bool = False) -> None:
-    """Depth as the bytes of a float32 in four channels; flow as u16 PNG or as npz of both directions."""
+    """Writes the scene in TartanAir V2's layout, with float32 depth packed into the four channels of a PNG.
+
+    Flow is a 16-bit PNG, or with `npz` a NumPy file with both directions.
+    """
     folder = root / env / "Data_easy" / "P000"
     for t in range(world.num_frames):
         files.image(folder / f"image_lcam_front/{t:06d}_lcam_front.png", world.rgb[t])
@@ -40,6 +43,7 @@ def tartanair_v2(root: Path, world: World, *, env: str = "ArchVizTinyHouseDay", 
         files.image(folder / f"depth_lcam_front/{t:06d}_lcam_front_depth.png", bgra[..., [2, 1, 0, 3]])
         if t + 1 == world.num_frames:
             continue
+
         flow, defined, visible, _ = world.flow(t, t + 1)
         name = folder / f"flow_lcam_front/{t:06d}_{t + 1:06d}_flow"
         if npz:
@@ -51,6 +55,7 @@ def tartanair_v2(root: Path, world: World, *, env: str = "ArchVizTinyHouseDay", 
                 flow_bwd=back.transpose(2, 0, 1)[None].astype("f4"),
             )
             continue
+
         scaled = np.round(flow * 64 + 32768).astype(np.uint16)
         bad = np.where(defined & visible, 0, np.where(defined, 1, 200)).astype(np.uint16)
         files.image(
@@ -60,7 +65,7 @@ def tartanair_v2(root: Path, world: World, *, env: str = "ArchVizTinyHouseDay", 
 
 
 def _ned_poses(world: World) -> str:
-    """tx ty tz qx qy qz qw: body axes forward, right, down, in a world of north, east, down."""
+    """Formats the camera poses as lines `tx ty tz qx qy qz qw`, from forward-right-down axes to north-east-down."""
     ned_from_world = np.array([[0, 1, 0], [1, 0, 0], [0, 0, -1.0]])
     lines = []
     for pose in world.world_from_cam:
@@ -76,13 +81,17 @@ def _npy(path: Path, array: np.ndarray) -> None:
 
 
 def kubric(root: Path, world: World, *, scene: str = "0", depth: str = "tiff") -> None:
-    """Ray lengths, flow rows first and scaled to its range, OpenGL cameras, poses of every instance."""
+    """Writes the scene in Kubric's layout, with OpenGL cameras and the poses of all instances.
+
+    Depth is stored as ray lengths, and flow as (rows, columns), scaled to its range.
+    """
     folder = root / scene
     fx, fy, cx, cy = world.intrinsics
     rays = np.linalg.norm(
         np.concatenate(((world.centers() - (cx, cy)) / (fx, fy), np.ones((*world.z.shape[1:], 1))), axis=-1), axis=-1
     )
     lengths = np.where(world.sky, 1e10 if depth == "tiff" else 60.0, world.z * rays)
+
     ranges: dict = {}
     for direction in ("forward", "backward"):
         flows = []
@@ -111,6 +120,7 @@ def kubric(root: Path, world: World, *, scene: str = "0", depth: str = "tiff") -
             files.image(
                 folder / f"depth_{t:05d}.png", np.round((lengths[t] - low) / (high - low) * 65535).astype(np.uint16)
             )
+
     flip = np.diag((1, -1, -1))
     metadata: dict = {"frame_rate": 12, "num_frames": world.num_frames, "resolution": [world.width, world.height]}
     metadata["depth_range"] = [ranges["depth"]["min"], ranges["depth"]["max"]] if "depth" in ranges else [0, 0]
@@ -135,7 +145,10 @@ def kubric(root: Path, world: World, *, scene: str = "0", depth: str = "tiff") -
 
 
 def spring(root: Path, world: World, *, scene: str = "0001") -> None:
-    """Disparity and flow in HDF5 at twice the size: pixel (i, j) of the image is sample (2i, 2j)."""
+    """Writes the scene in the Spring dataset's layout.
+
+    Disparity and flow are HDF5 files at twice the resolution: pixel (i, j) of the image is sample (2i, 2j).
+    """
     folder = root / "train" / scene
     for t in range(world.num_frames):
         n = t + 1
@@ -150,6 +163,7 @@ def spring(root: Path, world: World, *, scene: str = "0001") -> None:
             z = world.project(world.at(world.points[t], world.ids[t], t, other), other)[1]
             disparity = _disparity(world, np.where(defined, z, np.inf))
             _h5(folder / f"disp2_{direction}_left/disp2_{direction}_left_{n:04d}.dsp5", "disparity", disparity)
+
     rows = [" ".join(f"{value:.12g}" for value in world.intrinsics)] * world.num_frames
     files.text(folder / "cam_data/intrinsics.txt", "\n".join(rows) + "\n")
     rows = [" ".join(f"{value:.12g}" for value in pose.ravel()) for pose in world.cam_from_world]
@@ -169,7 +183,7 @@ def _h5(path: Path, key: str, array: np.ndarray) -> None:
 
 
 def virtual_kitti2(root: Path, world: World, *, scene: str = "Scene01", variation: str = "clone") -> None:
-    """u16 centimetres, flow and camera-frame scene flow scaled to 16 bits, integer-centre K, two cameras."""
+    """Writes the scene in Virtual KITTI 2's layout, for two cameras whose pixel centers are at integer coordinates."""
     base = root / scene / variation
     intrinsics = ["frame cameraID K[0,0] K[1,1] K[0,2] K[1,2]"]
     extrinsics = ["frame cameraID r1,1 r1,2 r1,3 t1 " + "x " * 11 + "1"]
@@ -185,12 +199,14 @@ def virtual_kitti2(root: Path, world: World, *, scene: str = "Scene01", variatio
 
 
 def _vkitti_frame(frames: Path, world: World, t: int, camera: str, size: np.ndarray) -> None:
+    """Writes one Virtual KITTI 2 frame: RGB, instances, and 16-bit depth (cm), flow and camera-frame scene flow."""
     files.image(frames / f"rgb/{camera}/rgb_{t:05d}.jpg", world.rgb[t])
     depth = np.where(world.sky[t], 65535, np.round(np.where(world.sky[t], 1, world.z[t]) * 100)).astype(np.uint16)
     files.image(frames / f"depth/{camera}/depth_{t:05d}.png", depth)
     files.image(
         frames / f"instanceSegmentation/{camera}/instancegt_{t:05d}.png", np.maximum(world.ids[t], 0).astype(np.uint8)
     )
+
     for direction, other in (("forward", t + 1), ("backward", t - 1)):
         if not 0 <= other < world.num_frames:
             continue
@@ -198,18 +214,23 @@ def _vkitti_frame(frames: Path, world: World, t: int, camera: str, size: np.ndar
         scaled = np.round((flow / (size - 1) + 1) / 2 * 65535).clip(0, 65535)
         blue = np.where(defined, 65535, 0)
         files.image(frames / f"{direction}Flow/{camera}/flow_{t:05d}.png", np.dstack((scaled, blue)).astype(np.uint16))
+
         onward = world.at(world.points[t], world.ids[t], t, other)
-        here = world.points[t] @ world.cam_from_world[t, :3, :3].T + world.cam_from_world[t, :3, 3]
-        there = onward @ world.cam_from_world[other, :3, :3].T + world.cam_from_world[other, :3, 3]
-        scaled = np.round(((there - here).clip(-10, 10) / 10 + 1) / 2 * 65535)
+        p_cam = world.points[t] @ world.cam_from_world[t, :3, :3].T + world.cam_from_world[t, :3, 3]
+        p_other_cam = onward @ world.cam_from_world[other, :3, :3].T + world.cam_from_world[other, :3, 3]
+        scaled = np.round(((p_other_cam - p_cam).clip(-10, 10) / 10 + 1) / 2 * 65535)
         files.image(frames / f"{direction}SceneFlow/{camera}/sceneFlow_{t:05d}.png", scaled.astype(np.uint16))
 
 
 def sintel(root: Path, world: World, *, sequence: str = "alley_1") -> None:
-    """`.dpt`, `.flo` and `.cam` with the tag 202021.25; no flow for the last frame; integer-centre K."""
+    """Writes the scene in MPI Sintel's layout, with its binary `.dpt`, `.flo` and `.cam` files.
+
+    The last frame has no flow, and pixel centers are at integer coordinates.
+    """
     base = root / "training"
     tag = struct.pack("<f", 202021.25)
     k = world.k - np.array([[0, 0, 0.5], [0, 0, 0.5], [0, 0, 0]])
+
     for t in range(world.num_frames):
         name = f"{sequence}/frame_{t + 1:04d}"
         head = tag + struct.pack("<ii", world.width, world.height)
@@ -230,7 +251,7 @@ def sintel(root: Path, world: World, *, sequence: str = "alley_1") -> None:
 def realestate10k(
     root: Path, world: World, *, clip: str = "0000cc6d8b108390", split: str = "train", fps: float = 10.0
 ) -> None:
-    """Text alone, and frames named by their microseconds."""
+    """Writes the scene as a RealEstate10K pose file, with frames named after their timestamps in microseconds."""
     lines = ["https://www.youtube.com/watch?v=abc"]
     fx, fy, cx, cy = world.intrinsics / (world.width, world.height, world.width, world.height)
     for t in range(world.num_frames):

@@ -28,16 +28,16 @@ def raw(path: Path, content: bytes) -> None:
 
 
 def exr(channels: dict[str, np.ndarray], *, compressed: bool = True) -> bytes:
-    """OpenEXR scan lines of float16 or float32 channels, plain or in ZIP blocks of 16 lines."""
+    """Encodes float16 or float32 channels as a scan-line OpenEXR file, uncompressed or in ZIP blocks of 16 lines."""
     names = sorted(channels)
     height, width = channels[names[0]].shape
     kinds = {np.dtype(np.float16): 1, np.dtype(np.float32): 2}
-    listed = (
+    channel_list = (
         b"".join(n.encode() + b"\0" + struct.pack("<iIii", kinds[channels[n].dtype], 0, 1, 1) for n in names) + b"\0"
     )
     window = struct.pack("<4i", 0, 0, width - 1, height - 1)
     attributes = [
-        ("channels", "chlist", listed),
+        ("channels", "chlist", channel_list),
         ("compression", "compression", bytes([3 if compressed else 0])),
         ("dataWindow", "box2i", window),
         ("displayWindow", "box2i", window),
@@ -46,10 +46,12 @@ def exr(channels: dict[str, np.ndarray], *, compressed: bool = True) -> bytes:
         ("screenWindowCenter", "v2f", struct.pack("<2f", 0, 0)),
         ("screenWindowWidth", "float", struct.pack("<f", 1)),
     ]
+
     head = b"\x76\x2f\x31\x01" + struct.pack("<i", 2)
     for name, kind, value in attributes:
         head += name.encode() + b"\0" + kind.encode() + b"\0" + struct.pack("<i", len(value)) + value
     head += b"\0"
+
     lines = 16 if compressed else 1
     blocks = []
     for top in range(0, height, lines):
@@ -58,11 +60,12 @@ def exr(channels: dict[str, np.ndarray], *, compressed: bool = True) -> bytes:
         packed = _zipped(data) if compressed else data
         packed = packed if len(packed) < len(data) else data
         blocks.append(struct.pack("<ii", top, len(packed)) + packed)
+
     offsets = b""
-    at = len(head) + 8 * len(blocks)
+    offset = len(head) + 8 * len(blocks)
     for block in blocks:
-        offsets = offsets + struct.pack("<Q", at)
-        at = at + len(block)
+        offsets = offsets + struct.pack("<Q", offset)
+        offset = offset + len(block)
     return head + offsets + b"".join(blocks)
 
 

@@ -18,7 +18,7 @@ Change = Callable[[dict[str, Feature]], None]
 
 
 def sample(world: World, *, sky_m: float = 60.0) -> dict[str, Any]:
-    """A scene as MOVi's page describes it: nested names, arrays of s frames. Flow beyond the ends is 0."""
+    """Converts the scene to the nested dictionary of a Kubric MOVi sample. Flow past the first or last frame is 0."""
     fx, fy, cx, cy = world.intrinsics
     right, down = ((world.centers() - (cx, cy)) / (fx, fy)).transpose(2, 0, 1)
     lengths = np.where(world.sky, sky_m, world.z * np.sqrt(right**2 + down**2 + 1))
@@ -28,6 +28,7 @@ def sample(world: World, *, sky_m: float = 60.0) -> dict[str, Any]:
         zero = np.zeros((world.height, world.width, 2))
         uv = [world.flow(t, t + step)[0] if t + step in frames else zero for t in frames]
         coded[name] = _coded(np.stack(uv)[..., ::-1])
+
     opengl = world.world_from_cam @ np.diag((1.0, -1.0, -1.0, 1.0))
     boxes = [np.stack([world.box_pose(box, t) for t in range(world.num_frames)]) for box in (1, 2, 3)]
     return {
@@ -61,17 +62,19 @@ def _poses(poses: np.ndarray) -> dict[str, np.ndarray]:
 
 
 def features(world: World, **config: float) -> dict[str, Feature]:
-    """The sample as TFDS flattens it: images as PNG, tensors as runs of their numbers, one object's after the other's."""
+    """Converts the scene to a MOVi sample's flat TFDS features, with images as PNG and tensors as 1-D arrays."""
     nested = sample(world, **config)
     flat: dict[str, Feature] = {"background": [nested["background"].encode()]}
     for group in ("metadata", "camera"):
         for name, value in nested[group].items():
-            text = isinstance(value, str)
-            flat[f"{group}/{name}"] = [value.encode()] if text else _numbers(np.atleast_1d(value).ravel())
+            is_text = isinstance(value, str)
+            flat[f"{group}/{name}"] = [value.encode()] if is_text else _numbers(np.atleast_1d(value).ravel())
+
     for name in ("positions", "quaternions"):
-        flat[f"instances/{name}"] = np.concatenate([one[name].ravel() for one in nested["instances"]])
+        flat[f"instances/{name}"] = np.concatenate([instance[name].ravel() for instance in nested["instances"]])
     flat["instances/bboxes/ragged_flat_values"] = np.linspace(0, 1, 24, dtype=np.float32)
     flat["instances/bboxes/ragged_row_lengths_0"] = np.array((3, 2, 1))
+
     for name in ("video", "segmentations", "depth"):
         flat[name] = [png(image) for image in nested[name]]
     for name in ("forward_flow", "backward_flow"):
@@ -88,7 +91,10 @@ def png(image: np.ndarray) -> bytes:
 
 
 def write(root: Path, world: World, *, change: Change | None = None, records: int = 1, **config: float) -> Path:
-    """The same scene so many times in one file, as `change` leaves its features; returns the file."""
+    """Writes the scene `records` times into a MOVi TFRecord file, and returns its path.
+
+    `change` may edit the features before they are written.
+    """
     flat = features(world, **config)
     if change is not None:
         change(flat)
@@ -138,7 +144,7 @@ def _feature(values: Feature) -> bytes:
 
 
 def _varints(values: np.ndarray) -> bytes:
-    """As `_varint`, all at once: a row of groups a number, of which those up to its last are kept."""
+    """Encodes an array of integers as consecutive protobuf varints. It is a vectorized `_varint`."""
     unsigned = values.astype(np.int64).view(np.uint64)
     groups = [unsigned]
     while groups[-1].max(initial=0) > 127:

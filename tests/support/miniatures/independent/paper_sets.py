@@ -15,7 +15,10 @@ PALETTE = np.array([(0, 0, 0), (190, 20, 30), (20, 200, 60), (40, 60, 220), (230
 
 
 def point_odyssey(root: Path, world: World, *, split: str = "train", scene: str = "ani", num_tracks: int = 800) -> None:
-    """u16 depth floored at 1000/65535 m, sky 65535; `extrinsics` is cam_from_world; one color per object; tracks."""
+    """Writes the scene in PointOdyssey's layout, with point tracks and one mask color per object.
+
+    Depth is rounded down to 16-bit steps of 1000/65535 m, with 65535 for the sky. `extrinsics` is cam_from_world.
+    """
     folder = root / split / scene
     raw = np.floor(np.where(world.sky, 1.0, np.minimum(world.z, 999.0) / 1000) * 65535)
     for t in range(world.num_frames):
@@ -23,6 +26,7 @@ def point_odyssey(root: Path, world: World, *, split: str = "train", scene: str 
         files.image(folder / f"depths/depth_{t:05d}.png", raw[t].astype(np.uint16))
         files.image(folder / f"masks/mask_{t:05d}.png", PALETTE[np.maximum(world.ids[t], 0)])
         files.image(folder / f"normals/normal_{t:05d}.jpg", np.full((*world.z.shape[1:], 3), 128, np.uint8))
+
     points, pixels, visible, _ = world.tracks(num_tracks)
     np.savez(
         folder / "anno.npz",
@@ -42,7 +46,7 @@ BODIES = {1: "00", 2: "01", 3: "02"}
 
 
 def bedlam(root: Path, world: World, *, scene: str = "20221010_3_2000_batch01", sequence: int = 0) -> None:
-    """float32 centimetres in EXR, Unreal's yaw, pitch and roll, masks of body parts."""
+    """Writes the scene in BEDLAM's layout: float32 EXR depth in centimeters, Unreal cameras and body-part masks."""
     seq = f"seq_{sequence:06d}"
     folder = root / scene
     for t in range(world.num_frames):
@@ -50,6 +54,7 @@ def bedlam(root: Path, world: World, *, scene: str = "20221010_3_2000_batch01", 
         files.image(folder / f"png/{seq}/{name}.png", world.rgb[t])
         files.raw(folder / f"depth/{seq}/{name}_depth.exr", files.exr({"Depth": (world.z[t] * 100).astype(np.float32)}))
         _person_masks(folder / f"masks/{seq}", name, world, t)
+
     _unreal_csv(folder / f"ground_truth/camera/{seq}_camera.csv", world, seq)
     files.text(folder / f"ground_truth/meta_exr/{seq}_meta.json", json.dumps({"frames": world.num_frames}))
     comment = f'"sequence_name={seq};frames={world.num_frames};hdri=x"'
@@ -63,7 +68,7 @@ def bedlam(root: Path, world: World, *, scene: str = "20221010_3_2000_batch01", 
 
 
 def bedlam2(root: Path, world: World, *, scene: str = "20240416_1_171_yogastudio", sequence: int = 0) -> None:
-    """float16 centimetres, sharp images beside the depth, cameras of the depth's time; an actor out of view has no file."""
+    """Writes the scene in BEDLAM2's layout: float16 depth in cm, with matching sharp images and cameras."""
     seq = f"seq_{sequence:06d}"
     folder = root / scene
     for t in range(world.num_frames):
@@ -79,6 +84,7 @@ def bedlam2(root: Path, world: World, *, scene: str = "20240416_1_171_yogastudio
 
 
 def _person_masks(folder: Path, name: str, world: World, t: int) -> None:
+    """Writes one frame's BEDLAM masks, treating each box as a person. A person out of view gets no files."""
     ids = world.ids[t]
     rows = np.arange(world.height)[:, None]
     files.image(folder / f"{name}_env.png", np.where(ids <= 0, 255, 0).astype(np.uint8))
@@ -92,11 +98,15 @@ def _person_masks(folder: Path, name: str, world: World, t: int) -> None:
 
 
 def _unreal_csv(path: Path, world: World, seq: str) -> None:
-    """Unreal: x north, y east, z up (left-handed), centimetres; the camera's forward, right and up axes as angles."""
+    """Writes the cameras as BEDLAM's CSV, with positions in centimeters and rotations as yaw, pitch and roll.
+
+    Unreal's world is left-handed, with x north, y east and z up.
+    """
     lines = ["name,x,y,z,yaw,pitch,roll,focal_length,sensor_width,sensor_height,hfov"]
     sensor_width = 36.0
     sensor_height = sensor_width * world.height / world.width
     focal = world.focal * sensor_width / world.width
+
     for t, pose in enumerate(world.world_from_cam):
         x, y, z = 100 * pose[[1, 0, 2], 3]
         forward = pose[[1, 0, 2], 2]
@@ -120,7 +130,7 @@ def dynamic_replica(
     ndc: str = "ndc_isotropic",
     tracks: bool = True,
 ) -> None:
-    """PyTorch3D cameras, the bits of float16 in PNGs, flow as double-wide PNGs; adds to the split's index."""
+    """Writes the scene as a stereo sequence in Dynamic Replica's layout, and adds it to the split's index."""
     base = root / split
     entries = []
     for camera in ("left", "right"):
@@ -131,6 +141,7 @@ def dynamic_replica(
                 entry["trajectories"] = {"path": f"{sequence}/trajectories/{t:06d}.pth"}
                 _replica_tracks(base / f"{sequence}/trajectories/{t:06d}.pth", world, t)
             entries.append(entry)
+
     index = base / f"frame_annotations_{split}.jgz"
     if index.exists():
         entries = json.loads(gzip.decompress(index.read_bytes())) + entries
@@ -138,6 +149,10 @@ def dynamic_replica(
 
 
 def _replica_frame(base: Path, world: World, t: int, camera: str, name: str, sequence: str, ndc: str) -> dict:
+    """Writes the files of one Dynamic Replica frame, and returns its index entry with a PyTorch3D camera.
+
+    The PNGs of depth and flow hold the bits of float16 values, with the flow's two components side by side.
+    """
     stem = f"{name}_{camera}-{t:04d}"
     paths = {
         "image": f"{sequence}/images/{stem}.png",
@@ -150,6 +165,7 @@ def _replica_frame(base: Path, world: World, t: int, camera: str, name: str, seq
     files.image(base / paths["depth"], z.astype(np.float16).view(np.uint16))
     files.image(base / paths["mask"], np.where(world.ids[t] >= 2, 255, 0).astype(np.uint8))
     files.image(base / paths["ids"], np.maximum(world.ids[t], 0).astype(np.uint8))
+
     flows = {}
     for direction, other in (("forward", t + 1), ("backward", t - 1)):
         key = f"flow_{direction}"
@@ -163,6 +179,7 @@ def _replica_frame(base: Path, world: World, t: int, camera: str, name: str, seq
         mask_path = f"{sequence}/flow_{direction}_mask/{stem}.png"
         files.image(base / mask_path, np.where(defined & visible, 255, 0).astype(np.uint8))
         flows |= {key: {"path": flow_path}, key + "_mask": {"path": mask_path}}
+
     half = np.array((world.width, world.height)) / 2
     scale = np.full(2, half.min()) if ndc == "ndc_isotropic" else half
     flip = np.diag((-1, -1, 1))
@@ -189,9 +206,10 @@ def _replica_frame(base: Path, world: World, t: int, camera: str, name: str, seq
 
 
 def _replica_tracks(path: Path, world: World, t: int) -> None:
+    """Saves the point tracks of frame `t` as a Dynamic Replica trajectory file."""
     points, pixels, visible, ids = world.tracks(800)
     image = torch.from_numpy(world.rgb[t])
-    found = {
+    tensors = {
         "traj_2d": torch.from_numpy(pixels[t]).float(),
         "traj_3d_world": torch.from_numpy(points[t]).float(),
         "verts_inds_vis": torch.from_numpy(visible[t]),
@@ -199,14 +217,14 @@ def _replica_tracks(path: Path, world: World, t: int) -> None:
         "img": image,
     }
     buffer = io.BytesIO()
-    torch.save(found, buffer)
+    torch.save(tensors, buffer)
     files.raw(path, buffer.getvalue())
 
 
 def omniworld(
     root: Path, world: World, *, uid: str = "0a1b2c3d4e5f", metric_scale: float = 25.0, first: int = 0
 ) -> None:
-    """Everything of a uid in one folder below `annotations`, images below `videos`; depths in scene units, one split."""
+    """Writes the scene in OmniWorld-Game's layout as a single split, with lengths in units of `metric_scale` meters."""
     folder, images = (root / top / "OmniWorld-Game" / uid for top in ("annotations", "videos"))
     frames = [first + t for t in range(world.num_frames)]
     for t, number in enumerate(frames):
@@ -217,6 +235,7 @@ def omniworld(
         files.image(folder / f"gdino_mask/{number:06d}.png", np.where(world.ids[t] == 3, 255, 0).astype(np.uint8))
     masks = {f"{n:06d}.png": {"mask_rle": coco_rle(world.ids[t] == 2)} for t, n in enumerate(frames)}
     files.text(folder / "subject_masks/split_0.json", json.dumps(masks))
+
     camera = {
         "focals": [world.focal] * world.num_frames,
         "cx": world.width / 2,
@@ -230,13 +249,14 @@ def omniworld(
     files.text(folder / "fps.txt", "FPS: 24.0\n")
     info = {"scene_name": uid, "split_num": 1, "split": [frames], "invalid_frame": []}
     files.text(folder / "split_info.json", json.dumps(info))
+
     table = root / "metadata/OmniWorld-Game_metadata.csv"
     rows = table.read_text() if table.exists() else "UID,Split Num,Frame Num,Metric Scale\n"
     files.text(table, rows + f"{uid},1,{world.num_frames},{metric_scale}\n")
 
 
 def quaternion(rotation: np.ndarray) -> np.ndarray:
-    """(w, x, y, z) of a 3 x 3 rotation: the eigenvector of Bar-Itzhack's symmetric matrix."""
+    """Converts a rotation matrix to a quaternion (w, x, y, z), by Bar-Itzhack's eigenvector method."""
     (xx, xy, xz), (yx, yy, yz), (zx, zy, zz) = rotation
     matrix = np.array(
         [
@@ -250,10 +270,12 @@ def quaternion(rotation: np.ndarray) -> np.ndarray:
 
 
 def coco_rle(mask: np.ndarray) -> dict:
-    """COCO's compressed run lengths: columns first, each count less the one two before, 5 bits a character."""
+    """Encodes a binary mask in COCO's compressed run-length format."""
     flat = mask.T.ravel().astype(int)
     edges = [*np.flatnonzero(np.diff(np.concatenate(([0], flat)))).tolist(), flat.size]
     counts = np.diff(np.concatenate(([0], edges))).tolist()
+
+    # Later counts are stored as the difference to the count two before, with 5 bits per character.
     letters = ""
     for index, count in enumerate(counts):
         value = count - counts[index - 2] if index > 2 else count

@@ -13,7 +13,7 @@ SUPERSAMPLES = 3
 
 
 def rotation(axis: str, degrees: float) -> np.ndarray:
-    """3 x 3, right-handed, about a coordinate axis."""
+    """Returns the 3 x 3 matrix of a right-handed rotation about the x, y or z axis."""
     c = np.cos(np.radians(degrees))
     s = np.sin(np.radians(degrees))
     i, j = {"x": (1, 2), "y": (2, 0), "z": (0, 1)}[axis]
@@ -38,7 +38,7 @@ def moved(transform: np.ndarray, points: np.ndarray) -> np.ndarray:
 
 @dataclass(frozen=True)
 class World:
-    """`num_frames` frames of it. Surfaces have ids: 0 the room, 1 the still box, 2 and 3 the moving ones, -1 the sky."""
+    """A ray-traced test scene. Its surface IDs are 0 (room), 1 (static box), 2 and 3 (moving boxes) and -1 (sky)."""
 
     num_frames: int = 6
     width: int = 96
@@ -69,7 +69,7 @@ class World:
 
     @cached_property
     def world_from_cam(self) -> np.ndarray:
-        """T x 4 x 4."""
+        """Returns the camera-to-world pose of each frame (T x 4 x 4)."""
         looking_north = np.array([[1, 0, 0], [0, 0, 1], [0, -1, 0.0]])  # columns: right, down, forward
         poses = []
         for t in range(self.num_frames):
@@ -85,7 +85,7 @@ class World:
         return np.linalg.inv(self.world_from_cam)
 
     def box_pose(self, box: int, t: int) -> np.ndarray:
-        """world_from_box of box 1, 2 or 3."""
+        """Returns the box-to-world pose of box 1, 2 or 3 in frame `t`. Box 1 never moves."""
         center = np.array(self.BOXES[box - 1][0])
         s = t if self.boxes_move else 0
         if box == 1:
@@ -104,7 +104,10 @@ class World:
         return np.stack(np.meshgrid(np.arange(self.width) + 0.5, np.arange(self.height) + 0.5), axis=-1)
 
     def cast(self, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """What is seen at pixel coordinates (... x 2) of frame t: depth along the optical axis (inf: sky), id, world point."""
+        """Casts rays through the pixels `uv` of frame `t`.
+
+        Returns z-depth (inf for sky), surface ID and world point.
+        """
         fx, fy, cx, cy = self.intrinsics
         rays = np.stack(((uv[..., 0] - cx) / fx, (uv[..., 1] - cy) / fy, np.ones(uv.shape[:-1])), axis=-1)
         direction = rays @ self.world_from_cam[t, :3, :3].T
@@ -127,15 +130,16 @@ class World:
         return z if self.ceiling else np.where(through_roof, np.inf, z)
 
     def _box(self, box: int, t: int, origin: np.ndarray, direction: np.ndarray) -> np.ndarray:
+        """Intersects rays with a box in frame `t`, and returns the ray parameter of each hit, or inf for a miss."""
         box_from_world = np.linalg.inv(self.box_pose(box, t))
         start = moved(box_from_world, origin)
         heading = direction @ box_from_world[:3, :3].T
         half = np.array(self.BOXES[box - 1][1])
         with np.errstate(divide="ignore", invalid="ignore"):
-            one = (-half - start) / heading
-            other = (half - start) / heading
-        enter = np.minimum(one, other).max(axis=-1)
-        leave = np.maximum(one, other).min(axis=-1)
+            to_low_faces = (-half - start) / heading
+            to_high_faces = (half - start) / heading
+        enter = np.minimum(to_low_faces, to_high_faces).max(axis=-1)
+        leave = np.maximum(to_low_faces, to_high_faces).min(axis=-1)
         return np.where((enter < leave) & (enter > 0), enter, np.inf)
 
     @cached_property
@@ -180,7 +184,11 @@ class World:
         return np.stack((fx * p_cam[..., 0] / safe + cx, fy * p_cam[..., 1] / safe + cy), axis=-1), z
 
     def flow(self, t: int, other: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-        """(flow, defined, visible, scene flow) from frame t to another, in pixels and world metres."""
+        """Computes the exact optical flow and scene flow from frame `t` to frame `other`.
+
+        Returns the flow in pixels, where it is defined, where its target is visible, and the scene flow in world
+        meters.
+        """
         ids = self.ids[t]
         points = self.points[t]
         onward = self.at(points, ids, t, other)
@@ -193,17 +201,23 @@ class World:
         return flow, defined, visible, np.where((ids >= 2)[..., None], onward - points, 0.0)
 
     def tracks(self, count: int, seed: int = 0) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-        """Points seen in some frame, followed through all: world (T, N, 3), pixel and depth (T, N, 3), visible (T, N), id (N,)."""
-        draws = np.random.default_rng(seed)
-        start = draws.integers(self.num_frames, size=count)
-        uv = draws.uniform((1, 1), (self.width - 1, self.height - 1), size=(count, 2))
-        found = np.zeros((count, 3))
+        """Samples up to `count` surface points in random frames, and tracks them through all frames.
+
+        Returns world points (T, N, 3), pixel coordinates with depth (T, N, 3), visibility (T, N) and surface IDs (N,).
+        """
+        rng = np.random.default_rng(seed)
+        start = rng.integers(self.num_frames, size=count)
+        uv = rng.uniform((1, 1), (self.width - 1, self.height - 1), size=(count, 2))
+        start_points = np.zeros((count, 3))
         ids = np.full(count, -1)
         for t in range(self.num_frames):
-            _, ids[start == t], found[start == t] = self.cast(t, uv[start == t])
+            _, ids[start == t], start_points[start == t] = self.cast(t, uv[start == t])
+
+        # Drop the rays that hit the sky.
         start = start[ids >= 0]
-        found = found[ids >= 0]
+        start_points = start_points[ids >= 0]
         ids = ids[ids >= 0]
+
         world = []
         pixels = []
         visible = []
@@ -212,7 +226,7 @@ class World:
                 start, np.arange(len(ids))
             ]
             onward = self.pose_of(ids, t) @ back
-            points = (onward[:, :3, :3] @ found[..., None])[..., 0] + onward[:, :3, 3]
+            points = (onward[:, :3, :3] @ start_points[..., None])[..., 0] + onward[:, :3, 3]
             uv, z = self.project(points, t)
             z_seen, _, _ = self.cast(t, uv)
             inside = (uv > 0).all(axis=-1) & (uv[:, 0] < self.width) & (uv[:, 1] < self.height) & (z > 0)
@@ -223,7 +237,7 @@ class World:
 
     @cached_property
     def rgb(self) -> np.ndarray:
-        """T x H x W x 3, u8, area-averaged."""
+        """Renders the frames as uint8 RGB (T x H x W x 3), antialiased by supersampling."""
         offsets = (np.arange(SUPERSAMPLES) + 0.5) / SUPERSAMPLES - 0.5
         frames = []
         for t in range(self.num_frames):
@@ -232,6 +246,7 @@ class World:
         return np.array(frames).round().clip(0, 255).astype(np.uint8)
 
     def _colour(self, t: int, uv: np.ndarray) -> np.ndarray:
+        """Shades the pixels `uv` of frame `t` with a procedural RGB texture that moves with each surface."""
         _, ids, points = self.cast(t, uv)
         local = self.at(points, ids, t, 0)
         colour = np.full((*ids.shape, 3), 0.0)
