@@ -6,7 +6,7 @@ Rows = Iterable[Sequence[object]]
 
 
 def text(head: Sequence[str], rows: Rows) -> str:
-    """A table whose columns are aligned on the right."""
+    """Formats a plain-text table with right-aligned columns."""
     lines = [[str(cell) for cell in row] for row in (head, *rows)]
     widths = [max(map(len, column)) for column in zip(*lines)]
     return "\n".join("  ".join(cell.rjust(width) for cell, width in zip(line, widths)).rstrip() for line in lines)
@@ -17,7 +17,7 @@ def markdown(head: Sequence[str], rows: Rows) -> str:
 
 
 def cells(values: Mapping[str, float], names: Iterable[str], spec: str = ".3f") -> list[str]:
-    """The values of these names in the format `spec`, with a dash for each that is missing."""
+    """Formats the values of `names` as table cells in the format `spec`. A missing value becomes a dash."""
     return [format(values[name], spec) if name in values else "-" for name in names]
 
 

@@ -1,7 +1,8 @@
 """Optical flow that the audit measures in a clip's frames, and how reliable it is.
 
-Measured flow errs too, most where texture is faint, striped or repeated. The colors are the witness: a label disagrees with the
-frames only as far as it differs from the measured flow and also matches the colors of the two frames worse than that flow does.
+Measured flow errs too, most where texture is faint, striped or repeated. The colors decide: a label disagrees with the
+frames only as far as it differs from the measured flow and also matches the colors of the two frames worse than that
+flow does.
 """
 
 from dataclasses import dataclass
@@ -23,27 +24,31 @@ Map = Float32[np.ndarray, "H W"]
 EdgeMatch = Float64[np.ndarray, "T 3"]
 
 MEDIUM_GAP, LONG_GAP = 4, 16
-"""The gaps, in frames, of the pairs that are compared besides adjacent frames. Slow motion shows only over such gaps."""
+"""The gaps, in frames, of the pairs that are compared besides adjacent frames. Slow motion shows only over such
+gaps."""
 MIN_TOLERANCE_PX, RELATIVE_TOLERANCE = 1.0, 0.12
 """A label disagrees fully if it is off by the larger of this distance and this share of the flow."""
 SENSOR_SHARE_OF_SIDE, SENSOR_SHARE_OF_FLOW = 0.004, 0.08
-"""Sensor depth and poses may miss the flow by this share of the frame's long side plus this share of the flow. Their clocks and
-calibrations are not exact, and the shutter rolls. Chosen on TUM RGB-D, KITTI and a HoloLens."""
+"""Sensor depth and poses may miss the flow by this share of the frame's long side plus this share of the flow. Their
+clocks and calibrations are not exact, and the shutter rolls. Chosen on TUM RGB-D, KITTI and a HoloLens."""
 COLOR_NOISE = 1.0
 """The color difference, of 255 levels, that rounding and compression cause."""
 MIN_PIXELS, MIN_RELIABLE_AREA = 50, 0.05
 """A pair of frames says nothing if its flow is reliable in fewer pixels, or in a smaller share of the frame."""
 OUTLIER_SHARE = 0.2
-"""This share of the pixels may contradict exact labels: shadows, reflections and occlusions do not move with their surface."""
+"""This share of the pixels may contradict exact labels: shadows, reflections and occlusions do not move with their
+surface."""
 UNMARKED_SHARE = 0.6
-"""`OUTLIER_SHARE` for sensor labels without a dynamic mask. In traffic, vehicles have more than half of the textured pixels."""
+"""`OUTLIER_SHARE` for sensor labels without a dynamic mask. In traffic, vehicles have more than half of the textured
+pixels."""
 MIN_DEPTH_STEP = 0.05
-"""Adjacent pixels lie on different surfaces if the logarithm of their depth steps by this much more than beside them."""
+"""Adjacent pixels lie on different surfaces if the logarithm of their depth steps by this much more than beside
+them."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Pair:
-    """Two frames, and the flow that was measured from the first to the second."""
+    """Two frames of a clip with the optical flow measured between them, against which labels are checked."""
 
     first: int
     second: int
@@ -68,18 +73,22 @@ class Pair:
 
     @cached_property
     def is_reliable(self) -> Bool[np.ndarray, "H W"]:
-        """True where the flow is consistent, and an error of one tolerance in some direction would show in the colors."""
+        """True where the flow is consistent, and there is enough texture for a small error to show in the colors."""
         directions = np.array(((1, 0), (-1, 0), (0, 1), (0, -1)), np.float32)
         shifts = directions[:, None, None] * _tolerance(self.length)[..., None]
         return self.is_consistent & (np.max([self._color_evidence(self.flow + shift) for shift in shifts], 0) >= 1)
 
     def color_difference(self, flow: Flow) -> Map:
-        """The mean color difference between the surroundings of each pixel and those of its flow target."""
-        there = _sample(self.rgb[self.second], flow)
-        return cv2.blur(cv2.transform(cv2.absdiff(there, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
+        """Returns the photometric error of warping the second frame by `flow`, averaged over 5 x 5 pixels."""
+        warped = _sample(self.rgb[self.second], flow)
+        return cv2.blur(cv2.transform(cv2.absdiff(warped, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow, *, of_sensor: bool = False) -> Map:
-        """How clearly the frames contradict this flow at each pixel, from 0 to 1. `of_sensor` excuses a sensor's usual error."""
+        """Scores how clearly the frames contradict `flow` at each pixel, from 0 to 1.
+
+        A high score needs both a distance from the measured flow and a larger photometric error. `of_sensor` tolerates
+        the usual errors of depth and pose sensors.
+        """
         error = _length(flow - self.flow)
         if of_sensor:
             error -= SENSOR_SHARE_OF_SIDE * max(error.shape) + SENSOR_SHARE_OF_FLOW * self.length
@@ -93,45 +102,57 @@ class Pair:
         of_sensor: bool = False,
         outlier_share: float = OUTLIER_SHARE,
     ) -> float:
-        """The mean over these pixels, as far as their flow is reliable, without the outliers; NaN if they are too few."""
+        """Scores how clearly the two frames contradict `flow`, from 0 to 1, as a trimmed mean over the pixels.
+
+        Only pixels inside `where` with reliable measured flow count, and the worst `outlier_share` of them are dropped.
+        Returns NaN if there are too few. `of_sensor` tolerates the usual errors of depth and pose sensors.
+        """
         values = np.sort(self.disagreement(flow, of_sensor=of_sensor)[self.is_reliable & where])
         if len(values) < max(MIN_PIXELS, MIN_RELIABLE_AREA * self.length.size):
             return np.nan
         return float(values[: round((1 - outlier_share) * len(values))].mean())
 
     def color_misfit(self, flow: Flow, where: Bool[np.ndarray, "H W"]) -> float:
-        """The mean log ratio of the color differences that this flow and the measured one leave; NaN for too few pixels."""
+        """Returns the mean log ratio of the photometric errors of `flow` and the measured flow; NaN for few pixels."""
         ratios = ((self.color_difference(flow) + COLOR_NOISE) / (self.residual + COLOR_NOISE))[self.is_reliable & where]
         return float(np.log(ratios).mean()) if len(ratios) >= MIN_PIXELS else np.nan
 
     def rigid_flow(self, geometry: Geometry) -> Flow:
-        """The flow that depth and cameras predict for a static scene; far outside the frame for points behind the camera."""
+        """Computes the flow that depth and cameras imply. Points behind the camera land far outside the frame."""
         height, width = self.flow.shape[:2]
         uv, z = geometry.reproject(self.first, self.second, np.ones((height, width), bool))
         ends = np.where(z.numpy()[:, None] > 0, uv.numpy() - camera.CENTER, 1e4).reshape(height, width, 2)
         return ends.astype(np.float32) - _pixel_indices(height, width)
 
     def _color_evidence(self, flow: Flow) -> Map:
-        """How much worse a flow matches the colors than the measured flow, in multiples of what that leaves unexplained."""
+        """Returns how much larger the photometric error of `flow` is than that of the measured flow, in proportion."""
         return (self.color_difference(flow) - self.residual) / (self.residual + COLOR_NOISE)
 
 
 def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
-    """Measures flow from every frame to the next and over `MEDIUM_GAP` frames, and from some frames over `LONG_GAP`."""
-    count = len(rgb)
-    far = min(MEDIUM_GAP, len(rgb) // 2)
-    wanted = [(t, t + 1) for t in range(count - 1)] + [
-        (t, t + LONG_GAP) for t in range(0, count - LONG_GAP, MEDIUM_GAP)
-    ]
-    wanted += [(t, t + far if t + far < count else t - far) for t in range(count) if far > 1]
-    # Interpolation blurs, so without a blur of their own the colors would favor flow of whole pixels.
+    """Estimates optical flow between pairs of frames with DIS, as independent evidence for checking labels.
+
+    Every frame is paired with the next one and with one `MEDIUM_GAP` frames away, and some frames with one `LONG_GAP`
+    frames away. The adjacent pairs come first, in order.
+    """
+    num_frames = len(rgb)
+    gap = min(MEDIUM_GAP, len(rgb) // 2)
+    index_pairs = [(t, t + 1) for t in range(num_frames - 1)]
+    index_pairs += [(t, t + LONG_GAP) for t in range(0, num_frames - LONG_GAP, MEDIUM_GAP)]
+    if gap > 1:
+        index_pairs += [(t, t + gap if t + gap < num_frames else t - gap) for t in range(num_frames)]
+
     model = Dis().load()
+    # Interpolation blurs, so without a blur of their own the colors would favor flow of whole pixels.
     colors = np.stack([cv2.GaussianBlur(frame.astype(np.float32), (3, 3), 0.7) for frame in rgb])
+
     pairs = []
     flows = dict[tuple[int, int], Flow]()
-    for first, second in wanted:
+    for first, second in index_pairs:
         forward, backward = model(rgb, np.array(((first, second), (second, first)))).flow
         flows |= {(first, second): forward, (second, first): backward}
+
+        # The flow must agree with the backward flow, and with the chained flows of the frames in between.
         step = 1 if first < second else -1
         chained = reduce(_chain, (flows[t, t + step] for t in range(first, second, step)))
         is_consistent = warp.cycle_ok(torch.from_numpy(forward)[None], torch.from_numpy(backward)[None])[0].numpy()
@@ -141,30 +162,34 @@ def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
 
 
 def match_edges(clip: AnnotatedClip) -> EdgeMatch:
-    """For each frame, the share of its depth edges that lie on a color edge of the previous, the same and the next frame.
+    """Measures how well each frame's depth edges match the color edges of the previous, the same and the next frame.
 
-    NaN where there are too few. Edges must match to the pixel, and a third may do so by chance. Lower shares are raised to that,
-    so that the inexact edges of a sensor or a network favor no frame.
+    This reveals labels that are off by one frame. Each value is the share of the depth edges that lie exactly on a
+    color edge, or NaN if there are too few. Shares are raised to the chance level of a third, so that the inexact edges
+    of a sensor or a network favor no frame.
     """
     shares = np.full((len(clip.rgb), 3), np.nan)
     if clip.depth is None:
         return shares
-    in_colors = [_find_edges(frame.astype(np.float32), COLOR_NOISE) for frame in clip.rgb]
+
+    color_edges = [_find_edges(frame.astype(np.float32), COLOR_NOISE) for frame in clip.rgb]
     for t, (z, valid) in enumerate(zip(clip.depth.z, clip.depth.valid)):
-        in_depth = _find_edges(np.log(np.where(valid, z, np.nan))[..., None], MIN_DEPTH_STEP)
-        if in_depth.sum() >= MIN_PIXELS:
-            shares[t] = [in_colors[s][in_depth].mean() if 0 <= s < len(shares) else np.nan for s in (t - 1, t, t + 1)]
+        depth_edges = _find_edges(np.log(np.where(valid, z, np.nan))[..., None], MIN_DEPTH_STEP)
+        if depth_edges.sum() >= MIN_PIXELS:
+            shares[t] = [
+                color_edges[s][depth_edges].mean() if 0 <= s < len(shares) else np.nan for s in (t - 1, t, t + 1)
+            ]
     return shares.clip(min=1 / 3)
 
 
 def _find_edges(image: Float32[np.ndarray, "H W C"], min_step: float) -> Bool[np.ndarray, " N"]:
-    """For the pairs of adjacent pixels along columns and then rows: whether their step is larger than the two beside it."""
-    steps = (np.abs(np.diff(each, axis=0)).sum(-1) for each in (image, image.swapaxes(0, 1)))
+    """Marks the pixel differences that exceed both neighboring ones by `min_step`: vertical first, then horizontal."""
+    steps = (np.abs(np.diff(view, axis=0)).sum(-1) for view in (image, image.swapaxes(0, 1)))
     return np.concatenate([(step[1:-1] > np.maximum(step[:-2], step[2:]) + min_step).ravel() for step in steps])
 
 
 def _sample(image: Float32[np.ndarray, "H W C"], flow: Flow) -> Float32[np.ndarray, "H W C"]:
-    """The image at the flow's targets."""
+    """Samples the image at the positions that `flow` points to."""
     ends = _pixel_indices(*flow.shape[:2]) + flow.clip(-1e4, 1e4)
     return cv2.remap(image, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
 

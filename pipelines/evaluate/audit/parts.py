@@ -37,7 +37,10 @@ Reader = tuple[str, dict[str, Any], Callable[[], AnnotatedClip]]
 
 @dataclass(frozen=True, kw_only=True)
 class Part:
-    """The clips of one shard of the report."""
+    """A group of clips that one worker task audits: one scene of a dataset, or some clips of one tar shard.
+
+    The results go into one shard of the report, which a later audit reuses if `fingerprint` is unchanged.
+    """
 
     source: str
     place: str
@@ -59,9 +62,11 @@ class Part:
         return len(self.clip_ids) or 1
 
     def readers(self) -> Iterator[Reader]:
-        if (named := sources.parse_dataset(self.source)) is not None:
-            yield from _scene_readers(named[0], self.place)
+        """Yields each clip's name, its extra index columns, and a function that loads the clip."""
+        if (parsed_source := sources.parse_dataset(self.source)) is not None:
+            yield from _scene_readers(parsed_source[0], self.place)
             return
+
         folder = shards.folder_of(self.source)
         for row in shards.read_index(files.join(folder, self.place)).to_pylist():
             if row["clip_id"] in self.clip_ids:
@@ -70,16 +75,24 @@ class Part:
 
 
 def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
-    """The parts to audit, and a phrase for how much of SOURCE they cover. Raises InputError if SOURCE has no labels."""
-    if (named := sources.parse_dataset(source)) is not None:
-        if not isinstance(datasets.DATASETS[named[0]], Dataset):
-            raise InputError(f"{source}: {named[0]} has no ground truth. Annotate it, then audit the dataset folder.")
+    """Divides a dataset into the groups of clips that worker tasks audit, optionally only for a fixed sample.
+
+    Returns the groups, and a phrase for the report such as "every frame of all 20 clips". Raises InputError if `source`
+    has no labels.
+    """
+    if (parsed_source := sources.parse_dataset(source)) is not None:
+        if not isinstance(datasets.DATASETS[parsed_source[0]], Dataset):
+            raise InputError(
+                f"{source}: {parsed_source[0]} has no ground truth. Annotate it, then audit the dataset folder."
+            )
         names = [entry.uri for entry in sources.entries(source)]
         noun = "scenes"
         # The labels of a scene may lie anywhere in the dataset.
         stamp = lists.stamp_tree(root) if (root := sources.place(source)) else ""
-        found = (names[index] for index in _choose(names, sample))
-        parts = [Part(source=source, place=uri, fingerprint=digest([VERSION, named[0], uri, stamp])) for uri in found]
+        uris = (names[index] for index in _choose(names, sample))
+        parts = [
+            Part(source=source, place=uri, fingerprint=digest([VERSION, parsed_source[0], uri, stamp])) for uri in uris
+        ]
     else:
         rows = [(row["shard"], row["clip_id"]) for row in annotated_rows(source)]
         names = [clip for _, clip in rows]
@@ -87,39 +100,46 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
         parts = list(_parts_of_folder(source, [rows[index] for index in _choose(names, sample)]))
     if not parts:
         raise InputError(f"{source}: holds no labels to audit")
+
     is_sample = sample is not None and sample < len(names)
-    return parts, f"every frame of {f'a sample of {sample:,} of the' if is_sample else 'all'} {len(names):,} {noun}"
+    amount = f"a sample of {sample:,} of the" if is_sample else "all"
+    return parts, f"every frame of {amount} {len(names):,} {noun}"
 
 
 def _choose(names: Sequence[str], sample: int | None) -> list[int]:
-    """The positions of the sample in order. It is chosen by hashes of the names, and so is always the same."""
+    """Returns the sorted indices of `sample` names. They are chosen by hash, and so are always the same."""
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
 def _parts_of_folder(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[Part]:
-    """The parts of a dataset folder. An index holds its tar's checksum and all corrections, so it fingerprints the labels."""
+    """Groups clips, given as (tar name, clip ID), into work units of at most `CLIPS_PER_PART` clips from one tar."""
     indexes = current.list_current(shards.folder_of(source))
     for tar, group in itertools.groupby(rows, key=lambda row: row[0]):
-        ids = [clip for _, clip in group]
-        labels = hashlib.sha256(files.read_bytes(indexes[tar.removesuffix(".tar")].index)).hexdigest()
-        for some in (ids[first : first + CLIPS_PER_PART] for first in range(0, len(ids), CLIPS_PER_PART)):
-            yield Part(source=source, place=tar, clip_ids=some, fingerprint=digest([VERSION, labels, some]))
+        ids_in_tar = [clip for _, clip in group]
+        # An index holds its tar's checksum and all corrections, so its hash changes whenever the labels do.
+        index_hash = hashlib.sha256(files.read_bytes(indexes[tar.removesuffix(".tar")].index)).hexdigest()
+        for first in range(0, len(ids_in_tar), CLIPS_PER_PART):
+            ids = ids_in_tar[first : first + CLIPS_PER_PART]
+            yield Part(source=source, place=tar, clip_ids=ids, fingerprint=digest([VERSION, index_hash, ids]))
 
 
 def _scene_readers(kind: str, uri: str) -> list[Reader]:
-    """Clips that hold all frames of the scene. A scene that cannot be opened has one reader, which raises the reason."""
+    """Cuts a dataset's scene into overlapping clips that cover all its frames, and returns a lazy reader for each.
+
+    A scene that cannot be opened gets a single reader, which raises that error when it is called.
+    """
     dataset = datasets.DATASETS[kind]
     assert isinstance(dataset, Dataset)
     try:
         scene = dataset.open(uri)
     except ValueError as error:
         return [(uri, {}, partial(_fail, error))]
+
     readers: list[Reader] = []
     for shot in scene.facts.shots:
         steps = np.diff(shot)
-        for frame_range in (
-            np.split(shot, np.flatnonzero(steps > _GAP * np.median(steps)) + 1) if len(steps) else [shot]
-        ):
+        gapless_ranges = np.split(shot, np.flatnonzero(steps > _GAP * np.median(steps)) + 1) if len(steps) else [shot]
+        for frame_range in gapless_ranges:
             last = max(len(frame_range) - SCENE_CLIP_FRAMES, 0)
             for first in (*range(0, last, SCENE_CLIP_FRAMES - 1), last):
                 frames = frame_range[first : first + SCENE_CLIP_FRAMES]
@@ -133,8 +153,10 @@ def _fail(error: ValueError) -> NoReturn:
 
 
 def _load(scene: Scene, frames: np.ndarray, kind: str) -> AnnotatedClip:
+    """Loads some frames of a dataset's scene as a labeled clip. Large frames are reduced to the default clip size."""
     if len(frames) == 1:
         raise InputError(f"{scene.facts.uri}: frame {frames[0]} has no neighboring frame to compare it with")
+
     facts = scene.facts
     cut = Cut()
     if facts.height * facts.width <= cut.height * cut.width:  # enlarged frames would only look blurred

@@ -1,4 +1,4 @@
-"""The result of an audit: the verdict in each clip's index row, and the selection, page and summary that follow from those."""
+"""Stores an audit's verdict on each clip, and builds the selection, the HTML report and the summary from them."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -28,7 +28,10 @@ _SEPARATOR = " | "
 
 
 class Verdict(NamedTuple):
-    """An audit's verdict on one clip. The index stores it in the column `reason`, where people and resumed audits read it."""
+    """The audit's verdict on one clip, such as "sound" or "wrong", with its reasons as text.
+
+    It is stored in the index column `reason`, where people and resumed audits read it.
+    """
 
     name: str
     reasons: list[str]
@@ -58,14 +61,20 @@ class Verdict(NamedTuple):
 
 
 def write(target: Output, audited: Sequence[Part], extent: str) -> tuple[Summary, Counter[str]]:
-    """Writes the selection and the page of these parts. Returns the summary, and the number of clips with each verdict."""
+    """Writes the audit's HTML report, and a selection file that keeps the clips that are neither wrong nor doubtful.
+
+    `extent` says what was examined, such as "every frame of all 20 clips". Returns the summary statistics, and the
+    number of clips with each verdict.
+    """
     summary = Summary()
     verdicts = Counter[str]()
     fingerprint = digest([extent, *(part.fingerprint for part in audited)])
+
     staging = target.staging()
     indexes = (shards.read_index(target.uri(f"{part.key}.tar")) for part in audited)
     selection.write_selection(staging, (_select(index, summary, verdicts) for index in indexes))
     target.put(selection.FILE_NAME, fingerprint, output.staged_files(staging))
+
     facts = [(f"{verdicts[name]:,}", name) for name in _OUTCOMES]
     facts.append((extent, "examined"))
     html = page(target.folder, summary, CurateRecipe(), [], gallery.cards(target, CurateRecipe()), facts)
@@ -74,7 +83,10 @@ def write(target: Output, audited: Sequence[Part], extent: str) -> tuple[Summary
 
 
 def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Table:
-    """The selection of one part. Its clips are counted in `summary` and `verdicts`."""
+    """Turns the index of one audited shard into selection rows, which say whether each clip is kept and why.
+
+    Also adds the clips to the running counts in `summary` and `verdicts`.
+    """
     rows = []
     for row in index.to_pylist():
         summary.found += 1
@@ -84,6 +96,7 @@ def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Tab
         if row["status"] != "annotated":
             summary.not_annotated = summary.not_annotated or row["reason"]
             continue
+
         verdict = Verdict.from_columns(row)
         causes = summary.failed_by if verdict.outcome == "fail" else summary.flagged_by
         causes.update(reason.partition(":")[0] for reason in verdict.reasons)
@@ -92,6 +105,7 @@ def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Tab
         if verdict.is_kept:
             summary.kept += 1
             summary.kept_frames[row["fps"]] += row["num_frames"]
+
         decision = {"keep": verdict.is_kept, "weight": 1.0, "outcome": verdict.outcome, "split": "test"}
         rows.append({**row, **decision, "reasons": verdict.reasons, "shard": f"shards/{row['shard']}"})
     return pa.Table.from_pylist(rows, selection.SELECTION)

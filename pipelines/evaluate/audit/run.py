@@ -1,7 +1,8 @@
 """`worldreel evaluate audit`: finds wrong labels by comparing them with flow that is measured in each clip's frames.
 
-REPORT is laid out like a dataset folder: its index has a row of findings for each clip, its selection keeps the clips without
-errors, and its pages show the others. Work is done in parts; a part is reused as long as its labels are the same.
+REPORT is laid out like a dataset folder: its index has a row of findings for each clip, its selection keeps the clips
+without errors, and its pages show the others. Work is done in parts; a part is reused as long as its labels are the
+same.
 """
 
 import contextlib
@@ -34,29 +35,38 @@ def audit(
     workers: int | None = None,
     address: str | None = None,
 ) -> Summary:
-    """Audits SOURCE, a dataset (`KIND:FOLDER`) or a dataset folder. Writes the findings to the folder `to`.
+    """Checks a dataset's labels against its frames, without ground truth, and writes a report of the errors.
 
-    `sample` audits only this many clips or scenes, chosen by a hash of their names. `repair` is a folder for the clips in which no
-    error was found, or none remains after their repair. Runs in `workers` processes of this machine, or on the Ray cluster at
-    `address`. Raises InputError if there is nothing to audit, and if the cluster's machines do not share the folder.
+    Args:
+        source: A dataset folder, or a dataset given as `KIND:FOLDER`.
+        to: The folder for the report.
+        sample: Audit only this many clips or scenes, chosen by a hash of their names.
+        repair: A folder for the clips in which no error was found, or none remains after their repair.
+        workers: The number of worker processes.
+        address: The address of a Ray cluster to run on instead of this machine.
+
+    Raises:
+        InputError: If there is nothing to audit, or if the cluster's machines do not share the folder.
     """
-    # a cluster's processes run in other folders
+    # The processes of a cluster have other working directories.
     source = sources.canonical(source)
     to = files.absolute(to)
     repair = None if repair is None else files.absolute(repair)
     _check_folders(source, to, repair)
+
     origin = Origin(source) if sources.parse_dataset(source) is None else None
     with contextlib.ExitStack() as stack:
         if origin is not None and repair is not None:
             stack.enter_context(withdraw_on_refusal(origin, repair, kinds.REPAIR))
-        wanted, extent = parts.divide(source, sample)
-        findings = stack.enter_context(output.write(to, kinds.AUDIT))
-        findings.check_names((selection.FILE_NAME, report.PAGE))
-        repaired = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
-        if repaired is not None:
-            _check_repaired_clips_stay(repaired, wanted, origin, is_sample=sample is not None)
-        _audit_parts(source, wanted, findings, repaired, workers=workers, address=address)
-        summary, verdicts = report.write(findings, wanted, extent)
+        planned_parts, extent = parts.divide(source, sample)
+        report_output = stack.enter_context(output.write(to, kinds.AUDIT))
+        report_output.check_names((selection.FILE_NAME, report.PAGE))
+        repair_output = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
+        if repair_output is not None:
+            _check_repaired_clips_stay(repair_output, planned_parts, origin, is_sample=sample is not None)
+        _audit_parts(source, planned_parts, report_output, repair_output, workers=workers, address=address)
+        summary, verdicts = report.write(report_output, planned_parts, extent)
+
     messages.result(*report.describe(summary, verdicts, extent))
     if repair is not None:
         written = sum(len(table) for table in shards.iter_index(repair, ["clip_id"]))
@@ -79,43 +89,59 @@ def _check_folders(source: str, to: str, repair: str | None) -> None:
 
 
 def _check_repaired_clips_stay(
-    repaired: Output, wanted: Sequence[Part], origin: Origin | None, *, is_sample: bool
+    repair_output: Output, planned_parts: Sequence[Part], origin: Origin | None, *, is_sample: bool
 ) -> None:
-    """Raises InputError if auditing only some of the source would delete or impoverish clips that were repaired earlier."""
-    unchanged = {part.key for part in wanted if repaired.is_up_to_date(part.key, part.fingerprint)}
-    whole = (key for key, result in repaired.results.items() if key.startswith("shards/") and repaired.is_whole(result))
-    replaced = [repaired.uri(f"{key}.tar") for key in whole if key not in unchanged]
-    if replaced and origin is not None and absent.is_partial(origin.out):
+    """Raises InputError if a partial audit would delete or degrade clips that an earlier `--repair` wrote.
+
+    An audit is partial if the source lacks a shard or an index, or if only a sample is examined.
+    """
+    unchanged_keys = {part.key for part in planned_parts if repair_output.is_up_to_date(part.key, part.fingerprint)}
+    complete_keys = (
+        key
+        for key, result in repair_output.results.items()
+        if key.startswith("shards/") and repair_output.is_whole(result)
+    )
+    replaced_tars = [repair_output.uri(f"{key}.tar") for key in complete_keys if key not in unchanged_keys]
+
+    if replaced_tars and origin is not None and absent.is_partial(origin.out):
         raise InputError(
-            f"{repaired.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
+            f"{repair_output.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
             "Restore it, or choose another folder for --repair."
         )
+
     if is_sample:
-        sampled = {name for part in wanted for name in (part.place, *part.clip_ids)}
+        sampled = {name for part in planned_parts for name in (part.place, *part.clip_ids)}
         if origin is not None:
             sampled |= origin.removed_ids  # these clips are meant to go
-        rows = (row for tar in replaced for row in shards.read_index(tar).to_pylist())
+        rows = (row for tar in replaced_tars for row in shards.read_index(tar).to_pylist())
         if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
             raise InputError(
-                f"{repaired.folder}: holds clips outside this sample, which would be deleted. "
+                f"{repair_output.folder}: holds clips outside this sample, which would be deleted. "
                 "Leave out --sample, or choose another folder for --repair."
             )
 
 
 def _audit_parts(
     source: str,
-    wanted: Sequence[Part],
-    findings: Output,
-    repaired: Output | None,
+    planned_parts: Sequence[Part],
+    report_output: Output,
+    repair_output: Output | None,
     *,
     workers: int | None,
     address: str | None,
 ) -> None:
-    """Audits the parts that are not up to date. They replace the shards of an earlier audit only when all are finished."""
-    targets = [findings] if repaired is None else [findings, repaired]
-    tasks = [Task(part, _folder_if_stale(part, findings), _folder_if_stale(part, repaired)) for part in wanted]
+    """Audits groups of clips in worker processes, and skips the groups whose results are up to date.
+
+    The new shards replace those of an earlier audit only when all groups have finished. Raises InputError if one fails.
+    """
+    targets = [report_output] if repair_output is None else [report_output, repair_output]
+    tasks = [
+        Task(part, _folder_if_stale(part, report_output), _folder_if_stale(part, repair_output))
+        for part in planned_parts
+    ]
     tasks = [task for task in tasks if task.report or task.repair]
-    num_done = sum(part.size for part in wanted) - sum(task.part.size for task in tasks)
+    num_done = sum(part.size for part in planned_parts) - sum(task.part.size for task in tasks)
+
     place = sources.place(source)
     failures = []
     with CpuWorkers(
@@ -142,12 +168,14 @@ def _audit_parts(
         raise InputError(f"The audit is incomplete ({failures[0]}). Fix the cause, and repeat the command to resume.")
 
     for target in targets:
-        earlier = dict.fromkeys(key for key in target.results if key.startswith("shards/"))
-        target.commit(earlier | {part.key: current.result_of(part.name, part.fingerprint) for part in wanted})
+        dropped_results = dict.fromkeys(key for key in target.results if key.startswith("shards/"))
+        target.commit(
+            dropped_results | {part.key: current.result_of(part.name, part.fingerprint) for part in planned_parts}
+        )
 
 
 def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterator[engine_tasks.Task]:
-    """Yields the tasks for the workers, each after the names of its shards have been reserved."""
+    """Yields the worker tasks, after reserving the file names that they will write in each output folder."""
     for first in range(0, len(tasks), _PARTS_PER_RESERVATION):
         batch = tasks[first : first + _PARTS_PER_RESERVATION]
         for target in targets:
@@ -161,7 +189,7 @@ def _folder_if_stale(part: Part, target: Output | None) -> str | None:
 
 
 def _parts_for(target: Output, tasks: Sequence[Task]) -> list[Part]:
-    """The parts for which these tasks write a shard into the folder."""
+    """Returns the parts for which these tasks write a shard into `target`."""
     return [task.part for task in tasks if target.folder in (task.report, task.repair)]
 
 

@@ -37,7 +37,7 @@ class _Examined(NamedTuple):
 
 
 class Task(NamedTuple):
-    """A part, and the folders that lack its shard."""
+    """A group of clips to audit, with the output folders to write to. A folder that needs no shard is None."""
 
     part: Part
     report: str | None
@@ -45,7 +45,10 @@ class Task(NamedTuple):
 
 
 def examine(clip: AnnotatedClip) -> Audit:
-    """Finds what is wrong with a clip's labels, from all of its frames. Flow is compared at a small size."""
+    """Audits one clip: checks its labels against its frames, and returns a verdict with the errors found.
+
+    Optical flow is measured and compared at a reduced resolution.
+    """
     small = _reduce(clip)
     audit = diagnose.audit(small, evidence.measure(small.rgb), evidence.match_edges(clip))
 
@@ -65,22 +68,25 @@ class Auditor:
 
 
 def audit_part(task: Task) -> None:
-    """Writes the shards that the task asks for. Repaired clips are written one by one, so that they do not fill the memory."""
+    """Audits a group of clips, and writes a shard of findings, a shard of repaired clips, or both.
+
+    Repaired clips are written one at a time, so that they do not fill the memory.
+    """
     cv2.setNumThreads(1)
-    audited: list[_Item] = []
-    examined = _examine_all(task.part, audited)
+    report_items: list[_Item] = []
+    examined = _examine_all(task.part, report_items)
     if task.repair is None:
-        deque(examined, maxlen=0)
+        deque(examined, maxlen=0)  # exhausts the generator, which fills `report_items`
     else:
         shards.write_shard(files.join(task.repair, "shards"), task.part.name, _repair_all(examined))
     if task.report is not None:
-        shards.write_shard(files.join(task.report, "shards"), task.part.name, audited)
+        shards.write_shard(files.join(task.report, "shards"), task.part.name, report_items)
 
 
-def _examine_all(part: Part, audited: list[_Item]) -> Iterator[_Examined]:
-    """Yields the readable clips of a part with their audits, and appends the report's item of every clip to `audited`.
+def _examine_all(part: Part, report_items: list[_Item]) -> Iterator[_Examined]:
+    """Loads and audits each clip of a group, and yields the readable clips with their results.
 
-    The report stores the clips that are not sound and a few others, but of a long scene only the first `CLIPS_PER_PART` of these.
+    Also appends an entry for every clip, readable or not, to `report_items`.
     """
     num_stored = 0
     for number, (name, columns, read) in enumerate(part.readers()):
@@ -89,25 +95,31 @@ def _examine_all(part: Part, audited: list[_Item]) -> Iterator[_Examined]:
             clip = read()
         except ValueError as error:
             row = {"clip_id": digest(name), "status": "failed", "reason": str(error), "source": name}
-            audited.append((row["clip_id"], {}, row))
+            report_items.append((row["clip_id"], {}, row))
             continue
+
         result = examine(clip)
         scored = clip.with_(scores={} if result.agreement is None else {"audit_agreement": result.agreement})
         row = shards.index_row(scored) | columns | Verdict.of(result).to_columns()
+
+        # Frames and labels are stored only for suspect clips and a few examples, up to a limit for long scenes.
         is_shown = result.verdict != "sound" or number < _NUM_SOUND_SHOWN
         members = {}
         if is_shown and num_stored < parts.CLIPS_PER_PART:
             members = shards.encode(scored, shards.Store())
             num_stored += 1
-        audited.append((clip.id, members, row))
+        report_items.append((clip.id, members, row))
         yield _Examined(clip, columns, result)
 
 
 def _repair_all(examined: Iterable[_Examined]) -> Iterator[_Item]:
-    """Yields the clips in which no error was found, and those that a second audit calls sound after their repair."""
+    """Yields the encoded clips of the repaired dataset: those without errors, and those whose repair worked.
+
+    A repair has worked if a second audit finds the clip sound.
+    """
     for clip, columns, result in examined:
         is_kept = Verdict.of(result).is_kept
-        if result.findings and all(one.repair for one in result.findings):
+        if result.findings and all(finding.repair for finding in result.findings):
             clip = diagnose.apply_repairs(clip, result.findings)
             is_kept = examine(clip).verdict == "sound"
         if is_kept:
@@ -115,26 +127,29 @@ def _repair_all(examined: Iterable[_Examined]) -> Iterator[_Item]:
 
 
 def _reduce(clip: AnnotatedClip) -> AnnotatedClip:
-    """The clip at a small size: every n-th pixel of depth, flow and masks, averaged colors. Other labels are dropped."""
+    """Shrinks a clip to a width of about `WIDTH` pixels, and drops the labels that the audit does not read.
+
+    Colors are averaged, while depth, flow and masks keep every n-th pixel.
+    """
     step = max(1, round(clip.shape[2] / WIDTH))
-    at = np.s_[:, step // 2 :: step, step // 2 :: step]
+    grid = np.s_[:, step // 2 :: step, step // 2 :: step]
 
-    def thin(label: Any, *names: str, divisor: int = 0) -> Any:
-        """The label with only these arrays."""
+    def subsample(label: Any, *names: str, divisor: int = 0) -> Any:
+        """Subsamples the label's arrays `names`, and sets its other arrays to None."""
         arrays = {name: array for name, array in vars(label).items() if isinstance(array, np.ndarray)}
-        thinned = {
-            name: arrays[name][at] / divisor if divisor else arrays[name][at] for name in names if name in arrays
+        subsampled = {
+            name: arrays[name][grid] / divisor if divisor else arrays[name][grid] for name in names if name in arrays
         }
-        return replace(label, **dict.fromkeys(arrays) | thinned)
+        return replace(label, **dict.fromkeys(arrays) | subsampled)
 
-    height, width = clip.rgb[at].shape[1:3]
+    height, width = clip.rgb[grid].shape[1:3]
     return clip.with_(
         rgb=np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip.rgb]),
-        overlay=None if clip.overlay is None else clip.overlay[at],
-        depth=clip.depth and thin(clip.depth, "z", "valid", "confidence"),
+        overlay=None if clip.overlay is None else clip.overlay[grid],
+        depth=clip.depth and subsample(clip.depth, "z", "valid", "confidence"),
         cameras=clip.cameras and replace(clip.cameras, intrinsics=clip.cameras.intrinsics / step),
-        flow=clip.flow and thin(clip.flow, "forward", "backward", divisor=step),
-        motion=clip.motion and thin(clip.motion, "dynamic", "scene_flow", "scene_flow_valid"),
+        flow=clip.flow and subsample(clip.flow, "forward", "backward", divisor=step),
+        motion=clip.motion and subsample(clip.motion, "dynamic", "scene_flow", "scene_flow_valid"),
         **dict.fromkeys(("points", "key_flow", "tracks")),
         scores=clip.scores,
     )

@@ -38,14 +38,15 @@ QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} fo
 RENDERING = ("PSNR", "flow gap")
 HOW = ("unrendered", "rendered", "change")
 RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
-"""The columns of arms with a renderer: PSNR against the true video, and the gap between the video's flow and the generated flow."""
+"""The columns of arms with a renderer: PSNR against the true video, and the gap between the video's flow and the
+generated flow."""
 BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
 
 
 def find_defeats(row: ArmResult, rows: Sequence[ArmResult]) -> list[str]:
     """Describes the measures by which one row is worse than the row of the repeated first frame."""
-    repeated = next(one for one in rows if one["arm"] == baselines.REPEATED)
+    repeated = next(other for other in rows if other["arm"] == baselines.REPEATED)
     return baselines.find_defeats(_of_generated(row), _of_generated(repeated))
 
 
@@ -54,13 +55,14 @@ def _of_generated(row: ArmResult) -> Measures:
 
 
 def write(to: Path, rows: Sequence[ArmResult], names: Sequence[str], clips: int) -> None:
-    """Writes the results of the finished runs, with the arms in the order of `names`."""
+    """Writes the ablation's results as Markdown tables, JSON and a plot, with the variants in the order of `names`."""
     order = (BASELINE, *names, baselines.REPEATED, baselines.TRUE)
     by_arm = {arm: runs for arm in order if (runs := [row["measures"] for row in rows if row["arm"] == arm])}
     sections = [_format_table(by_arm, columns) for columns in (COLUMNS, QUALITY_COLUMNS, GEOMETRY_COLUMNS)]
     if any("made PSNR change" in row["measures"] for row in rows):
         sections.append(_format_table(by_arm, RENDERING_COLUMNS))
     sections.append(_format_summary(sorted(rows, key=lambda row: order.index(row["arm"]))))
+
     files.write_whole(str(to / "ablation.md"), "\n".join(sections).encode())
     files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
     plot(to / "ablation.png", by_arm, COLUMNS | QUALITY_COLUMNS | GEOMETRY_COLUMNS)
@@ -83,7 +85,7 @@ def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str
 
 
 def _format_summary(rows: Sequence[ArmResult]) -> str:
-    """Returns a table that says whether each run loses to the repeated frame, and how many of its clips were measured."""
+    """Formats a table of whether each run is worse than a repeated first frame, and how many clips were measured."""
     lines = []
     for row in rows:
         if "clips_measured" in row:

@@ -22,25 +22,28 @@ from ....train.step import stages
 from ..model.decoder import measure_prediction, predict_constant
 
 CLEAN, NOISY = "clean ", "noisy "
-"""Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a noisy one."""
+"""Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a
+noisy one."""
 NUM_TIMES = 9
 """The number of diffusion times from which each clip is denoised."""
 
 
 def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
-    """`base` with the arm's model and stages.
+    """Builds the training recipe of the ablation variant (arm) `name` from a base recipe.
 
-    Each stage takes steps, learning rate and options from the base's phase of the same kind; only the options that define the arm,
-    such as a frozen backbone, differ. The base's renderer, if it has one, is trained last.
+    Each stage takes its steps, learning rate and options from the base's phase of the same kind. Only the options that
+    define the variant, such as a frozen backbone, differ. The base's renderer, if it has one, is trained last.
 
-    Raises InputError for an unknown arm, and for a stage that the base has no phase of.
+    Raises InputError if the variant is unknown, or needs a kind of phase that the base lacks.
     """
     if name not in ARMS:
         raise InputError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
+
     arm = ARMS[name]
     phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
     if arm.split_joint:
         phases = tuple(part for phase in phases for part in _split_joint(phase))
+
     renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
     phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
     model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, warp=False, upscale=1, seed=seed)
@@ -48,7 +51,7 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
 
 
 def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
-    """Whether `recipe` continues `other`: it has the same model, and its first phases are all phases of `other`."""
+    """Returns whether `recipe` trains the same model through all phases of `other`, and then through more."""
     count = len(other.phases)
     return (
         count < len(recipe.phases)
@@ -65,13 +68,15 @@ def has_decoder(recipe: TrainRecipe) -> bool:
 
 @torch.no_grad()
 def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool) -> dict[str, float]:
-    """Measures of one clip (a batch of one) that was not trained on. `index` determines its noise, which is the same for every arm.
+    """Computes the diffusion losses on one held-out clip and, with `decoder`, the errors of the decoded geometry.
 
-    These are the diffusion losses and, with a `decoder`, the errors of its output. Both are means over nine diffusion times.
+    Both are averaged over nine diffusion times. The decoder is also scored on the clean latent. `index` seeds the
+    noise, so that all compared models see the same noise.
     """
     labels = batch
     batch = batch.to(models.device)
     batch = replace(batch, encoded=latents.encode_batch(models.vae, batch, models.config.latent))  # once for all times
+
     by_time: list[dict[str, float]] = []
     for position in range(index * NUM_TIMES, (index + 1) * NUM_TIMES):
         denoised = _denoise(models, batch, position)
@@ -80,14 +85,15 @@ def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool)
             predicted = _predict(models, models.decoder_input(denoised.x0))
             measures |= metrics.prefixed(NOISY, measure_prediction(predicted, labels))
         by_time.append(measures)
+
     clean = measure_prediction(_predict(models, stages.clean(models, batch)), labels) if decoder else {}
     return metrics.prefixed(CLEAN, clean) | metrics.average(by_time)
 
 
 def measure_baseline(batch: Batch) -> dict[str, float]:
-    """The errors of a constant depth, a camera at rest, a static world and the first frame repeated.
+    """Scores the trivial prediction that a trained model has to beat.
 
-    A trained model has to beat them.
+    It has constant depth, a static camera and a static scene, and repeats the first frame.
     """
     errors = measure_prediction(predict_constant(batch), batch)
     rgb = batch.rgb[0]
@@ -96,7 +102,7 @@ def measure_baseline(batch: Batch) -> dict[str, float]:
 
 
 def generate_from(models: Models, batch: Batch, *, steps: int | None, seed: int, render: bool = True) -> AnnotatedClip:
-    """The clip that the model generates from the first frame and caption of another (a batch of one).
+    """Generates a clip from the first frame and the caption of the batch's only sample, at that sample's size.
 
     `steps` defaults to the model's own number of sampling steps.
     """
@@ -116,41 +122,45 @@ def generate_from(models: Models, batch: Batch, *, steps: int | None, seed: int,
 
 
 def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> dict[str, float]:
-    """Errors of a generated clip against the true clip with the same first frame (a batch of one), at latent frames.
+    """Compares a generated clip with the real clip that supplied its first frame, given as a batch of one.
 
-    They mean something only where the caption says what happens after the first frame.
+    Returns the PSNR and, with `decoder`, the errors of depth, camera rotation and motion masks at the latent frames.
+    These are meaningful only if the caption says what happens after the first frame.
     """
     errors = {"PSNR": metrics.psnr(torch.tensor(clip.rgb[1:]), batch.rgb[0, 1:])}
     if not decoder or clip.depth is None or clip.cameras is None or clip.motion is None:
         return errors
-    keys = slice(None, None, KEY_STRIDE)
+
+    latent_frames = slice(None, None, KEY_STRIDE)
     valid = batch.key_valid[0]
     if valid.any():
-        ours = torch.tensor(clip.depth.z[keys])[valid]
-        true = batch.key_depth[0][valid]
-        errors["true depth log-RMSE"] = metrics.scaled_depth(ours, true)["log_rmse"]
+        generated_depth = torch.tensor(clip.depth.z[latent_frames])[valid]
+        true_depth = batch.key_depth[0][valid]
+        errors["true depth log-RMSE"] = metrics.scaled_depth(generated_depth, true_depth)["log_rmse"]
     if bool(batch.has_cameras):
-        world_from_generated = torch.tensor(clip.cameras.world_from_cam[keys, :3, :3])
+        world_from_generated = torch.tensor(clip.cameras.world_from_cam[latent_frames, :3, :3])
         true_from_generated = world_from_generated.mT @ batch.world_from_cam[0, :, :3, :3].double()
         errors["true camera angle"] = float(metrics.angle_deg(true_from_generated[1:]).mean())
     if bool(batch.has_motion):
-        errors["true mask IoU"] = metrics.mask(torch.tensor(clip.motion.dynamic[keys]), batch.dynamic[0])["iou"]
+        errors["true mask IoU"] = metrics.mask(torch.tensor(clip.motion.dynamic[latent_frames]), batch.dynamic[0])[
+            "iou"
+        ]
     return errors
 
 
-def flow_gap(clip: AnnotatedClip, seen: Flow) -> float:
-    """The mean end-point error in pixels between a clip's generated key flow and the flow that is `seen` in its frames."""
+def flow_gap(clip: AnnotatedClip, estimated_flow: Flow) -> float:
+    """Returns the mean end-point error, in pixels, between a clip's generated flow and the flow of its frames."""
     assert clip.key_flow is not None
-    stays = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
-    gap = np.linalg.norm(seen.forward - clip.key_flow.forward, axis=-1)
-    return float(gap[stays].mean() if stays.any() else gap.mean())
+    is_consistent = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
+    gap = np.linalg.norm(estimated_flow.forward - clip.key_flow.forward, axis=-1)
+    return float(gap[is_consistent].mean() if is_consistent.any() else gap.mean())
 
 
 @torch.no_grad()
 def latent_features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "1 D"]:
-    """Features of a video for a Fréchet distance that needs no further network.
+    """Encodes a video into a feature vector with the VAE, for a Fréchet distance that needs no further network.
 
-    They are its latents, without that of the first frame, averaged over 2 x 3 parts of the image.
+    The latents after the first frame are average-pooled to a grid of 2 x 3, and flattened.
     """
     latent = latents.encode(models.vae, unit(torch.tensor(rgb, device=models.device))[None]).mean[:, 1:]
     return F.adaptive_avg_pool2d(latent.flatten(0, 1), (2, 3)).flatten()[None].cpu()
@@ -158,17 +168,20 @@ def latent_features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[
 
 @torch.no_grad()
 def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
-    """An image of the middle latent frame of one clip. Columns: RGB, depth, motion mask, length of scene flow.
+    """Draws a grid of images that compares the decoder's outputs with the labels, at a clip's middle latent frame.
 
-    Rows: the labels, the decoder's output for the clean latent, and for the latent that the transformer predicts from a noisy one.
+    The columns show RGB, depth, the motion mask and the length of scene flow. The rows show the labels, the output for
+    the clean latent, and the output for the latent that the transformer predicts from a noisy one.
     """
     on_device = batch.to(models.device)
     denoised = models.decoder_input(_denoise(models, on_device, position=3).x0)  # from time 181 of 1000
     predictions = [_predict(models, latent) for latent in (stages.clean(models, on_device), denoised)]
     rows = [
         (batch.key_depth, batch.dynamic.float(), batch.scene_flow),
-        *((one.depth, one.dynamic_logit.sigmoid(), one.scene_flow) for one in predictions),
+        *((predicted.depth, predicted.dynamic_logit.sigmoid(), predicted.scene_flow) for predicted in predictions),
     ]
+
+    # All rows use the color scale of the labels.
     k = batch.key_depth.shape[1] // 2
     rgb = batch.rgb[0, KEY_STRIDE * k].numpy()
     max_depth = float(batch.key_depth[0, k].max())
@@ -188,14 +201,14 @@ def _denoise(models: Models, batch: Batch, position: int) -> stages.Denoised:
 
 
 def _predict(models: Models, latent: Tensor) -> Predicted:
-    """The decoder's output on the CPU. Scene flow outside the motion mask is 0 only if the model's `gate_scene_flow` is set."""
+    """Decodes a latent to the CPU. With `gate_scene_flow`, scene flow outside the motion mask is set to 0."""
     predicted = models.dpt(latent).cpu()
     is_kept = (predicted.dynamic_logit > 0) | (not models.config.gate_scene_flow)
     return replace(predicted, scene_flow=predicted.scene_flow * is_kept[..., None])
 
 
 def _split_joint(phase: Phase) -> list[Phase]:
-    """In place of a joint phase, one for each of its networks, with the same steps, learning rate and options."""
+    """Splits a joint phase into a generator phase and a decoder phase with the same steps and options."""
     if not isinstance(phase.stage, Joint):
         return [phase]
     generator = Generator(**phase.stage.model_dump(include=Generator.model_fields.keys() - {"kind"}))
@@ -203,11 +216,15 @@ def _split_joint(phase: Phase) -> list[Phase]:
 
 
 def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
-    """The base's phases of the stage's kind, with the options that the arm sets."""
+    """Returns the base recipe's phases of the same kind as `stage`, overridden with the options that `stage` sets.
+
+    Raises InputError, which names the ablation variant `name`, if the recipe has no suitable phase.
+    """
     phases = [phase for phase in base.phases if phase.stage.kind == stage.kind]
     if phases:
         options = {option: getattr(stage, option) for option in stage.model_fields_set}
         return [phase.changed(stage=phase.stage.changed(**options)) for phase in phases]
+
     decoders = [phase.changed(stage=stage) for phase in base.phases if phase.stage.kind == "decoder"]
     if stage.kind == "self_supervised" and decoders:  # it takes the decoder's place
         return decoders

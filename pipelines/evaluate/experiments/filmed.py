@@ -1,4 +1,4 @@
-"""Scores a decoder against the ground truth of real sequences. It reads the latent of their estimated labels, as in training."""
+"""Scores a decoder against real ground truth. As in training, its input is the latent of estimated labels."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -30,29 +30,37 @@ class _Window(NamedTuple):
 
 
 class RealWindows:
-    """Consecutive windows of the clips of some real sequences, each with its labels and with its ground truth."""
+    """A test set for the geometry decoder, made of real videos that have ground truth.
 
-    def __init__(self, out: str, folder: str, patterns: Sequence[str], size: Size) -> None:
+    Their clips are cut into consecutive windows of the training length. The decoder's input is encoded from a window's
+    estimated labels, and its output is compared with the ground truth.
+    """
+
+    def __init__(self, dataset_folder: str, folder: str, patterns: Sequence[str], size: Size) -> None:
         """Raises InputError if no window has ground truth."""
-        paths.require_local(out, "with `filmed`, the dataset folder")
+        paths.require_local(dataset_folder, "with `filmed`, the dataset folder")
         sequences = layouts.find(Path(folder), patterns)
-        rows, omitted = filmed.match_rows(Path(out), sequences)
+        rows, omitted = filmed.match_rows(Path(dataset_folder), sequences)
         self.notes = [note for note in omitted if note.startswith("Not annotated")]
         """A sentence for each clip or sequence that is held out, but cannot be scored."""
         self.sources = {row["source"] for _, row in rows}
         self.by_clip = defaultdict[str, list[_Window]](list)
+
         with_truth = [(name, row) for name, row in rows if sequences[name].ground_truth]
-        for name, clip, truth in filmed.read_clips(Path(out), with_truth, sequences):
+        for name, clip, truth in filmed.read_clips(Path(dataset_folder), with_truth, sequences):
             assert truth is not None
             true = truth.label(clip)
-            of_clip = truth.for_clip(clip)
+            clip_truth = truth.for_clip(clip)
             for start in range(0, len(clip.rgb) - size.frames + 1, size.frames - 1):
-                labels, target = (collate([from_clip(one, **size.model_dump(), start=start)]) for one in (clip, true))
-                steps = TrueSteps.of_window(of_clip, start, size)
+                labels, target = (
+                    collate([from_clip(version, **size.model_dump(), start=start)]) for version in (clip, true)
+                )
+                steps = TrueSteps.of_window(clip_truth, start, size)
                 if true.depth or true.cameras or true.motion or steps:
                     self.by_clip[clip.id].append(_Window(labels, target, steps))
             if clip.id not in self.by_clip:
                 self.notes.append(f"Not scored: {name} has no window of {size.frames} frames with {_SCORED}")
+
         if not self.by_clip:
             raise InputError(
                 f"{folder}: no held-out sequence has {size.frames} annotated frames with {_SCORED}; "
@@ -60,19 +68,21 @@ class RealWindows:
             )
 
     def measure(self, predict: Predict) -> Measures:
-        """The mean errors over the clips, each of which counts alike."""
+        """Returns the mean errors of `predict`. Every clip counts equally."""
         return metrics.average([_measure_clip(windows, predict) for windows in self.by_clip.values()])
 
 
 def _measure_clip(windows: Sequence[_Window], predict: Predict) -> Measures:
-    of_windows = []
-    of_tracks = metrics.SceneFlowError()
+    """Runs the decoder on each frame window of one clip, and averages its scale-free errors against ground truth."""
+    window_errors = []
+    track_error = metrics.SceneFlowError()
     for window in windows:
         predicted = predict(window.labels)
-        of_windows.append(measure_prediction(predicted, window.true))
+        window_errors.append(measure_prediction(predicted, window.true))
         if window.steps is not None:
-            of_tracks += window.steps.measure(predicted)
-    measures = {name: error for name, error in metrics.average(of_windows).items() if name in _WITHOUT_UNIT}
-    if of_tracks.count:
-        measures[TRACK_ERROR] = of_tracks.relative
+            track_error += window.steps.measure(predicted)
+
+    measures = {name: error for name, error in metrics.average(window_errors).items() if name in _WITHOUT_UNIT}
+    if track_error.count:
+        measures[TRACK_ERROR] = track_error.relative
     return measures

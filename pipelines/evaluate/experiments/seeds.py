@@ -14,7 +14,7 @@ PANELS_ACROSS = 5
 
 
 def format_mean(runs: Sequence[Measures], name: str) -> str:
-    """The mean of a measure over seeds ± half of their range; for one seed ± its standard error, where that is measured."""
+    """Formats a metric as its mean over seeds ± half of their range. One seed shows its standard error, if known."""
     values = [run[name] for run in runs if name in run]
     if not values:
         return "-"
@@ -23,23 +23,28 @@ def format_mean(runs: Sequence[Measures], name: str) -> str:
 
 
 def plot(path: Path, variants: Mapping[str, Sequence[Measures]], titles: Mapping[str, str]) -> None:
-    """Draws a panel for each measure of `titles` (title -> name), with a bar for each variant's mean and a dot for each seed."""
-    panels = {
-        title: values
-        for title, name in titles.items()
-        if any(values := [[run[name] for run in runs if name in run] for runs in variants.values()])
-    }
-    down = max(1, math.ceil(len(panels) / PANELS_ACROSS))
-    figure = Figure(figsize=(3 * PANELS_ACROSS, max(2.5, 0.2 * len(variants)) * down), dpi=80, layout="constrained")
+    """Saves a bar chart for each metric, with a bar for each variant's mean and a dot for each of its seeds.
+
+    `titles` maps the title of each chart to the name of its metric. Metrics without any value are left out.
+    """
+    panels = {}
+    for title, name in titles.items():
+        values = [[run[name] for run in runs if name in run] for runs in variants.values()]
+        if any(values):
+            panels[title] = values
+
+    num_rows = max(1, math.ceil(len(panels) / PANELS_ACROSS))
+    figure = Figure(figsize=(3 * PANELS_ACROSS, max(2.5, 0.2 * len(variants)) * num_rows), dpi=80, layout="constrained")
     for number, (title, values) in enumerate(panels.items()):
-        axis = figure.add_subplot(down, PANELS_ACROSS, number + 1)
+        axis = figure.add_subplot(num_rows, PANELS_ACROSS, number + 1)
         axis.set_title(title, fontsize=9)
-        for row, of_variant in enumerate(values):
-            if of_variant:
-                axis.barh(row, np.mean(of_variant), alpha=0.5, color=f"C{row % 10}")
-                axis.plot(of_variant, [row] * len(of_variant), "k.")
-        is_first = number % PANELS_ACROSS == 0
-        axis.set_yticks(range(len(variants)), list(variants) if is_first else [""] * len(variants), fontsize=7)
+        for row, seed_values in enumerate(values):
+            if seed_values:
+                axis.barh(row, np.mean(seed_values), alpha=0.5, color=f"C{row % 10}")
+                axis.plot(seed_values, [row] * len(seed_values), "k.")
+
+        is_first_column = number % PANELS_ACROSS == 0
+        axis.set_yticks(range(len(variants)), list(variants) if is_first_column else [""] * len(variants), fontsize=7)
         axis.set_ylim(len(variants) - 0.4, -0.6)  # all rows of the table, also those of variants without a value
         axis.set_xlim(left=0)
     files.write_whole(str(path), figure.savefig)

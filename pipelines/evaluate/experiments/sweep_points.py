@@ -30,29 +30,33 @@ class SweepRecipe(Config):
     """The options of `evaluate sweep`, which trains one model for each setting of `curate` and compares the models."""
 
     strictness: Annotated[tuple[Annotated[float, Field(ge=0)] | None, ...], Field(min_length=1)] = (0.0, 0.5, 1.0, 2.0)
-    """The factors by which to tighten the thresholds on label errors. 1 uses the thresholds of `curate`, 2 halves the allowed
-    errors, and 0 switches these thresholds off. null switches off all curation, so that every label has the full weight."""
+    """The factors by which to tighten the thresholds on label errors. 1 uses the thresholds of `curate`, 2 halves the
+    allowed errors, and 0 switches these thresholds off. null switches off all curation, so that every label has the
+    full weight."""
     vary: dict[str, tuple[float | None, ...]] = Field(default_factory=dict)
     """Further options of `curate` to vary, such as {pixels.residual_px: [1, 3, null]}. Every combination is trained."""
     control: bool = False
-    """For each strictness, also train on the same number of randomly chosen clips. This separates the effect of better labels
-    from the effect of having fewer clips."""
+    """For each strictness, also train on the same number of randomly chosen clips. This separates the effect of better
+    labels from the effect of having fewer clips."""
     rooms: Annotated[int, Field(ge=0)] = 0
-    """The number of synthetic rooms to mix in; 0 adds none. They give half of the samples of each training, and one more model
-    is trained on them alone."""
+    """The number of synthetic rooms to mix in; 0 adds none. They give half of the samples of each training, and one
+    more model is trained on them alone."""
     worlds: Annotated[int, Field(ge=0)] = 0
-    """The number of synthetic worlds to mix in instead of `rooms`; 0 adds none. Worlds have more varied scenes and motion."""
+    """The number of synthetic worlds to mix in instead of `rooms`; 0 adds none. Worlds have more varied scenes and
+    motion."""
     seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
     """The random seeds with which each setting is trained. Several seeds show how much of a difference is chance."""
     held_out: str = ""
-    """Another dataset folder, with true labels, on which to measure the models. If empty, the validation split is used."""
+    """Another dataset folder, with true labels, on which to measure the models. If empty, the validation split is
+    used."""
     held_out_clips: Annotated[int, Field(ge=1)] = 64
     """The largest number of held-out clips to measure on. It does not apply to `filmed`."""
     filmed: str = ""
-    """A folder of real sequences with ground truth, as for `evaluate calibrate --filmed`. If set, the models are measured
-    against that ground truth."""
+    """A folder of real sequences with ground truth, as for `evaluate calibrate --filmed`. If set, the models are
+    measured against that ground truth."""
     held_out_sequences: tuple[str, ...] = ()
-    """Shell patterns of the sequences in `filmed` to measure on and to keep out of training. If empty, all are held out."""
+    """Shell patterns of the sequences in `filmed` to measure on and to keep out of training. If empty, all are held
+    out."""
     curate: CurateRecipe = CurateRecipe(splits=Splits(validation=0.2, test=0), report=Report(previews=0))
     """The options of `curate` that `strictness` and `vary` start from."""
     train: TrainRecipe = DECODER_ONLY
@@ -65,6 +69,7 @@ class SweepRecipe(Config):
 
     @model_validator(mode="after")
     def _points_exist(self) -> "SweepRecipe":
+        """Rejects options that contradict each other, and entries of `vary` that `curate` would not accept."""
         if self.train.splits != ("train",):
             raise InputError(
                 f"train.splits is {self.train.splits}: a sweep trains on `train` alone, "
@@ -91,50 +96,59 @@ class SweepRecipe(Config):
 
 
 def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
-    """`default` or a YAML file, with `--set` overrides."""
+    """Loads the sweep's options from a YAML file, or the defaults for `default`, and applies `--set` overrides."""
     return load(
         SweepRecipe, SweepRecipe() if name_or_file == "default" else paths.of(name_or_file), overrides, advise=True
     )
 
 
 class Point(Config):
-    """One selection and one seed."""
+    """One training run of a sweep over curation settings: how strictly its data is filtered, and its seed."""
 
     strictness: float | None
     varied: dict[str, float | None]
     seed: int
     control: bool = False
-    """Train on as many clips as this point keeps, drawn from those that strictness 0 keeps."""
+    """Whether this is a control run, which trains on equally many random clips from those that strictness 0 keeps."""
     only_rooms: bool = False
     """Train on the synthetic clips alone."""
     rendered: str = "rooms"
-    """What those clips are called."""
+    """The kind of the synthetic clips: `rooms` or `worlds`."""
 
     @property
     def label(self) -> str:
+        """The name of this setting in tables and plots, such as "strictness 2, residual_px 3"."""
         if self.only_rooms:
             return f"{self.rendered} alone"
-        name = "not curated" if self.strictness is None else f"strictness {self.strictness:g}"
-        more = "".join(
-            f", {path.rpartition('.')[2]} {'off' if v is None else f'{v:g}'}" for path, v in self.varied.items()
-        )
-        return f"{name}{more}{', as many at random' if self.control else ''}"
+
+        phrases = ["not curated" if self.strictness is None else f"strictness {self.strictness:g}"]
+        for path, value in self.varied.items():
+            option = path.rpartition(".")[2]
+            phrases.append(f"{option} off" if value is None else f"{option} {value:g}")
+        if self.control:
+            phrases.append("as many at random")
+        return ", ".join(phrases)
 
 
 def points(recipe: SweepRecipe) -> list[Point]:
-    """Every combination, in the order of the recipe. Raises InputError if `vary` names no option of `curate`."""
-    result = []
+    """Lists the sweep's training runs: every combination of strictness, varied options and seed, in recipe order.
+
+    Runs on synthetic data alone come first, and a control run follows the run that it matches. Raises InputError if
+    `vary` names an option that `curate` lacks.
+    """
+    sweep_points = []
     if rendered := recipe.synthetic.partition(":")[0]:
         for seed in recipe.seeds:
-            result.append(Point(strictness=None, varied={}, seed=seed, only_rooms=True, rendered=rendered))
+            sweep_points.append(Point(strictness=None, varied={}, seed=seed, only_rooms=True, rendered=rendered))
+
     combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)
     for strictness, values, seed in combinations:
         point = Point(strictness=strictness, varied=dict(zip(recipe.vary, values)), seed=seed)
-        curate_recipe(recipe, point)
-        result.append(point)
+        curate_recipe(recipe, point)  # validates the varied options
+        sweep_points.append(point)
         if recipe.control and strictness:
-            result.append(point.model_copy(update={"control": True}))
-    return result
+            sweep_points.append(point.model_copy(update={"control": True}))
+    return sweep_points
 
 
 def curate_recipe(recipe: SweepRecipe, point: Point) -> CurateRecipe:

@@ -14,7 +14,7 @@ from .truth import GroundTruth
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RealSequence:
-    """One sequence: either a video, or images with their frame rate."""
+    """A real recording for benchmarks, stored as a video or as images, with a reader for its ground truth."""
 
     name: str
     video: Path | None = None
@@ -24,46 +24,57 @@ class RealSequence:
     """Reads the ground truth; None if there is none."""
 
 
-def match_rows(run: Path, sequences: Mapping[str, RealSequence]) -> tuple[list[tuple[str, IndexRow]], list[str]]:
-    """The annotated clips of these sequences in order, each with its sequence's name, and a sentence for each omission.
+def match_rows(
+    dataset_folder: Path, sequences: Mapping[str, RealSequence]
+) -> tuple[list[tuple[str, IndexRow]], list[str]]:
+    """Matches the annotated clips of a dataset folder to the benchmark sequences that they were cut from.
 
-    A clip belongs to the sequence whose video is its source, or else to the one that its source is named after.
+    A clip matches by the path of its source video, or else by that video's name. Returns sorted (sequence name, index
+    row) pairs, and messages about what was left out. Raises InputError if nothing matches.
     """
     by_video = {sequence.video.resolve(): name for name, sequence in sequences.items() if sequence.video}
     rows = []
     omitted = []
-    seen = set()
-    others = 0
-    for row in itertools.chain.from_iterable(table.to_pylist() for table in shards.iter_index(run)):
+    seen_names = set()
+    num_unmatched = 0
+    for row in itertools.chain.from_iterable(table.to_pylist() for table in shards.iter_index(dataset_folder)):
         source = Path(row["source"])
-        seen.add(name := by_video.get(source.resolve(), source.stem))
+        name = by_video.get(source.resolve(), source.stem)
+        seen_names.add(name)
         if name not in sequences:
-            others += 1
+            num_unmatched += 1
         elif row["status"] == "annotated":
             rows.append((name, row))
         else:
             omitted.append(f"Not annotated: {name}, {row['status']}: {row['reason']}")
-    if seen.isdisjoint(sequences):
+
+    if seen_names.isdisjoint(sequences):
         raise InputError(
-            f"{run}: has no clip of the ground-truth sequences, expected videos named like {next(iter(sequences))}"
+            f"{dataset_folder}: has no clip of the ground-truth sequences, expected videos named like {next(iter(sequences))}"
         )
-    omitted += [f"Not annotated: {name}" for name in sequences if name not in seen]
-    if others:
-        omitted.append(f"Clips of other videos, which are not scored: {others}")
+
+    omitted += [f"Not annotated: {name}" for name in sequences if name not in seen_names]
+    if num_unmatched:
+        omitted.append(f"Clips of other videos, which are not scored: {num_unmatched}")
     return sorted(rows, key=lambda entry: (entry[0], entry[1]["first_frame"])), omitted
 
 
 def read_clips(
-    run: Path,
+    dataset_folder: Path,
     rows: Sequence[tuple[str, IndexRow]],
     sequences: Mapping[str, RealSequence],
     static: Collection[str] = (),
 ) -> Iterator[tuple[str, AnnotatedClip, GroundTruth | None]]:
-    """Reads the clips of `match_rows` with their sequence's name and ground truth. One sequence at a time is in memory."""
+    """Yields (sequence name, clip, ground truth) for each row, and loads one sequence's ground truth at a time.
+
+    The sequences named in `static` are marked as having no moving objects. Raises InputError if a clip lacks cameras,
+    depth or motion masks.
+    """
     for name, group in itertools.groupby(rows, key=lambda entry: entry[0]):
-        truth = read() if (read := sequences[name].ground_truth) else None
+        read_truth = sequences[name].ground_truth
+        truth = read_truth() if read_truth else None
         for _, row in group:
-            clip = shards.read_clip(shards.folder_of(run), row)
+            clip = shards.read_clip(shards.folder_of(dataset_folder), row)
             if None in (clip.cameras, clip.depth, clip.motion):
                 raise InputError(
                     f"{clip.source}: clip {clip.id} lacks a label, expected cameras, depth and dynamic masks"

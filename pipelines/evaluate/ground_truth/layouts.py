@@ -1,4 +1,4 @@
-"""Finds real sequences below a folder, and recognizes their datasets by their files. docs/evaluate.md lists the layouts."""
+"""Finds real benchmark sequences below a folder by their file layouts, which docs/evaluate.md lists."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -33,34 +33,37 @@ KINECT_COLOR_MATRIX = np.array([[525.0, 0, 320], [0, 525, 240], [0, 0, 1]])
 KINECT_COLOR_FROM_DEPTH = poses.pose(
     poses.rotation(np.array([1, 0.00408, -0.00395, -0.00135])), np.array([-0.02556, 0.0001, 0.00203])
 )
-"""The extrinsics of the color camera of 7-Scenes, which publishes none. These are the customary ones, of the Kinect of LIRIS."""
+"""The customary extrinsics for the color camera of 7-Scenes, which publishes none. They are from LIRIS's Kinect."""
 
 
 def find(folder: Path, only: Sequence[str] = ()) -> dict[str, RealSequence]:
-    """The sequences below a folder by name, or those whose names match one of the patterns `only`."""
+    """Finds the videos and benchmark sequences below a folder, and returns them by name.
+
+    `only` keeps the names that match one of these shell patterns. Raises InputError if nothing is found.
+    """
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
-    if not (found := find_all(folder)):
+    if not (sequences := find_all(folder)):
         raise InputError(
             f"{folder}: holds no video, and no dataset in the layout of DAVIS, TUM RGB-D, 7-Scenes or KITTI odometry"
         )
-    return {name: found[name] for name in match_names(list(found), only)} if only else found
+    return {name: sequences[name] for name in match_names(list(sequences), only)} if only else sequences
 
 
 def find_all(folder: Path) -> dict[str, RealSequence]:
-    """Returns all sequences below a folder by name. There may be none."""
+    """Returns all videos and benchmark sequences below a folder by name. Raises InputError if two share a name."""
     root = folder.resolve()
-    found = dict[str, RealSequence]()
+    sequences = dict[str, RealSequence]()
     for sequence in _find_below(root, root):
-        if found.setdefault(sequence.name, sequence) is not sequence:
+        if sequences.setdefault(sequence.name, sequence) is not sequence:
             raise InputError(
                 f"{folder}: holds two sequences called {sequence.name}; pass a folder that contains only one of them"
             )
-    return found
+    return sequences
 
 
 def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
-    """The names that match a shell pattern. Raises InputError for a pattern that matches none."""
+    """Returns the names that match a shell pattern. Raises InputError for a pattern that matches none."""
     for pattern in patterns:
         if not any(fnmatchcase(name, pattern) for name in names):
             raise InputError(f"{pattern}: matches no sequence, expected a name such as {names[0]}")
@@ -68,6 +71,11 @@ def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
 
 
 def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
+    """Searches a folder recursively for sequences, and recognizes each dataset by its file layout.
+
+    It finds videos with a `truth.npz`, DAVIS, TUM RGB-D, 7-Scenes, KITTI odometry, and plain videos. The last have no
+    ground truth, and are named by their path below `root`.
+    """
     if (folder / "truth.npz").exists():
         yield RealSequence(name=folder.name, video=folder / "video.mp4", ground_truth=partial(npz.read_plain, folder))
     elif (folder / "JPEGImages" / "480p").is_dir():
@@ -91,13 +99,14 @@ def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
 
 
 def _find_davis(folder: Path) -> Iterator[RealSequence]:
-    """Finds the validation set of DAVIS 2016, as the archives of 2016 and of 2017 list it, or else every sequence."""
+    """Yields the DAVIS 2016 validation sequences of a 2016 or 2017 archive, or all sequences if it lacks that list."""
     frames = folder / "JPEGImages" / "480p"
     names = reading.folders_in(str(frames))
     for listing in (folder / "ImageSets" / "480p" / "val.txt", folder / "ImageSets" / "2016" / "val.txt"):
         if listing.exists():
             entries = [Path(line.split()[0]) for line in tables.lines(str(listing)) if line.strip()]
             names = sorted({entry.parent.name or entry.name for entry in entries})
+
     for name in names:
         if not (images := sorted((frames / name).glob("*.jpg"))):
             raise InputError(f"{frames / name}: holds no .jpg file, expected the frames of a sequence of DAVIS")
@@ -111,14 +120,18 @@ def _read_davis(images: Sequence[Path], annotations: Path) -> GroundTruth:
 
 
 def _read_tum(folder: Path) -> GroundTruth:
-    """Reads a TUM sequence. Color, depth and poses have their own timestamps. Depth is registered to the color camera."""
+    """Reads the ground truth of a TUM RGB-D sequence, and matches its depth and poses to the frames by timestamp.
+
+    The depth maps are already registered to the color camera.
+    """
     seconds, images = _read_tum_list(folder / "rgb.txt")
     depth_seconds, depths = _read_tum_list(folder / "depth.txt")
     world_from_cam = {}
     if (trajectory := folder / "groundtruth.txt").exists():  # the validation sequences have none
         captured = trajectories.read(str(trajectory))
         nearest = _match_times(seconds, tables.numbers(str(trajectory))[:, 0])
-        world_from_cam = {number: captured[at] for number, at in nearest.items()}
+        world_from_cam = {number: captured[index] for number, index in nearest.items()}
+
     frames = range(len(images))
     camera = re.search(r"(?:freiburg|fr)([123])", folder.name)
     return GroundTruth(
@@ -127,7 +140,7 @@ def _read_tum(folder: Path) -> GroundTruth:
         world_from_cam=world_from_cam,
         intrinsics=dict.fromkeys(frames, np.array(TUM_INTRINSICS[camera[1]])) if camera else {},
         depth=OnDemand(
-            _read_tum_depth, {number: depths[at] for number, at in _match_times(seconds, depth_seconds).items()}
+            _read_tum_depth, {number: depths[index] for number, index in _match_times(seconds, depth_seconds).items()}
         ),
         static=camera is not None and not any(word in folder.name for word in TUM_DYNAMIC),
     )
@@ -145,7 +158,7 @@ def _read_tum_depth(path: Path) -> np.ndarray:
 
 
 def _match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
-    """For each frame the index of the measurement that is nearest in time, if that is near enough."""
+    """Maps each frame to the index of the measurement nearest in time, if that is within `TUM_MAX_GAP_S`."""
     order = np.argsort(measured)
     nearest = order[np.interp(seconds, measured[order], np.arange(len(order))).round().astype(int)]
     return {int(n): int(nearest[n]) for n in np.flatnonzero(np.abs(measured[nearest] - seconds) <= TUM_MAX_GAP_S)}
@@ -175,32 +188,36 @@ def _read_kinect_pose(uri: str) -> np.ndarray:
 
 def _read_kinect_depth(uri: str) -> np.ndarray:
     millimeters = reading.uint16(uri)
-    known = (millimeters > 0) & (millimeters < 65535)
-    points = poses.unproject((millimeters / 1000).astype(np.float32), KINECT_DEPTH_INTRINSICS)[known]
+    is_valid = (millimeters > 0) & (millimeters < 65535)
+    points = poses.unproject((millimeters / 1000).astype(np.float32), KINECT_DEPTH_INTRINSICS)[is_valid]
     return _project_depth(points, KINECT_COLOR_MATRIX @ KINECT_COLOR_FROM_DEPTH[:3], *millimeters.shape)
 
 
 def _list_kitti_images(folder: Path) -> list[Path]:
-    """The images of the left color camera, or else of the left gray one."""
+    """Lists the images of the left color camera, or else of the left gray one."""
     return sorted(folder.glob("image_2/*.png")) or sorted(folder.glob("image_0/*.png"))
 
 
 def _read_kitti(images: Sequence[Path]) -> GroundTruth:
-    """Reads a KITTI sequence. Poses and the projection matrices P0 to P3 refer to camera 0; `Tr` maps lidar points to it."""
+    """Reads the poses, intrinsics and lidar depth of a KITTI odometry sequence, for the camera that took `images`."""
     folder = images[0].parents[1]
     height, width = _read_size(images)
     scans = _number_existing([folder / "velodyne" / f"{image.stem}.bin" for image in images])
+
+    # The poses and the projection matrices P0 to P3 refer to camera 0. `Tr` maps lidar points to that camera.
     calibration = str(folder / "calib.txt")
     with reading.expect(calibration, "the matrices P0 to P3, and Tr if there are lidar scans"):
         lines = (line.split(":") for line in tables.lines(calibration) if line.strip())
         matrices = {name: np.array(values.split(), np.float64).reshape(3, 4) for name, values in lines}
         projection = matrices[f"P{images[0].parent.name[-1]}"]
         from_lidar = projection @ np.vstack((matrices["Tr"], (0, 0, 0, 1))) if scans else projection
+
     world_from_cam = {}
     if (trajectory := folder.parents[1] / "poses" / f"{folder.name}.txt").exists():  # the test sequences have none
         zero_from_cam = poses.pose(np.eye(3), -np.linalg.solve(projection[:, :3], projection[:, 3]))
         by_name = dict(enumerate(trajectories.read(str(trajectory)) @ zero_from_cam))
         world_from_cam = {n: by_name[int(image.stem)] for n, image in enumerate(images) if int(image.stem) in by_name}
+
     # KITTI has the centers of pixels at integers, and we have their corners there.
     to_pixels = np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, 1]]) @ from_lidar
     return GroundTruth(
@@ -219,7 +236,7 @@ def _read_lidar_depth(uri: str, projection: np.ndarray, height: int, width: int)
 
 
 def _project_depth(points: np.ndarray, projection: np.ndarray, height: int, width: int) -> np.ndarray:
-    """The depth of the nearest point in each pixel, and 0 where there is none. `projection` is 3 x 4."""
+    """Projects 3-D points into a depth map with a 3 x 4 matrix. The nearest point wins, and empty pixels are 0."""
     projected = points @ projection[:, :3].T + projection[:, 3]
     projected = projected[projected[:, 2] > 0]
     x, y = (projected[:, :2] / projected[:, 2:]).T

@@ -1,8 +1,9 @@
 """Reads the two layouts of ground truth in `.npz` files.
 
-A *packed* file is named like its video. Its arrays: `shape` (T, H, W), `depth_delta` (uint16, see `_unpack_depth`), `valid`,
-`dynamic` and `visible` as packed bits, `world_from_cam` (T, 4, 4), `intrinsics` (fx, fy, cx, cy), and for the steps that start at
-`frames`: `flow_forward` and `scene_flow`. A *plain* file is `truth.npz` beside `video.mp4`; docs/evaluate.md lists its arrays.
+A *packed* file is named like its video. Its arrays: `shape` (T, H, W), `depth_delta` (uint16, see `_unpack_depth`),
+`valid`, `dynamic` and `visible` as packed bits, `world_from_cam` (T, 4, 4), `intrinsics` (fx, fy, cx, cy), and for the
+steps that start at `frames`: `flow_forward` and `scene_flow`. A *plain* file is `truth.npz` beside `video.mp4`;
+docs/evaluate.md lists its arrays.
 """
 
 import io
@@ -38,7 +39,10 @@ _PLAIN_ARRAYS = (
 
 
 def read_plain(folder: Path) -> GroundTruth:
-    """Reads `truth.npz` of a folder. The file has the centers of pixels at integers."""
+    """Reads the ground truth of a folder's `video.mp4` from the `truth.npz` beside it.
+
+    The file has pixel centers at integers, so its image coordinates are shifted by half a pixel.
+    """
     path = folder / "truth.npz"
     probed = video.probe(str(folder / "video.mp4"))
     with reading.expect(str(path), "arrays of ground truth with their frame numbers"), np.load(path) as stored:
@@ -46,20 +50,21 @@ def read_plain(folder: Path) -> GroundTruth:
         def by_frame(label: str, frame_shape: tuple[int, ...] | None = None) -> dict[int, np.ndarray]:
             if label not in stored:
                 return {}
-            own_numbers = f"{label.removesuffix('_moves')}_frames"
-            numbers = stored[own_numbers if own_numbers in stored else "frames"]
+            numbers_key = f"{label.removesuffix('_moves')}_frames"
+            numbers = stored[numbers_key if numbers_key in stored else "frames"]
             values = stored[label]
             if frame_shape is not None and values.shape[1:] != frame_shape:
                 raise InputError(f"{path}: {label} has the shape {values.shape}, expected {frame_shape} for each frame")
             return dict(zip(numbers.tolist(), values, strict=True))
 
         if unread := [name for name in stored if name.removesuffix("_frames") not in _PLAIN_ARRAYS]:
-            known = ", ".join(_PLAIN_ARRAYS)
-            log.warning(f"{path}: these arrays are not read: {', '.join(unread)}; expected {known}")
+            expected_names = ", ".join(_PLAIN_ARRAYS)
+            log.warning(f"{path}: these arrays are not read: {', '.join(unread)}; expected {expected_names}")
         for name in ("track", "tracks"):
             if (name in stored) != (f"{name}_px" in stored):
                 raise InputError(f"{path}: holds only one of {name} and {name}_px, expected both or neither")
-        points = stored["tracks"].shape[1:2] if "tracks" in stored else ()
+
+        points_shape = stored["tracks"].shape[1:2] if "tracks" in stored else ()
         frames = range(probed.num_frames)
         return GroundTruth(
             frames=frames,
@@ -71,19 +76,22 @@ def read_plain(folder: Path) -> GroundTruth:
             dynamic=by_frame("dynamic"),
             track=by_frame("track", (3,)),
             track_px={number: uv + camera.CENTER for number, uv in by_frame("track_px", (2,)).items()},
-            tracks=by_frame("tracks", (*points, 3)),
-            tracks_px={number: uv + camera.CENTER for number, uv in by_frame("tracks_px", (*points, 2)).items()},
+            tracks=by_frame("tracks", (*points_shape, 3)),
+            tracks_px={number: uv + camera.CENTER for number, uv in by_frame("tracks_px", (*points_shape, 2)).items()},
             static=bool(stored.get("static", False)),
         )
 
 
 def intrinsics_of(matrix: np.ndarray) -> np.ndarray:
-    """fx, fy, cx, cy of a camera matrix that has the centers of pixels at integers."""
+    """Converts a camera matrix with pixel centers at integers to fx, fy, cx, cy with pixel corners at integers."""
     return np.array([matrix[0, 0], matrix[1, 1], *(matrix[:2, 2] + camera.CENTER)], np.float64)
 
 
 def read_packed(path: str | Path) -> GroundTruth:
-    """Reads a packed file. Raises InputError that names an array which is missing or has the wrong shape."""
+    """Reads ground truth from an .npz file with bit-packed masks and delta-coded depth.
+
+    Raises InputError if the file is damaged, or if an array is missing or has the wrong shape.
+    """
     data = files.read_bytes(str(path))
     try:
         with zipfile.ZipFile(io.BytesIO(data)), np.load(io.BytesIO(data), allow_pickle=False) as arrays:
@@ -95,6 +103,7 @@ def read_packed(path: str | Path) -> GroundTruth:
 
 
 def _unpack(arrays: dict[str, np.ndarray]) -> GroundTruth:
+    """Decodes a ground-truth file's bit-packed masks and delta-coded depth, and checks the shapes of all arrays."""
     shape = tuple(arrays["shape"].tolist())
     starts = arrays["frames"].astype(int).tolist()
     if len(shape) != 3:

@@ -1,8 +1,8 @@
 """Finds the labels of all videos of a dataset folder, a dataset, packed .npz files, or a folder that others published.
 
-A published folder has one folder per video, with any of these: depth as `*.npy`, `*.npz` or `*.exr`, or in `depth/` also as 16-bit
-`*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `masks/*.png` (or MonST3R's `dynamic_mask_*.png`). Files are sorted
-by number.
+A published folder has one folder per video, with any of these: depth as `*.npy`, `*.npz` or `*.exr`, or in `depth/`
+also as 16-bit `*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `masks/*.png` (or MonST3R's
+`dynamic_mask_*.png`). Files are sorted by number.
 """
 
 import re
@@ -33,9 +33,10 @@ Readers = dict[str, list[Callable[[], GroundTruth]]]
 
 
 def find_files_or_run(uri: str) -> Readers:
-    """Finds packed .npz files, or else the clips of a dataset folder, or else real sequences in one of the `layouts`.
+    """Finds the ground truth at `uri`, and returns functions that load it, by video name.
 
-    Raises InputError if there is none of these.
+    It looks for .npz files first, then for the clips of a dataset folder, and then for benchmark sequences such as
+    those of TUM RGB-D. Raises InputError if there is none of these.
     """
     packed = (path for path in files.list_files(uri, (".npz",)) if _is_packed(path))
     readers = _by_name((path, partial(npz.read_packed, path)) for path in packed)
@@ -43,7 +44,7 @@ def find_files_or_run(uri: str) -> Readers:
         readers = _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
     if not readers and Path(uri).is_dir():
         sequences = layouts.find_all(Path(uri))
-        readers = {name: [one.ground_truth] for name, one in sequences.items() if one.ground_truth}
+        readers = {name: [sequence.ground_truth] for name, sequence in sequences.items() if sequence.ground_truth}
     if not readers:
         raise InputError(
             f"{uri}: holds no ground truth. Expected a dataset folder, .npz files, or sequences of DAVIS, TUM RGB-D, "
@@ -60,12 +61,17 @@ def match_name(readers: Readers, source: str) -> str:
 
 
 def find_published(uri: str, values_per_unit: float) -> Readers:
-    """The scenes of a dataset, or the videos of a published folder, whose 16-bit depth has `values_per_unit`."""
-    if named := sources.parse_dataset(uri):
-        dataset = datasets.DATASETS[named[0]]
+    """Finds labels in third-party formats, and returns functions that load them, by video name.
+
+    `uri` is a dataset given as `KIND:FOLDER`, or a folder with one subfolder of label files for each video. Depth in
+    16-bit PNG files is divided by `values_per_unit`.
+    """
+    if parsed_source := sources.parse_dataset(uri):
+        dataset = datasets.DATASETS[parsed_source[0]]
         if not isinstance(dataset, Dataset):
-            raise InputError(f"{uri}: {named[0]} has no ground truth")
+            raise InputError(f"{uri}: {parsed_source[0]} has no ground truth")
         return _by_name((entry.uri, partial(_read_scene, dataset, entry.uri)) for entry in sources.entries(uri))
+
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
         raise InputError(f"{uri}: holds neither annotated clips nor a folder of labels for each video")
@@ -83,16 +89,16 @@ def is_run(uri: str) -> bool:
 
 
 def is_files_or_run(uri: str) -> bool:
-    """Whether `uri` is a dataset folder or has .npz files at its top. Those further down are the depth of a published folder."""
+    """Returns whether `uri` is a dataset folder or has top-level .npz files. Deeper ones are other tools' depth."""
     if sources.parse_dataset(uri) is not None:
         return False
     names = reading.folder(uri) if files.is_folder(uri) else [uri]
     return any(name.endswith(".npz") for name in names) or is_run(uri)
 
 
-def annotated_rows(run: str) -> Iterator[IndexRow]:
-    """The index rows of a dataset folder's annotated clips, with the columns that say where a clip is."""
-    for table in shards.iter_index(run):
+def annotated_rows(dataset_folder: str) -> Iterator[IndexRow]:
+    """Yields the index rows of a dataset folder's annotated clips, with the columns that locate each clip."""
+    for table in shards.iter_index(dataset_folder):
         for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
             if row["status"] == "annotated":
                 yield row
@@ -104,44 +110,56 @@ def _is_packed(uri: str) -> bool:
     return not is_in_sequence or (zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists())
 
 
-def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
-    """Groups readers by the names of their videos. Raises InputError if two videos have one name, because names match them."""
+def _by_name(uris_and_readers: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
+    """Groups ground-truth readers by the name of their video. Raises InputError if two videos share a name."""
     readers = Readers()
-    videos = dict[str, str]()
-    for uri, read in found:
-        if (other := videos.setdefault(name := video_name(uri), uri)) != uri:
+    uri_by_name = dict[str, str]()
+    for uri, read in uris_and_readers:
+        name = video_name(uri)
+        first_uri = uri_by_name.setdefault(name, uri)
+        if first_uri != uri:
             raise InputError(
-                f"{uri}: has the same name as {other}, but videos are matched with their ground truth by name. "
+                f"{uri}: has the same name as {first_uri}, but videos are matched with their ground truth by name. "
                 "Evaluate the two videos separately."
             )
         readers.setdefault(name, []).append(read)
     return readers
 
 
-def _read_clip(run: str, row: ClipRow) -> GroundTruth:
-    return GroundTruth.from_clip(shards.read_clip(shards.folder_of(run), row))
+def _read_clip(dataset_folder: str, row: ClipRow) -> GroundTruth:
+    return GroundTruth.from_clip(shards.read_clip(shards.folder_of(dataset_folder), row))
 
 
 def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
+    """Opens a dataset's scene as ground truth, whose depth maps and poses are loaded when a frame is accessed."""
     scene = dataset.open(uri)
     numbers = np.concatenate(scene.facts.shots).tolist()
     first = scene.frame(numbers[0])
 
-    def read(part: str, number: int) -> np.ndarray:
-        if (values := getattr(scene.frame(number), part)) is None:
+    def read(label_name: str, number: int) -> np.ndarray:
+        if (values := getattr(scene.frame(number), label_name)) is None:
             raise InputError(
-                f"{uri}: frame {number} has no {part}, although the first frame has this label. "
+                f"{uri}: frame {number} has no {label_name}, although the first frame has this label. "
                 "All frames need the same labels."
             )
         return values
 
-    def label(part: str) -> PerFrame:
-        return {} if getattr(first, part) is None else OnDemand(partial(read, part), dict(zip(numbers, numbers)))
+    def load_lazily(label_name: str) -> PerFrame:
+        return (
+            {}
+            if getattr(first, label_name) is None
+            else OnDemand(partial(read, label_name), dict(zip(numbers, numbers)))
+        )
 
-    return GroundTruth(frames=numbers, depth=label("z"), world_from_cam=label("world_from_cam"))
+    return GroundTruth(frames=numbers, depth=load_lazily("z"), world_from_cam=load_lazily("world_from_cam"))
 
 
 def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
+    """Reads the depth maps, motion masks and camera trajectory that another tool wrote for one video.
+
+    Depth in 16-bit PNG files is divided by `values_per_unit`. Raises InputError if the folder has no labels, several
+    trajectories, or labels of different lengths.
+    """
     if "depth/" in reading.folder(folder):
         depth_files = _list_files(files.join(folder, "depth"), r"\.(npy|npz|exr|png)$")
     else:
@@ -151,29 +169,32 @@ def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
     else:
         depth = OnDemand(partial(_read_depth, values_per_unit=values_per_unit), dict(enumerate(depth_files)))
     masks = _list_files(folder, r"dynamic_mask.*\.png$") or _list_files(files.join(folder, "masks"), r"\.png$")
-    texts = _list_files(folder, _TRAJECTORY) or [
-        uri for uri in _list_files(folder, r"\.txt$") if "intrinsics" not in uri
-    ]
-    if len(texts) > 1:
-        names = ", ".join(uri.rpartition("/")[2] for uri in texts)
+
+    pose_files = _list_files(folder, _TRAJECTORY)
+    if not pose_files:
+        pose_files = [uri for uri in _list_files(folder, r"\.txt$") if "intrinsics" not in uri]
+    if len(pose_files) > 1:
+        names = ", ".join(uri.rpartition("/")[2] for uri in pose_files)
         raise InputError(f"{folder}: holds {names}, expected one trajectory; move the others away")
-    poses = dict(enumerate(trajectories.read(texts[0]))) if texts else {}
+    poses = dict(enumerate(trajectories.read(pose_files[0]))) if pose_files else {}
+
     counts = {"poses": len(poses), "masks": len(masks), "depths": len(depth)}
-    count = next(filter(None, counts.values()), 0)
-    if not count:
+    num_frames = next(filter(None, counts.values()), 0)
+    if not num_frames:
         raise InputError(f"{folder}: holds no depth, masks or trajectory, expected files as in docs/evaluate.md")
-    for kind, found in counts.items():
-        if found not in (0, count):
+    for kind, length in counts.items():
+        if length not in (0, num_frames):
             raise InputError(
-                f"{folder}: holds {found} {kind}, but {count} frames of the other labels. "
+                f"{folder}: holds {length} {kind}, but {num_frames} frames of the other labels. "
                 "All labels must have the same number of frames."
             )
+
     dynamic = OnDemand(lambda uri: reading.pixels(uri) > 0, dict(enumerate(masks)))
-    return GroundTruth(frames=range(count), world_from_cam=poses, depth=depth, dynamic=dynamic)
+    return GroundTruth(frames=range(num_frames), world_from_cam=poses, depth=depth, dynamic=dynamic)
 
 
 def _list_files(folder: str, pattern: str) -> list[str]:
-    """The files whose names match, in the order of their frames."""
+    """Lists the files whose names match a regular expression, in frame order."""
     names = sorted((name for name in reading.folder(folder) if re.search(pattern, name)), key=trajectories.frame_order)
     return [files.join(folder, name) for name in names]
 

@@ -11,7 +11,8 @@ from ....shared.geometry import poses
 from ....shared.label_files import text_formats
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
-"""Matches an image line of COLMAP: IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The next line has only numbers."""
+"""Matches an image line of COLMAP: IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The next line has only
+numbers."""
 
 
 def frame_order(name: str) -> tuple[int, str]:
@@ -20,20 +21,23 @@ def frame_order(name: str) -> tuple[int, str]:
 
 
 def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
-    """world_from_cam of every frame.
+    """Reads a camera trajectory from a TUM, KITTI or COLMAP text file, and returns every frame's world_from_cam.
 
-    TUM has lines of time, position and quaternion with the real part last; KITTI has the first three rows of world_from_cam;
-    COLMAP's `images.txt` has cam_from_world, and is sorted by the image names. Raises InputError for other lines.
+    TUM has lines of time, position and quaternion with the real part last. KITTI has the first three rows of
+    world_from_cam. COLMAP's `images.txt` has cam_from_world, which is sorted here by image name. Raises InputError for
+    other formats.
     """
     images = [match for line in tables.lines(uri) if (match := _COLMAP_IMAGE.match(line))]
     if images:
         images.sort(key=lambda match: frame_order(match[2]))
         rows = np.array([match[1].split() for match in images], np.float64)
         return poses.inverse(poses.pose(poses.rotation(rows[:, :4]), rows[:, 4:]))
+
     rows = tables.numbers(uri)
     if rows.shape[1] == 12:
-        last = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
-        return poses.checked(uri, np.concatenate((rows.reshape(-1, 3, 4), last), axis=1))
+        bottom_rows = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
+        return poses.checked(uri, np.concatenate((rows.reshape(-1, 3, 4), bottom_rows), axis=1))
+
     if rows.shape[1] != text_formats.TUM_COLUMNS:
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"
         raise InputError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")

@@ -19,7 +19,10 @@ _OF_STEPS = ("flow", "visible", "scene_flow", "scene_flow_valid")
 
 
 class OnDemand(PerFrame):
-    """A label that is read when it is asked for, so that a long video need not fit in memory: `read(sources[number])`."""
+    """A mapping from frame numbers to arrays that loads them on access, so that a long video need not fit in memory.
+
+    Looking up a frame calls `read(sources[number])`.
+    """
 
     def __init__(self, read: Callable[[Any], np.ndarray], sources: Mapping[int, Any]) -> None:
         self._read = read
@@ -40,7 +43,7 @@ class OnDemand(PerFrame):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class GroundTruth:
-    """The labels of a video, with the conventions of `AnnotatedClip`. A map covers the whole frame, at any resolution."""
+    """A video's true labels, with the conventions of `AnnotatedClip`. Maps cover the whole frame, at any size."""
 
     frames: Sequence[int]
     """The numbers of the video's frames. Flow and scene flow lead from each to the next of these."""
@@ -74,7 +77,7 @@ class GroundTruth:
 
     @classmethod
     def from_clip(cls, clip: AnnotatedClip) -> "GroundTruth":
-        """Takes the labels of a clip as ground truth."""
+        """Wraps a clip's depth, cameras, flow and motion labels as ground truth, keyed by source frame number."""
         frames = clip.frames.tolist()
         labels = {}
         if clip.depth is not None:
@@ -85,6 +88,7 @@ class GroundTruth:
             labels["flow"] = clip.flow.forward
         if clip.motion is not None:
             labels |= {name: getattr(clip.motion, name) for name in ("dynamic", "scene_flow", "scene_flow_valid")}
+
         by_frame: dict[str, Any] = {name: dict(zip(frames, values)) for name, values in labels.items()}
         return cls(frames=frames, size=clip.shape[1:], shows_source=False, **by_frame)
 
@@ -92,7 +96,11 @@ class GroundTruth:
         return set(clip.frames.tolist()) <= set(self.frames)
 
     def for_clip(self, clip: Clip) -> "GroundTruth":
-        """The ground truth of a clip's frames: numbered from 0, resized and cropped like them, and relative to the first camera."""
+        """Adapts the ground truth of a whole video to a clip that was cut from it.
+
+        The frames are renumbered from 0, the maps are resized and cropped like the clip, and the first camera becomes
+        the world frame.
+        """
         numbers = clip.frames.tolist()
         size = clip.shape[1:]
         mapping = self._source_map(clip)
@@ -108,8 +116,8 @@ class GroundTruth:
 
         def select(name: str, convert: Callable[[Any], np.ndarray]) -> dict[int, np.ndarray]:
             label = getattr(self, name)
-            known = starts.intersection(label) if name in _OF_STEPS else label
-            return {t: convert(label[number]) for t, number in enumerate(numbers) if number in known}
+            available_frames = starts.intersection(label) if name in _OF_STEPS else label
+            return {t: convert(label[number]) for t, number in enumerate(numbers) if number in available_frames}
 
         first_from_world = np.linalg.inv(next(iter(select("world_from_cam", np.asarray).values()), np.eye(4)))
         rotation = first_from_world[:3, :3]
@@ -135,25 +143,32 @@ class GroundTruth:
         )
 
     def label(self, clip: Clip) -> AnnotatedClip:
-        """The clip's frames with the true depth, cameras and dynamic masks, and no other label. Only depth may skip frames."""
+        """Returns a copy of the clip whose only labels are the ground-truth depth, cameras and motion masks.
+
+        Cameras and masks are included only if every frame has them. Missing depth maps are marked as invalid.
+        """
         true = self.for_clip(clip)
         labels: dict[str, Any] = {}
         if true.depth:
             unknown = np.zeros(clip.shape[1:], np.float32)
             z = np.stack([true.depth.get(t, unknown) for t in true.frames])
             labels["depth"] = Depth(z=z, valid=z > 0, metric=True, source=_SOURCE)
+
         if len(true.world_from_cam) == len(true.intrinsics) == len(true.frames):
             poses = stack(true.world_from_cam)
             u, _, vt = np.linalg.svd(poses[:, :3, :3])
             poses[:, :3, :3] = u @ vt  # the rotations of a tracker drift away from orthogonality
             intrinsics = stack(true.intrinsics)
             labels["cameras"] = Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source=_SOURCE)
+
         if len(true.dynamic) == len(true.frames):
             labels["motion"] = Motion.of_masks(stack(true.dynamic), _SOURCE)
-        return AnnotatedClip(**{one.name: getattr(clip, one.name) for one in fields(Clip)}, **labels)
+        return AnnotatedClip(
+            **{clip_field.name: getattr(clip, clip_field.name) for clip_field in fields(Clip)}, **labels
+        )
 
     def _source_map(self, clip: Clip) -> SourceMap:
-        """Where the clip's pixels are in these labels. A clip that stores no map was cropped at the center."""
+        """Returns the mapping from the clip's pixels to these labels. Without a stored one, it is a center crop."""
         if self.shows_source and clip.source_map is not None:
             return clip.source_map
         maps = (values.shape[:2] for label in (self.depth, self.dynamic) for values in label.values())
@@ -161,7 +176,7 @@ class GroundTruth:
 
 
 def stack(label: PerFrame, numbers: Iterable[int] | None = None) -> np.ndarray:
-    """One array of a label's frames: those with these numbers, or all."""
+    """Stacks the frames `numbers` of a label, or all of its frames, into one array."""
     return np.stack([label[number] for number in (label if numbers is None else numbers)])
 
 

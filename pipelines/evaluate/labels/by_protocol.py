@@ -35,14 +35,15 @@ COLUMNS = {
 
 
 class FileOptions(Config):
-    """What the protocol does not say about the files. Set with `files.NAME=VALUE`."""
+    """Says how the values in predicted and ground-truth depth files are encoded. Set with `files.NAME=VALUE`."""
 
     disparity: bool = False
     """Whether the prediction is disparity instead of depth."""
     predicted_png: float = 1000.0
     """For predicted depth in 16-bit PNG files: the stored value of one ground-truth unit."""
     true_png: float = 1000.0
-    """For ground-truth depth in 16-bit PNG files: the stored value of one unit. It is 256 for KITTI, 5000 for TUM and Bonn."""
+    """For ground-truth depth in 16-bit PNG files: the stored value of one unit. It is 256 for KITTI, 5000 for TUM and
+    Bonn."""
 
 
 class _Prediction(NamedTuple):
@@ -55,24 +56,34 @@ class _Prediction(NamedTuple):
 
 
 def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:
-    """Compares all videos that have both a prediction and ground truth.
+    """Scores predicted labels against ground truth with a published evaluation protocol, such as MonST3R's.
 
-    Returns a table with one row per protocol, and {protocol: {rules, sequences, total, left_out}}. `name` is one of
-    `PROTOCOLS`, or `all`; `overrides` are `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
+    Args:
+        name: A key of `PROTOCOLS`, or `all`.
+        overrides: `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
+
+    Returns:
+        A text table with one row for each protocol, and {protocol: {rules, sequences, total, left_out}}.
     """
     if name != "all" and name not in protocols.PROTOCOLS:
         raise InputError(f"--protocol {name}: expected {', '.join(protocols.PROTOCOLS)}, or all")
+
     options = load(FileOptions, FileOptions(), [o.removeprefix("files.") for o in overrides if o.startswith("files.")])
     rules = [override for override in overrides if not override.startswith("files.")]
     names = protocols.PROTOCOLS if name == "all" else [name]
-    chosen = {each: load(Protocol, protocols.PROTOCOLS[each], rules) for each in names}
-    results = {each: _evaluate_protocol(pred, true, protocol, options) for each, protocol in chosen.items()}
+    chosen = {key: load(Protocol, protocols.PROTOCOLS[key], rules) for key in names}
+
+    results = {key: _evaluate_protocol(pred, true, protocol, options) for key, protocol in chosen.items()}
     if not any(result["total"] for result in results.values()):
         raise InputError(f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth")
     return _format_table(results), results
 
 
 def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOptions) -> dict[str, Any]:
+    """Scores every video that has a prediction and ground truth under one protocol, and averages the metrics.
+
+    Returns the protocol's `rules`, the metrics of the `sequences`, their `total`, and the videos `left_out` by reason.
+    """
     videos = {}
     left_out = defaultdict[str, list[str]](list)
     for prediction, truth in _match_videos(pred, true, protocol, options, left_out):
@@ -80,6 +91,7 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
         videos[name] = _score_video(prediction, truth, protocol, options)
     if not videos:
         raise InputError(f"{pred}: none of its videos has ground truth of the same name in {true}")
+
     total: dict[str, float] = {}
     for kind in ("depth", "cameras", "masks"):
         scores = [video[kind] for video in videos.values() if kind in video]
@@ -88,6 +100,7 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
         rule = protocol.depth if kind == "depth" else None
         means = metrics.average(scores, rule.weigh) if rule else metrics.average(scores)
         total |= metrics.prefixed(f"{kind}.", means)
+
     rules = json.loads(protocol.model_dump_json())  # JSON has no infinity, so such a bound becomes null
     return {"rules": rules, "sequences": videos, "total": total, "left_out": dict(left_out)}
 
@@ -104,17 +117,20 @@ def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
 def _match_videos(
     pred: str, true: str, protocol: Protocol, options: FileOptions, left_out: defaultdict[str, list[str]]
 ) -> Iterator[tuple[_Prediction, GroundTruth]]:
-    """Each prediction that the protocol scores, with its ground truth. Published ground truth is never resized.
+    """Pairs each predicted video that the protocol covers with the ground truth of the same name.
 
-    The names of all other videos are added to `left_out`, under the reason.
+    The names of all other videos are added to `left_out`, under the reason. Ground truth in third-party formats is
+    never resized.
     """
     is_published = not sources.is_files_or_run(true)
     readers = sources.find_published(true, options.true_png) if is_published else sources.find_files_or_run(true)
-    names = set(protocol.sequences) if readers.keys() & set(protocol.sequences) else set(readers)
-    predicted = set()
+    scored_names = set(protocol.sequences) if readers.keys() & set(protocol.sequences) else set(readers)
+
+    predicted_names = set()
     for prediction in _read_predictions(pred, options):
-        predicted.add(name := prediction.name)
-        if name not in readers or name not in names:
+        name = prediction.name
+        predicted_names.add(name)
+        if name not in readers or name not in scored_names:
             left_out["not a sequence of the protocol" if name in readers else "no ground truth"].append(name)
         elif is_published or prediction.clip is None:
             if len(readers[name]) > 1:
@@ -126,18 +142,23 @@ def _match_videos(
             yield prediction, truth.for_clip(prediction.clip)
         else:
             left_out["no ground truth"].append(f"{name}@{prediction.clip.frames[0]}")
-    for name in sorted(names - predicted):
+
+    for name in sorted(scored_names - predicted_names):
         left_out["no prediction"].append(name)
 
 
 def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protocol) -> tuple[list[int], list[int]]:
-    """The predicted and the true frames that the protocol scores. A prediction has all frames of the video, or just these."""
+    """Returns the frame numbers that the protocol scores, first in the prediction and then in the ground truth.
+
+    Raises InputError unless the prediction has either all frames of the video, or exactly the scored ones.
+    """
     name = prediction.name
     predicted = prediction.labels.frames
     count = len(truth.frames)
     chosen = range(count) if prediction.clip else protocol.frames.get(name, range(count))[: protocol.max_frames]
     if max(chosen) >= count:
         raise InputError(f"{name}: the ground truth has {count} frames, but the protocol needs frame {max(chosen)}")
+
     if len(predicted) == count:
         predicted = [predicted[t] for t in chosen]
     if len(predicted) != len(chosen):
@@ -149,6 +170,7 @@ def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protoc
 def _score_video(
     prediction: _Prediction, truth: GroundTruth, protocol: Protocol, options: FileOptions
 ) -> dict[str, dict[str, float]]:
+    """Computes one video's depth, camera and mask metrics, as far as the protocol and the available labels allow."""
     frames, true_frames = _select_frames(prediction, truth, protocol)
     labels = prediction.labels
     scores = {}
@@ -158,9 +180,11 @@ def _score_video(
             z = labels.depth[frame]
             score.add(z, truth.depth[true_frame], z > 0 if prediction.clip else None, disparity=options.disparity)
         scores["depth"] = score.numbers()
+
     if protocol.cameras is not None and labels.world_from_cam and truth.world_from_cam:
         poses = stack(labels.world_from_cam, frames), stack(truth.world_from_cam, true_frames)
         scores["cameras"] = protocols.score_cameras(protocol.cameras, *map(torch.from_numpy, poses))
+
     if protocol.masks is not None and labels.dynamic and truth.dynamic:
         masks = [labels.dynamic[frame] for frame in frames], [truth.dynamic[frame] for frame in true_frames]
         scores["masks"] = protocols.score_masks(protocol.masks, *masks)
@@ -168,6 +192,7 @@ def _score_video(
 
 
 def _format_table(results: Mapping[str, dict[str, Any]]) -> str:
+    """Formats a table with the mean metrics under each protocol, followed by the videos that were left out."""
     measured = {metric for result in results.values() for metric in result["total"]}
     columns = {title: metric for title, metric in COLUMNS.items() if metric in measured}
     rows = (

@@ -1,7 +1,6 @@
 """Compares the labels of a clip with ground truth. docs/contributing/benchmark.md defines the errors."""
 
 import math
-from collections.abc import Mapping
 from typing import NamedTuple
 
 import numpy as np
@@ -31,9 +30,9 @@ class _Depths(NamedTuple):
 
 
 def compare(clip: AnnotatedClip, truth: GroundTruth | None) -> Errors:
-    """Computes every error that the labels and the ground truth allow, with names such as `depth.median.abs_rel`.
+    """Compares a clip's labels with ground truth, and returns metrics with names such as `depth.median.abs_rel`.
 
-    Only `coverage` needs no ground truth.
+    A metric is left out if its label or its ground truth is missing. Only `coverage` needs no ground truth.
     """
     truth = (truth or GroundTruth(frames=())).for_clip(clip)
     depths = _pair_depths(clip, truth)
@@ -52,7 +51,7 @@ def compare(clip: AnnotatedClip, truth: GroundTruth | None) -> Errors:
 
 
 def _measure_coverage(clip: AnnotatedClip) -> float:
-    """The share of the pixels that have depth, among those that the clip marks neither as dynamic nor as sky."""
+    """Returns the share of the pixels that have depth, among those that are marked neither as dynamic nor as sky."""
     if clip.depth is None or clip.motion is None:
         return math.nan
     expected = ~clip.motion.dynamic if clip.motion.sky is None else ~clip.motion.dynamic & ~clip.motion.sky
@@ -60,6 +59,7 @@ def _measure_coverage(clip: AnnotatedClip) -> float:
 
 
 def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
+    """Stacks the predicted and true depth maps of the frames with ground truth. Returns None if either is missing."""
     if clip.depth is not None:
         z = clip.depth.z
         valid = clip.depth.valid
@@ -70,6 +70,7 @@ def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
         return None
     if not any((true > 0).any() for true in truth.depth.values()):
         return None
+
     times = list(truth.depth)
     true = _stack(truth.depth)
     predicted = torch.tensor(z[times])
@@ -77,8 +78,13 @@ def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
 
 
 def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
+    """Computes depth coverage, and depth errors after aligning by a median scale, an L1 scale, and scale and shift.
+
+    If the ground truth has motion masks, the static pixels are also scored on their own.
+    """
     if depths is None:
         return {}
+
     errors = {"depth.coverage": _share(depths.both, depths.true > 0), "depth.pixels": float(depths.both.sum())}
     if depths.both.any():
         predicted = depths.predicted[depths.both]
@@ -88,6 +94,7 @@ def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
         errors |= metrics.prefixed("depth.median.", metrics.scaled_depth(predicted, true))
         errors |= metrics.prefixed("depth.lad.", metrics.depth(align.lad_scale(predicted, true) * predicted, true))
         errors |= metrics.prefixed("depth.affine.", metrics.depth(scale * predicted + shift, true))
+
     if truth.dynamic.keys() >= set(depths.times):
         static = ~_stack(truth.dynamic, depths.times) & (depths.true > 0)
         errors["static_depth.coverage"] = _share(depths.both & static, static)
@@ -97,14 +104,16 @@ def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
 
 
 def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> Errors:
+    """Computes the errors of the camera trajectory, such as ATE and relative pose errors, against the true poses."""
     if clip.cameras is None or len(truth.world_from_cam) < 2:
         return {}
     predicted = torch.tensor(clip.cameras.world_from_cam[list(truth.world_from_cam)])
     true = _stack(truth.world_from_cam)
     if depths is not None and depths.both.any():  # depth gives the scale, even for a static camera
         predicted[:, :3, 3] *= align.median_scale(depths.predicted[depths.both], depths.true[depths.both])
-    known = [z[z > 0] for z in truth.depth.values() if (z > 0).any()]
-    scene_depth = float(np.median(np.concatenate(known))) if known else metrics.path_length(true)
+
+    valid_depths = [z[z > 0] for z in truth.depth.values() if (z > 0).any()]
+    scene_depth = float(np.median(np.concatenate(valid_depths))) if valid_depths else metrics.path_length(true)
     errors = metrics.cameras(predicted, true, scene_depth=scene_depth)
     if not errors["near_still"]:  # a static camera has no direction of travel
         errors["auc30"] = metrics.pairwise_auc(predicted, true)
@@ -112,6 +121,7 @@ def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | No
 
 
 def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    """Computes the focal length's mean error, its spurious zoom, and its signed initial error, all in percent."""
     if clip.cameras is None or not truth.intrinsics:
         return {}
     predicted = clip.cameras.intrinsics[list(truth.intrinsics), :2]
@@ -125,11 +135,15 @@ def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
 
 
 def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> tuple[Errors, float]:
-    """Returns the errors of the pointmap in the frame of the first camera, and the scale that aligns it (1 if unknown)."""
+    """Compares the clip's pointmap with the true 3-D points, in the frame of the first camera.
+
+    Returns the errors, and the least-squares scale that aligns the two, which is 1 if they cannot be compared.
+    """
     if depths is None or clip.cameras is None or not depths.both.any():
         return {}, 1.0
     if not truth.world_from_cam.keys() & truth.intrinsics.keys() >= {0, *depths.times}:
         return {}, 1.0
+
     poses = _stack(truth.world_from_cam, depths.times)
     intrinsics = _stack(truth.intrinsics, depths.times)
     true = camera.pointmap(depths.true.double(), poses, intrinsics).float()[depths.both]
@@ -139,6 +153,7 @@ def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | N
 
 
 def _compare_flow(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    """Computes the errors of forward optical flow on all pixels and, if occlusions are known, on the visible ones."""
     if clip.flow is None or not truth.flow:
         return {}
     predicted = torch.tensor(clip.flow.forward[list(truth.flow)])
@@ -151,6 +166,7 @@ def _compare_flow(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
 
 
 def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    """Scores the motion masks against the true masks. In a static scene, it measures the falsely dynamic share."""
     if clip.motion is None:
         return {}
     errors = {"false_share": float(clip.motion.dynamic.mean())} if truth.static else {}
@@ -163,15 +179,21 @@ def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
 
 
 def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float) -> Errors:
+    """Computes the errors of scene flow, separately on truly moving and on static pixels.
+
+    `scale` converts the clip's unit of length to that of the ground truth. The metric `kept` is the share of the moving
+    pixels that have valid scene flow.
+    """
     if clip.motion is None or not truth.scene_flow or not truth.dynamic:
         return {}
     times = list(truth.scene_flow)
     predicted = scale * torch.tensor(clip.motion.scene_flow[times])
     true = _stack(truth.scene_flow)
     moving = _stack(truth.dynamic, times)
-    known = _stack(truth.scene_flow_valid) if truth.scene_flow_valid else torch.ones_like(moving)
-    valid = torch.tensor(clip.motion.scene_flow_valid[times]) & known
-    errors = {"kept": _share(valid & moving, known & moving)}
+    has_truth = _stack(truth.scene_flow_valid) if truth.scene_flow_valid else torch.ones_like(moving)
+    valid = torch.tensor(clip.motion.scene_flow_valid[times]) & has_truth
+
+    errors = {"kept": _share(valid & moving, has_truth & moving)}
     if (valid & moving).any():
         errors |= metrics.scene_flow(predicted[valid & moving], true[valid & moving])
     if (valid & ~moving).any():
@@ -181,12 +203,14 @@ def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float) -
 
 
 def _compare_track(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
-    """The errors of the pointmap and of scene flow at the tracked point, after one scale and relative to its true motion.
+    """Scores the clip's pointmap and scene flow against the ground-truth 3-D track of a single moving point.
 
-    1 is no better than standing still. Invalid scene flow counts as no motion. Frames that do not show the point are left out.
+    Both errors are scale-aligned and relative to the true motion, so 1 is no better than predicting no motion. Invalid
+    scene flow counts as no motion. Frames that do not show the point are left out.
     """
     if clip.depth is None or clip.cameras is None or clip.motion is None:
         return {}
+
     pixels = {t: uv for t, uv in truth.track_px.items() if ((uv >= 0) & (uv < clip.shape[:0:-1])).all()}
     poses = truth.world_from_cam or dict.fromkeys(pixels, np.eye(4))
     times = [t for t in pixels if t in poses and t in truth.track and np.isfinite(truth.track[t]).all()]
@@ -194,9 +218,11 @@ def _compare_track(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     true_steps = {t: true[t + 1] - true[t] for t in times if t + 1 in true}
     if not any(step.any() for step in true_steps.values()):
         return {}
-    points = _sample_around(clip.pointmap(), {t: pixels[t] for t in times})
+
+    points = sample_patch_medians(clip.pointmap(), [(t, pixels[t]) for t in times])
     flow = np.where(clip.motion.scene_flow_valid[..., None], clip.motion.scene_flow, 0)
-    steps = _sample_around(flow, {t: pixels[t] for t in true_steps})
+    steps = sample_patch_medians(flow, [(t, pixels[t]) for t in true_steps])
+
     has_depth = points[:, 2] != 0
     scale = np.median(stack(true)[has_depth, 2] / points[has_depth, 2]) if has_depth.any() else 0.0
     motion = stack(true) - stack(true).mean(0)
@@ -206,10 +232,10 @@ def _compare_track(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     }
 
 
-def _sample_around(maps: Float32[np.ndarray, "T H W 3"], pixels: Mapping[int, np.ndarray]) -> np.ndarray:
-    """For each frame of `pixels`, the median of the 3 x 3 values around its pixel coordinate."""
+def sample_patch_medians(maps: np.ndarray, locations: list[tuple[int, np.ndarray]]) -> np.ndarray:
+    """Returns the median of the 3 x 3 patch of `maps` at each location, given as (frame, pixel coordinates)."""
     samples = []
-    for t, uv in pixels.items():
+    for t, uv in locations:
         x, y = uv.astype(int)
         samples.append(np.median(maps[t, max(y - 1, 0) : y + 2, max(x - 1, 0) : x + 2], axis=(0, 1)))
     return np.array(samples, np.float64)

@@ -13,7 +13,7 @@ from ....shared.config import Config
 
 
 class Criterion(NamedTuple):
-    """`label` is wrong if `metric`, one of the errors of `compare`, is on this `side` of `threshold`."""
+    """An accuracy requirement for one label, such as "depth is wrong if its AbsRel is above 0.1"."""
 
     name: str
     label: str
@@ -24,15 +24,22 @@ class Criterion(NamedTuple):
     """Another metric and its threshold. The criterion is also met if that metric is not above it."""
 
     def fails(self, errors: Mapping[str, float]) -> bool:
-        """Whether these errors violate the criterion; False if its metric was not measured."""
-        if self.metric not in errors or (self.unless and errors.get(self.unless[0], np.inf) <= self.unless[1]):
+        """Returns whether a clip's errors cross the threshold. A metric that was not measured never fails."""
+        if self.metric not in errors:
             return False
+        if self.unless:
+            excusing_metric, excusing_threshold = self.unless
+            if errors.get(excusing_metric, np.inf) <= excusing_threshold:
+                return False
         return errors[self.metric] > self.threshold if self.side == "above" else errors[self.metric] < self.threshold
 
 
 @dataclass(frozen=True)
 class Rule:
-    """A label is right if it fails no criterion, and a clip is right if all its labels are."""
+    """A set of accuracy requirements that decides, from errors against ground truth, which labels are right.
+
+    A label is right if it fails no criterion, and a clip is right if all its labels are.
+    """
 
     criteria: Sequence[Criterion]
 
@@ -43,7 +50,9 @@ class Rule:
     def labels(self, errors: Mapping[str, float]) -> dict[str, bool]:
         """For each label of a clip that was measured, whether it is right."""
         wrong = {criterion.label for criterion in self.criteria if criterion.fails(errors)}
-        return {one.label: one.label not in wrong for one in self.criteria if one.metric in errors}
+        return {
+            criterion.label: criterion.label not in wrong for criterion in self.criteria if criterion.metric in errors
+        }
 
     def has_ground_truth(self, errors: Mapping[str, float]) -> bool:
         """Whether any label was compared. Coverage is also measured without ground truth."""
@@ -51,7 +60,10 @@ class Rule:
 
 
 class Usable(Config):
-    """The thresholds for exact ground truth. The aliases are the names of earlier releases."""
+    """The accuracy that labels need to count as usable, when they are compared with exact ground truth.
+
+    `rule` shows the metric that each threshold applies to. The aliases are the names of earlier releases.
+    """
 
     depth: Annotated[float, Field(gt=0)] = 0.1
     cover: Annotated[float, Field(ge=0, le=1)] = 0.2
@@ -62,6 +74,7 @@ class Usable(Config):
 
     @property
     def rule(self) -> Rule:
+        """The thresholds as a `Rule`, which ties each of them to its label and its error metric."""
         criteria = (
             Criterion("depth", "depth", "static_depth.abs_rel", "above", self.depth),
             Criterion("cover", "coverage", "static_depth.coverage", "below", self.cover),
@@ -74,7 +87,10 @@ class Usable(Config):
 
     def beyond(self, errors: Sequence[Mapping[str, float]]) -> dict[str, Bool[np.ndarray, " N"]]:
         """For each threshold, which of the clips with these errors are beyond it."""
-        return {one.name: np.array([one.fails(clip) for clip in errors], bool) for one in self.rule.criteria}
+        return {
+            criterion.name: np.array([criterion.fails(clip) for clip in errors], bool)
+            for criterion in self.rule.criteria
+        }
 
 
 EXACT = Usable().rule

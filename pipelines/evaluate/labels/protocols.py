@@ -1,8 +1,7 @@
-"""Published evaluation protocols for depth, cameras and masks of whole sequences, as options: alignment, valid range, size,
-average.
+"""Published evaluation protocols for depth, cameras and masks, expressed as options.
 
-The same prediction has a different "AbsRel" under each protocol, so numbers are always printed with their protocol. All options are
-taken from the evaluation code that the authors released, except where a comment says otherwise.
+The same prediction has a different "AbsRel" under each protocol, so numbers are always printed with their protocol. All
+options are taken from the evaluation code that the authors released, except where a comment says otherwise.
 """
 
 from collections.abc import Mapping, Sequence
@@ -42,10 +41,10 @@ class DepthRule(Config):
         "centered_median",
     ] = "median"
     """How the prediction is aligned with the ground truth.
-    none: metric depth as it is. median: a scale by medians. l1_scale, l1: least absolute error by a scale, or by scale and
-    shift. least_squares: scale and shift. adam_l1: MonST3R's scale and shift after 1,000 small steps, which end before the best
-    fit. reweighted_scale: ten steps towards l1_scale, as in CUT3R and Pi3. centered_median: VGGT-Omega's scale and shift by
-    medians."""
+    none: metric depth as it is. median: a scale by medians. l1_scale, l1: least absolute error by a scale, or by scale
+    and shift. least_squares: scale and shift. adam_l1: MonST3R's scale and shift after 1,000 small steps, which end
+    before the best fit. reweighted_scale: ten steps towards l1_scale, as in CUT3R and Pi3. centered_median:
+    VGGT-Omega's scale and shift by medians."""
     per_frame: bool = False
     """Align each frame separately instead of the whole sequence at once."""
     over_min: Annotated[float, Field(ge=0)] = 0.0
@@ -73,8 +72,7 @@ class DepthRule(Config):
 
 
 class CameraRule(Config):
-    """How camera trajectories are compared: by ATE and relative pose errors after Sim(3) alignment, and by the AUC of
-    pairs."""
+    """How camera trajectories are scored: by ATE and RPE after Sim(3) alignment, and by the AUC of relative poses."""
 
     auc_deg: tuple[int, ...] = (30,)
     """The angular errors, in degrees, up to which the AUC of relative poses is computed."""
@@ -92,7 +90,7 @@ class MaskRule(Config):
 
 
 class Protocol(Config):
-    """How to score depth, cameras and masks; None: not scored."""
+    """A paper's evaluation protocol: how depth, cameras and masks are scored, and on which sequences and frames."""
 
     depth: DepthRule | None = DepthRule()
     """How depth is scored. null skips depth."""
@@ -174,8 +172,8 @@ PROTOCOLS: dict[str, Protocol] = {
     ),
     "davis": Protocol(depth=None, cameras=None),
 }
-"""The protocols by name, with the depth ranges for Sintel. Those for other datasets are in the papers, and can be set as
-options."""
+"""The protocols by name, with the depth ranges for Sintel. Those for other datasets are in the papers, and can be set
+as options."""
 
 
 class DepthScore:
@@ -190,33 +188,45 @@ class DepthScore:
         self,
         predicted: Float32[np.ndarray, "h w"],
         truth: Float32[np.ndarray, "H W"],
-        known: Bool[np.ndarray, "h w"] | None = None,
+        predicted_valid: Bool[np.ndarray, "h w"] | None = None,
         *,
         disparity: bool = False,
     ) -> None:
-        """Adds a frame. `truth` is 0 where unknown. `predicted` may have another size; only its `known` pixels count."""
+        """Adds one frame to the depth evaluation: resizes the prediction, and stores the pixels that will be scored.
+
+        Args:
+            truth: The ground-truth depth, which is 0 where it is unknown.
+            predicted_valid: The pixels at which the prediction has a value, or None for all.
+            disparity: Whether `predicted` holds disparity instead of depth.
+        """
         rule = self._rule
         if rule.width is not None:
             height = round(truth.shape[0] * rule.width / truth.shape[1] / 14) * 14
             truth = cv2.resize(truth, (rule.width, height), interpolation=cv2.INTER_NEAREST)
+
         valid = np.isfinite(truth) & (truth > rule.over_min)
         if rule.below_max is not None:
             valid &= truth < rule.below_max
         self._true_pixels += int(valid.sum())
-        if known is not None:
-            valid &= _resize_mask(known, truth.shape)
+        if predicted_valid is not None:
+            valid &= _resize_mask(predicted_valid, truth.shape)
         if valid.sum() < rule.min_pixels:
             return
+
         estimate = torch.from_numpy(_resize(predicted, truth.shape, rule.resize)[valid])
         if disparity != (rule.space == "disparity"):
             estimate = _invert(estimate)
         self._frames.append((_clip(estimate, rule.clip_before), torch.from_numpy(truth[valid])))
 
     def numbers(self) -> dict[str, float]:
-        """Returns `metrics.depth`, the number of scored pixels, and their fraction of those with ground truth. Raises
-        InputError if there are none."""
+        """Aligns the predicted depth with the ground truth, and returns the depth metrics of the sequence.
+
+        `pixels` is the number of scored pixels, and `coverage` their share of those with ground truth. Raises
+        InputError if there are none.
+        """
         if not self._frames:
             raise InputError("no frame has ground-truth depth within the protocol's range")
+
         frames = [self._align(frame) for frame in self._frames] if self._rule.per_frame else self._align_together()
         if self._rule.average == "pixels":
             frames = [_concatenate(frames)]
@@ -231,16 +241,16 @@ class DepthScore:
 
     def _align(self, frame: tuple[Values, Values]) -> tuple[Values, Values]:
         estimate, true = (values.double() for values in frame)
-        inverse = self._rule.space == "disparity"
-        scale, shift = _fit(self._rule.fit, estimate, 1 / (true + 1e-8) if inverse else true)
-        moved = scale * estimate + shift
-        return _clip(_invert(moved.clamp(min=1e-3)) if inverse else moved, self._rule.clip_after), true
+        in_disparity = self._rule.space == "disparity"
+        scale, shift = _fit(self._rule.fit, estimate, 1 / (true + 1e-8) if in_disparity else true)
+        aligned = scale * estimate + shift
+        return _clip(_invert(aligned.clamp(min=1e-3)) if in_disparity else aligned, self._rule.clip_after), true
 
 
 def score_cameras(
     rule: CameraRule, predicted: Float[Tensor, "T 4 4"], truth: Float[Tensor, "T 4 4"]
 ) -> dict[str, float]:
-    """ATE, relative pose errors and the AUC of pairs of one sequence."""
+    """Computes the ATE, the relative pose errors and the pairwise pose AUC of one sequence."""
     errors = metrics.cameras(predicted, truth, scene_depth=0.0)
     aucs = {f"auc{deg}": metrics.pairwise_auc(predicted, truth, deg, fold=rule.fold_direction) for deg in rule.auc_deg}
     return {name: errors[name] for name in ("ate", "rpe_translation", "rpe_rotation_deg")} | aucs
@@ -249,7 +259,7 @@ def score_cameras(
 def score_masks(
     rule: MaskRule, predicted: Sequence[Bool[np.ndarray, "h w"]], truth: Sequence[Bool[np.ndarray, "H W"]]
 ) -> dict[str, float]:
-    """J, F and their mean over the frames of one sequence. Predicted masks are resized to the true ones."""
+    """Computes the DAVIS metrics J, F and J&F of one sequence. Predicted masks are resized to the true ones."""
     pairs = [(_resize_mask(mask, true.shape), true) for mask, true in zip(predicted, truth)]
     pairs = pairs[1:-1] if rule.skip_ends else pairs
     if not pairs:
@@ -257,22 +267,24 @@ def score_masks(
             f"the ground truth has {len(truth)} masks, expected at least 3, "
             "because the protocol ignores the first and the last frame"
         )
+
     region = float(np.mean([metrics.mask(torch.from_numpy(p), torch.from_numpy(g))["iou"] for p, g in pairs]))
     boundary = float(np.mean([_boundary_score(p, g, rule.boundary) for p, g in pairs]))
     return {"J": region, "F": boundary, "J&F": (region + boundary) / 2}
 
 
 def _boundary_score(predicted: Bool[np.ndarray, "H W"], truth: Bool[np.ndarray, "H W"], fraction: float) -> float:
-    """The boundary F-score. Pixels match if they are at most `fraction` of the diagonal apart."""
-    reach = int(np.ceil(fraction * np.hypot(*truth.shape)))
-    y, x = np.ogrid[-reach : reach + 1, -reach : reach + 1]
-    disk = (x * x + y * y <= reach * reach).astype(np.uint8)
-    estimate = _boundary_pixels(predicted)
-    theirs = _boundary_pixels(truth)
-    if not estimate.any() or not theirs.any():
-        return float(estimate.any() == theirs.any())
-    precision = float((cv2.dilate(theirs, disk) & estimate).sum() / estimate.sum())
-    recall = float((cv2.dilate(estimate, disk) & theirs).sum() / theirs.sum())
+    """Computes the boundary F-score of two masks. Boundaries match within `fraction` of the image diagonal."""
+    radius = int(np.ceil(fraction * np.hypot(*truth.shape)))
+    y, x = np.ogrid[-radius : radius + 1, -radius : radius + 1]
+    disk = (x * x + y * y <= radius * radius).astype(np.uint8)
+    boundary = _boundary_pixels(predicted)
+    true_boundary = _boundary_pixels(truth)
+    if not boundary.any() or not true_boundary.any():
+        return float(boundary.any() == true_boundary.any())
+
+    precision = float((cv2.dilate(true_boundary, disk) & boundary).sum() / boundary.sum())
+    recall = float((cv2.dilate(boundary, disk) & true_boundary).sum() / true_boundary.sum())
     return 2 * precision * recall / (precision + recall) if precision + recall else 0.0
 
 
@@ -282,25 +294,27 @@ def _boundary_pixels(mask: Bool[np.ndarray, "H W"]) -> np.ndarray:
     return ((mask ^ padded[:-1, 1:]) | (mask ^ padded[1:, :-1]) | (mask ^ padded[1:, 1:])).astype(np.uint8)
 
 
-def _fit(fit: str, estimate: Values, true: Values) -> tuple[float, float]:
+def _fit(method: str, estimate: Values, true: Values) -> tuple[float, float]:
     """Returns the (scale, shift) that align `estimate` with `true`."""
-    if fit == "none":
+    if method == "none":
         return 1.0, 0.0
-    if fit == "median":
+    if method == "median":
         return float(true.median() / estimate.median()), 0.0
-    if fit == "l1_scale":
+    if method == "l1_scale":
         return align.lad_scale(estimate, true), 0.0
-    if fit == "l1":
+    if method == "l1":
         return align.lad_scale_shift(estimate, true)
-    if fit == "least_squares":
+    if method == "least_squares":
         spread = estimate - estimate.mean()
         scale = float((spread * true).sum() / spread.square().sum())
         return scale, float(true.mean() - scale * estimate.mean())
-    if fit == "centered_median":
+    if method == "centered_median":
         centered, true_centered = (x.numpy() - np.median(x.numpy()) + 1e-8 for x in (estimate, true))
         scale = float(np.median(true_centered / centered))
         return scale, float(np.median(true.numpy() - scale * estimate.numpy()))
-    return _adam_l1(estimate, true) if fit == "adam_l1" else (_reweighted_scale(estimate, true), 0.0)
+    if method == "adam_l1":
+        return _adam_l1(estimate, true)
+    return _reweighted_scale(estimate, true), 0.0
 
 
 def _reweighted_scale(estimate: Values, true: Values) -> float:
@@ -312,27 +326,29 @@ def _reweighted_scale(estimate: Values, true: Values) -> float:
 
 
 def _adam_l1(estimate: Values, true: Values) -> tuple[float, float]:
-    """Fits scale and shift as MonST3R does: up to 1,000 Adam steps of 1e-4 in float32, until the error changes by under 1e-6."""
+    """Fits scale and shift to the true depth as MonST3R does, by minimizing the L1 error with Adam in float32."""
     estimate = estimate.float()
     true = true.float()
     fit = torch.tensor([float(true.median() / estimate.median()), 0.0])
     optimizer = torch.optim.Adam([fit], lr=1e-4)
-    before = None
+
+    previous_error = None
     for _ in range(1000):
         residual = fit[0] * estimate + fit[1] - true
         sign = residual.sign()
         fit.grad = torch.stack(((sign * estimate).sum(), sign.sum()))
         optimizer.step()
         error = float(residual.abs().sum())
-        if before is not None and abs(before - error) < 1e-6:
+        if previous_error is not None and abs(previous_error - error) < 1e-6:
             break
-        before = error
+        previous_error = error
     return float(fit[0]), float(fit[1])
 
 
 def _resize(
     values: Float32[np.ndarray, "h w"], shape: tuple[int, ...], method: Literal["bilinear", "cubic", "antialiased"]
 ) -> Float32[np.ndarray, "H W"]:
+    """Resizes a depth or disparity map to `shape` (height, width) with the given interpolation."""
     if values.shape == shape:
         return values
     if method == "antialiased":

@@ -49,9 +49,13 @@ def print_labels(
     overrides: Sequence[str] = (),
     plot: str | None = None,
 ) -> None:
-    """Prints the errors of the labels and the gain of curation, or else the table of a published protocol.
+    """Runs `evaluate labels`: prints the errors of labels against ground truth, and how much curation lowers them.
 
-    `json_` is a file for all numbers, and `plot` a PNG file for the sparsification curves.
+    Args:
+        json_: A file to which all numbers are written.
+        protocol: A published evaluation protocol, such as `monst3r`, whose table is printed instead.
+        overrides: `path=value` changes to that protocol.
+        plot: A PNG file for the sparsification curves.
     """
     if protocol is None and overrides:
         raise InputError(f"--set {overrides[0]}: --set changes the rules of a protocol, so choose one with --protocol")
@@ -65,6 +69,7 @@ def print_labels(
     if plot is not None:
         report.check_plot_file(plot)
         selection.check_current(_find_dataset_folder(pred))
+
     with messages.warnings_last():
         if protocol is None:
             result = _print_errors_and_gain(pred, truth, plot)
@@ -84,19 +89,24 @@ def _find_dataset_folder(pred: str) -> str:
 
 
 def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str, Any]:
+    """Prints each clip's label errors and, for a curated dataset, the mean errors before and after curation.
+
+    Returns all numbers, for the JSON file. `plot` is a PNG file for the sparsification curves.
+    """
     dataset_folder = _find_dataset_folder(pred)
     gain = CurationGain(dataset_folder) if selection.is_current(dataset_folder) else None
     table, result = evaluate_labels(pred, truth, gain)
     messages.result(*table.splitlines())
-    curate = messages.command("curate", dataset_folder)
+
+    curate_command = messages.command("curate", dataset_folder)
     if gain is None:
-        messages.next_step(f"run {curate} and repeat this command, to see what curation gains")
+        messages.next_step(f"run {curate_command} and repeat this command, to see what curation gains")
         return result
     if gain.num_uncurated:
         left_out = number(gain.num_uncurated, "clip")
         messages.warning(
             f"The comparison of errors before and after curation leaves out {left_out} that `curate` has not seen. "
-            f"Run {curate} again."
+            f"Run {curate_command} again."
         )
     if not (gains := gain.summarize()):
         messages.warning(
@@ -104,6 +114,7 @@ def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str,
             "because no curated label has ground truth."
         )
         return result
+
     messages.result("", *report.format_table(gains))
     if plot is None:
         messages.next_step("add `--plot gain.png` to plot each label's error against the share that is kept")
@@ -113,22 +124,30 @@ def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str,
     return result | {"curation": gains}
 
 
-def evaluate_labels(run: str, truth_uri: str, gain: CurationGain | None = None) -> tuple[str, dict[str, Any]]:
-    """Compares a dataset folder with ground truth, and adds each clip to `gain`. Raises InputError if no clip has ground truth.
+def evaluate_labels(
+    dataset_folder: str, truth_uri: str, gain: CurationGain | None = None
+) -> tuple[str, dict[str, Any]]:
+    """Compares the labels of every clip in a dataset folder with ground truth.
 
-    Returns a table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. A clip is compared with the
-    ground truth that has the name of its source and all its frames. If no name matches and the numbers of clips are equal, they are
-    compared in order.
+    A clip is matched with the ground truth that is named like its video and covers its frames. If no name matches and
+    both sides have equally many clips, they are matched in order. Each match is also added to `gain`.
+
+    Returns a text table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. Raises InputError
+    if no clip has ground truth.
     """
     readers = sources.find_files_or_run(truth_uri)
-    videos = {source for table in shards.iter_index(run) for source in table["source"].to_pylist()}
+    videos = {source for table in shards.iter_index(dataset_folder) for source in table["source"].to_pylist()}
     names = {source: sources.match_name(readers, source) for source in videos}
     by_name = any(name in readers for name in names.values())
+    if by_name:
+        matches = ((clip, sources.read_covering(readers, clip)) for clip in shards.read_clips(dataset_folder))
+    else:
+        matches = _match_in_order(dataset_folder, readers)
+
     clips = {}
     errors = []
     unmatched = []
-    named = ((clip, sources.read_covering(readers, clip)) for clip in shards.read_clips(run))
-    for clip, truth in named if by_name else _match_in_order(run, readers):
+    for clip, truth in matches:
         if truth is None:
             unmatched.append(clip.id)
             continue
@@ -139,9 +158,10 @@ def evaluate_labels(run: str, truth_uri: str, gain: CurationGain | None = None) 
             gain.add(clip, truth)
     if not clips:
         raise InputError(
-            f"{run}: none of {len(unmatched)} clips has ground truth in {truth_uri}. "
+            f"{dataset_folder}: none of {len(unmatched)} clips has ground truth in {truth_uri}. "
             "Ground truth must be named like the clip's video, and cover all frames of the clip."
         )
+
     total = {"clips": float(len(clips)), **metrics.average(errors, _weigh)}
     unused = sorted(readers.keys() - {names[clip["source"]] for clip in clips.values()}) if by_name else []
     result = {"clips": clips, "total": total, "unmatched": unmatched, "unused_truth": unused}
@@ -151,17 +171,24 @@ def evaluate_labels(run: str, truth_uri: str, gain: CurationGain | None = None) 
 
 
 def _weigh(errors: Mapping[str, float], name: str) -> float:
-    """The weight of a clip in the mean of an error: for errors of depth its number of pixels, otherwise 1."""
+    """Returns a clip's weight in the mean of a metric: its number of pixels for depth errors, and otherwise 1."""
     by_pixels = "depth" in name.split(".")[0] and not name.endswith(("coverage", "pixels"))
     return errors["depth.pixels"] if by_pixels else 1.0
 
 
-def _match_in_order(run: str, readers: sources.Readers) -> Iterator[tuple[AnnotatedClip, GroundTruth | None]]:
-    in_order = [read for of_video in readers.values() for read in of_video]
-    if sum(1 for _ in sources.annotated_rows(run)) != len(in_order):
-        yield from ((clip, None) for clip in shards.read_clips(run, ()))
+def _match_in_order(
+    dataset_folder: str, readers: sources.Readers
+) -> Iterator[tuple[AnnotatedClip, GroundTruth | None]]:
+    """Pairs the n-th clip with the n-th ground truth, as a fallback when their names do not match.
+
+    A clip is paired with None if their frames differ. All clips are if the two sides differ in number.
+    """
+    in_order = [read for video_readers in readers.values() for read in video_readers]
+    if sum(1 for _ in sources.annotated_rows(dataset_folder)) != len(in_order):
+        yield from ((clip, None) for clip in shards.read_clips(dataset_folder, ()))
         return
-    for clip, read in zip(shards.read_clips(run), in_order):
+
+    for clip, read in zip(shards.read_clips(dataset_folder), in_order):
         truth = read()
         yield clip, truth if len(truth.frames) == len(clip.frames) and truth.covers(clip) else None
 
@@ -185,5 +212,12 @@ def _report_matching(result: dict[str, Any]) -> None:
 
 
 def _format_cells(values: Mapping[str, Any]) -> list[str]:
-    shown = (values.get(name) for name in COLUMNS.values())
-    return ["-" if value is None else f"{value:.3g}" if abs(value) >= 1e-6 else "0" for value in shown]
+    """Formats one clip's metrics, or their means, as table cells. A missing metric becomes a dash."""
+    cells = []
+    for name in COLUMNS.values():
+        value = values.get(name)
+        if value is None:
+            cells.append("-")
+        else:
+            cells.append(f"{value:.3g}" if abs(value) >= 1e-6 else "0")
+    return cells

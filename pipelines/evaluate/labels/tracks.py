@@ -12,6 +12,7 @@ from ....shared.geometry import metrics
 from ....shared.labels.tracks.surfaces import find_missing
 from ....shared.labels.tracks.tracker import track
 from ..ground_truth.truth import GroundTruth, stack
+from .compare import sample_patch_medians
 
 THRESHOLDS_PX = (1, 2, 4, 8, 16)
 """TAP-Vid's thresholds of a position's error."""
@@ -21,7 +22,10 @@ _MIN_SCALE_PIXELS = 100
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class TruePoints:
-    """The true tracks in the frame of a clip's first camera; NaN where they are unknown."""
+    """The ground-truth point tracks of a clip: 3-D positions, depths, pixel coordinates and visibility.
+
+    The world frame is that of the clip's first camera. Unknown values are NaN.
+    """
 
     p_world: Float64[np.ndarray, "T N 3"]
     z: Float64[np.ndarray, "T N"]
@@ -30,18 +34,24 @@ class TruePoints:
 
     @classmethod
     def of(cls, truth: GroundTruth) -> "TruePoints | None":
-        """None if the frames show no point twice. Without poses, the camera is fixed."""
+        """Collects the tracks of the points that are visible in at least two frames, or returns None if none is.
+
+        If the ground truth has no poses, the camera is taken to be fixed.
+        """
         assert truth.size is not None
         poses = truth.world_from_cam or dict.fromkeys(truth.frames, np.eye(4))
         points = truth.tracks or {t: camera.transform(poses[t], p[None]) for t, p in truth.track.items() if t in poses}
         pixels = truth.tracks_px or {t: uv[None] for t, uv in truth.track_px.items()}
         if not (times := sorted(points.keys() & pixels.keys() & poses.keys())):
             return None
+
+        # The six channels are the world position, the depth and the pixel coordinates.
         values = np.full((len(truth.frames), len(points[times[0]]), 6), np.nan)
         for t in times:
             values[t] = np.column_stack(
                 (points[t], camera.transform(camera.invert(poses[t]), points[t])[:, 2], pixels[t])
             )
+
         uv = values[..., 4:]
         is_seen = np.isfinite(values).all(-1) & ((uv >= 0) & (uv < truth.size[::-1])).all(-1)
         used = np.flatnonzero(is_seen.sum(0) > 1)
@@ -53,9 +63,10 @@ class TruePoints:
 
 
 def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, float]:
-    """The errors of tracks and of scene flow that the ground truth allows, with names such as `tracks.near`."""
+    """Scores the clip's point tracks and scene flow against ground truth, and returns the available metrics by name."""
     if truth is None or clip.depth is None or find_missing(clip):
         return {}
+
     truth = truth.for_clip(clip)
     errors = {"dynamic.taught_still": _measure_false_static(clip, truth)}
     if (true := TruePoints.of(truth)) is not None:
@@ -67,7 +78,7 @@ def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, 
 
 
 def _measure_false_static(clip: AnnotatedClip, truth: GroundTruth) -> float:
-    """The share of the truly moving pixels that are stored as static with valid scene flow."""
+    """Returns the share of the truly moving pixels that the clip labels as static, with valid scene flow."""
     assert clip.motion is not None
     if not (times := [t for t in truth.dynamic if t < len(clip.motion.scene_flow)]):
         return math.nan
@@ -77,19 +88,22 @@ def _measure_false_static(clip: AnnotatedClip, truth: GroundTruth) -> float:
 
 
 def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: TruePoints) -> float:
-    """Returns meters per unit of the clip: from the static scene if possible, and otherwise from the depth of the points.
+    """Estimates the factor that converts the clip's unit of length to meters, preferably from the static scene.
 
-    The points come last, because an object at a wrong distance must count as an error.
+    The depth of the tracked points is only a fallback, because an object at a wrong distance must count as an error.
     """
     assert clip.depth is not None
     if scale := find_static_scale(clip, truth):
         return scale
-    z = _sample_around(clip.depth.z, true, true.is_seen)
+    z = sample_patch_medians(clip.depth.z, _list_locations(true, true.is_seen))
     return float(np.median(true.z[true.is_seen][z > 0] / z[z > 0])) if z.any() else 1.0
 
 
 def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
-    """Returns meters per unit of the clip from static depth, or else from the camera's path; None if neither is known."""
+    """Estimates the factor that converts the clip's unit of length to meters, by comparison with ground truth.
+
+    It uses the depth of the static scene, or else the extent of the camera path. Returns None if neither is available.
+    """
     assert clip.depth is not None
     assert clip.cameras is not None
     if times := list(truth.depth):
@@ -99,6 +113,7 @@ def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
             both &= ~stack(truth.depth_moves, times)
         if both.sum() > _MIN_SCALE_PIXELS:
             return float(np.median(true_z[both] / clip.depth.z[times][both]))
+
     if times := list(truth.world_from_cam):
         paths = stack(truth.world_from_cam)[:, :3, 3], clip.cameras.world_from_cam[times, :3, 3]
         true_spread, spread = (np.linalg.norm(path - path.mean(0)) for path in paths)
@@ -108,40 +123,44 @@ def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
 
 
 def _follow(clip: AnnotatedClip, true: TruePoints, scale: float) -> dict[str, float]:
-    """Tracks each point from the first frame that shows it, and scores the later ones that do. A lost point stays where it was."""
+    """Tracks each ground-truth point from its first visible frame, and scores the track in the later visible frames.
+
+    Returns TAP-Vid's position accuracy (`near`), the share of supposedly visible positions that are far off (`astray`),
+    and the relative error of the 3-D displacement (`moved`).
+    """
     assert clip.cameras is not None
     first = true.is_seen.argmax(0)
     at_query = first, np.arange(len(first))
-    found = track(clip, np.column_stack((first, true.uv[at_query])))
+    predicted = track(clip, np.column_stack((first, true.uv[at_query])))
     is_scored = true.is_seen.copy()
     is_scored[at_query] = False
-    p_cam = camera.transform(camera.invert(clip.cameras.world_from_cam)[:, None], found.p_world)
+
+    p_cam = camera.transform(camera.invert(clip.cameras.world_from_cam)[:, None], predicted.p_world)
     uv = camera.project(p_cam, clip.cameras.intrinsics[:, None], near=1e-9)
-    off_px = np.where(found.valid, np.linalg.norm(uv - true.uv, axis=-1), np.inf)
-    last_known = np.maximum.accumulate(found.valid * np.arange(len(uv))[:, None])
-    moved = found.p_world[last_known, at_query[1]] - found.p_world[at_query]
+    error_px = np.where(predicted.valid, np.linalg.norm(uv - true.uv, axis=-1), np.inf)
+
+    # A point that the tracker has lost stays at its last known position.
+    last_known = np.maximum.accumulate(predicted.valid * np.arange(len(uv))[:, None])
+    moved = predicted.p_world[last_known, at_query[1]] - predicted.p_world[at_query]
     true_moved = true.p_world - true.p_world[at_query]
-    is_claimed = is_scored & found.visible
+    is_claimed = is_scored & predicted.visible
     return {
-        "near": float(np.mean([off_px[is_scored] < threshold for threshold in THRESHOLDS_PX])),
-        "astray": float((off_px[is_claimed] > ASTRAY_PX).sum() / max(is_claimed.sum(), 1)),
+        "near": float(np.mean([error_px[is_scored] < threshold for threshold in THRESHOLDS_PX])),
+        "astray": float((error_px[is_claimed] > ASTRAY_PX).sum() / max(is_claimed.sum(), 1)),
         "moved": metrics.scene_flow_error(scale * moved[is_scored], true_moved[is_scored]).relative,
     }
 
 
 def _measure_steps(clip: AnnotatedClip, true: TruePoints, scale: float) -> float:
-    """The error of scene flow at the points, relative to their true steps. Invalid scene flow counts as none."""
+    """Returns the scene flow error at the tracked points, relative to their true motion. Invalid flow counts as 0."""
     assert clip.motion is not None
     true_steps = np.diff(true.p_world, axis=0)
     is_scored = true.is_seen[:-1] & np.isfinite(true_steps).all(-1)
-    steps = _sample_around(clip.motion.scene_flow * clip.motion.scene_flow_valid[..., None], true, is_scored)
+    scene_flow = clip.motion.scene_flow * clip.motion.scene_flow_valid[..., None]
+    steps = sample_patch_medians(scene_flow, _list_locations(true, is_scored))
     return metrics.scene_flow_error(scale * steps.reshape(-1, 3), true_steps[is_scored]).relative
 
 
-def _sample_around(maps: np.ndarray, true: TruePoints, wanted: Bool[np.ndarray, "K N"]) -> np.ndarray:
-    """For each wanted frame and point, the median of the 3 x 3 values around its pixel."""
-    samples = []
-    for t, point in np.argwhere(wanted):
-        x, y = true.uv[t, point].astype(int)
-        samples.append(np.median(maps[t, max(y - 1, 0) : y + 2, max(x - 1, 0) : x + 2], axis=(0, 1)))
-    return np.array(samples, np.float64)
+def _list_locations(true: TruePoints, mask: Bool[np.ndarray, "K N"]) -> list[tuple[int, np.ndarray]]:
+    """Lists (frame, pixel coordinates) for each frame and tracked point that `mask` selects."""
+    return [(int(t), true.uv[t, point]) for t, point in np.argwhere(mask)]

@@ -1,8 +1,8 @@
 """AMT-S (arXiv 2304.09790): interpolates the frame halfway between two, with the official keys and outputs.
 
-Flow from the middle frame to both inputs is predicted at the coarsest resolution and refined up to the finest, using their
-correlation around the flow targets. The finest resolution gives three flows; the inputs are warped by each and blended.
-Axes: B pairs, C channels, H W pixels, h w cells of 8x8 pixels.
+Flow from the middle frame to both inputs is predicted at the coarsest resolution and refined up to the finest, using
+their correlation around the flow targets. The finest resolution gives three flows; the inputs are warped by each and
+blended. Axes: B pairs, C channels, H W pixels, h w cells of 8x8 pixels.
 """
 
 from itertools import pairwise
@@ -66,6 +66,7 @@ class AMT(nn.Module):
         return between[..., top : top + height, left : left + width]
 
     def _interpolate(self, first: Tensor, second: Tensor) -> Float[Tensor, "B 3 H W"]:
+        """Synthesizes the frame halfway between two images, whose sides must be multiples of 16."""
         mean = torch.cat((first, second), 2).mean((1, 2, 3), keepdim=True)
         images = first - mean, second - mean
         features1, features2 = self.feat_encoder(torch.cat(images)).chunk(2)
@@ -74,6 +75,8 @@ class AMT(nn.Module):
             Correlation(features2, features1, MAX_VOLUME_MIB, radius=RADIUS),
         )
         pyramids = [self.encoder(image) for image in images]
+
+        # Estimate the flows from the middle frame to both inputs, from coarse to fine.
         coarsest = torch.cat([pyramid[3] for pyramid in pyramids], 1)
         time = torch.full_like(coarsest[:, :1], 0.5)
         flows, features = self.decoder4(torch.cat((coarsest, time), 1)).split((4, CHANNELS[2]), 1)
@@ -83,12 +86,14 @@ class AMT(nn.Module):
             change, features = decoded.split((4, CHANNELS[level - 1]), 1)
             flows = change + 2 * _resize(flows, 2)
             flows, features = _correct(update, correlations, flows, features, 2 ** (3 - level))
+
+        # The finest level predicts several flows. Each gives a candidate frame, and the candidates are merged.
         decoded = self.decoder1(_decoder_input(features, pyramids, 0, flows))
         *changes, blend, residual = decoded.split((2 * FLOWS, 2 * FLOWS, FLOWS, 3 * FLOWS), 1)
         warped = []
         for image, change, flow in zip(images, changes, flows.chunk(2, 1)):
             finest = change + 2 * _resize(flow, 2).repeat(1, FLOWS, 1, 1)
-            warped.append(torch.stack([_warp(image, one) for one in finest.split(2, 1)], 1))
+            warped.append(torch.stack([_warp(image, candidate_flow) for candidate_flow in finest.split(2, 1)], 1))
         blend = blend.sigmoid()[:, :, None]
         candidates = blend * warped[0] + (1 - blend) * warped[1] + mean[:, None] + residual.unflatten(1, (FLOWS, 3))
         return (candidates.mean(1) + self.comb_block(candidates.flatten(1, 2))).clamp(0, 1)
@@ -103,12 +108,14 @@ def _decoder_input(features: Tensor, pyramids: list[list[Tensor]], level: int, f
 def _correct(
     update: "Update", correlations: tuple[Correlation, Correlation], flows: Tensor, features: Tensor, factor: int
 ) -> tuple[Tensor, Tensor]:
-    """Flows and features, corrected by the correlation. Their resolution is `factor` times that of cells of 8 pixels.
+    """Refines the flows and features of one decoder level with a RAFT-style lookup in the correlation volumes.
 
-    Under linear motion, flow from one frame to the other is twice that from the middle frame.
+    The level's resolution is `factor` times that of the volumes. Returns the updated flows and features.
     """
     coarse = _resize(flows, 1 / factor) / factor
     to_first, to_second = coarse.chunk(2, 1)
+
+    # Under linear motion, the flow from one input to the other is twice that from the middle frame.
     taps = torch.cat((correlations[0](2 * to_second), correlations[1](2 * to_first)), 1)
     flow_change, feature_change = update(_resize(features, 1 / factor), coarse, taps)
     return flows + factor * _resize(flow_change, factor), features + _resize(feature_change, factor)
@@ -124,7 +131,7 @@ def _warp(image: Float[Tensor, "B C h w"], flow: Float[Tensor, "B 2 h w"]) -> Fl
 
 
 class Update(nn.Module):
-    """Changes of flow and features, from the correlation around the ends of the flow."""
+    """AMT's update block, which predicts residuals for the flows and the features from correlation lookups."""
 
     def __init__(self, features: int) -> None:
         super().__init__()
@@ -160,7 +167,7 @@ def _convolution(inputs: int, outputs: int, stride: int = 1) -> nn.Sequential:
 
 
 class PyramidEncoder(nn.Module):
-    """Features at a half, a quarter, an eighth and a sixteenth of the size."""
+    """A convolutional encoder that returns image features at 1/2, 1/4, 1/8 and 1/16 of the input resolution."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -190,7 +197,7 @@ class Decoder(nn.Module):
 
 
 class ResidualBlock(nn.Module):
-    """Five convolutions with a shortcut around them; the second and fourth see only the last `SIDE_CHANNELS` channels."""
+    """A residual block of five convolutions. The second and fourth process only the last `SIDE_CHANNELS` channels."""
 
     def __init__(self, channels: int) -> None:
         super().__init__()
@@ -210,7 +217,7 @@ class ResidualBlock(nn.Module):
 
 
 class MatchingEncoder(nn.Module):
-    """Features for the correlation, one for each cell of 8x8 pixels."""
+    """A convolutional encoder whose features, at 1/8 resolution, are used to build the correlation volumes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -225,6 +232,8 @@ class MatchingEncoder(nn.Module):
 
 
 class Bottleneck(nn.Module):
+    """A residual bottleneck block with instance normalization."""
+
     def __init__(self, inputs: int, outputs: int, stride: int = 1) -> None:
         super().__init__()
         narrow = outputs // 4

@@ -1,4 +1,4 @@
-"""The two references beside which a model's figures stand: its first frame repeated, and the true clips.
+"""The two baselines that a video model is compared with: the repeated first frame, and the true clips.
 
 The repeated frame shows which figures a model gets for free. The true clips show what the measures give for a perfect
 model, which includes the errors of the annotators that judge it.
@@ -30,7 +30,7 @@ def repeat_frame(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Anno
 
 
 def measure_psnr(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
-    """Compares each frame after the first with the true frame of the same time, for as long as both clips last."""
+    """Computes the PSNR of a generated clip against the real one, with frames matched by time and without the first."""
     true_frames = np.rint(np.arange(len(clip.rgb)) * true.fps / clip.fps).astype(int)
     is_compared = (true_frames > 0) & (true_frames < len(true.rgb))
     if not is_compared.any():
@@ -40,24 +40,24 @@ def measure_psnr(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
 
 
 def find_defeats(model: Mapping[str, float], repeated: Mapping[str, float]) -> list[str]:
-    """Describes each measure by which a model is worse than the repeated first frame.
+    """Lists, as text, the metrics on which a model is worse than the baseline that repeats the first frame.
 
-    Only PSNR and FVD count, because they compare with true videos. A still image wins most other measures by definition.
+    Only PSNR and FVD count, because they compare with real videos. A still image wins most other metrics by definition.
     """
-    defeats = []
-    both = model.keys() & repeated.keys()
-    if "PSNR" in both and model["PSNR"] < repeated["PSNR"] - _PSNR_TOLERANCE_DB:
-        defeats.append(f"PSNR {model['PSNR']:.1f} dB against {repeated['PSNR']:.1f} dB")
-    if "FVD" in both and model["FVD"] > repeated["FVD"]:
-        defeats.append(f"FVD {model['FVD']:.4g} against {repeated['FVD']:.4g}")
-    return defeats
+    descriptions = []
+    shared_metrics = model.keys() & repeated.keys()
+    if "PSNR" in shared_metrics and model["PSNR"] < repeated["PSNR"] - _PSNR_TOLERANCE_DB:
+        descriptions.append(f"PSNR {model['PSNR']:.1f} dB against {repeated['PSNR']:.1f} dB")
+    if "FVD" in shared_metrics and model["FVD"] > repeated["FVD"]:
+        descriptions.append(f"FVD {model['FVD']:.4g} against {repeated['FVD']:.4g}")
+    return descriptions
 
 
-def warn_of_defeats(model: str, defeats: Sequence[str]) -> None:
-    """Warns if `find_defeats` found any measure for this model."""
-    if defeats:
+def warn_of_defeats(model: str, worse_metrics: Sequence[str]) -> None:
+    """Warns that the model is worse than a repeated first frame, if `worse_metrics` is not empty."""
+    if worse_metrics:
         messages.warning(
-            f"{model} is worse than a repeated first frame, the baseline without any motion ({'; '.join(defeats)}). "
+            f"{model} is worse than a repeated first frame, the baseline without any motion ({'; '.join(worse_metrics)}). "
             "Watch its videos before you rely on its other figures."
         )
 

@@ -24,31 +24,36 @@ from ...train.rooms import HELD_OUT
 BLURS_PX = (2.0, 2.0, 1.0, 1.0, 1.0)
 """The blur of the frames in each Gauss-Newton step. The first steps reach further."""
 OUTLIER_LEVELS = 6.0
-"""The color difference at which a pixel has a quarter of its weight. Objects and their shadows pass over the static scene."""
+"""The color difference at which a pixel has a quarter of its weight. Objects and their shadows pass over the static
+scene."""
 MARGIN_PX = 3
 """The distance from an object within which the blur mixes it into the static scene."""
 
 
 def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float]:
-    """Mean scores. Rotation errors are those of the last frame; the other path is that of the room before."""
+    """Measures how well a model follows a requested camera path, averaged over `count` held-out synthetic rooms.
+
+    As a control, each room is also generated with another room's path, which should lower the PSNR. The rotation errors
+    are those of the last frame.
+    """
     scores = []
-    other = _request(rooms.clip(HELD_OUT[count], **size.model_dump(), path=0))
+    other_request = _request(rooms.clip(HELD_OUT[count], **size.model_dump(), path=0))
     for number in HELD_OUT[:count]:
         true = rooms.clip(number, **size.model_dump(), path=0)
         request = _request(true)
         generated = generate(true.rgb[0], true.caption, request)
-        wrong = generate(true.rgb[0], true.caption, other)
-        last = true.cameras.world_from_cam[-1]
+        control = generate(true.rgb[0], true.caption, other_request)
+        true_last_pose = true.cameras.world_from_cam[-1]
         scores.append(
             {
                 "path_psnr": _psnr(generated, true),
-                "other_path_psnr": _psnr(wrong, true),
-                "path_rotation_deg": _angle(np.eye(4), last),
-                "path_error_deg": _angle(locate_last_camera(generated.rgb, true), last),
-                "path_decoder_error_deg": _angle(generated.cameras.world_from_cam[-1], last),
+                "other_path_psnr": _psnr(control, true),
+                "path_rotation_deg": _angle(np.eye(4), true_last_pose),
+                "path_error_deg": _angle(locate_last_camera(generated.rgb, true), true_last_pose),
+                "path_decoder_error_deg": _angle(generated.cameras.world_from_cam[-1], true_last_pose),
             }
         )
-        other = request
+        other_request = request
     return {name: float(np.mean([score[name] for score in scores])) for name in scores[0]}
 
 
@@ -60,21 +65,27 @@ def _psnr(generated: AnnotatedClip, true: AnnotatedClip) -> float:
     return metrics.psnr(torch.tensor(generated.rgb[1:]), torch.tensor(true.rgb[1:]))
 
 
-def _angle(one: Float64[np.ndarray, "4 4"], other: Float64[np.ndarray, "4 4"]) -> float:
-    return float(metrics.angle_deg(torch.tensor(one[:3, :3].T @ other[:3, :3])))
+def _angle(pose: Float64[np.ndarray, "4 4"], other_pose: Float64[np.ndarray, "4 4"]) -> float:
+    return float(metrics.angle_deg(torch.tensor(pose[:3, :3].T @ other_pose[:3, :3])))
 
 
 def locate_last_camera(video: UInt8[np.ndarray, "T H W 3"], true: AnnotatedClip) -> Float64[np.ndarray, "4 4"]:
-    """`world_from_cam` of a video's last frame. The room's static first frame is aligned with one frame after the other."""
+    """Estimates the `world_from_cam` of a video's last frame by direct photometric alignment.
+
+    The static 3-D points of the first frame, known from the ground-truth clip `true`, are aligned with each frame in
+    turn.
+    """
     sparse = np.s_[1::3, 1::3]
     is_static = ndimage.maximum_filter(true.motion.dynamic[0], 2 * MARGIN_PX + 1)[sparse] == 0
     p_world = true.cut(0, 0).pointmap()[0][sparse][is_static].astype(np.float64)
     colors = {blur: _blur(video[0], blur)[sparse][is_static] for blur in set(BLURS_PX)}
+
     cam_from_world = np.eye(4)
-    earlier = cam_from_world
+    previous_pose = cam_from_world
     for frame in video[1:]:
-        velocity = cam_from_world @ camera.invert(earlier)
-        earlier = cam_from_world
+        # The initial guess assumes constant velocity.
+        velocity = cam_from_world @ camera.invert(previous_pose)
+        previous_pose = cam_from_world
         cam_from_world = velocity @ cam_from_world
         for blur in BLURS_PX:
             p_cam = camera.transform(cam_from_world, p_world)
@@ -93,17 +104,25 @@ def _alignment_step(
     colors: Float32[np.ndarray, "N 3"],
     intrinsics: Float64[np.ndarray, " 4"],
 ) -> Float64[np.ndarray, "4 4"]:
-    """The rigid motion of the points that brings the frame's colors at them nearer to their own."""
+    """Computes one robust Gauss-Newton step of direct photometric alignment, as a rigid transform of the points.
+
+    The step reduces the difference between the points' `colors` and the frame's colors at their projections.
+    """
     uv = camera.project(p_cam, intrinsics, near=0.1)
     is_inside = ((uv > 2) & (uv < np.array(frame.shape[1::-1]) - 2)).all(-1)
-    where = (uv - camera.CENTER).astype(np.float32)[None]
-    down, across = np.gradient(frame, axis=(0, 1))
-    found, *gradients = (cv2.remap(image, where, None, cv2.INTER_LINEAR)[0] for image in (frame, across, down))  # pyright: ignore
+    positions = (uv - camera.CENTER).astype(np.float32)[None]
+    gradient_y, gradient_x = np.gradient(frame, axis=(0, 1))
+    sampled_colors, *gradients = (
+        cv2.remap(image, positions, None, cv2.INTER_LINEAR)[0] for image in (frame, gradient_x, gradient_y)
+    )  # pyright: ignore
+
+    # Differentiate the colors with respect to three rotations and three translations.
     axes = np.eye(3)[:, None]
     motions = np.concatenate((np.cross(axes, p_cam), np.broadcast_to(axes, (3, *p_cam.shape))))
     flows = camera.projected_motion(p_cam, motions, intrinsics, near=0.1)
     jacobian = np.stack(gradients, axis=-1) @ flows.transpose(1, 2, 0)
-    errors = found - colors
+
+    errors = sampled_colors - colors
     weights = is_inside / (1 + np.square(errors).mean(-1) / OUTLIER_LEVELS**2) ** 2
     weighted = (jacobian * weights[:, None, None]).reshape(-1, 6)
     step = np.linalg.lstsq(weighted.T @ jacobian.reshape(-1, 6), -weighted.T @ errors.ravel())[0]

@@ -26,11 +26,11 @@ Predict = Callable[[Batch], Predicted]
 
 
 def read_batches(
-    stream: Stream, root: str, recipe: TrainRecipe, max_clips: int, labels: Collection[str] = LABELS
+    stream: Stream, dataset_folder: str, recipe: TrainRecipe, max_clips: int, labels: Collection[str] = LABELS
 ) -> Iterator[Batch]:
-    """Reads the first different clips of a stream, each as a batch of one, and says how many are left out.
+    """Yields the first `max_clips` distinct clips of a training stream for evaluation, each as a batch of one.
 
-    Raises InputError if none can be read.
+    Unreadable clips are skipped with a warning. Raises InputError if no clip can be read.
     """
     count = min(max_clips, stream.num_clips)
     positions = dict[str, int]()
@@ -38,35 +38,39 @@ def read_batches(
         positions.setdefault(stream[position].clip_id, position)
         if len(positions) == count:
             break
+
     log.info(
-        f"{root}: evaluating the decoder on {count} of {stream.num_clips} clips, "
+        f"{dataset_folder}: evaluating the decoder on {count} of {stream.num_clips} clips, "
         "with one window of frames from each clip"
     )
     if unused := stream.describe_unused():
-        log.warning(f"{root}: {unused}")
+        log.warning(f"{dataset_folder}: {unused}")
+
     failures = []
     for clip_id, position in positions.items():
-        loaded = reader.read(stream, root, labels, recipe.reading, [position])
+        loaded = reader.read(stream, dataset_folder, labels, recipe.reading, [position])
         if loaded.failures:
             failures.append(clip_id)
         else:
             yield loaded.batch
     if len(failures) == count:
-        raise InputError(f"{root}: none of the {count} evaluation clips could be read")
+        raise InputError(f"{dataset_folder}: none of the {count} evaluation clips could be read")
     if failures:
-        log.warning(f"{root}: these clips were not measured, because they could not be read: {', '.join(failures)}")
+        log.warning(
+            f"{dataset_folder}: these clips were not measured, because they could not be read: {', '.join(failures)}"
+        )
 
 
 @contextmanager
 def load_decoder(model: Path, recipe: TrainRecipe) -> Iterator[Predict]:
-    """A trained decoder that reads the clean latent of a batch."""
+    """Loads a trained model, and yields a function that decodes geometry from a batch's noise-free latent."""
     models = world_model.load(model)
     with parallel.inference(models.modules, recipe.parallel):
         yield lambda batch: models.dpt(stages.clean(models, batch.to(models.device))).cpu()
 
 
 def predict_constant(batch: Batch) -> Predicted:
-    """The trivial prediction, which a trained decoder has to beat: a constant depth, a camera at rest and a static world."""
+    """Returns the trivial baseline that a decoder has to beat: constant depth, a static camera and a static scene."""
     return Predicted(
         depth=torch.ones_like(batch.key_depth),
         points=torch.zeros_like(batch.points),
@@ -79,13 +83,15 @@ def predict_constant(batch: Batch) -> Predicted:
 
 @torch.no_grad()
 def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig) -> dict[str, float]:
-    """Errors of depth and flow after the geometry video of one clip (a batch of one) went through the VAE and back.
+    """Measures how much the VAE degrades one clip's depth and flow, by encoding and decoding them as a video.
 
-    AbsRel of depth and end-point error of flow in pixels, over pixels with valid depth. `limit` is the error without the VAE, which
-    comes from clipping the video's ranges. A clip without depth or flow has no errors.
+    Returns the AbsRel of depth and the end-point error of flow in pixels, where depth is valid. The metrics that end in
+    `limit` skip the VAE, and show the error of clipping the value ranges alone. A clip without depth or flow gives
+    none.
     """
     if not bool(batch.has_flow) or not batch.depth_valid[:, :-1].any():
         return {}
+
     video, ranges = geometry_video(batch, config)
     decoded = latents.decode(vae, latents.encode(vae, video).mean)
     valid = batch.depth_valid
@@ -98,19 +104,20 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
 
 
 def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
-    """Errors of the decoder's output for one clip (a batch of one) against its labels, in units of the scene.
+    """Compares the decoder's depth, cameras, masks and scene flow with the labels of one clip (a batch of one).
 
-    Depth is measured as it is, and after the clip's median scale; cameras relative to the first, angles in degrees; scene flow over
-    moving, static and all pixels. Measures whose label the clip lacks are left out.
+    Depth is scored both as it is and after median scaling. Cameras are relative to the first one. Lengths are in scene
+    units, and angles in degrees. A metric is left out if the clip lacks its label.
     """
     errors: dict[str, float] = {}
     valid = batch.key_valid
     if valid.any():
-        ours = predicted.depth[valid]
-        true = batch.key_depth[valid]
-        scaled = metrics.scaled_depth(ours, true)
-        errors["depth log-RMSE"] = metrics.depth(ours, true)["log_rmse"]
+        predicted_depth = predicted.depth[valid]
+        true_depth = batch.key_depth[valid]
+        scaled = metrics.scaled_depth(predicted_depth, true_depth)
+        errors["depth log-RMSE"] = metrics.depth(predicted_depth, true_depth)["log_rmse"]
         errors |= {"depth log-RMSE scaled": scaled["log_rmse"], "d1.25 scaled": scaled["delta_1"]}
+
     if bool(batch.has_cameras):
         world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[-2:])
         true_from_predicted = (camera.invert(world_from_cam) @ batch.world_from_cam)[0, 1:].double()
@@ -118,13 +125,15 @@ def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
             errors["points"] = float((predicted.points - batch.points).norm(dim=-1)[valid].mean())
         errors["camera position"] = float(true_from_predicted[:, :3, 3].norm(dim=-1).mean())
         errors["camera angle"] = float(metrics.angle_deg(true_from_predicted[:, :3, :3]).mean())
+
     if bool(batch.has_motion):
         errors["mask IoU"] = metrics.mask(predicted.dynamic_logit > 0, batch.dynamic)["iou"]
-    known = batch.scene_flow_valid
-    regions = {"moving": known & batch.dynamic, "static": known & ~batch.dynamic, "all": known}
-    for name, part in regions.items():
-        if part.any():
+
+    has_flow = batch.scene_flow_valid
+    regions = {"moving": has_flow & batch.dynamic, "static": has_flow & ~batch.dynamic, "all": has_flow}
+    for name, region in regions.items():
+        if region.any():
             errors[f"scene flow {name}"] = metrics.scene_flow_error(
-                predicted.scene_flow[part], batch.scene_flow[part]
+                predicted.scene_flow[region], batch.scene_flow[region]
             ).mean
     return errors

@@ -25,7 +25,7 @@ PARTS = {"clip": "clip_vitb16_pretrain.pth.tar", "open_clip": "open_clip_vitb16_
 
 
 class ViT(nn.Module):
-    """ViT-B/16 of DINO, CLIP or OpenCLIP. The last two have a norm before their blocks; OpenAI's CLIP has a cheaper GELU."""
+    """The ViT-B/16 image encoder of DINO, CLIP or OpenCLIP. Both CLIPs have a pre-norm, and OpenAI's uses QuickGELU."""
 
     def __init__(self, kind: str = "dino") -> None:
         super().__init__()
@@ -54,7 +54,7 @@ class ViT(nn.Module):
         return self.norm(self.token(image))
 
     def token(self, image: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
-        """The class token before the last norm."""
+        """Runs the transformer on images in 0..1, and returns the class token before the final layer norm."""
         patches = self.patch_embed((image - self.get_buffer("mean")) / self.get_buffer("std"))
         tokens = torch.cat((self.cls_token.expand(len(patches), -1, -1), patches.flatten(2).mT), 1)
         tokens = self.pos_drop(tokens + resize_positions(self.pos_embed, *patches.shape[2:]))
@@ -68,7 +68,7 @@ def _quick_gelu(x: Tensor) -> Tensor:
 
 
 class DreamSim(nn.Module):
-    """DreamSim's ensemble of three ViTs, read from the folder that its own package fills."""
+    """The DreamSim perceptual similarity model, an ensemble of three ViTs, loaded from its official weight folder."""
 
     def __init__(self, folder: str | Path) -> None:
         """Raises InputError naming a file that is missing or holds something else."""
@@ -94,14 +94,15 @@ class DreamSim(nn.Module):
 
 
 def _add_adapters(states: list[dict[str, Tensor]], folder: Path) -> None:
-    """Adds the low-rank changes of the published fine-tuning to the weights that they belong to."""
+    """Merges DreamSim's LoRA adapters from `folder` into the state dicts of its three ViTs, in place."""
     options = json.loads((folder / "adapter_config.json").read_text())
     names = ("adapter_model.safetensors", "adapter_model.bin")
     adapters, _ = read_state_dict(next(folder / name for name in names if (folder / name).exists()))
+
     for key, down in adapters.items():
         if "lora_A" not in key:
             continue
-        part, _, name = key.partition("extractor_list.")[2].partition(".model.")
+        index, _, name = key.partition("extractor_list.")[2].partition(".model.")
         target = f"{name.partition('.lora_A')[0]}.weight"
         up = adapters[key.replace("lora_A", "lora_B")]
-        states[int(part)][target] = states[int(part)][target] + options["lora_alpha"] / options["r"] * up @ down
+        states[int(index)][target] = states[int(index)][target] + options["lora_alpha"] / options["r"] * up @ down

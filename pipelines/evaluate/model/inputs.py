@@ -25,7 +25,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Reader:
-    """Reads one clip when it is called. `parts` names the members of a shard to read; None reads all."""
+    """A named clip that is loaded only when this object is called.
+
+    `parts` selects what to load from a shard, such as `("rgb",)`. None loads everything.
+    """
 
     name: str
     """The clip's ID, or the name of a video file without its suffix."""
@@ -36,13 +39,13 @@ class Reader:
 
 
 def list_clips(folder: str) -> list[Reader]:
-    """The clips in a folder's shards, or if it has none, its videos. Says which files are left out.
+    """Returns a lazy reader for each clip in a folder's shards or, if it has no shards, for each of its videos.
 
-    Raises InputError if there is no clip.
+    Warns about files that are ignored. Raises InputError if there is no clip.
     """
-    found = list(files.list_files(folder))
-    videos = [uri for uri in found if uri.lower().endswith(video.SUFFIXES)]
-    if any(uri.endswith(".tar") for uri in found):
+    uris = list(files.list_files(folder))
+    videos = [uri for uri in uris if uri.lower().endswith(video.SUFFIXES)]
+    if any(uri.endswith(".tar") for uri in uris):
         rows = (row for table in shards.iter_index(folder) for row in table.to_pylist() if row["status"] == "annotated")
         readers = [Reader(row["clip_id"], partial(shards.read_clip, shards.folder_of(folder), row)) for row in rows]
         # `generate` writes each of its clips to videos/ too
@@ -50,8 +53,9 @@ def list_clips(folder: str) -> list[Reader]:
         reason = "beside its shards"
     else:
         readers = list(map(_video_reader, videos, _unique_ids(videos)))
-        left_out = sorted(set(found) - set(videos))
+        left_out = sorted(set(uris) - set(videos))
         reason = "without the suffix of a video"
+
     if not readers:
         raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
     if left_out:
@@ -61,10 +65,10 @@ def list_clips(folder: str) -> list[Reader]:
 
 
 def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
-    """The real clips that generated ones with these names are compared with, and a description of them.
+    """Chooses the real clips to compare generated ones with. Returns a description of them, and their readers.
 
-    A curated dataset folder gives its test set with most of the names, by default the general one.
-    Any other folder gives every clip.
+    From a curated dataset folder, it takes the test set that contains the most of the generated clips' `names`, or the
+    general one in a tie. From any other folder, it takes every clip.
     """
     if has_selection(real):
         check_current(real)
@@ -72,6 +76,7 @@ def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
         sets = {name: test_sets.rows(real, name) for name in ("general", "complex")}
     except InputError as error:
         return f"all in {real}, because it has no test set ({error})", list_clips(real)
+
     name = max(sets, key=lambda name: sum(row["clip_id"] in names for row in sets[name]))
     readers = [Reader(row["clip_id"], partial(read_kept, real, row)) for row in sets[name]]
     return f"the {name} test set of {real}", readers
@@ -84,12 +89,14 @@ def name_of(clip: AnnotatedClip) -> str:
 
 
 def find_image(clip: AnnotatedClip, folder: str | None) -> UInt8[np.ndarray, "H W 3"] | None:
-    """The image that a clip was made from: the one with its name in the folder, or else the one that it stores.
+    """Returns the input image from which a clip was generated, or None if it is unknown.
 
-    Raises InputError if a folder is given and there is neither.
+    An image in `folder` that is named like the clip takes precedence over the one stored in the clip. Raises InputError
+    if a folder is given and neither exists.
     """
     if folder is None:
         return clip.input_image
+
     name = name_of(clip)
     for path in sorted(Path(folder).glob(f"{glob.escape(name)}.*")):
         if path.stem == name and path.suffix.lower() in (*frame_folder.SUFFIXES, ".heic"):
@@ -103,7 +110,7 @@ def find_image(clip: AnnotatedClip, folder: str | None) -> UInt8[np.ndarray, "H 
 
 
 def _unique_ids(videos: list[str]) -> list[str]:
-    """The names of the files, or their paths if two have the same name. An ID has no dot."""
+    """Makes clip IDs without dots from the videos' file names, or from their paths if two names are equal."""
     ids = [Path(uri).stem.replace(".", "-") for uri in videos]
     return ids if len(set(ids)) == len(ids) else [uri.replace("%", "%25").replace(".", "%2E") for uri in videos]
 
@@ -117,11 +124,12 @@ def _read_video(uri: str, clip_id: str) -> AnnotatedClip:
     facts = video.scan(video.probe(uri), lambda thumbnail: None)
     if facts.unused:
         raise InputError(f"{uri}: lacks {facts.unused}, expected a whole video; replace it, or remove it")
+
     frames = [frame for _, frame in video.frames(facts)]
     sizes = dict.fromkeys(f"{frame.shape[1]} x {frame.shape[0]}" for frame in frames)
     if len(frames) < 2 or len(sizes) > 1:
-        found = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}"
+        contents = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}"
         raise InputError(
-            f"{uri}: holds {found}, expected at least 2 frames, all of the same size; convert the video, or remove it"
+            f"{uri}: holds {contents}, expected at least 2 frames, all of the same size; convert the video, or remove it"
         )
     return AnnotatedClip(id=clip_id, rgb=np.stack(frames), fps=facts.fps, source=uri, frames=np.arange(len(frames)))

@@ -29,7 +29,10 @@ _BACKBONES: dict[str, tuple[str, networks.View]] = {
 
 @dataclass(frozen=True, kw_only=True)
 class Networks:
-    """The paths of the networks of `published.NETWORKS`, and of Inception for FID and I3D for FVD."""
+    """The paths of the pretrained networks that the video metrics need: those of VBench, Inception (FID), I3D (FVD).
+
+    A metric is skipped if its path is None.
+    """
 
     subject: str | None = None
     background: str | None = None
@@ -41,10 +44,9 @@ class Networks:
     """FVD uses this many first frames of each clip."""
 
     def with_fetched(self) -> "Networks":
-        """Fills in the published networks that are on this machine, where none is given."""
-        return replace(
-            self, **{name: getattr(self, name) or one.find() for name, one in vbench_weights.NETWORKS.items()}
-        )
+        """Returns a copy in which unset paths point to the VBench networks that have been downloaded."""
+        paths = {name: getattr(self, name) or network.find() for name, network in vbench_weights.NETWORKS.items()}
+        return replace(self, **paths)
 
     def hashes(self) -> dict[str, str]:
         """A hash of the weights of each network that is given."""
@@ -52,12 +54,15 @@ class Networks:
 
 
 def fingerprint(recipe: AnnotateRecipe, options: Networks) -> str:
-    """A hash of all that decides the measures of a given clip."""
+    """Hashes the annotators, networks and settings that determine a clip's metrics."""
     return digest([VERSION, recipe.plan.keys(), options.hashes(), options.fvd_frames])
 
 
 class Judge:
-    """The loaded annotators and networks. Raises InputError if one cannot be loaded."""
+    """Scores generated clips, with annotators that label their frames and with the networks of the video metrics.
+
+    Raises InputError if one of these cannot be loaded.
+    """
 
     def __init__(self, recipe: AnnotateRecipe, options: Networks) -> None:
         loaded = {
@@ -71,16 +76,17 @@ class Judge:
             if name in loaded
         }
         self._interpolate = networks.interpolator(loaded["interpolator"]) if options.interpolator else None
+
         self._features: dict[str, Callable[[measures.Frames], Tensor]] = {}
         if options.fvd is not None:
-            of_video = networks.video_features(options.fvd)
-            self._features["FVD"] = lambda rgb: of_video(rgb[: options.fvd_frames])
+            video_features = networks.video_features(options.fvd)
+            self._features["FVD"] = lambda rgb: video_features(rgb[: options.fvd_frames])
         if options.fid is not None:
             self._features["FID"] = networks.frame_features(options.fid)
         self._labeler = Labeler(recipe, threads=1)
 
     def new_features(self) -> dict[str, measures.Gaussian]:
-        """An empty set of features for each Fréchet distance whose network is given."""
+        """Returns an empty feature accumulator for each of FID and FVD whose network is given."""
         return {name: measures.Gaussian() for name in self._features}
 
     def add_features(self, features: dict[str, measures.Gaussian], rgb: measures.Frames) -> None:
@@ -88,15 +94,16 @@ class Judge:
             features[name].add(compute(rgb))
 
     def label(self, clip: AnnotatedClip) -> AnnotatedClip:
-        """The clip with the labels that the annotators find in its frames, in place of its own."""
+        """Returns the clip with labels that are estimated from its frames, in place of its own."""
         return self._labeler(_without_labels(clip), Clock())
 
     def measure(
         self, clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"] | None, reference: AnnotatedClip | None = None
     ) -> dict[str, Any]:
-        """The measures of a clip that was made from this image, and the reasons why some are missing.
+        """Computes the video quality and geometry metrics of a clip that was generated from `image`.
 
-        `reference` is the result of `label`, if the caller has it already.
+        `reference` is the same clip with labels estimated from its frames, and is computed if it is not given. In the
+        result, `measures` holds the metrics, and `refused` the reasons why some could not be computed.
         """
         refused = {}
         try:
@@ -104,10 +111,12 @@ class Judge:
         except InputError as error:
             reference = _without_labels(clip)
             refused["labels"] = str(error)
+
         values = measures.measure_quality(reference, self._backbones, self._interpolate, image)
         values |= measures.measure_camera_motion(reference)
         if image is None and self._backbones.keys() & {"i2v-s", "i2v-b"}:
             refused["i2v scores"] = f"{clip.id}: the image that it was made from is unknown; give --images"
+
         try:
             if clip.depth is not None and reference.depth is not None and clip.depth.source == reference.depth.source:
                 raise InputError(
@@ -121,6 +130,7 @@ class Judge:
             values |= measures.find_signatures(clip)
         except InputError as error:
             refused["signatures"] = str(error)
+
         degenerate = reference.cameras.degenerate if reference.cameras else None
         return {"measures": values, "refused": refused, "reference_flags": degenerate, "fps": clip.fps}
 

@@ -1,4 +1,4 @@
-"""Measures of generated clips: VBench's formulas, Fréchet distances, errors of geometry, and the signs of three known failures.
+"""Metrics of generated clips: VBench's formulas, Fréchet distances, geometry errors and three failure modes.
 
 The caller provides the networks (features of frames, frames between frames); nothing is downloaded.
 Convention: features have one row for each frame; flow is in pixels; lengths are in units of the clip's median depth.
@@ -21,11 +21,13 @@ from ....train.models import outputs
 SIGNATURES = ("static_collapse", "geometric_inconsistency", "camera_scene_confusion")
 """Three known failures: nothing moves; the geometry contradicts the flow or itself; static pixels have scene flow."""
 MIN_OBJECT_AREA = 0.01
-"""The share of a frame that its dynamic pixels must cover to count as object motion. Smaller regions are mostly errors of flow."""
+"""The share of a frame that its dynamic pixels must cover to count as object motion. Smaller regions are mostly errors
+of flow."""
 MIN_CAMERA_PATH = 0.02
 """Length of the camera's path, in median depths, below which the camera counts as static."""
 MAX_FLOW_GAP = 0.01
-"""The largest median distance between projected scene flow and optical flow in a consistent clip, in image diagonals."""
+"""The largest median distance between projected scene flow and optical flow in a consistent clip, in image
+diagonals."""
 MAX_DEPTH_GAP = 0.05
 """The largest median relative difference between two views' depths of a static point in a consistent clip."""
 MAX_STATIC_FLOW_RATIO = 0.2
@@ -40,25 +42,29 @@ Interpolator = Callable[[Frames], Frames]
 
 
 def frame_step(fps: float) -> int:
-    """The step between the frames that VBench compares: about eight a second, by the frame rate of the file."""
+    """Returns the stride at which VBench samples frames, which gives about eight per second."""
     return max(1, round(fps / 8))
 
 
 def sampled_flow(flow: Float[np.ndarray, "P H W 2"], fps: float) -> Float[np.ndarray, "Q H W 2"]:
-    """The flow over each `frame_step`, chained from that of neighboring frames. VBench runs its network again instead."""
+    """Chains frame-to-frame flow into the flow between the frames that VBench samples, about eight per second.
+
+    VBench itself runs its flow network on the sampled frames instead.
+    """
     step = frame_step(fps)
     steps = torch.tensor(flow[: len(flow) // step * step])
     chained = steps[::step]
-    for offset in range(1, step if len(steps) else 0):
-        chained = chained + warp.sample(steps[offset::step], warp.targets(chained))
+    if len(steps):
+        for offset in range(1, step):
+            chained = chained + warp.sample(steps[offset::step], warp.targets(chained))
     return chained.numpy()
 
 
 def is_dynamic(flow: Float[np.ndarray, "P H W 2"]) -> bool:
-    """True if a video is dynamic by VBench's rule, given the optical flow between its sampled frames.
+    """Decides by VBench's "dynamic degree" rule whether a video moves, given the flow between its sampled frames.
 
-    A pair moves if the mean of its ⌊0.05 HW⌋ longest vectors exceeds 6 · min(H, W) / 256 pixels; of N = P + 1 frames, round(N / 4)
-    pairs must move (halves to even). A clip in which only the camera moves is dynamic too: see `has_object_motion`.
+    A frame pair moves if its longest 5 % of flow vectors average more than 6 · min(H, W) / 256 pixels. With N frames,
+    round(N / 4) pairs must move. Camera motion counts too, unlike in `has_object_motion`.
     """
     pairs, height, width = flow.shape[:3]
     lengths = torch.from_numpy(np.ascontiguousarray(flow)).norm(dim=-1).flatten(1)
@@ -73,7 +79,10 @@ def has_object_motion(dynamic: Bool[np.ndarray, "T H W"]) -> bool:
 
 
 def consistency(features: Features) -> float:
-    """Subject (DINO) or background (CLIP) consistency: mean over frames i >= 1 of (cos(i, i-1)⁺ + cos(i, 0)⁺) / 2."""
+    """Computes VBench's subject (DINO) or background (CLIP) consistency from the features of a video's frames.
+
+    It is each frame's mean cosine similarity to the previous and the first frame, with negative values set to 0.
+    """
     unit = F.normalize(features.double(), dim=-1)
     to_previous = (unit[1:] * unit[:-1]).sum(-1)
     to_first = unit[1:] @ unit[0]
@@ -81,9 +90,10 @@ def consistency(features: Features) -> float:
 
 
 def faithfulness(image: Float[Tensor, "1 D"], features: Features) -> float:
-    """Image-to-video subject (DINO) or background (DreamSim): 0.4 max_i cos(x0, i)⁺ + 0.3 mean + 0.3 min of cos(i, i+1)⁺.
+    """Computes VBench's image-to-video consistency from the features of the input image and of the video's frames.
 
-    `image` holds the features of the image that the video was made from.
+    It weights the best cosine similarity to the image by 0.4, and the mean and the worst similarity of adjacent frames
+    by 0.3 each. The subject score uses DINO features, and the background score DreamSim features.
     """
     unit = F.normalize(features.double(), dim=-1)
     to_image = (unit @ F.normalize(image.double(), dim=-1)[0]).clamp_min(0)
@@ -92,14 +102,14 @@ def faithfulness(image: Float[Tensor, "1 D"], features: Features) -> float:
 
 
 def smoothness(rgb: Frames, interpolate: Interpolator) -> float:
-    """Motion smoothness: every odd frame against the one interpolated from its even neighbors, (255 - mean |ΔI|) / 255."""
+    """Computes VBench's motion smoothness: how well each odd frame is interpolated from its two neighbors."""
     even = rgb[::2]
     odd = rgb[1::2][: len(even) - 1]
     return float((255 - np.abs(interpolate(even).astype(np.float64) - odd.astype(np.float64)).mean()) / 255)
 
 
 class Gaussian:
-    """Mean and covariance of features that are added in parts and not kept in memory."""
+    """The running mean and covariance of feature vectors, for FID and FVD. The vectors themselves are not stored."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -107,6 +117,7 @@ class Gaussian:
         self.scatter = torch.zeros(())
 
     def add(self, features: Float[Tensor, "N D"]) -> None:
+        """Updates the running mean and scatter matrix with a batch of feature vectors."""
         features = features.double()
         count = len(features)
         mean = features.mean(0)
@@ -124,14 +135,16 @@ class Gaussian:
 
 
 def frechet(real: Gaussian, generated: Gaussian) -> float:
-    """Fréchet distance of two sets of features (FID, FVD). Few samples bias it upwards, so report their number.
+    """Computes the Fréchet distance (FID, FVD) of two feature sets: |μ - μ'|² + Tr(Σ + Σ' - 2 (Σ Σ')^½).
 
-    |μ - μ'|² + Tr(Σ + Σ' - 2 (Σ Σ')^½); the trace of the root is the sum of the roots of the eigenvalues of Σ^½ Σ' Σ^½.
+    Few samples bias it upwards, so report their number.
     """
     if min(real.count, generated.count) < 2:
         raise InputError(
             f"FID and FVD got {real.count} real and {generated.count} generated samples, expected at least two of each"
         )
+
+    # The trace of the root is the sum of the roots of the eigenvalues of Σ^½ Σ' Σ^½.
     first = real.covariance
     second = generated.covariance
     values, vectors = torch.linalg.eigh(first)
@@ -142,9 +155,9 @@ def frechet(real: Gaussian, generated: Gaussian) -> float:
 
 
 def measure_camera_motion(reference: AnnotatedClip) -> dict[str, float]:
-    """The sums of the camera's translations (`length`, in median depths) and of its rotations from frame to frame.
+    """Measures how far the camera travels (`length`, in median depths) and how much it rotates in total.
 
-    They belong beside the errors of cameras, because a static camera is easy to match.
+    These give context to the camera errors, because a static camera is easy to match.
     """
     if reference.cameras is None:
         return {}
@@ -158,10 +171,11 @@ def measure_camera_motion(reference: AnnotatedClip) -> dict[str, float]:
 
 
 def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
-    """Errors of a generated clip's depth and cameras against `reference`, the same clip with labels estimated from its pixels.
+    """Compares a clip's generated depth and cameras with those in `reference`, which were estimated from its frames.
 
-    Depth is compared after the clip's median scale, and after a scale and shift (`_fitted`); δ is in percent. Cameras are compared
-    after a similarity: ATE, and RTE and RRE from frame to frame. Raises InputError if no depth can be compared.
+    Depth is scored after median scaling, and after fitting a scale and shift (`_fitted`), with δ in percent. Cameras
+    are scored after Sim(3) alignment, by ATE and by frame-to-frame RTE and RRE. Raises InputError if no depth can be
+    compared.
     """
     if clip.depth is None or clip.cameras is None or reference.depth is None or reference.cameras is None:
         raise InputError(f"{clip.id}: the geometry metrics need depth and cameras, both stored and estimated")
@@ -173,46 +187,54 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
         )
     if not both.any():
         raise InputError(f"{clip.id}: clip and reference share no pixel with valid depth")
-    ours = torch.tensor(clip.depth.z)[both].double()
-    theirs = torch.tensor(reference.depth.z)[both].double()
-    scaled = metrics.scaled_depth(ours, theirs)
-    stride = max(1, len(ours) // 100_000)
-    scale, shift = align.lad_scale_shift(ours[::stride], theirs[::stride])
-    fitted = metrics.depth(ours * scale + shift, theirs)
-    unit = float(theirs.median())
-    poses = metrics.cameras(
-        torch.tensor(clip.cameras.world_from_cam), torch.tensor(reference.cameras.world_from_cam), scene_depth=unit
+
+    generated_z = torch.tensor(clip.depth.z)[both].double()
+    reference_z = torch.tensor(reference.depth.z)[both].double()
+    scaled = metrics.scaled_depth(generated_z, reference_z)
+    stride = max(1, len(generated_z) // 100_000)
+    scale, shift = align.lad_scale_shift(generated_z[::stride], reference_z[::stride])
+    fitted = metrics.depth(generated_z * scale + shift, reference_z)
+
+    median_depth = float(reference_z.median())
+    pose_errors = metrics.cameras(
+        torch.tensor(clip.cameras.world_from_cam),
+        torch.tensor(reference.cameras.world_from_cam),
+        scene_depth=median_depth,
     )
     return {
         "log_rmse": scaled["log_rmse"],
         "delta_1.25": 100 * scaled["delta_1"],
         "log_rmse_fitted": fitted["log_rmse"],
         "delta_1.25_fitted": 100 * fitted["delta_1"],
-        "ate": poses["ate"] / unit,
-        "rte": poses["rpe_translation"] / unit,
-        "rre_deg": poses["rpe_rotation_deg"],
-        "near_still": poses["near_still"],
+        "ate": pose_errors["ate"] / median_depth,
+        "rte": pose_errors["rpe_translation"] / median_depth,
+        "rre_deg": pose_errors["rpe_rotation_deg"],
+        "near_still": pose_errors["near_still"],
     }
 
 
 def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
-    """1 for each of the `SIGNATURES` that a clip's own labels show, else 0, and the measures that decide them.
+    """Checks a generated clip's own labels for three known failure modes, and returns 1 or 0 for each.
 
-    `flow_gap` is the median of |π(P + F3d) - (u + F2d)| between latent frames, in image diagonals; `depth_gap` the median relative
-    difference between a static point's z in the next latent frame and the depth there; `leak` see `outputs.scene_flow_leak`;
-    `length` the camera's path in median depths. Raises InputError if a label is missing.
+    The modes are that nothing moves, that the geometry contradicts the flow or itself, and that static pixels have
+    scene flow. The values behind these decisions are returned with the prefix `own`: the flow gap is in image
+    diagonals, the depth gap is relative, and the camera's path length is in median depths.
+
+    Raises InputError if a label is missing.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None or clip.motion is None:
         raise InputError(f"{clip.id}: the geometric consistency metrics need depth, cameras, flow and motion")
     if not clip.depth.valid.any():
         raise InputError(f"{clip.id}: has no pixel with valid depth, so the scale of the scene is unknown")
+
     flow_gap, depth_gap = _key_gaps(clip)
-    unit = float(np.median(clip.depth.z[clip.depth.valid]))
+    median_depth = float(np.median(clip.depth.z[clip.depth.valid]))
     dynamic = is_dynamic(sampled_flow(clip.flow.forward, clip.fps))
-    length = metrics.path_length(torch.tensor(clip.cameras.world_from_cam)) / unit
+    length = metrics.path_length(torch.tensor(clip.cameras.world_from_cam)) / median_depth
     scene_flow = torch.tensor(clip.motion.key_scene_flow)
     mask = torch.tensor(clip.motion.dynamic[::KEY_STRIDE][:-1])
-    leak = clip.scores.get("scene_flow_leak", outputs.scene_flow_leak(scene_flow, mask, unit))
+    leak = clip.scores.get("scene_flow_leak", outputs.scene_flow_leak(scene_flow, mask, median_depth))
+
     return {
         "static_collapse": float(not dynamic and length < MIN_CAMERA_PATH),
         "geometric_inconsistency": float(flow_gap > MAX_FLOW_GAP or depth_gap > MAX_DEPTH_GAP),
@@ -232,10 +254,13 @@ def measure_quality(
     interpolate: Interpolator | None = None,
     image: UInt8[np.ndarray, "H W 3"] | None = None,
 ) -> dict[str, float]:
-    """The columns of Table 1 for one clip, as far as the networks, the image and the clip's labels are given.
+    """Computes the VBench-style motion and consistency metrics of one clip, and skips those whose inputs are missing.
 
-    `backbones` has the network of each column that compares features. `image` is the image that the clip was made from. The first
-    frame cannot replace it: 40 % of the image-to-video scores would then be 1.
+    Args:
+        backbones: The feature extractor of each consistency metric, by the metric's name.
+        interpolate: The frame interpolator for motion smoothness.
+        image: The image that the clip was generated from. The first frame cannot replace it, because 40 % of each
+            image-to-video score would then be perfect.
     """
     scores: dict[str, float] = {}
     if clip.flow is not None:
@@ -243,6 +268,7 @@ def measure_quality(
     # where flow fails, as on plain walls, the static scene seems to move
     if clip.motion is not None and clip.cameras is not None and "flow_unreliable" not in clip.cameras.flags:
         scores["object dynamic"] = float(has_object_motion(clip.motion.dynamic))
+
     if interpolate is not None and len(clip.rgb) > 2:
         scores["m.s."] = smoothness(clip.rgb, interpolate)
     for column, backbone in (backbones or {}).items():
@@ -254,7 +280,11 @@ def measure_quality(
 
 
 def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
-    """The median reprojection error of scene flow against optical flow, and the median relative depth error of static points."""
+    """Measures how well a clip's depth, cameras, scene flow and optical flow agree between its latent frames.
+
+    Returns the median distance between projected scene flow and optical flow, in image diagonals, and the median
+    relative depth difference of reprojected static points.
+    """
     assert clip.depth is not None
     assert clip.cameras is not None
     assert clip.motion is not None
@@ -263,20 +293,24 @@ def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
             f"{clip.id}: geometric consistency needs optical flow and scene flow between latent frames (every fourth "
             "frame), which this clip lacks"
         )
+
     keys = slice(None, None, KEY_STRIDE)
     world_from_cam = torch.tensor(clip.cameras.world_from_cam[keys])
     intrinsics = torch.tensor(clip.cameras.intrinsics[keys])
     z = torch.tensor(clip.depth.z[keys]).double()
     valid = torch.tensor(clip.depth.valid[keys])
+
+    # Move each point by its scene flow, and project it into the next latent frame.
     moved = camera.pointmap(z, world_from_cam, intrinsics)[:-1] + torch.tensor(clip.motion.key_scene_flow)
     p_next = camera.transform(camera.invert(world_from_cam[1:])[:, None, None], moved)
     uv = camera.project(torch.where(p_next[..., 2:] > 1e-6, p_next, 1.0), intrinsics[1:, None, None])
     flow_uv = warp.targets(torch.tensor(clip.key_flow.forward).double())
     height, width = z.shape[1:]
-    known = valid[:-1] & (p_next[..., 2] > 1e-6)
-    flow_gap = (uv - flow_uv).norm(dim=-1)[known] / float(np.hypot(height, width))
+    is_valid = valid[:-1] & (p_next[..., 2] > 1e-6)
+    flow_gap = (uv - flow_uv).norm(dim=-1)[is_valid] / float(np.hypot(height, width))
+
     z_next = warp.sample(z[1:, ..., None], uv)[..., 0]
-    static = known & ~torch.tensor(clip.motion.dynamic[keys])[:-1] & warp.in_bounds(uv, height, width)
+    static = is_valid & ~torch.tensor(clip.motion.dynamic[keys])[:-1] & warp.in_bounds(uv, height, width)
     depth_gap = ((z_next - p_next[..., 2]).abs() / p_next[..., 2].clamp_min(1e-6))[static]
     return _median(flow_gap), _median(depth_gap)
 

@@ -1,8 +1,9 @@
 """Loads the networks that `evaluate model` needs, from local files. Nothing is downloaded.
 
-A backbone is a model folder of transformers (DINO, CLIP) or a TorchScript file; networks of Fréchet distances and interpolators are
-TorchScript files. A backbone or interpolator may also be a module that is loaded already. A TorchScript file contains code that
-will run: use only files that you trust. All networks run on the GPU if there is one.
+A backbone is a model folder of transformers (DINO, CLIP) or a TorchScript file; networks of Fréchet distances and
+interpolators are TorchScript files. A backbone or interpolator may also be a module that is loaded already. A
+TorchScript file contains code that will run: use only files that you trust. All networks run on the GPU if there is
+one.
 """
 
 import hashlib
@@ -35,8 +36,9 @@ DEVICE = device.default()
 View = Literal["whole", "middle", "cropped", "squeezed"]
 """How VBench fits a frame to a network.
 
-whole: resized until the shorter side fits (subject, DINO). middle: the square in its middle (background, CLIP). cropped: seven
-eighths of that square (image-to-video subject, DINO). squeezed: resized to a square (image-to-video background, DreamSim).
+whole: resized until the shorter side fits (subject, DINO). middle: the square in its middle (background, CLIP).
+cropped: seven eighths of that square (image-to-video subject, DINO). squeezed: resized to a square (image-to-video
+background, DreamSim).
 """
 
 
@@ -50,10 +52,15 @@ class _Embedder(NamedTuple):
 
 
 def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
-    """A function from frames to features: CLIP's image embedding, or else the first token of the last layer.
+    """Loads an image encoder, and returns a function that computes one feature vector for each video frame.
 
-    A TorchScript file returns its own features. Pixels are normalized, except for a module, which takes 0..1 and normalizes them
-    itself. Raises InputError for a path that holds no network.
+    Args:
+        source: A `transformers` model folder, whose features are CLIP's image embedding or else the class token; a
+            TorchScript file; or a loaded module, which takes pixels in 0..1 and normalizes them itself.
+        view: How the frames are resized and cropped for the encoder.
+
+    Raises:
+        InputError: If the path holds no network.
     """
     if isinstance(source, nn.Module):
         embedder = _Embedder(source.to(DEVICE), (0, 0, 0), (1, 1, 1), SIDE)
@@ -67,14 +74,20 @@ def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
         pixels = _fit(_pixels(rgb) / 255, embedder.side, view)
         pixels = pixels - pixels.new_tensor(embedder.mean)[:, None, None]
         pixels = pixels / pixels.new_tensor(embedder.std)[:, None, None]
-        return torch.cat([embedder.network(part).flatten(1).float().cpu() for part in pixels.split(FRAMES_AT_ONCE)])
+        return torch.cat([embedder.network(batch).flatten(1).float().cpu() for batch in pixels.split(FRAMES_AT_ONCE)])
 
     return compute_features
 
 
 def _fit(pixels: Float[Tensor, "T 3 H W"], side: int, view: View) -> Float[Tensor, "T 3 h w"]:
+    """Fits frames to a network's input size `side`, in the one of VBench's four ways that `view` names.
+
+    `squeezed` ignores the aspect ratio, `whole` resizes the shorter side, `middle` also crops the central square, and
+    `cropped` keeps 7/8 of that square's side.
+    """
     if view == "squeezed":
         return _resize(pixels, (side, side), "bicubic")
+
     height, width = pixels.shape[2:]
     shorter = round(side * 8 / 7) if view == "cropped" else side
     scale = shorter / min(height, width)
@@ -91,9 +104,9 @@ def _resize(pixels: Float[Tensor, "T 3 H W"], size: tuple[int, int], mode: str) 
 
 
 def interpolator(source: str | nn.Module) -> Interpolator:
-    """A function that makes the frame between each two neighboring ones, rounded down to 8 bits as in VBench.
+    """Loads a frame interpolation network, and returns a function that predicts the frame between each adjacent pair.
 
-    The network takes two batches N 3 H W in 0..1 and returns one.
+    The network takes two batches N 3 H W in 0..1 and returns one. Its output is rounded down to 8 bits, as in VBench.
     """
     network = source.to(DEVICE) if isinstance(source, nn.Module) else _script(source)
 
@@ -107,20 +120,20 @@ def interpolator(source: str | nn.Module) -> Interpolator:
 
 
 def frame_features(path: str) -> Callable[[Frames], Features]:
-    """Features for FID, by a TorchScript Inception like the published one: it takes uint8 N 3 H W and resizes by itself."""
+    """Loads the feature extractor of FID: a TorchScript Inception that takes uint8 N 3 H W of any size."""
     network = _feature_network(path)
-    return lambda rgb: torch.cat([network(part.byte()) for part in _pixels(rgb).split(FRAMES_AT_ONCE)])
+    return lambda rgb: torch.cat([network(batch.byte()) for batch in _pixels(rgb).split(FRAMES_AT_ONCE)])
 
 
 def video_features(path: str) -> Callable[[Frames], Float[Tensor, "1 D"]]:
-    """Features for FVD, one row for each video, by a TorchScript I3D that takes 1 3 T 224 224 in -1..1."""
+    """Loads the feature extractor of FVD: a TorchScript I3D that takes 1 3 T 224 224 in -1..1."""
     network = _feature_network(path)
     resize = nn.Upsample((SIDE, SIDE), mode="bilinear", align_corners=False)
     return lambda rgb: network(resize(_pixels(rgb) / 127.5 - 1).transpose(0, 1)[None])
 
 
 def weight_hash(path: str) -> str:
-    """A hash of a file, or of all files of a folder, which says by which weights a number was computed."""
+    """Hashes a weight file, or all files of a folder, to record which weights a metric was computed with."""
     hashes = []
     for uri in files.list_files(path):
         with files.open_input(uri) as file:
@@ -133,16 +146,19 @@ def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
 
 
 def _script(path: str) -> Any:
+    """Loads a TorchScript file for inference. Raises InputError if it is missing or cannot be loaded."""
     if not Path(path).is_file():
         raise InputError(
             f"{path}: no such file, expected TorchScript or a `transformers` model folder with its config.json"
         )
-    # The networks are published only in this format. torch 2.16 has no public function for it any more, but still a private one.
+
+    # The networks are published only in this format. torch 2.16 has only a private function to load it.
     load = getattr(torch.jit, "load", None) or getattr(getattr(torch.jit, "_serialization", None), "load", None)
     if load is None:
         raise InputError(
             f"{path}: torch {torch.__version__} cannot load TorchScript; install the version in constraints/cpu.txt"
         )
+
     try:
         with warnings.catch_warnings(action="ignore"):  # torch calls the format deprecated
             return load(path, map_location=DEVICE).eval()
@@ -151,15 +167,20 @@ def _script(path: str) -> Any:
 
 
 def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
-    """Loads the TorchScript network of a Fréchet distance, and asks it for features instead of classes, without resizing."""
+    """Loads the TorchScript network of FID or FVD, set to return features and to leave its input unscaled."""
     network = _script(path)
     wanted = {"return_features": True, "rescale": False, "resize": False}
-    options = {each.name: wanted[each.name] for each in network.forward.schema.arguments if each.name in wanted}
+    options = {
+        argument.name: wanted[argument.name] for argument in network.forward.schema.arguments if argument.name in wanted
+    }
     return torch.no_grad()(lambda pixels: network(pixels, **options).flatten(1).double().cpu())
 
 
 def _transformer(folder: Path) -> _Embedder:
-    """Loads a network of transformers."""
+    """Loads an image encoder from a local `transformers` model folder, with its input size and normalization.
+
+    The encoder returns the image embedding of a CLIP-like model, and otherwise the class token.
+    """
     from transformers import AutoModel
 
     try:
@@ -168,11 +189,13 @@ def _transformer(folder: Path) -> _Embedder:
         raise InputError(
             f"{folder}: the `transformers` library cannot load this model ({str(error).splitlines()[0]})"
         ) from None
+
     config_file = folder / "preprocessor_config.json"
     config = json.loads(config_file.read_text()) if config_file.is_file() else {}
     vision = getattr(network.config, "vision_config", network.config)
     side = int(getattr(vision, "image_size", SIDE))
     mean, std = config.get("image_mean", IMAGENET_MEAN), config.get("image_std", IMAGENET_STD)
+
     if not hasattr(network, "get_image_features"):
         interpolates = "interpolate_pos_encoding" in inspect.signature(network.forward).parameters
         options = {"interpolate_pos_encoding": True} if interpolates else {}

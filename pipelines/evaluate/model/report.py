@@ -1,4 +1,4 @@
-"""Prints the results of `worldreel evaluate model`: the paper's tables with their baselines, and what could not be measured."""
+"""Prints the results of `worldreel evaluate model`: the paper's tables, their baselines and any missing metrics."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -34,12 +34,16 @@ def count_measured(clips: Sequence[Mapping[str, float]], prefix: str = "") -> di
 
 
 def print_results(results: Results, references: Mapping[str, Results]) -> None:
-    """Prints the tables, then the warnings. `references` holds the results of each folder's baselines."""
+    """Prints the metric tables of the evaluated models and their baselines, followed by warnings and caveats.
+
+    Both arguments are keyed by the folder of a model's clips. `references` holds the results of its baselines.
+    """
     is_unique = len({Path(folder).name for folder in results}) == len(results)
     models = {Path(folder).name if is_unique else folder: result for folder, result in results.items()}
-    of_baselines = _name_baselines(dict(zip(models, references.values())))
-    _print_tables(models, of_baselines)
-    _print_counts(models | {name: one for name, one in of_baselines.items() if name.startswith(baselines.TRUE)})
+    baseline_rows = _name_baselines(dict(zip(models, references.values())))
+    _print_tables(models, baseline_rows)
+    _print_counts(models | {name: row for name, row in baseline_rows.items() if name.startswith(baselines.TRUE)})
+
     for folder, result in results.items():
         repeated = references[folder][baselines.REPEATED]["total"]
         baselines.warn_of_defeats(folder, baselines.find_defeats(result["total"], repeated))
@@ -49,6 +53,7 @@ def print_results(results: Results, references: Mapping[str, Results]) -> None:
                 "because the metric `dynamic` also counts noise as motion. "
                 "To find out, pass --real with the true clips, named like the generated ones."
             )
+
     _report_missing_measures(results)
     rates = sorted({round(clip["fps"], 2) for result in results.values() for clip in result["clips"].values()})
     steps = ", ".join(f"{measures.frame_step(fps)} at {fps:g} fps" for fps in rates)
@@ -59,22 +64,30 @@ def print_results(results: Results, references: Mapping[str, Results]) -> None:
 
 
 def _name_baselines(references: Mapping[str, Results]) -> Results:
-    """Gives a baseline one row if all models share it, and otherwise a row for each model."""
+    """Names the table rows of the baselines: one row if all models share a result, otherwise one per model."""
     rows = {}
     for baseline in (baselines.REPEATED, baselines.TRUE):
-        by_model = {f"{baseline} of {model}": one[baseline] for model, one in references.items() if baseline in one}
-        found = list(by_model.values())
-        is_shared = found and all(one["total"] == found[0]["total"] for one in found)
-        rows |= {baseline: found[0]} if is_shared else by_model
+        by_model = {}
+        for model, results in references.items():
+            if baseline in results:
+                by_model[f"{baseline} of {model}"] = results[baseline]
+        if not by_model:
+            continue
+
+        first = next(iter(by_model.values()))
+        is_shared = all(result["total"] == first["total"] for result in by_model.values())
+        rows |= {baseline: first} if is_shared else by_model
     return rows
 
 
-def _print_tables(models: Results, of_baselines: Results) -> None:
+def _print_tables(models: Results, baseline_rows: Results) -> None:
+    """Prints the quality, geometry and failure tables, with a row per model, or per clip if there is only one model."""
     rows = {name: result["total"] for name, result in models.items()}
     if len(models) == 1:
         (result,) = models.values()
         rows = {name: clip["measures"] for name, clip in result["clips"].items()} | {"mean": result["total"]}
-    rows |= {name: result["total"] for name, result in of_baselines.items()}
+    rows |= {name: result["total"] for name, result in baseline_rows.items()}
+
     sections = {
         "Motion and image quality:": (*QUALITY, "PSNR"),
         "Geometry, against estimates from the frames (delta_1.25 in percent, lengths in median depths):": GEOMETRY,
@@ -85,6 +98,7 @@ def _print_tables(models: Results, of_baselines: Results) -> None:
 
 
 def _print_counts(results: Results) -> None:
+    """Prints, for each model, on how many of its clips each group of metrics could be computed."""
     rows = []
     for name, result in results.items():
         clips = [clip["measures"] for clip in result["clips"].values()]
@@ -104,7 +118,7 @@ def _report_missing_measures(results: Results) -> None:
 
 
 def print_setup(options: Networks, recipe: AnnotateRecipe) -> None:
-    """Reports which annotators and networks were used, and how to fill the columns whose networks are missing."""
+    """Prints which annotators and networks computed the metrics, and how to enable the metrics that were skipped."""
     plan = recipe.plan
     kinds = {label: stage.kind for stage in reversed(plan.stages) for label in plan.outputs(stage)}
     used = []
@@ -115,7 +129,10 @@ def print_setup(options: Networks, recipe: AnnotateRecipe) -> None:
     messages.note(
         f"The reference labels for these metrics were estimated from the clips' frames, with {annotators}.", *used
     )
-    if absent := [one for option, one in vbench_weights.NETWORKS.items() if getattr(options, option) is None]:
+
+    if absent := [
+        candidate for option, candidate in vbench_weights.NETWORKS.items() if getattr(options, option) is None
+    ]:
         columns = (f"{network.columns}: {network.name}" for network in absent)
         messages.note(f"These metrics need networks that `{vbench_weights.FETCH}` downloads:", *columns)
     if missing := [name for name in ("fvd", "fid") if getattr(options, name) is None]:

@@ -1,4 +1,4 @@
-"""`worldreel evaluate rooms`: generates held-out rooms from first frame and caption, and compares them with ground truth."""
+"""`worldreel evaluate rooms`: generates held-out synthetic rooms, and compares them with ground truth."""
 
 # pyright: reportOptionalMemberAccess=false, reportOptionalSubscript=false
 # true and generated rooms have all labels
@@ -40,7 +40,10 @@ _FILES = ("scores.json", "clips.png", "clips.webp")
 
 @dataclass(frozen=True, kw_only=True)
 class Score:
-    """A generated room compared with the true one. The first four are PSNR in dB, without the given first frame."""
+    """The metrics of a generated clip of a synthetic room, compared with the rendered ground truth.
+
+    The first four are the PSNR in dB of each half of the video, without the input frame.
+    """
 
     first_half: float
     second_half: float
@@ -56,25 +59,34 @@ class Score:
     depth_log_rmse: float
     """The error of depth after alignment by one scale per clip."""
     scene_flow: float
-    """As `scene_flow_of_all`, but only where the generated mask is dynamic too. It flatters a model that misses objects."""
+    """As `scene_flow_of_all`, but only where the generated mask is dynamic too. It flatters a model that misses
+    objects."""
     scene_flow_of_all: float
-    """The error of scene flow over four frames at all pixels that truly move, relative to its length. No motion gives 1."""
+    """The error of scene flow over four frames at all pixels that truly move, relative to its length. No motion gives
+    1."""
     camera_deg: float
     """Error of the last camera's rotation."""
     still_camera_deg: float
     """The rotation error of a camera that does not rotate, which is the mean of the training data."""
     obeys: float
-    """1 if a prompt with the opposite camera motion gives a video closer to the true one of that motion; NaN for a fixed camera."""
+    """1 if a prompt with the opposite camera motion gives a video closer to the true one of that motion; NaN for a
+    fixed camera."""
     object_obeys: float = float("nan")
-    """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it does."""
+    """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it
+    does."""
     others_px: float = float("nan")
-    """How many pixels the other dynamic objects deviate over the clip when the caption reverses one. The ground truth is 0."""
+    """How many pixels the other dynamic objects deviate over the clip when the caption reverses one. The ground truth
+    is 0."""
     rest_px: float = float("nan")
     """How many pixels the static scene deviates over the clip when the caption reverses one object."""
 
 
 def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:
-    """Scores a generated room. `opposite` has the frames generated for the opposite camera motion, and their true clip."""
+    """Compares the video, depth, masks, scene flow and camera of a generated synthetic room with the ground truth.
+
+    `opposite` tests whether the model follows its prompt. It holds the frames generated from a caption with the
+    opposite camera motion, and the true clip of that motion.
+    """
     half = len(true.rgb) // 2 + 1
     copied = np.broadcast_to(true.rgb[:1], true.rgb.shape)
     keys = slice(None, None, KEY_STRIDE)
@@ -82,10 +94,12 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
     log_error = np.log(generated.depth.z[has_depth]) - np.log(true.depth.z[has_depth])
     scale = float(np.exp(-np.median(log_error)))
     rotation, true_rotation = (clip.cameras.world_from_cam[-1, :3, :3] for clip in (generated, true))
+
     obeys = float("nan")
     if opposite is not None:
         frames, true_opposite = opposite
         obeys = float(_psnr(frames[1:], true_opposite.rgb[1:]) > _psnr(frames[1:], true.rgb[1:]))
+
     return Score(
         first_half=_psnr(generated.rgb[1:half], true.rgb[1:half]),
         second_half=_psnr(generated.rgb[half:], true.rgb[half:]),
@@ -106,21 +120,28 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
 def score_reversed_object(
     generated: AnnotatedClip, other: AnnotatedClip, true: AnnotatedClip, true_other: AnnotatedClip
 ) -> dict[str, float]:
-    """Scores `other`, which is generated from the same frame with a caption that reverses the direction of instance 1."""
+    """Measures whether reversing one object's direction in the caption reverses that object, and nothing else.
+
+    `generated` and `true` belong to the original caption. `other` and `true_other` start from the same frame, with a
+    caption that reverses instance 1. Returns whether that object follows the caption, and by how many pixels the other
+    objects and the static scene deviate.
+    """
     ids, other_ids = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
 
-    def flow_distance(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
+    def flow_distance(first: AnnotatedClip, second: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
         """The median distance between the flows of two clips, summed over every fourth frame."""
-        distances = np.linalg.norm(one.key_flow.forward - another.key_flow.forward, axis=-1)
-        medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
+        distances = np.linalg.norm(first.key_flow.forward - second.key_flow.forward, axis=-1)
+        medians = [np.median(distance[mask]) for distance, mask in zip(distances, where) if mask.any()]
         return float(np.sum(medians)) if medians else float("nan")
 
-    reversed_ = (ids == 1) & (other_ids == 1)
-    same = ids == other_ids
+    on_reversed_object = (ids == 1) & (other_ids == 1)
+    is_same_instance = ids == other_ids
     return {
-        "object_obeys": float(flow_distance(other, true_other, reversed_) < flow_distance(other, true, reversed_)),
-        "others_px": flow_distance(generated, other, same & (ids > 1)),
-        "rest_px": flow_distance(generated, other, same & (ids == 0)),
+        "object_obeys": float(
+            flow_distance(other, true_other, on_reversed_object) < flow_distance(other, true, on_reversed_object)
+        ),
+        "others_px": flow_distance(generated, other, is_same_instance & (ids > 1)),
+        "rest_px": flow_distance(generated, other, is_same_instance & (ids == 0)),
     }
 
 
@@ -152,7 +173,10 @@ def _angle(rotation: Float64[np.ndarray, "3 3"]) -> float:
 def evaluate(
     run: str | None, to: str, *, count: int = 50, render: bool = True, match_objects: bool = False
 ) -> dict[str, float]:
-    """Writes the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
+    """Evaluates a trained model by generating held-out synthetic rooms, and returns its mean scores.
+
+    Writes the scores to `to`/scores.json, and previews of the first rooms to clips.png and clips.webp.
+    """
     output.check(to, kinds.ROOM_SCORES)
     generate = generator(run, render=render, match_objects=match_objects)
     fingerprint = digest([count, generate.settings])
@@ -162,6 +186,7 @@ def evaluate(
         means |= metrics.prefixed("other_motion_", score_other_motion(run, count))
         if "camera" in generate.conditions:
             means |= camera_control.evaluate(generate, size_of(run), count)
+
         released = {"thing_obeys": means["object_obeys"]}  # the key's name in the releases up to 4adf171
         scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]
@@ -174,7 +199,10 @@ def evaluate(
 def _score_rooms(
     generate: ClipGenerator, size: Size, count: int
 ) -> tuple[dict[str, float], list[tuple[AnnotatedClip, AnnotatedClip]]]:
-    """The mean scores, and the first generated rooms with their true ones."""
+    """Generates and scores `count` held-out synthetic rooms, also with captions that reverse a motion.
+
+    Returns the mean scores, and the first few (generated, true) pairs for the previews.
+    """
     scores = []
     shown = []
     room = partial(rooms.clip, **size.model_dump())
@@ -185,12 +213,15 @@ def _score_rooms(
         generated = generate(true.rgb[0], true.caption)
         if true_opposite.caption != true.caption:
             opposite = generate(true.rgb[0], true_opposite.caption).rgb, true_opposite
+
         true_other = room(number, reverse="object")
-        of_object = score_reversed_object(generated, generate(true.rgb[0], true_other.caption), true, true_other)
-        scores.append(replace(score(generated, true, opposite), **of_object))
+        object_scores = score_reversed_object(generated, generate(true.rgb[0], true_other.caption), true, true_other)
+        scores.append(replace(score(generated, true, opposite), **object_scores))
         if len(shown) < NUM_SHOWN:
             shown.append((generated, true))
-    return {f.name: _mean_of_known([getattr(one, f.name) for one in scores]) for f in fields(Score)}, shown
+    return {
+        f.name: _mean_of_known([getattr(room_scores, f.name) for room_scores in scores]) for f in fields(Score)
+    }, shown
 
 
 def _mean_of_known(values: list[float]) -> float:
@@ -198,15 +229,17 @@ def _mean_of_known(values: list[float]) -> float:
 
 
 def score_other_motion(run: str | None, count: int) -> dict[str, float]:
-    """The decoder's median errors for true latents of rooms at `OTHER_SPEEDS`, on free camera paths that also tilt and roll.
+    """Measures the decoder's median motion errors on synthetic rooms with unseen speeds and free camera paths.
 
-    All rooms have the same speeds, so the scores of generated ones cannot tell reading a motion from recalling it.
+    All training rooms have the same speeds, so only other speeds show whether the decoder reads motion from the latent
+    or has memorized it. The latents are encoded from the true clips.
     """
-    root, model = locate(run)
-    recipe = load(TrainRecipe, root / "recipe.yaml")
+    run_folder, model_folder = locate(run)
+    recipe = load(TrainRecipe, run_folder / "recipe.yaml")
     size = recipe.sizes[0]
+
     errors = []
-    with decoder.load_decoder(model, recipe) as predict:
+    with decoder.load_decoder(model_folder, recipe) as predict:
         for number, speed in zip(HELD_OUT[:count], itertools.cycle(OTHER_SPEEDS)):
             windows = motion.cut_windows(rooms.clip(number, **size.model_dump(), path=0, speed=speed), size)
             errors.append(motion.measure_motion(map(predict, windows), windows))
@@ -214,11 +247,12 @@ def score_other_motion(run: str | None, count: int) -> dict[str, float]:
 
 
 def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]]) -> bytes:
-    """An animation of generated rooms, each above the true one."""
+    """Encodes an animated WebP with a grid of generated clips, each above its ground truth."""
     columns = [np.concatenate((generated.rgb, true.rgb), axis=1) for generated, true in shown]
     rows = [np.concatenate(columns[start : start + COLUMNS], axis=2) for start in range(0, len(columns), COLUMNS)]
     width = max(row.shape[2] for row in rows)
     rows = [np.pad(row, ((0, 0), (0, 0), (0, width - row.shape[2]), (0, 0)), constant_values=255) for row in rows]
+
     first, *rest = map(Image.fromarray, np.concatenate(rows, axis=1))
     file = io.BytesIO()
     duration = round(1000 / shown[0][1].fps)
@@ -227,7 +261,10 @@ def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]]) -> bytes:
 
 
 def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray, "h w 3"]:
-    """The given frame, four generated and true frames, then generated and true depth of the first and mask of the last frame."""
+    """Draws one row of a contact sheet that compares a generated clip with its ground truth.
+
+    It shows the input frame, four generated and four true frames, both first depth maps, and both last motion masks.
+    """
     keys = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
     nearest = true.depth.z[0].min()
     farthest = true.depth.z[0].max()

@@ -41,43 +41,53 @@ def evaluate_model(
     real: str | None = None,
     images: str | None = None,
 ) -> dict[str, Any]:
-    """Measures every clip of some folders and prints the paper's tables, with a row per folder, or per clip if there is one folder.
+    """Computes video quality and geometry metrics for folders of generated clips, and prints the paper's tables.
 
-    A folder holds shards that `worldreel generate` wrote, or videos of any model. With `json_` the numbers of each clip are saved
-    at once, and an interrupted call resumes. Raises InputError if a folder holds no clip.
+    Args:
+        generated: Folders with the shards of `worldreel generate`, or with the videos of any model.
+        recipe: The annotators that estimate reference labels from the generated frames.
+        json_: A file for all numbers. With it, progress is saved after each clip, and an interrupted call resumes.
+        real: The real clips for FID, FVD and PSNR.
+        images: A folder of the input images, named like the clips.
+
+    Raises:
+        InputError: If a folder holds no clip.
     """
     device.announce(is_large=True)
     options = (options or Networks()).with_fetched()
     if (options.fid or options.fvd) and real is None:
         raise InputError("FID and FVD compare with real clips: give their shards with --real")
-    # all paths are opened before the first clip is measured, so that a wrong one is refused at once
-    saved = _Saved(json_, fingerprint(recipe, options))
+
+    # All paths are opened before the first clip is measured, so that a wrong one is refused at once.
+    cache = _Saved(json_, fingerprint(recipe, options))
     readers = {folder: inputs.list_clips(folder) for folder in generated}
     if real is not None:
         inputs.list_real(real, ())
-    evaluation = _Evaluation(Judge(recipe, options), saved, real, images)
+    evaluation = _Evaluation(Judge(recipe, options), cache, real, images)
+
     results = {}
     references = {}
     with messages.warnings_last():
-        for folder, of_folder in readers.items():
-            results[folder], references[folder] = evaluation.measure_folder(folder, of_folder)
+        for folder, folder_readers in readers.items():
+            results[folder], references[folder] = evaluation.measure_folder(folder, folder_readers)
             for baseline, result in references[folder].items():
                 results[folder]["total"] |= metrics.prefixed(_JSON_PREFIXES[baseline], result["total"])
-        saved.finish(results)
+        cache.finish(results)
         report.print_results(results, references)
         report.print_setup(options, recipe)
     return results
 
 
-def evaluate_latents(out: str, recipe: TrainRecipe, clips: int) -> dict[str, float]:
-    """Prints the mean errors of depth and flow of kept clips after the recipe's VAE has encoded and decoded them."""
-    place = device.announce(is_large=True)
-    check_current(out)
-    stream = Stream(out, batch=1, sizes=recipe.sizes, splits=("train", "validation", "test"))
-    vae = world_model.build(recipe.model).vae.to(place)
-    batches = decoder.read_batches(stream, out, recipe, clips, LATENT)
-    per_clip = [decoder.measure_round_trip(vae, batch.to(place), recipe.model.latent) for batch in batches]
+def evaluate_latents(dataset_folder: str, recipe: TrainRecipe, clips: int) -> dict[str, float]:
+    """Prints and returns the errors that a round trip through the recipe's VAE causes in a dataset's depth and flow."""
+    torch_device = device.announce(is_large=True)
+    check_current(dataset_folder)
+    stream = Stream(dataset_folder, batch=1, sizes=recipe.sizes, splits=("train", "validation", "test"))
+    vae = world_model.build(recipe.model).vae.to(torch_device)
+    batches = decoder.read_batches(stream, dataset_folder, recipe, clips, LATENT)
+    per_clip = [decoder.measure_round_trip(vae, batch.to(torch_device), recipe.model.latent) for batch in batches]
     errors = metrics.average(per_clip)
+
     without_vae = {name.removesuffix(" limit"): value for name, value in errors.items() if name.endswith(" limit")}
     measured = f"{sum(map(bool, per_clip))} of {len(per_clip)} clips"
     table = report.format_table({"with the VAE": errors, "without": without_vae}, ("AbsRel", "EPE"))
@@ -97,12 +107,16 @@ class _Evaluation:
         self._real_features: dict[str, _Features] = {}
 
     def measure_folder(self, folder: str, readers: Sequence[inputs.Reader]) -> tuple[Result, dict[str, Result]]:
-        """Returns the result of the folder, and the result of each baseline by its name."""
+        """Scores a folder of generated clips, and as baselines the repeated first frame and any real clips.
+
+        Returns the folder's result, and the result of each baseline by name.
+        """
         names = [inputs.name_of(read(("depth",))) for read in readers] if self._real else []
-        which, real = inputs.list_real(self._real, set(names)) if self._real else ("", [])
+        real_set_name, real = inputs.list_real(self._real, set(names)) if self._real else ("", [])
         true_clips = _match_by_name(names, real)
-        of_model = {}
-        of_repeated = {}
+
+        model_results = {}
+        repeated_results = {}
         features = self._judge.new_features()
         repeated_features = self._judge.new_features()
         for clip in _with_progress(folder, readers):
@@ -110,16 +124,21 @@ class _Evaluation:
             true = read_true(_FRAMES_ONLY) if read_true else None
             image = inputs.find_image(clip, self._images)
             repeated = baselines.repeat_frame(clip, (true or clip).rgb[0] if image is None else image)
-            of_model[clip.id] = self._measure(self._judge.measure, clip, image, true)
-            of_repeated[clip.id] = self._measure(self._judge.measure_still, repeated, image, true)
+            model_results[clip.id] = self._measure(self._judge.measure, clip, image, true)
+            repeated_results[clip.id] = self._measure(self._judge.measure_still, repeated, image, true)
             self._judge.add_features(features, clip.rgb)
             self._judge.add_features(repeated_features, repeated.rgb)
-        references = {baselines.REPEATED: _summarize(of_repeated, self._distances(repeated_features, which, real))}
+
+        references = {
+            baselines.REPEATED: _summarize(repeated_results, self._distances(repeated_features, real_set_name, real))
+        }
         if real:
             references[baselines.TRUE] = self._measure_true(list(true_clips.values()) or real[: len(readers)])
         if features:
-            messages.note(f"{folder}: measured {' and '.join(features)} against {len(real)} real clips, {which}.")
-        return _summarize(of_model, self._distances(features, which, real)), references
+            messages.note(
+                f"{folder}: measured {' and '.join(features)} against {len(real)} real clips, {real_set_name}."
+            )
+        return _summarize(model_results, self._distances(features, real_set_name, real)), references
 
     def _measure(
         self,
@@ -128,22 +147,24 @@ class _Evaluation:
         image: np.ndarray | None,
         true: AnnotatedClip | None = None,
     ) -> dict[str, Any]:
-        """Returns a clip's saved or new measures, with its PSNR if the true clip is given."""
+        """Returns a clip's metrics from the cache, or else computes them. Adds the PSNR if the real clip is given."""
         key = self._saved.key(clip, image)
-        found = self._saved.clips.get(key) or self._saved.add(key, measure(clip, image))
-        return found if true is None else found | {"measures": found["measures"] | baselines.measure_psnr(clip, true)}
+        result = self._saved.clips.get(key) or self._saved.add(key, measure(clip, image))
+        return (
+            result if true is None else result | {"measures": result["measures"] | baselines.measure_psnr(clip, true)}
+        )
 
     def _measure_true(self, readers: Sequence[inputs.Reader]) -> Result:
         clips = _with_progress("the true clips", readers)
         return _summarize({clip.id: self._measure(self._judge.measure, clip, clip.rgb[0]) for clip in clips}, {})
 
-    def _distances(self, features: _Features, which: str, real: Sequence[inputs.Reader]) -> dict[str, float]:
-        """Returns the Fréchet distances to the real clips, which `which` identifies."""
-        if features and which not in self._real_features:
-            self._real_features[which] = self._judge.new_features()
+    def _distances(self, features: _Features, real_set_name: str, real: Sequence[inputs.Reader]) -> dict[str, float]:
+        """Computes FID and FVD against the real clips, whose features are cached under `real_set_name`."""
+        if features and real_set_name not in self._real_features:
+            self._real_features[real_set_name] = self._judge.new_features()
             for clip in _with_progress("the features of the real clips", real, _FRAMES_ONLY):
-                self._judge.add_features(self._real_features[which], clip.rgb)
-        return {name: measures.frechet(self._real_features[which][name], features[name]) for name in features}
+                self._judge.add_features(self._real_features[real_set_name], clip.rgb)
+        return {name: measures.frechet(self._real_features[real_set_name][name], features[name]) for name in features}
 
 
 def _match_by_name(names: Collection[str], real: Sequence[inputs.Reader]) -> dict[str, inputs.Reader]:
@@ -158,7 +179,10 @@ def _summarize(clips: Mapping[str, Any], distances: dict[str, float]) -> Result:
 
 
 class _Saved:
-    """The file of `--json`, and beside it the measures of each clip until that file is written."""
+    """Caches each clip's metrics in a temporary file, so that an interrupted evaluation can resume.
+
+    `finish` writes the final results to `json_`, and deletes that file. Without `json_`, the cache stays in memory.
+    """
 
     def __init__(self, json_: str | None, setup: str) -> None:
         self._json = json_
@@ -173,7 +197,7 @@ class _Saved:
             self.clips = dict(json.loads(line) for line in lines if line.endswith(b"]"))
 
     def key(self, *values: object) -> str:
-        """The fingerprint of a clip's measures: a hash of the annotators, the networks, and these frames and labels."""
+        """Hashes the evaluation's settings and `values`, such as a clip and its input image, into a cache key."""
         digest = hashlib.blake2b(self._setup.encode(), digest_size=16)
         todo = list(values)
         for value in todo:
@@ -198,6 +222,7 @@ class _Saved:
 def _with_progress(
     subject: str, readers: Sequence[inputs.Reader], parts: Collection[str] | None = None
 ) -> Iterator[AnnotatedClip]:
+    """Loads and yields the clips one at a time, and shows a progress bar with the remaining time."""
     started = time.monotonic()
     with messages.ProgressBar() as bar:
         for done, read in enumerate(readers):

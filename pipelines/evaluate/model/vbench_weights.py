@@ -1,4 +1,4 @@
-"""The published networks with which `worldreel evaluate model` measures video quality, as in VBench: download and loading."""
+"""Downloads and loads VBench's networks, with which `worldreel evaluate model` measures video quality."""
 
 import tempfile
 import zipfile
@@ -49,6 +49,7 @@ class MetricNetwork:
         return str(weights.folder() / self.place)
 
     def _downloads(self) -> Iterator[weights.Network]:
+        """Yields a download specification for each of the network's weight files."""
         for file, url in self.files.items():
             yield weights.Network(
                 name=self.name,
@@ -62,7 +63,10 @@ class MetricNetwork:
 
 
 def _unpack(archive_path: Path, last: Path) -> None:
-    """Unpacks an archive into its folder, unless `last` exists. That entry appears last, so it marks a whole result."""
+    """Extracts a zip archive into its own folder, unless that has been done before.
+
+    The entry `last` is moved into place last, so its existence shows that the extraction is complete.
+    """
     if last.exists():
         return
 
@@ -121,11 +125,15 @@ NETWORKS = {
         place="amt-s.pth",
     ),
 }
-"""The networks by their option of `evaluate model`. FID and FVD also need real clips, so the user provides their networks too."""
+"""The networks by their option of `evaluate model`. FID and FVD also need real clips, so the user provides their
+networks too."""
 
 
 def load(option: str, path: str) -> str | nn.Module:
-    """The network from a published file. Any other path is returned as it is, for `pipelines.evaluate.model.networks` to read."""
+    """Loads the official AMT, DINO or DreamSim checkpoint at `path`, for the metric network that `option` names.
+
+    Any other path, such as that of a TorchScript file, is returned unchanged for the generic loaders.
+    """
     if option == "interpolator" and path.endswith(".pth"):
         return amt.AMT().load_checkpoint(path)
     if option in ("subject", "background") and path.endswith(".pth"):
@@ -145,7 +153,7 @@ def check() -> None:
 
 
 def rows(*, fetched: bool = False) -> list[dict[str, Any]]:
-    """A row for each network, as `pipelines.annotate.weights.show` prints it."""
+    """Lists each VBench network's source, size, license and local path. With `fetched`, it downloads them first."""
     return [
         {
             "option": f"`evaluate model`: {option}",

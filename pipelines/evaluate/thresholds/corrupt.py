@@ -1,8 +1,8 @@
 """Controlled errors in ground truth, on which thresholds are calibrated.
 
-Each corruption takes a clip with ground truth, a strength and a generator. Clips with its `mild` strength are still good to train
-on; at its `harmful` strength the labels teach something false. A corruption that changes nothing, such as another order for the
-poses of a static camera, is not counted.
+Each corruption takes a clip with ground truth, a strength and a generator. Clips with its `mild` strength are still
+good to train on; at its `harmful` strength the labels teach something false. A corruption that changes nothing, such as
+another order for the poses of a static camera, is not counted.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ Corruptor = Callable[[AnnotatedClip, float, np.random.Generator], AnnotatedClip]
 
 @dataclass(frozen=True, kw_only=True)
 class Corruption:
-    """One kind of error."""
+    """An artificial label error, such as pose jitter, that is added to ground truth to test the quality checks."""
 
     name: str
     what: str
@@ -38,6 +38,7 @@ def labels_differ(clip: AnnotatedClip, other: AnnotatedClip) -> bool:
 
 
 def _arrays(clip: AnnotatedClip) -> list[np.ndarray]:
+    """Lists the arrays of the clip's depth, cameras, optical flow and motion labels, in a fixed order."""
     arrays: list[np.ndarray] = []
     if clip.depth is not None:
         arrays.append(clip.depth.z)
@@ -102,7 +103,7 @@ def _zoom(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> Ann
 
 
 def _add_flow_noise(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Adds flow errors in patches, as flow networks make them, not in single pixels."""
+    """Adds spatially smooth noise to the flow, like a network's errors. `strength` is in pixels at a width of 720."""
     error = strength * clip.shape[2] / 720 / np.sqrt(2)
 
     def noisy(flow: Flow | None) -> Flow | None:
@@ -196,8 +197,8 @@ def _patches(like: Float32[np.ndarray, "P H W 2"], rng: np.random.Generator) -> 
     return noise
 
 
-def _smooth_noise(shape: tuple[int, ...], part: float, rng: np.random.Generator) -> Float64[np.ndarray, "H W"]:
-    """Noise with a standard deviation of 1, in patches as large as `part` of the longer side."""
-    sigma = part * max(shape)
+def _smooth_noise(shape: tuple[int, ...], patch_size: float, rng: np.random.Generator) -> Float64[np.ndarray, "H W"]:
+    """Draws blurred noise with a standard deviation of 1. `patch_size` is a fraction of the longer image side."""
+    sigma = patch_size * max(shape)
     noise = cv2.GaussianBlur(rng.normal(size=shape), (0, 0), sigma)
     return (noise - noise.mean()) / noise.std()

@@ -2,9 +2,10 @@
 
 For every score that a check may reject by:
 
-* *Good* are the true labels and those with one mild corruption; *bad* are those with one harmful corruption that the score is there
-  to notice.
-* The **precision** of a threshold is the share of bad clips among those that it rejects, if good and bad are equally many.
+* *Good* are the true labels and those with one mild corruption; *bad* are those with one harmful corruption that the
+  score is there to notice.
+* The **precision** of a threshold is the share of bad clips among those that it rejects, if good and bad are equally
+  many.
 * The threshold for 95 % precision is the strictest that keeps it; the threshold for 95 % recall is the loosest that
   still rejects 95 % of the bad clips. Any threshold between the two will do.
 """
@@ -40,7 +41,8 @@ _THRESHOLD_HEAD = (
 )
 
 TARGET_SHARE = 0.95
-"""The precision and the recall that thresholds are given for; errors that are rejected less often count as not caught."""
+"""The precision and the recall that thresholds are given for; errors that are rejected less often count as not
+caught."""
 MIN_NAMED_SHARE = 0.5
 """A score is named beside an error if it rejects at least this share of the clips with it."""
 
@@ -49,7 +51,11 @@ Scores = dict[str, float]
 
 @dataclass(kw_only=True, eq=False)
 class Observations:
-    """Scores of true clips, and of the same clips with each corruption."""
+    """The quality scores of clips with ground-truth labels, before and after artificial errors are added to them.
+
+    `true` holds the scores of the untouched clips. `mild` and `harmful` hold, by the name of the corruption, the scores
+    at a strength that training tolerates and at one that it does not.
+    """
 
     true: list[Scores] = field(default_factory=list)
     sources: list[str] = field(default_factory=list)
@@ -65,13 +71,17 @@ class Observations:
 
 
 def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
-    """Measures every clip with every corruption. Raises InputError if a clip lacks a true label."""
+    """Computes the quality scores of each clip, first untouched and then with every corruption at every strength.
+
+    A corruption that leaves the labels unchanged is skipped. Raises InputError if a clip lacks a ground-truth label.
+    """
     observations = Observations()
     for number, clip in enumerate(clips):
         if None in (clip.depth, clip.cameras, clip.flow, clip.motion):
             raise InputError(f"{clip.id}: lacks a label, but calibration needs true depth, cameras, flow and motion")
         if clip.depth is not None and not clip.depth.valid.any():
             raise InputError(f"{clip.id}: no pixel has a depth, but calibration needs true depth")
+
         observations.true.append(measure.scores(clip))
         observations.sources.append(clip.source)
         for index, corruption in enumerate(CORRUPTIONS):
@@ -79,17 +89,22 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
                 corrupted = corruption.apply(clip, strength, np.random.default_rng([seed, number, index]))
                 if labels_differ(clip, corrupted):
                     rows.append(measure.scores(corrupted))
+
     if not observations.true:
         raise InputError("calibration needs clips with ground truth, but found none")
     return observations
 
 
 def _strengths(observations: Observations, corruption: Corruption) -> list[tuple[float, list[Scores]]]:
-    """The strengths of a corruption from mild to harmful, each with the list that collects its scores."""
+    """Lists the strengths at which to apply a corruption, from mild to harmful.
+
+    Each strength is paired with the list in `observations` to which the caller appends the resulting scores.
+    """
     name = corruption.name
     harmful = (corruption.harmful, observations.harmful.setdefault(name, []))
     if corruption.mild is None:
         return [harmful]
+
     mild = (corruption.mild, observations.mild.setdefault(name, []))
     steps = np.geomspace(corruption.mild, corruption.harmful, NUM_BETWEEN + 2)[1:-1].tolist()
     between = observations.between.setdefault(name, {})
@@ -97,13 +112,14 @@ def _strengths(observations: Observations, corruption: Corruption) -> list[tuple
 
 
 def page(observations: Observations, checks: Checks, command: str) -> str:
-    """The report as Markdown."""
+    """Formats a Markdown report of how often the quality checks reject clips with artificially corrupted labels."""
     recall = recall_of(observations, checks)
     missed = ", ".join(name for name, by_score in recall.items() if by_score["any"] < TARGET_SHARE) or "none"
     true_kept, mild_kept = (
         tables.percent(1 - rejected_share(rows, checks)) for rows in (observations.true, observations.all_mild)
     )
     sources = f", {min(observations.sources)} to {max(observations.sources)}" if observations.sources else ""
+
     return f"""# How well the checks find corrupted labels
 
 Made by `{command}` from {len(observations.true)} clips with exact ground truth{sources}. Their labels are given one error at a
@@ -132,11 +148,15 @@ The default thresholds lie nearer to the loose end, because real labels have mor
 def _error_rows(
     observations: Observations, checks: Checks, recall: dict[str, dict[str, float]]
 ) -> Iterator[tuple[str, ...]]:
+    """Yields a table row for each kind of corruption: its strengths, how often it is rejected, and by which scores.
+
+    `recall` gives, by corruption and score, the share of the harmfully corrupted clips that are rejected.
+    """
     for corruption in CORRUPTIONS:
         if corruption.name not in recall:
             continue
         by_score = recall[corruption.name]
-        smallest = rejected_from(observations, corruption, checks)
+        weakest_rejected = rejected_from(observations, corruption, checks)
         mild = observations.mild.get(corruption.name)
         caught = sorted(
             (-share, score) for score, share in by_score.items() if score != "any" and share >= MIN_NAMED_SHARE
@@ -146,32 +166,43 @@ def _error_rows(
             corruption.what.format(corruption.mild) if corruption.mild is not None else "–",
             corruption.what.format(corruption.harmful),
             f"{tables.percent(by_score['any'])} of {len(observations.harmful[corruption.name])}",
-            "–" if smallest is None else corruption.what.format(smallest),
+            "–" if weakest_rejected is None else corruption.what.format(weakest_rejected),
             tables.percent(1 - rejected_share(mild, checks)) if mild else "–",
             ", ".join(score for _, score in caught) or "–",
         )
 
 
 def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tuple[str, ...]]:
-    """A row of `_THRESHOLD_HEAD` for every threshold that rejects, if its score exists for some error of labels."""
-    notices = {score: errors for _, one in checks if isinstance(one, Check) for score, errors in one.notices.items()}
+    """Yields a table row for each rejection threshold, with its precision and recall on the corrupted clips.
+
+    A score is rated only on the corruptions that it is meant to detect, and is skipped if there are none.
+    `_THRESHOLD_HEAD` names the columns.
+    """
+    targets = {
+        score: errors for _, check in checks if isinstance(check, Check) for score, errors in check.notices.items()
+    }
     for _, score, side, threshold in rejecting_thresholds(checks):
-        if score not in notices:
+        if score not in targets:
             continue
         true = _values(observations.true, score)
         mild = _values(observations.all_mild, score)
-        harmful = _values([row for name in notices[score] for row in observations.harmful.get(name, [])], score)
+        harmful = _values([row for name in targets[score] for row in observations.harmful.get(name, [])], score)
         good, bad = (values[np.isfinite(values)] for values in (np.concatenate((true, mild)), harmful))
-        recall, false, true_rejected, mild_rejected = (
-            is_beyond(v, side, threshold).mean() for v in (bad, good, true, mild)
+
+        recall, false_alarms, true_rejected, mild_rejected = (
+            is_beyond(values, side, threshold).mean() for values in (bad, good, true, mild)
         )
-        shares = recall / (recall + false) if recall + false else 1.0, recall, 1 - true_rejected, 1 - mild_rejected
+        precision = recall / (recall + false_alarms) if recall + false_alarms else 1.0
+        shares = precision, recall, 1 - true_rejected, 1 - mild_rejected
         thresholds = map(tables.number, (_strictest_threshold(good, bad, side), _loosest_threshold(bad, side)))
-        yield score, f"{side} {threshold:g}", ", ".join(notices[score]), *map(tables.percent, shares), *thresholds
+        yield score, f"{side} {threshold:g}", ", ".join(targets[score]), *map(tables.percent, shares), *thresholds
 
 
 def rejected_from(observations: Observations, corruption: Corruption, checks: Checks) -> float | None:
-    """The smallest strength from which on `TARGET_SHARE` of the clips are rejected; None if not even the harmful one does that."""
+    """Finds the strength of a corruption from which on the checks reject at least `TARGET_SHARE` of the clips.
+
+    Returns None if they reject fewer even at the highest strength.
+    """
     by_strength = observations.between.get(corruption.name, {}) | {
         corruption.harmful: observations.harmful.get(corruption.name, [])
     }
@@ -184,12 +215,12 @@ def rejected_from(observations: Observations, corruption: Corruption, checks: Ch
 
 
 def recall_of(observations: Observations, checks: Checks) -> dict[str, dict[str, float]]:
-    """Corruption -> score -> share of its harmful clips that the score rejects; `any`: that at least one score rejects."""
+    """Returns the share of harmfully corrupted clips that are rejected, by corruption and by score (or `any`)."""
     return {name: _rejected_shares(rows, checks) for name, rows in observations.harmful.items() if rows}
 
 
 def rejected_share(rows: list[Scores], checks: Checks) -> float:
-    """Share of clips that at least one score rejects."""
+    """Returns the share of the clips that at least one score rejects."""
     return _rejected_shares(rows, checks)["any"]
 
 
@@ -203,18 +234,21 @@ def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
 
 
 def _strictest_threshold(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
-    """The strictest threshold with a precision of `TARGET_SHARE`, if good and bad are equally many; None: there is none."""
+    """Finds the strictest threshold that rejects bad clips with a precision of `TARGET_SHARE`, or returns None.
+
+    `good` and `bad` hold the scores of the two classes of clips, which are weighted equally.
+    """
     candidates = np.unique(np.concatenate((good, bad)))
     for threshold in candidates if side == "above" else candidates[::-1]:
-        hit = is_beyond(bad, side, threshold).mean()
-        false = is_beyond(good, side, threshold).mean()
-        if hit and hit / (hit + false) >= TARGET_SHARE:
+        recall = is_beyond(bad, side, threshold).mean()
+        false_alarms = is_beyond(good, side, threshold).mean()
+        if recall and recall / (recall + false_alarms) >= TARGET_SHARE:
             return float(threshold)
     return None
 
 
 def _loosest_threshold(bad: np.ndarray, side: Side) -> float | None:
-    """The loosest threshold with a recall of `TARGET_SHARE`."""
+    """Finds the loosest threshold that still rejects `TARGET_SHARE` of the bad clips."""
     if not len(bad):
         return None
     from_good = np.sort(bad) if side == "above" else np.sort(bad)[::-1]

@@ -20,10 +20,12 @@ def geometry_of(clip: AnnotatedClip) -> Geometry:
 
 
 def corrected(clip: AnnotatedClip, correct: Correction) -> AnnotatedClip:
-    """The clip with other depth and cameras. The last rows of the poses are made exact, as `Cameras` needs them."""
+    """Returns a copy of the clip whose depth and cameras have been transformed by the function `correct`."""
     assert clip.depth is not None
     assert clip.cameras is not None
     geometry = correct(geometry_of(clip))
+
+    # Rebuilding the poses makes their last rows exact, which `Cameras` requires.
     world_from_cam = poses.pose(geometry.world_from_cam[:, :3, :3], geometry.world_from_cam[:, :3, 3])
     cameras = replace(clip.cameras, world_from_cam=world_from_cam, intrinsics=geometry.intrinsics)
     return clip.with_(depth=replace(clip.depth, z=geometry.z), cameras=cameras)
@@ -50,12 +52,12 @@ def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
     earlier = clip.cut(0, clip.shape[0] - 2)
     later = clip.cut(1, clip.shape[0] - 1)
     shown, labels = (later, earlier) if by > 0 else (earlier, later)
-    of_frames = {name: getattr(shown, name) for name in ("rgb", "frames", "overlay", "source_map")}
-    return start_at_origin(labels).with_(**of_frames, scores=clip.scores)
+    image_fields = {name: getattr(shown, name) for name in ("rgb", "frames", "overlay", "source_map")}
+    return start_at_origin(labels).with_(**image_fields, scores=clip.scores)
 
 
 def scale_flow(clip: AnnotatedClip, factor: float, start: int = 0) -> AnnotatedClip:
-    """Multiplies the flow of the steps from frame `start` on."""
+    """Returns a copy of the clip whose optical flow is multiplied by `factor` from frame `start` on."""
 
     def scaled(flow: Flow) -> Flow:
         factors = np.where(np.arange(len(flow.forward)) * flow.stride < start, 1, factor).astype(np.float32)

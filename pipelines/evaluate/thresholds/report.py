@@ -1,6 +1,7 @@
 """The calibration report: how well the verdicts of `curate` agree with marks that say which clips are right.
 
-The marks are a person's reviews, or follow from errors against ground truth. The report also learns the thresholds that agree best.
+The marks are a person's reviews, or follow from errors against ground truth. The report also learns the thresholds that
+agree best.
 """
 
 import math
@@ -40,7 +41,10 @@ _THRESHOLDS = ("score", "rejects", "clips", "wrong", "right, alone", "95 % of ri
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Reference:
-    """What is known of the judged clips, in their order."""
+    """Says which clips really have correct labels, according to a human reviewer or to ground truth.
+
+    The automatic verdicts of `curate` are evaluated against these. The clips are in the same order in both.
+    """
 
     name: str
     """Who gave the marks: the person, or the ground truth."""
@@ -52,9 +56,14 @@ class Reference:
 
     @classmethod
     def from_errors(cls, errors: Sequence[Mapping[str, float]], rule: Rule) -> "Reference":
-        """Marks each clip by its first wrong label."""
-        wrong = ([label for label, is_right in rule.labels(clip).items() if not is_right] for clip in errors)
-        marks = [_MARKS.get(labels[0], f"wrong {labels[0]}") if labels else "keep" for labels in wrong]
+        """Marks each clip as `keep`, or else by the first label whose error against ground truth violates `rule`."""
+        marks = []
+        for clip_errors in errors:
+            wrong_labels = [label for label, is_right in rule.labels(clip_errors).items() if not is_right]
+            if wrong_labels:
+                marks.append(_MARKS.get(wrong_labels[0], f"wrong {wrong_labels[0]}"))
+            else:
+                marks.append("keep")
         return cls(name="the ground truth", marks=np.array(marks), errors=errors, rule=rule)
 
     @property
@@ -65,11 +74,14 @@ class Reference:
 def page(
     judged: JudgedTable, reference: Reference, recipe: CurateRecipe, command: str, held_out: Clips | None = None
 ) -> str:
-    """The report as Markdown. The clips in `held_out` are also counted apart."""
+    """Formats a Markdown report of how well the verdicts of `curate` agree with ground truth or a human reviewer.
+
+    The clips that the mask `held_out` marks are also counted separately.
+    """
     right = reference.right
     kept = judged.levels() <= OUTCOMES.index(recipe.keep)
     marks = list(dict.fromkeys((*MARKS, *reference.marks.tolist())))
-    parts = [
+    sections = [
         f"# Verdicts and {reference.name}",
         f"Made by `{command}`.",
         f"Of {len(right)} clips the verdict agrees with {reference.name} on {(kept == right).sum()}, "
@@ -78,17 +90,19 @@ def page(
         tables.markdown(("recordings", *_COUNTS, "quality AUC"), _count_clips(judged, right, kept, recipe, held_out)),
         "The AUC is the probability that a right clip has a higher quality than a wrong one; 0.5 is chance.",
     ]
+
     criteria = [] if reference.rule is None else reference.rule.criteria
-    criteria = [one for one in criteria if any(one.metric in clip for clip in reference.errors)]
+    criteria = [criterion for criterion in criteria if any(criterion.metric in clip for clip in reference.errors)]
     if criteria:
         labels = _count_labels(judged, reference, recipe)
-        parts += [
+        sections += [
             "## Each label",
             tables.markdown(("label", "passed that are right", "right that passed"), labels),
             tables.markdown(("error", "wrong if", "clips", "rejected"), _count_failures(criteria, reference, kept)),
         ]
+
     thresholds = _rate_thresholds(judged, reference, recipe, criteria)
-    parts += [
+    sections += [
         "## Each check",
         "Each cell counts the clips that a check rejects, among the right clips (`keep`) or those with one kind of error.",
         tables.markdown(("check", *marks), _count_rejected(judged, reference.marks, marks, recipe)),
@@ -96,52 +110,67 @@ def page(
         "Each row counts the clips that a threshold rejects, the wrong ones among them, and the right ones that only it rejects. "
         "Further "
         "columns are Spearman's rank correlations with each error, positive where a worse score goes with a larger error.",
-        tables.markdown((*_THRESHOLDS, *(one.metric for one in criteria)), thresholds),
+        tables.markdown((*_THRESHOLDS, *(criterion.metric for criterion in criteria)), thresholds),
         "## The thresholds that would agree best",
         _propose_thresholds(judged, ~right, kept == right, recipe, reference.name),
     ]
-    return "\n\n".join(parts) + "\n"
+    return "\n\n".join(sections) + "\n"
 
 
 def _count_clips(
     judged: JudgedTable, right: Clips, kept: Clips, recipe: CurateRecipe, held_out: Clips | None
 ) -> Iterator[Sequence[object]]:
+    """Yields table rows that compare the clips that curation keeps with the clips whose labels are really right.
+
+    A row has the counts, precision, recall, the right clips that are flagged, and the AUC of the quality score. There
+    is one for all clips and, if some are held out, one for those and one for the others.
+    """
     qualities = quality(judged, recipe)
     flagged = judged.levels() == OUTCOMES.index("flag")
     splits = {"held out": held_out, "others": ~held_out} if held_out is not None and held_out.any() else {}
+
     for name, rows in (splits | {"all": np.ones_like(right)}).items():
         counts = (np.count_nonzero(rows & clips) for clips in (rows, right, kept))
-        parts = map(_format_count, (right[rows & kept], kept[rows & right], flagged[rows & right]))
-        yield name, *counts, *parts, tables.number(_auc(qualities[rows & right], qualities[rows & ~right]))
+        fractions = map(_format_count, (right[rows & kept], kept[rows & right], flagged[rows & right]))
+        yield name, *counts, *fractions, tables.number(_auc(qualities[rows & right], qualities[rows & ~right]))
 
 
-def _auc(of_right: np.ndarray, of_wrong: np.ndarray) -> float | None:
-    """The area under the ROC curve; None unless there are both right and wrong clips."""
-    pairs = len(of_right) * len(of_wrong)
-    return float(stats.mannwhitneyu(of_right, of_wrong, method="asymptotic")[0]) / pairs if pairs else None
+def _auc(right_scores: np.ndarray, wrong_scores: np.ndarray) -> float | None:
+    """Returns the area under the ROC curve, or None unless there are both right and wrong clips."""
+    pairs = len(right_scores) * len(wrong_scores)
+    return float(stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")[0]) / pairs if pairs else None
 
 
 def _count_labels(judged: JudgedTable, reference: Reference, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
+    """Yields a table row for each kind of label, with the precision and recall of curation's decision to use it."""
     assert reference.rule is not None
     clips = [reference.rule.labels(errors) for errors in reference.errors]
-    for label, trusted in zip(LABELS, judged.is_usable().T):
+    for label, is_usable in zip(LABELS, judged.is_usable().T):
         if any(measured := [label in clip for clip in clips]):
             right = np.array([clip[label] for clip in clips if label in clip])
-            trusted = trusted[measured]
-            yield label, _format_count(right[trusted]), _format_count(trusted[right])
+            is_usable = is_usable[measured]
+            yield label, _format_count(right[is_usable]), _format_count(is_usable[right])
 
 
 def _count_failures(criteria: Sequence[Criterion], reference: Reference, kept: Clips) -> Iterator[Sequence[object]]:
-    for one in criteria:
-        fails = np.array([one.fails(clip) for clip in reference.errors])
-        also = " and {} above {:g}".format(*one.unless) if one.unless else ""
-        yield one.name, f"{one.metric} {one.side} {one.threshold:g}{also}", fails.sum(), (fails & ~kept).sum()
+    for criterion in criteria:
+        fails = np.array([criterion.fails(clip) for clip in reference.errors])
+        also = " and {} above {:g}".format(*criterion.unless) if criterion.unless else ""
+        yield (
+            criterion.name,
+            f"{criterion.metric} {criterion.side} {criterion.threshold:g}{also}",
+            fails.sum(),
+            (fails & ~kept).sum(),
+        )
 
 
 def _count_rejected(
     judged: JudgedTable, marks: np.ndarray, columns: Sequence[str], recipe: CurateRecipe
 ) -> Iterator[Sequence[object]]:
-    """The number of clips with each mark: first of all clips, then of those that each check rejects."""
+    """Yields table rows that count clips by reference verdict: first all clips, then those that each check rejects.
+
+    `marks` holds each clip's reference verdict, such as "keep" or "wrong depth".
+    """
     yield "clips", *((marks == mark).sum() for mark in columns)
     for name, _ in recipe.checks:
         if rows := [f.rows for f in judged.findings if f.outcome == "fail" and f.gate.startswith(f"{name}.")]:
@@ -152,25 +181,35 @@ def _count_rejected(
 def _rate_thresholds(
     judged: JudgedTable, reference: Reference, recipe: CurateRecipe, criteria: Sequence[Criterion]
 ) -> Iterator[Sequence[object]]:
-    """A row for each threshold that rejects, if some clip has its score."""
+    """Yields a table row for each rejection threshold, which shows how well it separates right from wrong clips.
+
+    A row counts the rejected clips, the wrong ones among them, and the right ones that nothing else rejects. It then
+    gives the value within which 95 % of the right clips lie, and the score's rank correlation with each true error.
+    """
     right = reference.right
     is_only_failure = judged.failures() == 1
     for check, score, side, threshold in rejecting_thresholds(recipe.checks):
         values = rules.column(judged.table, score).astype(np.float64)
         if not np.isfinite(values).any():
             continue
+
         rejected = np.zeros_like(right)
         for finding in judged.findings:
             if (finding.gate, finding.outcome) == (f"{check}.{score}", "fail"):
                 rejected[finding.rows] = True
-        of_right = values[right & np.isfinite(values)]
-        within = float(np.quantile(of_right, 0.05 if side == "below" else 0.95)) if len(of_right) else None
+
+        right_values = values[right & np.isfinite(values)]
+        within = float(np.quantile(right_values, 0.05 if side == "below" else 0.95)) if len(right_values) else None
         counts = rejected.sum(), (rejected & ~right).sum(), (rejected & right & is_only_failure).sum()
         correlations = (_correlate(values, side, reference, criterion) for criterion in criteria)
         yield score, f"{side} {threshold:g}", *counts, *map(tables.number, (within, *correlations))
 
 
 def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Reference, error: Criterion) -> float | None:
+    """Returns Spearman's correlation between a quality score and a true error, or None if it cannot be estimated.
+
+    It is positive if a worse score goes with a worse error.
+    """
     errors = np.array([clip.get(error.metric, np.nan) for clip in reference.errors])
     both = np.isfinite(scores) & np.isfinite(errors)
     if both.sum() < MIN_CLIPS_TO_CORRELATE or not np.ptp(scores[both]) or not np.ptp(errors[both]):
@@ -180,6 +219,13 @@ def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Referen
 
 
 def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: CurateRecipe, reference: str) -> str:
+    """Fits new rejection thresholds, cross-validates them by video, and returns a recommendation as Markdown.
+
+    Args:
+        bad: Marks the clips that should be rejected.
+        agrees: Marks the clips that the present thresholds judge correctly.
+        reference: Who decided which clips are bad, such as "the ground truth".
+    """
     if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
         return f"Proposing thresholds needs at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong."
     scores: dict[Threshold, np.ndarray] = {
@@ -189,14 +235,16 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
     fold = distinct_texts(judged.table["source"])[1] % MAX_FOLDS  # clips of one source are alike: never on both sides
     if not fold.any():
         return "Proposing thresholds needs clips of at least two sources, so that one can be held out."
+
     kept = np.zeros(len(bad), bool)
     for number in np.unique(fold):
         test = fold == number
         thresholds = fit_thresholds({threshold: values[~test] for threshold, values in scores.items()}, bad[~test])
         kept[test] = ~is_rejected(scores, thresholds)[test]
+
     agrees_held_out = kept != bad
     gain = agrees_held_out.mean() - agrees.mean()
-    differ = (agrees_held_out != agrees).mean()
+    share_changed = (agrees_held_out != agrees).mean()
     text = (
         f"In cross-validation over videos, the proposed thresholds keep {kept.sum()} clips, "
         f"among them {(kept & ~bad).sum()} of the "
@@ -205,26 +253,33 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
     )
     if gain <= 0:
         return text + "No other thresholds are better: keep the present ones."
-    needed = math.ceil(4 * differ / gain**2)
-    text += f"To tell a gain of {100 * gain:.0f} points from chance takes about {needed} clips; there are {len(bad)}."
+
+    # With this many clips, the gain is two standard errors.
+    clips_needed = math.ceil(4 * share_changed / gain**2)
+    text += (
+        f"To tell a gain of {100 * gain:.0f} points from chance takes about {clips_needed} clips; there are {len(bad)}."
+    )
     best = fit_thresholds(scores, bad)
     options = "\n".join(f"--set checks.{c}.{s}.fail_{side}={value:.4g}" for (c, s, side), value in best.items())
     return f"{text} These figures hold if no other threshold rejects:\n\n```\n{options or 'none'}\n```"
 
 
 def fit_thresholds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Threshold, float]:
-    """The thresholds that together reject most of the bad and fewest of the good clips, chosen greedily."""
+    """Greedily chooses the score thresholds that together classify the most clips correctly as good or bad."""
     thresholds: dict[Threshold, float] = {}
     least_gain = max(1, len(bad) // 100)  # a threshold that settles fewer clips is learned from noise
     while len(thresholds) < MAX_THRESHOLDS:
         rejected = is_rejected(scores, thresholds)
-        steps = [
-            (int(((rejected | is_beyond(values, threshold[2], value)) == bad).sum()), threshold, value)
-            for threshold, values in scores.items()
-            if threshold not in thresholds
-            for value in _candidates(values)
-        ]
-        num_right, threshold, value = max(steps, key=lambda step: step[0], default=(0, None, 0.0))
+        trials: list[tuple[int, Threshold, float]] = []
+        for threshold, values in scores.items():
+            if threshold in thresholds:
+                continue
+            _, _, side = threshold
+            for value in _candidates(values):
+                would_reject = rejected | is_beyond(values, side, value)
+                trials.append((int((would_reject == bad).sum()), threshold, value))
+
+        num_right, threshold, value = max(trials, key=lambda trial: trial[0], default=(0, None, 0.0))
         if threshold is None or num_right <= (rejected == bad).sum() + least_gain:
             break
         thresholds[threshold] = value
@@ -240,16 +295,16 @@ def is_rejected(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], threshold
 
 
 def _candidates(values: Float64[np.ndarray, " N"]) -> list[float]:
-    """Candidate thresholds: at most about 50 values between neighboring scores."""
-    known = np.unique(values[np.isfinite(values)])
-    between = (known[1:] + known[:-1]) / 2
-    return between[:: max(1, math.ceil(len(between) / 50))].tolist()
+    """Lists up to 50 midpoints between neighboring scores."""
+    distinct = np.unique(values[np.isfinite(values)])
+    midpoints = (distinct[1:] + distinct[:-1]) / 2
+    return midpoints[:: max(1, math.ceil(len(midpoints) / 50))].tolist()
 
 
-def _format_count(true: Clips) -> str:
-    return f"{true.sum()} of {len(true)}"
+def _format_count(flags: Clips) -> str:
+    return f"{flags.sum()} of {len(flags)}"
 
 
-def _format_share(true: Clips) -> str:
-    """The share of true values in percent, with two standard errors."""
-    return f"{100 * true.mean():.0f} % ± {200 * math.sqrt(true.mean() * (1 - true.mean()) / len(true)):.0f}"
+def _format_share(flags: Clips) -> str:
+    """Formats the share of true values in percent, ± two standard errors."""
+    return f"{100 * flags.mean():.0f} % ± {200 * math.sqrt(flags.mean() * (1 - flags.mean()) / len(flags)):.0f}"

@@ -1,4 +1,4 @@
-"""`worldreel evaluate calibrate`: how well the checks find wrong labels, on corrupted true labels or on the errors of annotators.
+"""`worldreel evaluate calibrate`: measures how well the checks find artificial and real label errors.
 
 Each function prints a page of Markdown and returns it. If `to` is given, it also writes the page to that file.
 """
@@ -23,13 +23,13 @@ from . import corruption_report, report
 from .report import Reference
 
 
-def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str:
+def corrupt_and_measure(dataset_folder: str, recipe: CurateRecipe, to: str | None) -> str:
     """Corrupts the true labels of a dataset folder in known ways, and prints how many of the errors each check finds.
 
     Raises InputError if a clip has no true depth, cameras, flow and motion.
     """
     _check_page(to)
-    for table in shards.iter_index(clips):
+    for table in shards.iter_index(dataset_folder):
         for row in table.filter(pc.equal(table["status"], "annotated")).to_pylist():  # pyright: ignore[reportAttributeAccessIssue]
             labels = dict(row["annotators"] or ())
             missing = [label for label in ("depth", "cameras", "flow", "motion") if label not in labels]
@@ -37,76 +37,104 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
             if missing or row["dataset"] == "video" or is_renamed_video:
                 why = f"has no {' or '.join(missing)}" if missing else f"has estimated labels ({labels['depth']})"
                 raise InputError(
-                    f"{clips}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
+                    f"{dataset_folder}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
                     "give --truth FOLDER or --filmed FOLDER"
                 )
-    observed = corruption_report.observe(shards.read_clips(clips))
-    return _print_page(corruption_report.page(observed, recipe.checks, f"worldreel evaluate calibrate {clips}"), to)
+
+    observed = corruption_report.observe(shards.read_clips(dataset_folder))
+    return _print_page(
+        corruption_report.page(observed, recipe.checks, f"worldreel evaluate calibrate {dataset_folder}"), to
+    )
 
 
-def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Prints how well the verdicts agree with exact ground truth. Raises InputError if no clip has any."""
+def compare_with_truth(dataset_folder: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
+    """Reports whether `curate` keeps the clips whose labels are accurate, according to exact ground truth.
+
+    Prints and returns the report, and writes it to `to` if given. Raises InputError if no clip has ground truth.
+    """
     _check_page(to)
-    table, result = evaluate_labels(clips, truth)
+    table, result = evaluate_labels(dataset_folder, truth)
     messages.result(*table.splitlines(), "")
-    judged, ids = _judge(clips, result["clips"], recipe)
+
+    judged, ids = _judge(dataset_folder, result["clips"], recipe)
     errors = [{name: value for name, value in result["clips"][i].items() if isinstance(value, float)} for i in ids]
     reference = Reference.from_errors(errors, criteria.EXACT)
     return _print_page(
-        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --truth {truth}"), to
+        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --truth {truth}"), to
     )
 
 
 def compare_with_real(
-    clips: str, folder: str, recipe: CurateRecipe, to: str | None, *, static: Sequence[str], held_out: Sequence[str]
+    dataset_folder: str,
+    folder: str,
+    recipe: CurateRecipe,
+    to: str | None,
+    *,
+    static: Sequence[str],
+    held_out: Sequence[str],
 ) -> str:
-    """Prints how well the verdicts agree with real ground truth. Raises InputError if no clip has any.
+    """Reports whether `curate` keeps the clips whose labels are accurate, on real videos with ground truth.
 
-    `static` and `held_out` are shell patterns of sequences.
+    Args:
+        folder: The folder of benchmark sequences, such as those of TUM RGB-D.
+        to: A file for the report, which is also printed and returned.
+        static: Shell patterns of the sequences in which nothing moves.
+        held_out: Shell patterns of the sequences that are also counted separately.
+
+    Raises:
+        InputError: If no clip has ground truth.
     """
     _check_page(to)
     sequences = layouts.find(Path(folder))
     static, held_out = (layouts.match_names(list(sequences), patterns) for patterns in (static, held_out))
-    rows, omitted = filmed.match_rows(Path(clips), sequences)
+    rows, omitted = filmed.match_rows(Path(dataset_folder), sequences)
     for sentence in omitted:
         messages.warning(sentence)
+
     errors = {}
     is_held_out = {}
-    for name, clip, truth in filmed.read_clips(Path(clips), rows, sequences, static):
+    for name, clip, truth in filmed.read_clips(Path(dataset_folder), rows, sequences, static):
         if criteria.REAL.has_ground_truth(measured := compare(clip, truth)):
             errors[clip.id] = measured
             is_held_out[clip.id] = name in held_out
     if not errors:
-        raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth, masks or a track")
+        raise InputError(
+            f"{folder}: has ground truth for no clip of {dataset_folder}, expected poses, depth, masks or a track"
+        )
     if len(errors) < len(rows):
         messages.warning(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
-    judged, ids = _judge(clips, errors, recipe)
+
+    judged, ids = _judge(dataset_folder, errors, recipe)
     reference = Reference.from_errors([errors[clip_id] for clip_id in ids], criteria.REAL)
-    command = f"worldreel evaluate calibrate {clips} --filmed {folder}"
+    command = f"worldreel evaluate calibrate {dataset_folder} --filmed {folder}"
     return _print_page(report.page(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to)
 
 
-def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Prints how well the verdicts agree with a person's reviews. Raises InputError if the dataset folder has no reviewed clip."""
+def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
+    """Reports how well the keep-or-drop verdicts of `curate` agree with a person's reviews in `file`.
+
+    Prints and returns the report, and writes it to `to` if given. Raises InputError if no clip was reviewed.
+    """
     _check_page(to)
     marks = reviews.read(file)
-    judged, ids = _judge(clips, marks, recipe)
+    judged, ids = _judge(dataset_folder, marks, recipe)
     if not ids:
-        raise InputError(f"{clips}: holds none of the {len(marks)} clips that are reviewed in {file}")
+        raise InputError(f"{dataset_folder}: holds none of the {len(marks)} clips that are reviewed in {file}")
     if len(ids) < len(marks):
         messages.warning(
             f"Reviews that are ignored, because their clips are not in the dataset folder: {len(marks) - len(ids)}"
         )
+
     reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
     return _print_page(
-        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --reviews {file}"), to
+        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --reviews {file}"), to
     )
 
 
-def _judge(clips: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:
+def _judge(dataset_folder: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:
     """Returns the verdicts on these clips of a dataset folder, and their IDs in the same order."""
     ids = pa.array(list(clip_ids), pa.string())
-    indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(clips)]  # pyright: ignore[reportAttributeAccessIssue]
+    indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(dataset_folder)]  # pyright: ignore[reportAttributeAccessIssue]
     rows = pa.concat_tables(indexes, promote_options="default")
     return rules.judge(rows, recipe), rows["clip_id"].to_pylist()
 

@@ -9,19 +9,23 @@ C = TypeVar("C", bound=Config)
 
 
 def tighten(checks: C, times: float) -> C:
-    """The checks with thresholds on label errors that are `times` as strict: 2 allows half the error, 0.5 twice; 0 turns them off.
+    """Returns a copy of the quality checks whose thresholds on label errors are `times` as strict.
 
-    Upper thresholds are errors and are divided by `times`. Lower ones are shares of right pixels: their distance to 1 is divided.
+    2 allows half the error, 0.5 allows twice the error, and 0 turns these checks off. An upper threshold limits an
+    error, and is divided by `times`. A lower one limits a share of correct pixels, and its distance from 1 is divided.
     """
     if times == 1:  # in floating point, 1 - (1 - x) is not always x
         return checks
+
     changes = {}
     for name, check in checks:
-        if isinstance(check, Check) and check.is_confidence:
-            tighter = {
-                score: _tighten_score(thresholds, times) for score, thresholds in thresholds_of(check).items() if times
-            }
-            changes[name] = check.changed(**tighter) if times else None
+        if not (isinstance(check, Check) and check.is_confidence):
+            continue
+        if times == 0:
+            changes[name] = None
+        else:
+            tighter = {score: _tighten_score(thresholds, times) for score, thresholds in thresholds_of(check).items()}
+            changes[name] = check.changed(**tighter)
     return checks.model_copy(update=changes)
 
 

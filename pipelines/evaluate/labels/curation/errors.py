@@ -1,4 +1,4 @@
-"""Computes the errors of a clip's labels at single pixels, so that each error can be paired with its training weight."""
+"""Computes the per-pixel errors of a clip's labels, so that each can be paired with its training weight."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -22,7 +22,7 @@ Pixels = Int[np.ndarray, "3 N"]
 
 
 class Label(NamedTuple):
-    """A training target whose error can be measured."""
+    """Describes how the per-pixel error of one training target, such as depth, is titled, capped and weighted."""
 
     title: str
     unit: str
@@ -54,7 +54,7 @@ class PixelErrors(NamedTuple):
 
 
 class _TrueSteps(NamedTuple):
-    """Moving points, with their position and their step to the next frame in the coordinates of their frame's camera."""
+    """The true positions of moving points and their displacements to the next frame, in camera coordinates."""
 
     pixels: Pixels
     points: Float[np.ndarray, "N 3"]
@@ -62,7 +62,7 @@ class _TrueSteps(NamedTuple):
 
 
 def measure_errors(clip: AnnotatedClip, ground_truth: GroundTruth) -> dict[str, PixelErrors]:
-    """Returns the errors of each of `LABELS` that has both valid values and ground truth."""
+    """Computes the per-pixel errors of each label that has ground truth, capped at the label's `max_error`."""
     true = ground_truth.for_clip(clip)
     measured = {
         "depth": _measure_depth(clip, true),
@@ -71,11 +71,15 @@ def measure_errors(clip: AnnotatedClip, ground_truth: GroundTruth) -> dict[str, 
         "rotation": _measure_rotation(clip, true),
         "flow": _measure_flow(clip, true),
     }
+
     capped = {}
-    for name, found in measured.items():
-        if found is not None and (is_known := np.isfinite(found.errors)).any():
-            errors = found.errors[is_known].astype(np.float64).clip(max=LABELS[name].max_error)
-            capped[name] = PixelErrors(found.pixels[:, is_known], errors)
+    for name, pixel_errors in measured.items():
+        if pixel_errors is None:
+            continue
+        is_finite = np.isfinite(pixel_errors.errors)
+        if is_finite.any():
+            errors = pixel_errors.errors[is_finite].astype(np.float64).clip(max=LABELS[name].max_error)
+            capped[name] = PixelErrors(pixel_errors.pixels[:, is_finite], errors)
     return capped
 
 
@@ -89,7 +93,7 @@ def _sample(mask: Bool[np.ndarray, "K H W"], times: list[int]) -> tuple[tuple[np
 
 
 def _measure_depth(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None:
-    """The relative error of valid depth, after one median scale for the whole clip."""
+    """Computes the relative depth error at sampled valid pixels, after aligning the clip by one median scale."""
     if clip.depth is None or not (times := list(true.depth)):
         return None
     true_z = stack(true.depth)
@@ -116,28 +120,36 @@ def _measure_flow(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None:
 
 
 def _measure_rotation(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None:
-    """The error of the camera's rotation over four frames. Over one frame, the noise of real ground truth would dominate."""
+    """Computes the error, in degrees, of the camera's relative rotation between frames that are four apart.
+
+    Between adjacent frames, the noise of real ground truth would dominate.
+    """
     starts = [t for t in true.world_from_cam if t + KEY_STRIDE in true.world_from_cam]
     if clip.cameras is None or not starts:
         return None
-    turns, true_turns = (
+    rotations, true_rotations = (
         torch.tensor(np.stack([poses[t][:3, :3].T @ poses[t + KEY_STRIDE][:3, :3] for t in starts]))
         for poses in (clip.cameras.world_from_cam, true.world_from_cam)
     )
-    return PixelErrors(np.outer((1, 0, 0), starts), metrics.angle_deg(true_turns.mT @ turns).numpy())
+    return PixelErrors(np.outer((1, 0, 0), starts), metrics.angle_deg(true_rotations.mT @ rotations).numpy())
 
 
 def _measure_scene_flow(clip: AnnotatedClip, true: GroundTruth) -> dict[str, PixelErrors]:
-    """The error of valid scene flow at moving points, across and along the viewing ray, over the mean true step."""
-    known = _steps_of_maps(true) or _steps_of_tracks(true)
-    if known is None or clip.motion is None or clip.depth is None or clip.cameras is None:
+    """Computes the scene flow error at moving points, split into its components across and along the viewing ray.
+
+    Only valid scene flow is scored. The errors are divided by the mean length of the true displacements.
+    """
+    true_motion = _steps_of_maps(true) or _steps_of_tracks(true)
+    if true_motion is None or clip.motion is None or clip.depth is None or clip.cameras is None:
         return {}
-    is_valid = clip.motion.scene_flow_valid[*known.pixels] & clip.depth.valid[*known.pixels]
-    pixels = known.pixels[:, is_valid]
-    points = known.points[is_valid]
-    true_steps = known.steps[is_valid]
+
+    is_valid = clip.motion.scene_flow_valid[*true_motion.pixels] & clip.depth.valid[*true_motion.pixels]
+    pixels = true_motion.pixels[:, is_valid]
+    points = true_motion.points[is_valid]
+    true_steps = true_motion.steps[is_valid]
     if not true_steps.any():
         return {}
+
     scale = find_static_scale(clip, true) or np.median(points[:, 2] / clip.depth.z[*pixels])
     steps = scale * _rotate_into(clip.cameras.world_from_cam[pixels[0]], clip.motion.scene_flow[*pixels])
     difference = (steps - true_steps) / np.linalg.norm(true_steps, axis=1).mean()
@@ -149,15 +161,17 @@ def _measure_scene_flow(clip: AnnotatedClip, true: GroundTruth) -> dict[str, Pix
 
 
 def _steps_of_maps(true: GroundTruth) -> _TrueSteps | None:
-    """Samples the moving pixels of dense ground truth."""
+    """Samples moving pixels from dense ground truth, with their 3-D position and scene flow in camera coordinates."""
     needed = (true.dynamic, true.depth, true.world_from_cam, true.intrinsics)
     if not (times := [t for t in true.scene_flow if all(t in label for label in needed)]):
         return None
+
     z = stack(true.depth, times)
     scene_flow = stack(true.scene_flow, times)
     is_known = stack(true.dynamic, times) & (z > 0) & np.isfinite(scene_flow).all(-1)
     if true.scene_flow_valid:
         is_known &= stack(true.scene_flow_valid, times)
+
     indices, pixels = _sample(is_known, times)
     frame, row, column = indices
     rays = camera.rays(np.column_stack((column, row)) + camera.CENTER, stack(true.intrinsics, times)[frame])
@@ -166,7 +180,10 @@ def _steps_of_maps(true: GroundTruth) -> _TrueSteps | None:
 
 
 def _steps_of_tracks(true: GroundTruth) -> _TrueSteps | None:
-    """Takes every visible step of the ground truth's point tracks. Without poses, the camera is fixed."""
+    """Collects the 3-D positions and frame-to-frame displacements of visible tracked points, in camera coordinates.
+
+    Returns None if the ground truth has no tracks. Without poses, the camera is taken to be fixed.
+    """
     if (tracks := TruePoints.of(true)) is None:
         return None
     steps = np.diff(tracks.p_world, axis=0)

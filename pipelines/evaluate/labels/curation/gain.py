@@ -22,7 +22,10 @@ Values = Float[np.ndarray, " N"]
 
 
 class CurationGain:
-    """Measures the gain of a dataset folder's selection, for every label that has ground truth."""
+    """Measures how much curation lowers the error of a dataset's labels against ground truth.
+
+    For each label, it compares the plain mean error with the mean under the weights that training would use.
+    """
 
     def __init__(self, folder: str) -> None:
         self._verdicts = Verdicts(folder)
@@ -31,9 +34,11 @@ class CurationGain:
         """The number of clips that were left out, because they are newer than the selection."""
 
     def add(self, clip: AnnotatedClip, ground_truth: GroundTruth) -> None:
+        """Accumulates one clip's per-pixel errors and training weights. A clip that was never curated is skipped."""
         if clip.id not in self._verdicts:
             self.num_uncurated += 1
             return
+
         verdict = self._verdicts[clip.id]
         measured = measure_errors(clip, ground_truth)
         clip = self._verdicts.mark_behind_scene(clip)
@@ -46,7 +51,7 @@ class CurationGain:
 
 
 class LabelGain:
-    """Collects the errors and weights of one label."""
+    """Accumulates one label's per-pixel errors and training weights, to show whether the weighting lowers the error."""
 
     def __init__(self, max_error: float) -> None:
         self.clips: list[tuple[float, float, float]] = []
@@ -62,7 +67,11 @@ class LabelGain:
         self._by_error.add(np.sqrt(errors / self._max_error), errors)  # the root gives small errors finer bins
 
     def summarize(self) -> dict[str, Any]:
-        """Returns the figures, their 95 % intervals and the curves. Figures that need some weight to remain may be missing."""
+        """Returns the mean error before and after curation, with 95 % intervals and sparsification curves.
+
+        `share` is the weight that remains, and `perfect` the error of an oracle that keeps the same share. If no weight
+        remains, the errors after curation are left out.
+        """
         clips = np.array(self.clips)
         figures = _compute_figures(clips)
         if figures["share"]:
@@ -76,7 +85,10 @@ class LabelGain:
 
 
 class _Ranking:
-    """A histogram of pixels by a rank from 0 (kept first) to 1. Pixels of equal rank are kept in equal parts."""
+    """A histogram of pixel errors, from which a sparsification curve is computed without storing the pixels.
+
+    Pixels are binned by a rank from 0 (kept first) to 1 (kept last). Pixels of equal rank are kept in equal parts.
+    """
 
     def __init__(self) -> None:
         self._mass = np.zeros(_NUM_BINS)
@@ -103,7 +115,7 @@ def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
 
 
 def _resample(clips: Float[np.ndarray, "C 3"]) -> dict[str, list[float]]:
-    """Returns the 95 % interval of each figure, from a bootstrap over the clips. Too few clips give no intervals."""
+    """Returns a 95 % confidence interval for each statistic by resampling the clips, unless there are too few."""
     if len(clips) < MIN_CLIPS_FOR_INTERVALS:
         return {}
     rng = np.random.default_rng(0)

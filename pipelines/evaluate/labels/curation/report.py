@@ -20,7 +20,7 @@ _PANELS_ACROSS = 3
 
 
 def format_table(gains: Gains) -> list[str]:
-    """Returns the lines of the table, with a heading and an explanation."""
+    """Formats each label's error before and after curation as terminal lines, with a heading and a legend."""
     rows: list[tuple[str, ...]] = [("label (error)", "clips", "all labels", "curated", "change", "weight that remains")]
     for name, gain in gains.items():
         label = LABELS[name]
@@ -28,6 +28,7 @@ def format_table(gains: Gains) -> list[str]:
         change = _format_with_interval(gain, "change", "+z.3f")
         share = _format_with_interval(gain, "share", ".0%")
         rows.append((f"{label.title} ({label.unit})", str(gain["clips"]), *errors, change, share))
+
     return [
         "What curation gains:",
         *messages.table(rows),
@@ -52,15 +53,16 @@ def check_plot_file(uri: str) -> None:
 
 
 def write_plot(uri: str, gains: Gains) -> None:
-    """Plots the error of each label against the share that is kept, beside a random and a perfect filter."""
+    """Saves each label's sparsification curve (error against share kept), beside a random and a perfect filter."""
     from matplotlib.figure import Figure  # imported late, because it takes a second
 
-    across = min(len(gains), _PANELS_ACROSS)
-    down = math.ceil(len(gains) / across)
-    figure = Figure(figsize=(max(7, 3.8 * across), 3 * down + 0.6), dpi=100, layout="constrained")
+    num_columns = min(len(gains), _PANELS_ACROSS)
+    num_rows = math.ceil(len(gains) / num_columns)
+    figure = Figure(figsize=(max(7, 3.8 * num_columns), 3 * num_rows + 0.6), dpi=100, layout="constrained")
+
     legend = {}
     for number, (name, gain) in enumerate(gains.items(), 1):
-        axis = figure.add_subplot(down, across, number)
+        axis = figure.add_subplot(num_rows, num_columns, number)
         curves = gain["curves"]
         axis.axhline(gain["all"], color="gray", linestyle="--", label="random filter (error of all labels)")
         axis.plot(curves["share"], curves["perfect"], "C2:", label="perfect filter (smallest errors first)")
@@ -69,9 +71,11 @@ def write_plot(uri: str, gains: Gains) -> None:
             axis.plot(gain["share"], gain["curated"], "C1o", clip_on=False, label="what training gets")
         if interval := gain["intervals"].get("curated"):
             axis.vlines(gain["share"], *interval, color="C1", label="its 95% interval")
+
         axis.set(xlabel="share kept", ylabel=f"error ({LABELS[name].unit})", xlim=(0, 1), ylim=(0, None))
         axis.set_title(f"{LABELS[name].title} (clips: {gain['clips']})", fontsize=10)
         axis.xaxis.set_major_formatter("{x:.0%}")
         legend |= {text: handle for handle, text in zip(*axis.get_legend_handles_labels())}
+
     figure.legend(legend.values(), legend.keys(), loc="outside lower center", ncols=2, frameon=False)
     files.write_whole(uri, partial(figure.savefig, format="png", metadata={"Title": _PLOT_TITLE}))

@@ -1,4 +1,4 @@
-"""Looks up how much training weight each measured pixel has. The weights come from the functions that the trainer calls."""
+"""Looks up the training weight of each measured pixel, with the same functions as the trainer."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -29,7 +29,10 @@ class Verdict(NamedTuple):
 
 
 class Verdicts:
-    """The selection of a dataset folder, as a trainer with `partial_clips` reads it. Every split counts."""
+    """Looks up by clip ID what `curate` decided: how often the clip is sampled, and which labels are excluded where.
+
+    It reads the selection as a trainer with `partial_clips` does, but includes every split.
+    """
 
     def __init__(self, folder: str) -> None:
         self._pixel_filter = PixelFilter.of(selection.read_schema(folder).metadata)
@@ -60,13 +63,17 @@ class Verdicts:
 def weigh_pixels(
     clip: AnnotatedClip, windows: Windows, measured: Mapping[str, PixelErrors]
 ) -> dict[str, Float[np.ndarray, " N"]]:
-    """Returns the loss weight of each measured pixel, by label. The clip's sampling weight is not included."""
-    weights = {name: np.zeros(len(one.errors)) for name, one in measured.items()}
+    """Looks up the training loss weight at each pixel whose error was measured, by label.
+
+    `windows` holds frame ranges with the labels that curation excluded there. The clip's sampling weight is not
+    included.
+    """
+    weights = {name: np.zeros(len(pixel_errors.errors)) for name, pixel_errors in measured.items()}
     for frames, exclusions in windows:
-        of_window = LabelWeights(clip.cut(*frames), exclusions)
-        for name, one in measured.items():
-            maps = LABELS[name].weigh(of_window)
-            frame, row, column = one.pixels
+        window_weights = LabelWeights(clip.cut(*frames), exclusions)
+        for name, pixel_errors in measured.items():
+            maps = LABELS[name].weigh(window_weights)
+            frame, row, column = pixel_errors.pixels
             inside = (frames.first <= frame) & (frame < frames.first + len(maps))
             weights[name][inside] = maps[frame[inside] - frames.first, row[inside], column[inside]]
     return weights
