@@ -8,15 +8,18 @@ from worldreel.pipelines.evaluate.experiments import ablation_report, seeds, swe
 
 @pytest.fixture
 def draw_plot(monkeypatch: pytest.MonkeyPatch, without_plots: None) -> Iterator[Callable[[], None]]:
-    """An experiment draws its plot again after each run, in half of its time. This draws the last one, at the latest at the end."""
-    asked: list[Callable[[], None]] = []
+    """Defers an experiment's plots, which would take half of its time, and yields a function that draws the last.
+
+    If the test does not call that function, the last plot is drawn at teardown.
+    """
+    pending: list[Callable[[], None]] = []
     for experiment in (ablation_report, sweep):
-        monkeypatch.setattr(experiment, "plot", lambda *given: asked.append(partial(seeds.plot, *given)))
+        monkeypatch.setattr(experiment, "plot", lambda *args: pending.append(partial(seeds.plot, *args)))
 
     def draw() -> None:
-        if asked:
-            asked[-1]()
-            asked.clear()
+        if pending:
+            pending[-1]()
+            pending.clear()
 
     yield draw
     draw()

@@ -22,12 +22,14 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
 
-def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
+def test_downsampling_and_label_shifts_keep_overlay_and_confidence_maps_aligned() -> None:
     true = scene.tiny("orbit", frames=5)
     confidence = np.random.default_rng(0).random(true.shape, np.float32)
     clip = true.with_(overlay=confidence > 0.99, depth=replace(true.depth, confidence=confidence))
+
     reduced = worker._reduce(clip)
     shifted = edits.shift_labels(clip, 1)
+
     np.testing.assert_array_equal(reduced.depth.confidence > 0.99, reduced.overlay)
     np.testing.assert_array_equal(shifted.depth.confidence, confidence[:-1])
     np.testing.assert_array_equal(shifted.overlay, clip.overlay[1:])
@@ -55,7 +57,7 @@ def _contents(folder: Path) -> dict[Path, bytes]:
 @pytest.mark.parametrize(
     ("height", "count"), [(64, 5), (96, 1), *(pytest.param(h, 8, marks=pytest.mark.release) for h in (64, 128, 192))]
 )
-def test_law_exact_labels_are_sound(height: int, count: int) -> None:
+def test_law_audit_accepts_the_exact_labels_of_random_synthetic_rooms(height: int, count: int) -> None:
     for number in np.random.default_rng([height, count]).integers(0, 10_000, count).tolist():
         result = worker.examine(_room(number, height))
         assert result.verdict == "sound", (number, result)
@@ -64,20 +66,23 @@ def test_law_exact_labels_are_sound(height: int, count: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
 @pytest.mark.parametrize("cause", ERRORS)
-def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None:
-    """The last start leaves three wrong frames. A shift costs the clip one frame."""
+def test_law_audit_names_the_cause_of_a_label_error_that_begins_at_any_frame(cause: str, seed: int) -> None:
     clip = true_clip()
+
+    # The latest start leaves three wrong frames. Shifting the labels shortens the clip by one frame.
     last = clip.shape[0] - 3 - (cause == "shifted frames")
     start = (last, 0, *np.random.default_rng(len(cause)).integers(1, last, 2).tolist())[seed]
+
     result = worker.examine(wrong_from(start, cause, clip))
+
     assert result.verdict == "wrong"
     assert [finding.cause.partition(":")[0] for finding in result.findings] == [cause]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("room", [(7, 64, 33), (904, 64, 25), (6015, 192, 9)], ids=str)
-def test_law_exact_labels_of_slow_objects_are_sound(room: tuple[int, int, int]) -> None:
-    """In rooms 7 and 6015, the adjacent frame's masks are larger in every step. In room 904, shadows change more than objects."""
+def test_law_audit_accepts_exact_labels_of_slow_objects(room: tuple[int, int, int]) -> None:
+    """Growing masks (rooms 7 and 6015) and moving shadows (room 904) must not be mistaken for label errors."""
     assert worker.examine(_room(*room)).verdict == "sound"
 
 
@@ -86,37 +91,41 @@ def test_law_exact_labels_of_slow_objects_are_sound(room: tuple[int, int, int]) 
     ("number", "cause"),
     [(2, "flow length"), (3, "flow length"), (7, "flow length"), (3, "motion mask"), (3, "shifted frames")],
 )
-def test_law_a_late_error_is_found_where_little_moves(number: int, cause: str) -> None:
-    """The cameras of rooms 2 and 7 stand still, and that of room 3 moves forward steadily. In room 7, one small object moves."""
-    findings = worker.examine(
-        wrong_from(12 if cause == "shifted frames" else 13, cause, _room(number, frames=17))
-    ).findings
+def test_law_audit_finds_a_label_error_in_the_last_frames_of_a_clip_with_little_motion(number: int, cause: str) -> None:
+    """The camera is fixed in rooms 2 and 7, and advances steadily in room 3. Room 7 has one small moving object."""
+    start = 12 if cause == "shifted frames" else 13
+    clip = wrong_from(start, cause, _room(number, frames=17))
+
+    findings = worker.examine(clip).findings
+
     assert [finding.cause.partition(":")[0] for finding in findings] == [cause]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("by", [-1, 1])
 @pytest.mark.parametrize("has_depth", [True, False])
-def test_shifted_labels_are_repaired(by: int, has_depth: bool) -> None:
+def test_audit_repairs_labels_that_are_off_by_one_frame(by: int, has_depth: bool) -> None:
     """Depth edges reveal the shift of a steady pan. Without depth, only a shaking camera reveals it."""
     shaking = scene.clip("handheld", frames=9, height=64, width=96, focal=90.0).with_(depth=None)
     clip = _room(107) if has_depth else shaking
     wrong = edits.shift_labels(clip, by)
+
     repaired = diagnose.apply_repairs(wrong, worker.examine(wrong).findings)
+
     np.testing.assert_array_equal(repaired.flow.forward, clip.flow.forward[1:-1])
     np.testing.assert_array_equal(repaired.rgb, clip.rgb[1:-1])
 
 
 @pytest.mark.slow
-def test_depth_that_spills_over_boundaries_is_not_taken_for_a_shift() -> None:
+def test_audit_does_not_mistake_dilated_depth_edges_for_a_frame_shift() -> None:
     """The camera approaches, so the widened objects of a depth network resemble those of the next frame."""
     clip = _room(3, frames=17)
-    z = np.stack([cv2.erode(each, np.ones((3, 3), np.uint8)) for each in clip.depth.z])
+    z = np.stack([cv2.erode(frame, np.ones((3, 3), np.uint8)) for frame in clip.depth.z])
     assert worker.examine(clip.with_(depth=replace(clip.depth, z=z))).verdict == "sound"
 
 
 @pytest.mark.parametrize(("jitter_px", "verdict"), [(0.7, "sound"), (3.0, "doubtful")])
-def test_poses_are_doubted_only_beyond_the_jitter_of_a_sensor(jitter_px: float, verdict: str) -> None:
+def test_audit_tolerates_pose_jitter_only_up_to_the_level_of_a_sensor(jitter_px: float, verdict: str) -> None:
     clip = true_clip().cut(0, 4).with_(flow=None, key_flow=None)
     poses = clip.cameras.world_from_cam.copy()
     poses[1::2, :3, :3] @= Rotation.from_rotvec((jitter_px / clip.cameras.intrinsics[0, 0], 0, 0)).as_matrix()
@@ -124,7 +133,7 @@ def test_poses_are_doubted_only_beyond_the_jitter_of_a_sensor(jitter_px: float, 
 
 
 @pytest.mark.parametrize(("has_mask", "verdict"), [(False, "sound"), (True, "doubtful")])
-def test_traffic_contradicts_only_labels_that_call_it_static(has_mask: bool, verdict: str) -> None:
+def test_audit_doubts_a_large_moving_region_only_if_the_mask_calls_it_static(has_mask: bool, verdict: str) -> None:
     clip = scene.clip("static", frames=5, height=64, width=96, focal=90.0).with_(flow=None, key_flow=None)
     texture = np.random.default_rng(0).integers(0, 256, (16, 24, 3), np.uint8).repeat(4, 0).repeat(4, 1)
     rgb = np.stack([np.vstack((texture[:30], np.roll(texture[30:], 2 * t, 1))) for t in range(5)])
@@ -132,10 +141,11 @@ def test_traffic_contradicts_only_labels_that_call_it_static(has_mask: bool, ver
     assert worker.examine(clip.with_(rgb=rgb, motion=motion)).verdict == verdict
 
 
-def test_flow_that_skips_a_period_of_the_texture_is_no_evidence() -> None:
+def test_flow_that_aliases_on_a_periodic_texture_is_marked_unreliable() -> None:
     """Over four frames the tiles move by 12 pixels, which looks like 4 in the other direction."""
     tile = np.random.default_rng(0).integers(0, 256, (16, 4, 3), np.uint8).repeat(4, 0).repeat(4, 1)
     pairs = evidence.measure(np.stack([np.roll(np.tile(tile, (1, 6, 1)), 3 * t, 1) for t in range(8)]))
+
     assert pairs[0].is_reliable.mean() > 0.8
     for pair in pairs:
         is_wrong = np.abs(pair.flow[..., 0] - 3 * (pair.second - pair.first)) > 4
@@ -151,8 +161,8 @@ def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
 
 
 @pytest.mark.slow
-def test_depth_that_changes_by_many_factors_is_no_jump_of_scale() -> None:
-    """As where a frame has the depth of another one. One factor would repair no pixel, and spoil those that are right."""
+def test_audit_does_not_report_a_nonuniform_depth_change_as_a_scale_jump() -> None:
+    """Rescaling such frames by a single factor would repair no pixel, and would spoil those that are right."""
     clip = scene.clip("static", frames=5, height=64, width=96, focal=90.0)
     factors = np.ones(clip.shape)
     factors[3:] = np.linspace(1, 1.2, 96)
@@ -160,59 +170,68 @@ def test_depth_that_changes_by_many_factors_is_no_jump_of_scale() -> None:
 
 
 @pytest.mark.slow
-def test_a_repair_that_the_frames_cannot_confirm_is_not_kept(tmp_path: Path) -> None:
+def test_a_repaired_clip_is_dropped_if_it_has_too_little_texture_to_verify_the_repair(tmp_path: Path) -> None:
     clip = scene.tiny("lateral", frames=5)
-    wrong = _with_depth_doubled(clip.with_(rgb=np.full_like(clip.rgb, 128)), 3)
-    out = write_run(tmp_path / "out", wrong, replace(_with_depth_doubled(true_clip().cut(0, 4), 3), id="textured"))
-    summary = run.audit(out, str(tmp_path / "report"), repair=str(tmp_path / "repaired"), workers=1)
+    textureless = _with_depth_doubled(clip.with_(rgb=np.full_like(clip.rgb, 128)), 3)
+    dataset_folder = write_run(
+        tmp_path / "out", textureless, replace(_with_depth_doubled(true_clip().cut(0, 4), 3), id="textured")
+    )
+
+    summary = run.audit(dataset_folder, str(tmp_path / "report"), repair=str(tmp_path / "repaired"), workers=1)
+
     assert dict(summary.failed_by) == {"depth scale": 2}
-    assert [each.id for each in shards.read_clips(tmp_path / "repaired")] == ["textured"]
+    assert [kept.id for kept in shards.read_clips(tmp_path / "repaired")] == ["textured"]
 
 
-def test_a_clip_without_texture_is_not_determined_and_is_kept(tmp_path: Path) -> None:
+def test_audit_flags_but_keeps_a_clip_without_texture(tmp_path: Path) -> None:
     clip = scene.tiny("lateral", frames=5)
-    out = write_run(tmp_path / "out", clip.with_(rgb=np.full_like(clip.rgb, 128)))
-    summary = run.audit(out, str(tmp_path / "report"), repair=str(tmp_path / "repaired"), workers=1)
+    dataset_folder = write_run(tmp_path / "out", clip.with_(rgb=np.full_like(clip.rgb, 128)))
+    summary = run.audit(dataset_folder, str(tmp_path / "report"), repair=str(tmp_path / "repaired"), workers=1)
     assert (summary.kept, dict(summary.flagged_by)) == (1, {"too little texture": 1})
-    assert [each.id for each in shards.read_clips(tmp_path / "repaired")] == [clip.id]
+    assert [kept.id for kept in shards.read_clips(tmp_path / "repaired")] == [clip.id]
 
 
 @pytest.mark.slow
-def test_changed_labels_are_audited_again(tmp_path: Path) -> None:
+def test_audit_replaces_its_earlier_result_when_the_labels_have_changed(tmp_path: Path) -> None:
     clip = _room(1)
     report = str(tmp_path / "report")
-    out = write_run(tmp_path / "out", _with_depth_doubled(clip, 6))
-    assert dict(run.audit(out, report, workers=1).outcome) == {"fail": 1}
+    dataset_folder = write_run(tmp_path / "out", _with_depth_doubled(clip, 6))
+    assert dict(run.audit(dataset_folder, report, workers=1).outcome) == {"fail": 1}
     assert dict(run.audit(write_run(tmp_path / "out", clip), report, workers=1).outcome) == {"pass": 1}
     assert len(list(Path(report, "shards").iterdir())) == 2
 
 
 @pytest.mark.slow
-def test_a_sample_of_repaired_clips_may_grow_but_not_shrink(tmp_path: Path) -> None:
+def test_audit_refuses_a_smaller_sample_that_would_delete_repaired_clips(tmp_path: Path) -> None:
     clip = scene.tiny("lateral", frames=5)
-    out = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
+    dataset_folder = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
     report, repaired = str(tmp_path / "report"), str(tmp_path / "repaired")
     for sample in (1, 2):
-        run.audit(out, report, sample=sample, repair=repaired, workers=1)
+        run.audit(dataset_folder, report, sample=sample, repair=repaired, workers=1)
+
     with pytest.raises(InputError, match="holds clips outside this sample"):
-        run.audit(out, report, sample=1, repair=repaired, workers=1)
+        run.audit(dataset_folder, report, sample=1, repair=repaired, workers=1)
     assert len(shards.read_index(repaired)) == 2
 
 
-def test_a_sample_says_how_much_it_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_sampled_audit_reports_how_many_clips_it_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     clip = scene.tiny("lateral", frames=5)
-    out = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
-    assert run.audit(out, str(tmp_path / "report"), sample=1, workers=1).found == 1
+    dataset_folder = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
+    assert run.audit(dataset_folder, str(tmp_path / "report"), sample=1, workers=1).found == 1
     assert "a sample of 1 of the 3 clips" in capsys.readouterr().out
     assert "a sample of 1 of the 3 clips" in (tmp_path / "report/report/index.html").read_text()
 
 
 @pytest.mark.slow
-def test_all_frames_of_a_scene_are_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Frame 3 lacks its depth, so it is named, and no clip bridges it."""
+def test_audit_covers_a_whole_scene_with_clips_and_warns_about_a_frame_without_depth(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Frame 3 lacks its depth map, so no clip may span it."""
     paper_sets.point_odyssey(tmp_path / "po", world.World(num_frames=39, width=48, height=32, focal=45.0))
     next(tmp_path.rglob("depth_00003.png")).unlink()
+
     run.audit(f"pointodyssey:{tmp_path / 'po'}", str(tmp_path / "report"), workers=1)
+
     rows = shards.read_index(tmp_path / "report").to_pylist()
     assert [(row["first_frame"], row["last_frame"]) for row in rows] == [(0, 2), (4, 36), (6, 38)]
     assert "1 of 39 frames" in capsys.readouterr().err
@@ -228,42 +247,54 @@ def test_all_frames_of_a_scene_are_examined(tmp_path: Path, capsys: pytest.Captu
         ("out", "new", "new"),
     ],
 )
-def test_a_folder_of_labels_is_not_written_to(tmp_path: Path, source: str, report: str, repair: str | None) -> None:
+def test_audit_refuses_output_folders_that_hold_a_dataset_or_coincide(
+    tmp_path: Path, source: str, report: str, repair: str | None
+) -> None:
     for name in ("out", "other"):
         write_run(tmp_path / name, scene.tiny("lateral", frames=5))
     before = _contents(tmp_path)
+
     with pytest.raises(InputError, match="another folder"):
         run.audit(str(tmp_path / source), str(tmp_path / report), repair=repair and str(tmp_path / repair), workers=1)
+
     assert _contents(tmp_path) == before
 
 
 @pytest.mark.slow
-def test_a_caption_that_frames_contradict_is_of_another_clip() -> None:
+def test_audit_rejects_a_caption_that_names_the_opposite_camera_direction() -> None:
     clip = true_clip()
     assert clip.cameras is not None
     right = clip.cameras.world_from_cam[-1, 0, 3] > 0
     true, false = ("right", "left") if right else ("left", "right")
+
     assert worker.examine(replace(clip, caption=f"a street; the camera slowly pans to the {true}")).verdict == "sound"
     result = worker.examine(replace(clip, caption=f"a street; the camera slowly pans to the {false}"))
     assert [finding.cause for finding in result.findings] == ["caption: it is of another clip"]
 
 
 @pytest.mark.slow
-def test_a_run_is_audited_repaired_and_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_audit_reports_wrong_clips_repairs_what_it_can_and_reuses_its_results(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     clip = true_clip()
     clips = [clip, replace(ERRORS["focal length"](clip), id="long"), replace(ERRORS["motion mask"](clip), id="mask")]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
     shards.write_shard(str(tmp_path / "out" / "shards"), "a", items)
     report = str(tmp_path / "report")
     repaired = str(tmp_path / "repaired")
+
     summary = run.audit(str(tmp_path / "out"), report, repair=repaired, workers=1)
+
     assert dict(summary.outcome) == {"pass": 1, "fail": 2}
     assert "1 sound, 0 doubtful, 2 wrong" in capsys.readouterr().out
     assert "Focal length: 1.2" in Path(report, "report", "index.html").read_text()
-    whole = {repaired.id: repaired for repaired in shards.read_clips(repaired)}
-    assert set(whole) == {clip.id, "long"}  # nobody knows the right mask
-    focal = whole["long"].cameras.intrinsics[0, 0]
+
+    repaired_clips = {repaired.id: repaired for repaired in shards.read_clips(repaired)}
+    assert set(repaired_clips) == {clip.id, "long"}  # nobody knows the right mask
+    focal = repaired_clips["long"].cameras.intrinsics[0, 0]
     assert focal == pytest.approx(clip.cameras.intrinsics[0, 0], rel=0.04)
-    before = [path.stat().st_mtime_ns for path in Path(report, "shards").iterdir()]
+
+    # A second audit rewrites no shard.
+    modified_times = [path.stat().st_mtime_ns for path in Path(report, "shards").iterdir()]
     run.audit(str(tmp_path / "out"), report, repair=repaired, workers=1)
-    assert [path.stat().st_mtime_ns for path in Path(report, "shards").iterdir()] == before
+    assert [path.stat().st_mtime_ns for path in Path(report, "shards").iterdir()] == modified_times

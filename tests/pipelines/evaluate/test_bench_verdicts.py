@@ -1,4 +1,4 @@
-"""The benchmark of the verdicts: reversed sequences keep their ground truth, and no recording chooses its own thresholds."""
+"""Tests the benchmark of curation's verdicts: reversed sequences, chosen thresholds and the quality score."""
 
 from pathlib import Path
 
@@ -13,14 +13,17 @@ from worldreel.shared import video
 from worldreel.shared.shards import codecs
 
 
-def test_a_reversed_sequence_has_the_ground_truth_of_its_frames(tmp_path: Path) -> None:
+def test_reversing_a_video_keeps_its_ground_truth_aligned_with_its_frames(tmp_path: Path) -> None:
+    """Each frame's true depth equals its gray level, so the two can be matched after the reversal."""
     folder = tmp_path / "data" / "ramp"
     grays = np.arange(20, 200, 20, dtype=np.uint8)
     folder.mkdir(parents=True)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(np.tile(grays[:, None, None, None], (1, 32, 32, 3)), 8.0))
     np.savez(folder / "truth.npz", depth_frames=[0, 1, 5], depth=np.tile(grays[[0, 1, 5], None, None], (1, 4, 4)))
+
     backwards = bench_verdicts.reverse(layouts.find(folder.parent)["ramp"])
     path = bench_filmed.write_video(backwards, tmp_path, bench_verdicts.MAX_IMAGES)
+
     frames = dict(video.frames(video.probe(str(path))))
     depth = backwards.ground_truth().depth
     assert list(tmp_path.glob("*.mp4")) == [tmp_path / "ramp-reversed.mp4"]
@@ -38,7 +41,7 @@ def test_the_best_threshold_lies_between_right_and_wrong_labels() -> None:
 
 
 @pytest.mark.slow
-def test_the_quality_ranks_rendered_errors() -> None:
+def test_quality_score_separates_right_from_wrong_synthetic_labels() -> None:
     cases = list(bench_verdicts.render_cases(0))
     qualities = bench_verdicts.judge(cases, CurateRecipe())[1]
     is_right = np.array([case.is_right for case in cases])

@@ -17,7 +17,7 @@ from worldreel.shared.errors import InputError
 
 
 def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
-    """Depth as .npy at half size, a TUM trajectory and masks at twice the size."""
+    """Writes a clip's labels as another tool would: half-size .npy depth, a TUM trajectory and double-size masks."""
     video = folder / Path(clip.source).stem
     (video / "masks").mkdir(parents=True)
     lines = []
@@ -35,38 +35,40 @@ def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
 
 
 @pytest.mark.slow
-def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path) -> None:
+def test_all_protocols_score_exact_labels_in_third_party_files_as_nearly_perfect(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit", frames=9), scene.tiny("lateral", frames=9)]
     truth = write_run(tmp_path / "true", *clips)
     for clip in clips:
         publish(tmp_path / "pred", clip)
-    table, found = by_protocol.evaluate(str(tmp_path / "pred"), truth, "all")
-    assert len(table.splitlines()) == 1 + len(found)
+
+    table, results = by_protocol.evaluate(str(tmp_path / "pred"), truth, "all")
+
+    assert len(table.splitlines()) == 1 + len(results)
     for name in ("monst3r", "pi3", "depthcrafter"):
-        assert found[name]["total"]["depth.abs_rel"] < 0.05, name
-    assert found["monst3r"]["total"]["cameras.ate"] < 1e-4
-    assert found["vggt"]["total"]["cameras.auc30"] == 1
-    assert found["davis"]["total"]["masks.J"] == 1
-    assert json.loads(json.dumps(found, allow_nan=False))["monst3r"]["rules"]["depth"]["clip_after"] == [None, 70]
-    assert found["davis"]["rules"]["masks"]["skip_ends"]
+        assert results[name]["total"]["depth.abs_rel"] < 0.05, name
+    assert results["monst3r"]["total"]["cameras.ate"] < 1e-4
+    assert results["vggt"]["total"]["cameras.auc30"] == 1
+    assert results["davis"]["total"]["masks.J"] == 1
+    assert json.loads(json.dumps(results, allow_nan=False))["monst3r"]["rules"]["depth"]["clip_after"] == [None, 70]
+    assert results["davis"]["rules"]["masks"]["skip_ends"]
 
 
 def test_options_of_a_protocol_can_be_set(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth = write_run(tmp_path / "true", clip)
     pred = str(publish(tmp_path / "pred", clip))
-    _, found = by_protocol.evaluate(pred, truth, "pi3", ["depth.fit=none"])
-    assert found["pi3"]["total"]["depth.abs_rel"] == pytest.approx(1, abs=0.05)
+    _, results = by_protocol.evaluate(pred, truth, "pi3", ["depth.fit=none"])
+    assert results["pi3"]["total"]["depth.abs_rel"] == pytest.approx(1, abs=0.05)
 
 
-def test_every_clip_of_a_video_counts(tmp_path: Path) -> None:
+def test_each_clip_of_a_video_is_scored_separately(tmp_path: Path) -> None:
     first = scene.tiny("orbit", frames=5)
     run = write_run(tmp_path, first, replace(first, id="later", frames=first.frames + 5))
-    _, found = by_protocol.evaluate(run, run, "davis")
-    assert list(found["davis"]["sequences"]) == ["orbit-0", "orbit-0@5"]
+    _, results = by_protocol.evaluate(run, run, "davis")
+    assert list(results["davis"]["sequences"]) == ["orbit-0", "orbit-0@5"]
 
 
-def test_a_missing_frame_is_told(tmp_path: Path) -> None:
+def test_a_prediction_with_a_missing_depth_map_is_refused(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth = write_run(tmp_path / "true", clip)
     pred = publish(tmp_path / "pred", clip)
@@ -75,15 +77,17 @@ def test_a_missing_frame_is_told(tmp_path: Path) -> None:
         by_protocol.evaluate(str(pred), truth, "pi3")
 
 
-def test_videos_that_are_not_scored_are_named(tmp_path: Path) -> None:
+def test_videos_left_out_of_the_evaluation_are_listed_with_the_reason(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     clips = {name: replace(clip, id=name, source=name) for name in "abcde"}
     truth = write_run(tmp_path / "true", *(clips[name] for name in "abce"))
     for name in "abde":
         publish(tmp_path / "pred", clips[name])
     (tmp_path / "pred" / "b" / "pred_traj.txt").unlink()
-    table, found = by_protocol.evaluate(str(tmp_path / "pred"), truth, "pi3", ["sequences=[a, b, c]"])
-    assert found["pi3"]["left_out"] == {
+
+    table, results = by_protocol.evaluate(str(tmp_path / "pred"), truth, "pi3", ["sequences=[a, b, c]"])
+
+    assert results["pi3"]["left_out"] == {
         "cameras missing on one side": ["b"],
         "no prediction": ["c"],
         "no ground truth": ["d"],
@@ -92,23 +96,26 @@ def test_videos_that_are_not_scored_are_named(tmp_path: Path) -> None:
     assert "pi3: 1 left out (c): no prediction" in table
 
 
-def test_neither_a_trajectory_nor_a_video_is_chosen_by_chance(tmp_path: Path) -> None:
+def test_evaluation_refuses_ambiguous_video_names_and_trajectory_files(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth = write_run(tmp_path / "true", clip)
     pred = publish(tmp_path / "pred", clip)
+
     twins = write_run(tmp_path / "twins", clip, replace(clip, id="twin", source=f"other/{Path(clip.source).name}"))
     with pytest.raises(InputError, match="has the same name as"):
         by_protocol.evaluate(str(pred), twins, "pi3")
+
     next(pred.iterdir()).joinpath("gt_traj.txt").touch()
     with pytest.raises(InputError, match=r"holds gt_traj\.txt, pred_traj\.txt, expected one trajectory"):
         by_protocol.evaluate(str(pred), truth, "pi3")
 
 
-def test_json_replaces_only_the_commands_own_file(tmp_path: Path) -> None:
+def test_json_output_overwrites_earlier_results_but_not_a_users_file(tmp_path: Path) -> None:
     run = write_run(tmp_path / "run", scene.tiny("orbit", frames=5))
     file = tmp_path / "scores.json"
     for protocol in (None, "vggt-omega", None):
         print_labels(run, run, str(file), protocol=protocol)
+
     file.write_text('{"mine": 1}')
     with pytest.raises(InputError, match="was not written by this command"):
         print_labels(run, run, str(file))

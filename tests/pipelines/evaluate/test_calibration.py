@@ -17,18 +17,19 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs
 
 
-def write(folder: Path, clips: list[AnnotatedClip], part: int) -> str:
-    """In shards of so many clips."""
+def write(folder: Path, clips: list[AnnotatedClip], clips_per_shard: int) -> str:
     scored = [replace(clip, scores=measure.scores(clip)) for clip in clips]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored]
-    for start in range(0, len(items), part):
-        shards.write_shard(str(folder / "shards"), f"x-{start:06d}", items[start : start + part])
+    for start in range(0, len(items), clips_per_shard):
+        shards.write_shard(str(folder / "shards"), f"x-{start:06d}", items[start : start + clips_per_shard])
     return str(folder)
 
 
 @pytest.mark.slow
-def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Of three clips one has no dynamic object in its mask, and one a depth that no frame contradicts: a bend of static pixels."""
+def test_calibration_report_counts_the_label_errors_that_curation_catches_and_misses(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """One clip is right, one has an empty motion mask (caught), and one has bent depth with a fixed camera (missed)."""
     truth = [
         replace(scene.clip(kind, frames=9, height=72, width=96, focal=90.0), source=f"{kind}.mp4")
         for kind in ("orbit", "many_moving", "static")
@@ -36,20 +37,22 @@ def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.Capt
     unmarked = truth[1].with_(motion=replace(truth[1].motion, dynamic=np.zeros_like(truth[1].motion.dynamic)))
     bend = np.linspace(0.5, 2, 96, dtype=np.float32)
     bent = truth[2].with_(depth=replace(truth[2].depth, z=truth[2].depth.z * bend))
-    made = write(tmp_path / "made", [truth[0], unmarked, bent], 2)
+    estimated = write(tmp_path / "made", [truth[0], unmarked, bent], 2)
     to = tmp_path / "page.md"
-    page = compare_with_truth(made, write(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
+
+    page = compare_with_truth(estimated, write(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
+
     assert "| all | 3 | 1 | 2 | 1 of 2 | 1 of 1 |" in page
     assert "| masks | dynamic.iou below 0.5 | 1 | 1 |" in page
     assert "| depth | static_depth.abs_rel above 0.1 | 1 | 0 |" in page
-    assert f"calibrate {made} --truth" in page
+    assert f"calibrate {estimated} --truth" in page
     assert to.read_text() == page
-    said = "".join(capsys.readouterr())
-    assert said.index("total of 3") < said.index("# Verdicts and the ground truth")
+    printed = "".join(capsys.readouterr())
+    assert printed.index("total of 3") < printed.index("# Verdicts and the ground truth")
 
 
 @pytest.mark.slow
-def test_verdicts_are_compared_with_real_ground_truth(tmp_path: Path) -> None:
+def test_calibrate_compares_curation_with_ground_truth_files_and_counts_held_out_clips_apart(tmp_path: Path) -> None:
     """One clip is right, one has drifting depth, and one has depth that is bent where no check can see it."""
     factors = {"orbit": 1, "dolly": np.linspace(1, 2, 9)[:, None, None], "static": np.linspace(0.5, 2, 64)}
     clips = []
@@ -62,7 +65,9 @@ def test_verdicts_are_compared_with_real_ground_truth(tmp_path: Path) -> None:
         depth = replace(true.depth, z=(true.depth.z * factor).astype(np.float32))
         clips.append(replace(true, depth=depth, source=str(folder / "video.mp4")))
     run = write(tmp_path / "run", clips, 2)
+
     page = worldreel("calibrate", run, "--filmed", tmp_path / "data", "--held-out", "sta*")
+
     assert "| held out | 1 | 0 | 1 | 0 of 1 | 0 of 0 | 0 of 0 | – |" in page
     assert "| others | 2 | 1 | 1 | 1 of 1 | 1 of 1 | 0 of 1 | 1 |" in page
     assert "| depth | 1 of 2 | 1 of 1 |" in page
@@ -71,7 +76,7 @@ def test_verdicts_are_compared_with_real_ground_truth(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("option", ["--recipe=default", "--truth=x", "--filmed=x", "--reviews=x"])
-def test_a_users_file_is_not_replaced(tmp_path: Path, option: str) -> None:
+def test_calibrate_does_not_overwrite_a_users_file(tmp_path: Path, option: str) -> None:
     (to := tmp_path / "README.md").write_text("# Mine")
     assert "was not written by this command" in refusal("calibrate", tmp_path, option, "--to", to)
     assert to.read_text() == "# Mine"
@@ -79,6 +84,6 @@ def test_a_users_file_is_not_replaced(tmp_path: Path, option: str) -> None:
 
 def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
-    made, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
+    estimated, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
     with pytest.raises(InputError, match="has ground truth in"):
-        compare_with_truth(made, truth, CurateRecipe(), None)
+        compare_with_truth(estimated, truth, CurateRecipe(), None)

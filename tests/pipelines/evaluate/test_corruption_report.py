@@ -26,13 +26,13 @@ def observations(good: np.ndarray, bad: np.ndarray) -> Observations:
     )
 
 
-def test_thresholds_by_hand() -> None:
+def test_threshold_precision_and_recall_match_a_hand_calculation() -> None:
     """Good 0..99, bad 90..189: above 94 lie 5 % of the good and 95 % of the bad, so the precision there is 95 %."""
     (row,) = corruption_report.rate_thresholds(observations(np.arange(100.0), np.arange(90.0, 190.0)), ONLY_DRIFT)
     assert row[3:] == ("52 %", "100 %", "6 %", "6 %", "94", "95")
 
 
-def test_scores_that_tell_nothing_have_no_bound() -> None:
+def test_an_uninformative_score_has_no_threshold_with_enough_precision() -> None:
     same = np.linspace(0, 1, 50)
     (row,) = corruption_report.rate_thresholds(observations(same, same), ONLY_DRIFT)
     assert row[-2] == "–"
@@ -45,22 +45,27 @@ def test_missing_scores_are_not_rejected() -> None:
 
 
 @pytest.mark.slow
-def test_gates_keep_ground_truth_and_reject_harm() -> None:
+def test_default_checks_keep_exact_labels_and_reject_strongly_corrupted_ones() -> None:
     clips = [scene.clip(kind, frames=13, height=72, width=96, focal=90.0) for kind in ("orbit", "handheld")]
+
     observed = corruption_report.observe(clips)
+
     assert len(observed.true) == 2
     assert set(observed.harmful) == {corruption.name for corruption in corrupt.CORRUPTIONS}
     assert corruption_report.rejected_share(observed.true, Checks()) == 0
     rejected = {name: by["any"] for name, by in corruption_report.recall_of(observed, Checks()).items()}
     uncaught = {name for name, share in rejected.items() if share < 1}
     assert uncaught <= {"wide_edges", "other_unit"}  # on a path of so few frames the unit shows little
+
     page = corruption_report.page(observed, Checks(), "worldreel calibrate x")
     assert page.count("\n| ") > 30
     assert "from 2 clips" in page
 
 
 @pytest.mark.parametrize("corruption", corrupt.CORRUPTIONS, ids=lambda c: c.name)
-def test_corruptions_change_labels_and_nothing_else(corruption: corrupt.Corruption) -> None:
+def test_each_corruption_changes_the_labels_deterministically_and_keeps_the_frames(
+    corruption: corrupt.Corruption,
+) -> None:
     clip = scene.tiny("orbit")
     wrong = corruption.apply(clip, corruption.harmful, np.random.default_rng(0))
     assert corrupt.labels_differ(clip, wrong)
@@ -69,7 +74,7 @@ def test_corruptions_change_labels_and_nothing_else(corruption: corrupt.Corrupti
     assert not corrupt.labels_differ(wrong, again)
 
 
-def test_a_static_cameras_order_is_no_corruption() -> None:
+def test_swapping_the_poses_of_a_static_camera_changes_nothing() -> None:
     swap = next(c for c in corrupt.CORRUPTIONS if c.name == "swapped_poses")
     clip = scene.tiny("static")
     assert not corrupt.labels_differ(clip, swap.apply(clip, swap.harmful, np.random.default_rng(0)))

@@ -28,25 +28,31 @@ def gray(value: int = 0, dtype: type = np.uint8, size: tuple[int, int] = (48, 64
     ("listing", "text"),
     [("480p", "/JPEGImages/480p/dog/00000.jpg /Annotations/480p/dog/00000.png \n"), ("2016", "dog\n")],
 )
-def test_davis_gives_its_validation_set(tmp_path: Path, listing: str, text: str) -> None:
+def test_davis_reader_loads_frames_and_masks_of_only_the_listed_validation_sequences(
+    tmp_path: Path, listing: str, text: str
+) -> None:
     root = tmp_path / "DAVIS"
     for name in ("bear", "dog"):
         for t in range(3):
             put(root / f"JPEGImages/480p/{name}/{t:05}.jpg", gray(80 * t))
             put(root / f"Annotations/480p/{name}/{t:05}.png", gray(255 * (t == 1)))
     assert list(layouts.find(tmp_path)) == ["bear", "dog"]
+
     put(root / "ImageSets" / listing / "val.txt", text)
     (dog,) = layouts.find(tmp_path).values()
     truth = dog.ground_truth()
     assert [mask.mean() for mask in truth.dynamic.values()] == [0, 1, 0]
     assert (dog.name, *truth.size, truth.static) == ("dog", 48, 64, False)
+
     written = video.probe(str(bench_filmed.write_video(dog, tmp_path, 2)))
     assert written.fps == 24
     assert [rgb.mean() for _, rgb in video.frames(written)] == pytest.approx([0, 80], abs=3)
 
 
 @pytest.mark.parametrize(("name", "focal", "static"), [("1_desk", 517.3, True), ("3_walking_xyz", 535.4, False)])
-def test_tum_is_matched_by_time(tmp_path: Path, name: str, focal: float, static: bool) -> None:
+def test_tum_reader_matches_depth_and_poses_to_frames_by_timestamp(
+    tmp_path: Path, name: str, focal: float, static: bool
+) -> None:
     root = tmp_path / f"rgbd_dataset_freiburg{name}"
     for kind, times in (("rgb", (10.0, 10.1, 10.2)), ("depth", (9.9, 10.11, 10.19))):
         put(root / f"{kind}.txt", "# timestamp filename\n" + "".join(f"{t} {kind}/{t}.png\n" for t in times))
@@ -54,21 +60,25 @@ def test_tum_is_matched_by_time(tmp_path: Path, name: str, focal: float, static:
             put(root / kind / f"{t}.png", gray() if kind == "rgb" else gray(5000 * n, np.uint16))
     poses = "# timestamp tx ty tz qx qy qz qw\n9.99 9 9 9 0 0 0 1\n10.001 1 2 3 0 0 0.7071 0.7071\n10.2 4 5 6 0 0 0 1\n"
     put(root / "groundtruth.txt", poses)
+
     truth = layouts.find(tmp_path)[root.name].ground_truth()
+
     assert {n: z.mean() for n, z in truth.depth.items()} == {1: 1, 2: 2}
     assert list(truth.world_from_cam) == [0, 2]
     np.testing.assert_allclose(truth.world_from_cam[0] @ (1, 0, 0, 1), (1, 3, 3, 1), atol=1e-9)
     assert (truth.intrinsics[0][0], truth.static) == (focal, static)
 
 
-def test_seven_scenes_is_moved_to_the_color_camera(tmp_path: Path) -> None:
+def test_seven_scenes_reader_registers_depth_and_poses_to_the_color_camera(tmp_path: Path) -> None:
     folder = tmp_path / "chess" / "seq-01"
     depth = gray(65535, np.uint16, (480, 640))
     depth[100, 500] = 2000
     put(folder / "frame-000000.color.png", gray(size=(480, 640)))
     put(folder / "frame-000000.depth.png", depth)
     put(folder / "frame-000000.pose.txt", "0\t-1\t0\t1.0e+000\t\n1\t0\t0\t2\t\n0\t0\t1\t3\t\n0\t0\t0\t1\t\n")
+
     truth = layouts.find(tmp_path)["chess_seq-01"].ground_truth()
+
     seen = truth.depth[0]
     ((y, x),) = np.argwhere(seen)
     assert (x, y) == (470, 110)  # by the published matrix of the calibration
@@ -79,7 +89,9 @@ def test_seven_scenes_is_moved_to_the_color_camera(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("camera", "center_x", "column"), [(0, 0, 42), (2, -0.5, 47)])
-def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int, center_x: float, column: int) -> None:
+def test_kitti_reader_transforms_poses_and_lidar_into_the_camera_that_took_the_images(
+    tmp_path: Path, camera: int, center_x: float, column: int
+) -> None:
     folder = tmp_path / "dataset" / "sequences" / "04"
     for t in range(2):
         put(folder / f"image_{camera}" / f"{t:06}.png", gray())
@@ -100,15 +112,24 @@ def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int,
     assert (list(truth.depth), depth[24, column], np.count_nonzero(depth)) == ([1], 5, 1)
 
 
-def test_plain_videos_and_refusals(tmp_path: Path) -> None:
+def test_finding_sequences_refuses_an_empty_folder(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="holds no video, and no dataset"):
         layouts.find(tmp_path)
+
+
+def test_plain_videos_are_named_by_their_path_and_can_be_filtered_by_pattern(tmp_path: Path) -> None:
     for name in ("a/cat.mp4", "b/cat.MOV", "notes.txt"):
         put(tmp_path / name, "")
+
     assert list(layouts.find(tmp_path)) == ["a_cat", "b_cat"]
     assert list(layouts.find(tmp_path, ["b*"])) == ["b_cat"]
     with pytest.raises(InputError, match="dog: matches no sequence"):
         layouts.find(tmp_path, ["dog"])
-    put(tmp_path / "a/cat.avi", "")
+
+
+def test_two_sequences_with_the_same_name_are_refused(tmp_path: Path) -> None:
+    for name in ("a/cat.mp4", "a/cat.avi"):
+        put(tmp_path / name, "")
+
     with pytest.raises(InputError, match="two sequences called a_cat"):
         layouts.find(tmp_path)

@@ -27,17 +27,19 @@ def summary(title: str, key: str, before: Sequence, after: Sequence, recordings:
     return line.removeprefix(title).split()
 
 
-def test_a_small_change_of_very_different_clips_has_the_interval_of_a_paired_t_test() -> None:
+def test_comparing_two_benchmark_results_gives_the_interval_of_a_paired_t_test() -> None:
     rng = np.random.default_rng(0)
     before = rng.uniform(5, 50, 60)
     after = before + rng.normal(-0.5, 0.5, 60)
+
     *_, low, _, high, verdict = summary("AbsRel", "abs_rel", before, after)
+
     assert (float(low), float(high)) == pytest.approx(stats.ttest_rel(after, before).confidence_interval(), abs=0.01)
     assert verdict == "better"
     assert summary("J", "jaccard", before, after)[-1] == "worse"
 
 
-def test_many_clips_of_one_recording_are_one_piece_of_evidence() -> None:
+def test_clips_of_one_recording_count_as_a_single_sample() -> None:
     values = [0.2] * 14, [0.1] * 10 + [0.21] * 4
     assert summary("AbsRel", "abs_rel", *values)[-1] == "better"
     assert "better" not in summary("AbsRel", "abs_rel", *values, ["0*"])
@@ -48,9 +50,10 @@ def test_a_focal_length_that_becomes_too_short_is_worse() -> None:
     assert summary("focal %", "focal_error_percent", [5] * 5, [-30] * 5)[-1] == "worse"
 
 
-def test_what_one_version_lacks_is_named_unless_it_is_held_out() -> None:
+def test_comparison_lists_clips_and_metrics_missing_from_one_result_unless_held_out() -> None:
     before = [scored("a", abs_rel=0.5), scored("lost"), scored("held")]
     text = filmed_versions.tabulate(before, [scored("a"), scored("new")], {name: name for name in ("a", "lost", "new")})
+
     assert text.splitlines()[-3:] == [
         "Only before, so not compared: AbsRel of a@0",
         "Only before, so not compared: lost@0",

@@ -18,7 +18,7 @@ from worldreel.shared.errors import InputError
 
 
 def npz(folder: Path, clip: AnnotatedClip) -> Path:
-    """The clip's labels in the layout of ground-truth files, whose step is 1.5e-4 in log depth."""
+    """Writes the clip's labels as a ground-truth .npz file, with bit-packed masks and delta-coded log depth."""
     shape = clip.shape
     q = np.round((np.log(clip.depth.z.astype(np.float64)) + 3) / 1.5e-4).astype(np.int64)
     delta = np.diff(q, axis=-1, prepend=0).astype(np.uint16)
@@ -45,11 +45,13 @@ def numbers(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
     return compare(clip, GroundTruth.from_clip(true))
 
 
-def test_the_ground_truth_has_no_error(tmp_path: Path) -> None:
+def test_labels_compared_with_themselves_have_no_error(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("many_moving")]
-    table, found = evaluate_labels(write_run(tmp_path / "a", *clips), write_run(tmp_path / "b", *clips))
-    total = found["total"]
-    assert set(found["clips"]) == {clip.id for clip in clips}
+
+    table, result = evaluate_labels(write_run(tmp_path / "a", *clips), write_run(tmp_path / "b", *clips))
+
+    total = result["total"]
+    assert set(result["clips"]) == {clip.id for clip in clips}
     assert total["depth.median.abs_rel"] < 1e-6
     assert total["cameras.ate"] < 1e-6
     assert total["flow.epe"] == 0
@@ -57,56 +59,87 @@ def test_the_ground_truth_has_no_error(tmp_path: Path) -> None:
     assert total["scene_flow.epe3d"] < 1e-6
     assert (total["dynamic.iou"], total["scene_flow.kept"], total["scene_flow.static_zero"]) == (1, 1, 1)
     assert len(table.splitlines()) == 4
-    json.dumps(found, allow_nan=False)
+    json.dumps(result, allow_nan=False)
 
 
-def test_another_unit_is_no_error_and_each_planted_error_is_found() -> None:
+def test_label_errors_are_invariant_to_the_unit_of_length() -> None:
     true = scene.tiny("orbit", frames=9)
-    depth = true.depth
-    cameras = true.cameras
-    motion = true.motion
-    poses = cameras.world_from_cam.copy()
+    poses = true.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= 0.25
     other_unit = true.with_(
-        depth=replace(depth, z=depth.z * np.float32(0.25)),
-        cameras=replace(cameras, world_from_cam=poses),
-        motion=replace(motion, scene_flow=motion.scene_flow * np.float32(0.25)),
+        depth=replace(true.depth, z=true.depth.z * np.float32(0.25)),
+        cameras=replace(true.cameras, world_from_cam=poses),
+        motion=replace(true.motion, scene_flow=true.motion.scene_flow * np.float32(0.25)),
     )
-    found = numbers(other_unit, true)
-    assert max(found[k] for k in ("depth.median.abs_rel", "cameras.ate", "points.rel", "scene_flow.epe3d")) < 1e-5
 
+    errors = numbers(other_unit, true)
+
+    assert max(errors[k] for k in ("depth.median.abs_rel", "cameras.ate", "points.rel", "scene_flow.epe3d")) < 1e-5
+
+
+def test_drifting_depth_scale_shows_in_abs_rel() -> None:
+    true = scene.tiny("orbit", frames=9)
     ramp = np.linspace(0.9, 1.1, 9, dtype=np.float32)[:, None, None]
-    assert numbers(true.with_(depth=replace(depth, z=depth.z * ramp)), true)["depth.median.abs_rel"] == pytest.approx(
-        0.05, rel=0.15
-    )
-    shifted = true.with_(depth=replace(depth, z=depth.z * np.float32(0.5) + 3))
-    affine = numbers(shifted, true)
-    assert affine["depth.affine.abs_rel"] < 1e-4 < 0.05 < affine["depth.lad.abs_rel"]
-    off = true.with_(flow=replace(true.flow, forward=true.flow.forward + np.float32((3, 4))))
-    assert numbers(off, true)["flow.epe"] == pytest.approx(5, rel=1e-5)
-    longer = replace(cameras, intrinsics=cameras.intrinsics * (1.06, 1.06, 1, 1))
+    drifting = true.with_(depth=replace(true.depth, z=true.depth.z * ramp))
+
+    assert numbers(drifting, true)["depth.median.abs_rel"] == pytest.approx(0.05, rel=0.15)
+
+
+def test_a_depth_offset_is_removed_by_affine_alignment_but_not_by_scaling() -> None:
+    true = scene.tiny("orbit", frames=9)
+    shifted = true.with_(depth=replace(true.depth, z=true.depth.z * np.float32(0.5) + 3))
+
+    errors = numbers(shifted, true)
+
+    assert errors["depth.affine.abs_rel"] < 1e-4 < 0.05 < errors["depth.lad.abs_rel"]
+
+
+def test_flow_end_point_error_is_the_length_of_an_added_offset() -> None:
+    true = scene.tiny("orbit", frames=9)
+    offset = true.with_(flow=replace(true.flow, forward=true.flow.forward + np.float32((3, 4))))
+
+    assert numbers(offset, true)["flow.epe"] == pytest.approx(5, rel=1e-5)
+
+
+def test_focal_length_error_is_given_in_percent() -> None:
+    true = scene.tiny("orbit", frames=9)
+    longer = replace(true.cameras, intrinsics=true.cameras.intrinsics * (1.06, 1.06, 1, 1))
+
     assert numbers(true.with_(cameras=longer), true)["cameras.focal_error_percent"] == pytest.approx(6)
-    nothing = replace(motion, dynamic=np.zeros_like(motion.dynamic))
-    assert numbers(true.with_(motion=nothing), true)["dynamic.iou"] == 0
-    half = replace(motion, scene_flow=motion.scene_flow * np.float32(0.5))
+
+
+def test_an_empty_motion_mask_has_zero_iou() -> None:
+    true = scene.tiny("orbit", frames=9)
+    empty = replace(true.motion, dynamic=np.zeros_like(true.motion.dynamic))
+
+    assert numbers(true.with_(motion=empty), true)["dynamic.iou"] == 0
+
+
+def test_halved_scene_flow_has_an_error_of_half_the_true_motion() -> None:
+    true = scene.tiny("orbit", frames=9)
+    motion = true.motion
+    halved = replace(motion, scene_flow=motion.scene_flow * np.float32(0.5))
     expected = np.linalg.norm(motion.scene_flow[motion.dynamic[:-1]], axis=-1).mean() / 2
-    assert numbers(true.with_(motion=half), true)["scene_flow.epe3d"] == pytest.approx(expected, rel=1e-4)
+
+    assert numbers(true.with_(motion=halved), true)["scene_flow.epe3d"] == pytest.approx(expected, rel=1e-4)
 
 
-def test_coverage_counts_what_is_valid() -> None:
+def test_depth_coverage_is_the_share_of_valid_pixels() -> None:
     true = scene.tiny("lateral")
     valid = true.depth.valid.copy()
     valid[:, :12] = False
-    found = numbers(true.with_(depth=replace(true.depth, valid=valid, z=np.where(valid, true.depth.z, 0))), true)
-    assert found["depth.coverage"] == pytest.approx(0.75)
+    result = numbers(true.with_(depth=replace(true.depth, valid=valid, z=np.where(valid, true.depth.z, 0))), true)
+    assert result["depth.coverage"] == pytest.approx(0.75)
 
 
-def test_ground_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> None:
+def test_a_clip_from_the_middle_of_a_video_is_compared_with_the_matching_ground_truth_frames(tmp_path: Path) -> None:
     whole = scene.tiny("orbit", frames=17)
     other = scene.tiny("dolly", frames=9)
     folder = tmp_path / "truth"
     folder.mkdir()
     npz(folder, whole)
+
+    # Cut out frames 4 to 8 by hand, with frame 4's camera as the world frame.
     part = AnnotatedClip(id="part", rgb=whole.rgb[4:9], fps=8.0, source="bucket/orbit-0.mp4", frames=np.arange(4, 9))
     rotation = whole.cameras.world_from_cam[4, :3, :3]
     first_from_world = np.linalg.inv(whole.cameras.world_from_cam[4])
@@ -127,42 +160,48 @@ def test_ground_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> No
             instances=None,
         ),
     )
-    _, found = evaluate_labels(write_run(tmp_path / "run", part, other), str(folder))
-    numbers = found["clips"]["part"]
-    assert numbers["depth.median.abs_rel"] < 1e-4
-    assert numbers["cameras.ate"] < 1e-6
-    assert numbers["flow.epe"] < 5e-3  # float16
-    assert numbers["scene_flow.epe3d"] < 1e-3  # its axes are those of frame 4's camera
-    assert numbers["dynamic.iou"] == 1
-    assert found["unmatched"] == [other.id]
+
+    _, result = evaluate_labels(write_run(tmp_path / "run", part, other), str(folder))
+
+    errors = result["clips"]["part"]
+    assert errors["depth.median.abs_rel"] < 1e-4
+    assert errors["cameras.ate"] < 1e-6
+    assert errors["flow.epe"] < 5e-3  # float16
+    assert errors["scene_flow.epe3d"] < 1e-3  # its axes are those of frame 4's camera
+    assert errors["dynamic.iou"] == 1
+    assert result["unmatched"] == [other.id]
 
 
-def test_one_agreeing_name_is_enough_for_names_to_decide(tmp_path: Path) -> None:
+def test_clips_are_matched_to_ground_truth_by_name_if_any_name_matches(tmp_path: Path) -> None:
     """The first clip has no ground truth, and must not be compared with that of the second."""
     first = scene.tiny("dolly")
     second = scene.tiny("orbit")
     folder = tmp_path / "truth"
     folder.mkdir()
     npz(folder, second)
-    _, found = evaluate_labels(write_run(tmp_path / "run", first, second), str(folder))
-    assert list(found["clips"]) == [second.id]
-    assert found["unmatched"] == [first.id]
-    assert found["matched_by"] == "name"
+
+    _, result = evaluate_labels(write_run(tmp_path / "run", first, second), str(folder))
+
+    assert list(result["clips"]) == [second.id]
+    assert result["unmatched"] == [first.id]
+    assert result["matched_by"] == "name"
 
 
-def test_foreign_names_are_taken_in_order_only_if_there_are_as_many(tmp_path: Path, capsys) -> None:
+def test_clips_with_unknown_names_are_matched_in_order_only_if_the_counts_agree(tmp_path: Path, capsys) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("dolly")]
     run = write_run(tmp_path / "run", *(replace(clip, source=f"other-{i}.mp4") for i, clip in enumerate(clips)))
-    _, found = evaluate_labels(run, write_run(tmp_path / "true", *clips))
-    assert found["total"]["depth.median.abs_rel"] < 1e-6
-    assert found["matched_by"] == "order"
+
+    _, result = evaluate_labels(run, write_run(tmp_path / "true", *clips))
+    assert result["total"]["depth.median.abs_rel"] < 1e-6
+    assert result["matched_by"] == "order"
     assert "so the clips were compared in order" in capsys.readouterr().err
+
     with pytest.raises(InputError, match="none of 2 clips has ground truth"):
         evaluate_labels(run, write_run(tmp_path / "one", clips[0]))
 
 
-def test_a_resized_prediction_meets_resized_ground_truth() -> None:
-    """A camera of 1.5 times the resolution, cropped to 64 columns: the same world, seen by a finer grid."""
+def test_ground_truth_is_resized_and_cropped_to_match_the_prediction() -> None:
+    """The prediction shows the same scene at 1.5 times the resolution, with its sides cropped."""
     small = scene.clip("orbit", frames=5, height=48, width=64, focal=60.0)
     large = scene.clip("orbit", frames=5, height=72, width=96, focal=90.0)
     crop = slice(8, 88)
@@ -176,63 +215,70 @@ def test_a_resized_prediction_meets_resized_ground_truth() -> None:
         cameras=replace(large.cameras, intrinsics=large.cameras.intrinsics - (0, 0, 8, 0)),
         flow=replace(large.flow, forward=large.flow.forward[:, :, crop], backward=large.flow.backward[:, :, crop]),
     )
+
     true = GroundTruth.from_clip(small).for_clip(pred)
     assert np.allclose(true.intrinsics[0], (90, 90, 40, 36))
-    found = compare(pred, GroundTruth.from_clip(small))
-    assert found["cameras.focal_error_percent"] < 1e-9
-    assert found["flow.epe"] < 0.15
-    assert found["depth.median.abs_rel"] < 0.02
+
+    result = compare(pred, GroundTruth.from_clip(small))
+    assert result["cameras.focal_error_percent"] < 1e-9
+    assert result["flow.epe"] < 0.15
+    assert result["depth.median.abs_rel"] < 0.02
 
 
 def test_a_still_camera_is_flagged(tmp_path: Path) -> None:
     clip = scene.tiny("static")
-    table, found = evaluate_labels(write_run(tmp_path / "a", clip), write_run(tmp_path / "b", clip))
-    assert found["clips"][clip.id]["cameras.near_still"] == 1
-    assert "cameras.auc30" not in found["clips"][clip.id]  # it goes nowhere: there is no direction to be right about
+    table, result = evaluate_labels(write_run(tmp_path / "a", clip), write_run(tmp_path / "b", clip))
+    assert result["clips"][clip.id]["cameras.near_still"] == 1
+    assert "cameras.auc30" not in result["clips"][clip.id]  # it goes nowhere: there is no direction to be right about
     assert "near_still" in table
 
 
-def test_nothing_to_compare_is_refused(tmp_path: Path) -> None:
+def test_evaluation_refuses_missing_unrelated_or_incomplete_ground_truth(tmp_path: Path) -> None:
     run = write_run(tmp_path / "a", scene.tiny("orbit"))
+
     (tmp_path / "empty").mkdir()
     with pytest.raises(InputError, match="holds no ground truth"):
         evaluate_labels(run, str(tmp_path / "empty"))
+
     with pytest.raises(InputError, match="none of 1 clips"):
         evaluate_labels(run, write_run(tmp_path / "b", scene.tiny("dolly", frames=5)))
+
     (tmp_path / "bad").mkdir()
     np.savez(tmp_path / "bad" / "orbit-0.npz", shape=(9, 48, 64))
     with pytest.raises(InputError, match="holds no array 'frames'"):
         evaluate_labels(run, str(tmp_path / "bad"))
 
 
-def test_a_ground_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) -> None:
-    """Bits that are missing would be taken for zeros, and the figures would be wrong without a word."""
+def test_a_ground_truth_file_with_truncated_arrays_or_bytes_is_refused(tmp_path: Path) -> None:
+    """Missing mask bits would otherwise be read as zeros, and silently give wrong metrics."""
     path = npz(tmp_path, scene.tiny("orbit"))
     whole = dict(np.load(path))
+
     for name in ("valid", "dynamic", "visible", "world_from_cam", "intrinsics", "scene_flow"):
         np.savez(path, **{**whole, name: whole[name][:1]})
         with pytest.raises(InputError, match=rf"orbit-0.npz: not a ground-truth file: {name} has the shape"):
             read_packed(path)
+
     for data in (path.read_bytes()[:2000], b"text"):
         path.write_bytes(data)
         with pytest.raises(InputError, match="not a ground-truth file: File is not a zip file"):
             read_packed(path)
 
 
-def test_a_ground_truth_file_agrees_with_itself(tmp_path: Path) -> None:
-    """Its depth and cameras, as we read them, give its own flow on static pixels."""
-    found = read_packed(npz(tmp_path, scene.tiny("orbit")))
-    fx, fy, cx, cy = found.intrinsics[0]
-    for a, flow in found.flow.items():
-        v, u = np.mgrid[: found.size[0], : found.size[1]] + 0.5
-        z = found.depth[a].astype(np.float64)
+def test_depth_and_cameras_read_from_a_file_reproduce_its_flow_on_static_pixels(tmp_path: Path) -> None:
+    truth = read_packed(npz(tmp_path, scene.tiny("orbit")))
+    fx, fy, cx, cy = truth.intrinsics[0]
+
+    for t, flow in truth.flow.items():
+        v, u = np.mgrid[: truth.size[0], : truth.size[1]] + 0.5
+        z = truth.depth[t].astype(np.float64)
         p = np.stack(((u - cx) / fx * z, (v - cy) / fy * z, z, np.ones_like(z)), -1)
         x, y, depth, _ = np.moveaxis(
-            p @ (np.linalg.inv(found.world_from_cam[a + 1]) @ found.world_from_cam[a]).T, -1, 0
+            p @ (np.linalg.inv(truth.world_from_cam[t + 1]) @ truth.world_from_cam[t]).T, -1, 0
         )
-        still = (z > 0) & ~found.dynamic[a]
+        is_static = (z > 0) & ~truth.dynamic[t]
         error = np.hypot(fx * x / depth + cx - u - flow[..., 0], fy * y / depth + cy - v - flow[..., 1])
-        assert np.percentile(error[still], 99) < 0.02
+        assert np.percentile(error[is_static], 99) < 0.02
 
 
 def test_a_packed_file_may_be_called_truth_beside_its_video(tmp_path: Path) -> None:

@@ -46,58 +46,66 @@ def _write_videos(folder, names, frames: int = 5) -> str:
 
 
 @pytest.mark.slow
-def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
-    made = store(tmp_path / "made", frames=9, height=96, width=128, focal=120.0)
+def test_evaluate_model_computes_prints_and_saves_the_quality_and_geometry_metrics(network, tmp_path, capsys):
+    generated = store(tmp_path / "made", frames=9, height=96, width=128, focal=120.0)
     options = Networks(subject=network, background=network, image_background=network, fid=network, fvd=network)
-    found = run.evaluate_model([made], JUDGE, str(tmp_path / "x.json"), options=options, real=made)
-    total = found[made]["total"]
+
+    results = run.evaluate_model([generated], JUDGE, str(tmp_path / "x.json"), options=options, real=generated)
+
+    total = results[generated]["total"]
     assert {"dynamic", "object dynamic", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID"} <= set(total)
-    assert abs(total["FVD"]) < 1e-6  # made and real are the same clips
+    assert abs(total["FVD"]) < 1e-6  # the generated and the real clips are the same
     assert abs(total["FID"]) < 1e-6
     assert set(report.GEOMETRY) <= set(total)
     assert 20 < total["delta_1.25"] <= 100  # nine small frames tell the annotator little
     assert not any(total[name] for name in SIGNATURES)
-    assert found[made]["clips"]["many_moving"]["measures"]["object dynamic"] == 1
+    assert results[generated]["clips"]["many_moving"]["measures"]["object dynamic"] == 1
+
     printed, notes = capsys.readouterr()
-    assert f"{made}: clip 1 of 2" in notes
+    assert f"{generated}: clip 1 of 2" in notes
     assert "| method | dynamic | object dynamic | m.s. | i2v-s | i2v-b | s.c. | b.c. | FVD | FID |" in printed
     assert "| method | log_rmse | delta_1.25 | ate | rte | rre_deg | length | rotation_deg |" in printed
-    assert f"FVD and FID against 2 real clips, all in {made}" in notes
+    assert f"FVD and FID against 2 real clips, all in {generated}" in notes
     assert "`worldreel tools weights fetch --recipe evaluate` downloads:\n  m.s.: AMT-S" in notes
     assert "with flow_ba cameras, multiview depth and dis flow" in notes
+
     assert total["repeated_frame.FVD"] > total["FVD"]
     assert total["true_clips.log_rmse"] == pytest.approx(total["log_rmse"], rel=0.2)
     assert "geometry 2 of 2" in printed
-    assert json.loads((tmp_path / "x.json").read_text())[made]["total"] == total
+    assert json.loads((tmp_path / "x.json").read_text())[generated]["total"] == total
 
 
 @pytest.mark.slow
-def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch):
-    """Without labels of their own they have no geometry; killed after the first clip, the run goes on with the second."""
-    made = store(tmp_path / "made", frames=5, height=48, width=64, focal=60.0)
+def test_evaluate_model_compares_plain_videos_with_labeled_clips_and_resumes_after_an_interrupt(
+    network, tmp_path, capsys, monkeypatch
+):
+    """Plain videos have no depth and no input image, so their geometry and image-to-video metrics are skipped."""
+    generated = store(tmp_path / "made", frames=5, height=48, width=64, focal=60.0)
     videos = tmp_path / "theirs"
     videos.mkdir()
-    for clip in shards.read_clips(made):
+    for clip in shards.read_clips(generated):
         (videos / f"{clip.id}.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=10))
-    result = str(tmp_path / "x.json")
-    places = [str(videos), made]
-    judge = Judge.measure
+    json_path = str(tmp_path / "x.json")
+    folders = [str(videos), generated]
+    original_measure = Judge.measure
     calls = []
 
-    def counted(self, clip, image):
+    def interrupt_second_call(self, clip, image):
         calls.append(clip.id)
         if len(calls) == 2:
             raise KeyboardInterrupt
-        return judge(self, clip, image)
+        return original_measure(self, clip, image)
 
-    monkeypatch.setattr(Judge, "measure", counted)
+    monkeypatch.setattr(Judge, "measure", interrupt_second_call)
     with pytest.raises(KeyboardInterrupt):
-        run.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
-    found = run.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
+        run.evaluate_model(folders, JUDGE, json_path, options=Networks(subject=network))
+    results = run.evaluate_model(folders, JUDGE, json_path, options=Networks(subject=network))
+
     assert len(calls) == 5  # four clips, one of them twice
-    theirs, ours = (found[place]["total"] for place in places)
+    theirs, ours = (results[folder]["total"] for folder in folders)
     assert theirs["s.c."] == pytest.approx(ours["s.c."], abs=0.01)
     assert theirs.keys() & {"log_rmse", "i2v-s", "length", "rotation_deg"} == {"length", "rotation_deg"}
+
     printed, notes = capsys.readouterr()
     assert "| theirs |" in printed
     assert "| made |" in printed
@@ -107,18 +115,21 @@ def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch)
 
 
 @pytest.mark.slow
-def test_noise_is_worse_than_a_repeated_frame_and_the_true_video_is_not(tmp_path, capsys):
+def test_evaluation_warns_that_noise_but_not_the_true_video_is_worse_than_a_repeated_frame(tmp_path, capsys):
     real = _write_videos(tmp_path / "real", ["a.mp4"])
     good = _write_videos(tmp_path / "good", ["a.mp4"])
     (noise := tmp_path / "noise").mkdir()
     frames = np.random.default_rng(0).integers(0, 256, (5, 48, 64, 3), np.uint8)
     (noise / "a.mp4").write_bytes(codecs.encode_rgb(frames, 8.0, crf=10))
-    found = run.evaluate_model([good, str(noise)], JUDGE, real=real)
-    assert list(found) == [good, str(noise)]
-    assert list(found[good]) == ["clips", "total"]
+
+    results = run.evaluate_model([good, str(noise)], JUDGE, real=real)
+
+    assert list(results) == [good, str(noise)]
+    assert list(results[good]) == ["clips", "total"]
     true = inputs.list_clips(real)[0]().rgb.astype(float)
     expected = np.mean([10 * np.log10(255**2 / np.square(frame - true[0]).mean()) for frame in true[1:]])
-    assert found[str(noise)]["total"]["repeated_frame.PSNR"] == pytest.approx(expected)
+    assert results[str(noise)]["total"]["repeated_frame.PSNR"] == pytest.approx(expected)
+
     printed, notes = capsys.readouterr()
     assert "| (repeated first frame) | 0.000 |" in printed
     assert "| (true clips) |" in printed
@@ -135,7 +146,9 @@ def test_psnr_compares_frames_of_the_same_time_and_size():
 
 
 @pytest.mark.parametrize("change", ["nothing", "video", "recipe", "network"])
-def test_a_stopped_evaluation_keeps_only_what_is_current(change, network, tmp_path, monkeypatch):
+def test_a_resumed_evaluation_reuses_metrics_unless_the_video_recipe_or_network_changed(
+    change, network, tmp_path, monkeypatch
+):
     folder = _write_videos(tmp_path / "v", ["a.mp4", "b.mp4"])
     result = str(tmp_path / "x.json")
     calls = []
@@ -149,10 +162,12 @@ def test_a_stopped_evaluation_keeps_only_what_is_current(change, network, tmp_pa
     monkeypatch.setattr(Judge, "measure", measure)
     with pytest.raises(KeyboardInterrupt):
         run.evaluate_model([folder], JUDGE, result)
+
     if change == "video":
         _write_videos(tmp_path / "v", ["a.mp4"], frames=6)
     recipe = recipes.annotate_recipe("embedded", []) if change == "recipe" else JUDGE
     run.evaluate_model([folder], recipe, result, options=Networks(subject=network if change == "network" else None))
+
     assert calls[2:] == (["b"] if change == "nothing" else ["a", "b"])
 
 
@@ -162,7 +177,7 @@ def test_a_file_of_the_user_is_not_replaced(tmp_path):
         run.evaluate_model([_write_videos(tmp_path / "v", ["a.mp4"])], JUDGE, str(tmp_path / "mine.json"))
 
 
-def test_every_file_is_measured_or_named(tmp_path, capsys):
+def test_listing_videos_gives_unique_ids_and_warns_about_other_files(tmp_path, capsys):
     folder = _write_videos(tmp_path, ["x/1.mp4", "y/1.mp4", "a.b.mp4", "a-b.mp4"])
     (tmp_path / "2.gif").touch()
     clips = [read() for read in inputs.list_clips(folder)]
@@ -171,17 +186,18 @@ def test_every_file_is_measured_or_named(tmp_path, capsys):
     assert f"not measured: 1 file without the suffix of a video, such as {tmp_path}/2.gif" in capsys.readouterr().err
 
 
-def test_real_clips_are_the_matching_test_set(tmp_path):
+def test_real_clips_come_from_the_test_set_that_shares_most_names_with_the_generated_clips(tmp_path):
     out = str(corpus.write(tmp_path, height=32, width=48))
     ids = shards.read_index(out)["clip_id"].to_pylist()
     sets = {"general": ids[:3], "complex": ids[2:5]}
     (tmp_path / "report").mkdir()
     (tmp_path / "report" / "summary.json").write_text(json.dumps({"evaluation": sets}))
+
     for names, expected in ((ids[2:4], "complex"), (ids[:2], "general"), (["other"], "general")):
         assert [read().id for read in inputs.list_real(out, names)[1]] == sets[expected]
 
 
-def test_a_sample_has_no_clip_twice_and_says_its_size(tmp_path, capsys):
+def test_evaluation_batches_are_distinct_clips_and_their_number_is_logged(tmp_path, capsys):
     root = str(corpus.write(tmp_path, height=32, width=48, weight=lambda number: 1.0 + 9 * (number == 0)))
     stream = Stream(root, sizes=[Size(frames=9, height=32, width=48)])
     batches = decoder.read_batches(stream, root, recipes.train_recipe("tiny", []), 4)
@@ -201,18 +217,18 @@ def test_a_missing_network_is_refused_by_its_name(tmp_path):
         run.evaluate_model([], JUDGE, options=Networks(subject=str(tmp_path / "dino.pt")))
 
 
-def test_distances_ask_for_real_clips(network):
+def test_fid_requires_real_clips(network):
     with pytest.raises(InputError, match="--real"):
         run.evaluate_model([], JUDGE, options=Networks(fid=network))
 
 
-def test_nothing_to_judge_is_refused(tmp_path):
+def test_a_folder_without_clips_is_refused(tmp_path):
     (tmp_path / "shards").mkdir()
     with pytest.raises(InputError, match=r"no clip|no shard"):
         run.evaluate_model([str(tmp_path)], JUDGE)
 
 
-def test_a_video_of_two_sizes_is_refused_by_its_name(tmp_path):
+def test_a_video_that_changes_resolution_is_refused(tmp_path):
     parts = ([videos.pattern(n, *size) for n in range(4)] for size in ((48, 64), (96, 128)))
     path = videos.write_sizes(tmp_path / "call.webm", parts)
     with pytest.raises(

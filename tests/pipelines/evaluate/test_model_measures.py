@@ -32,9 +32,10 @@ def test_vbench_looks_at_eight_frames_a_second():
     assert [measures.frame_step(fps) for fps in (3.0, 8.0, 10.0, 12.0, 16.0, 24.0)] == [1, 1, 1, 2, 2, 3]
 
 
-def test_a_video_is_dynamic_above_the_published_speed_in_enough_pairs():
+def test_a_video_is_dynamic_if_a_quarter_of_its_frames_exceed_the_vbench_flow_threshold():
     assert not measures.is_dynamic(_uniform_flow(48, 6.0))
     assert measures.is_dynamic(_uniform_flow(48, 6.01))
+
     flow = _uniform_flow(48, 0.0)
     flow[:11, ..., 0] = 7
     assert not measures.is_dynamic(flow)  # of 49 frames, 12 pairs must move
@@ -42,19 +43,21 @@ def test_a_video_is_dynamic_above_the_published_speed_in_enough_pairs():
     assert measures.is_dynamic(flow)
 
 
-def test_at_any_rate_the_same_motion_is_as_dynamic():
+def test_flow_is_chained_to_eight_frames_per_second_at_any_frame_rate():
     slow = _uniform_flow(48, 4.0, 32, 32)
     assert np.array_equal(measures.sampled_flow(slow, 8.0), slow)
     twice = measures.sampled_flow(slow, 16.0)
     assert twice.shape == (24, 32, 32, 2)
     assert np.allclose(twice[..., 0], 8)
     assert measures.sampled_flow(slow, 24.0).shape == (16, 32, 32, 2)
+
+    # At 32 fps, the chained flow must match the true flow over four frames.
     clip = scene.tiny("many_moving")
     followed = measures.sampled_flow(clip.flow.forward, 32.0)
     assert np.median(np.abs(followed - clip.key_flow.forward)) < 0.02
 
 
-def test_five_percent_of_the_pixels_are_enough():
+def test_a_video_is_dynamic_if_five_percent_of_its_pixels_move():
     flow = _uniform_flow(4, 0.0)
     flow[:, :13, :, 0] = 7  # 13 of 256 rows: 5.08 %
     assert measures.is_dynamic(flow)
@@ -62,7 +65,7 @@ def test_five_percent_of_the_pixels_are_enough():
     assert not measures.is_dynamic(flow)
 
 
-def test_object_motion_needs_a_hundredth_of_a_quarter_of_the_frames():
+def test_object_motion_needs_one_percent_of_the_area_in_a_quarter_of_the_frames():
     dynamic = np.zeros((8, 10, 20), bool)
     dynamic[:, 0, 0] = True
     dynamic[0] = True
@@ -71,7 +74,7 @@ def test_object_motion_needs_a_hundredth_of_a_quarter_of_the_frames():
     assert measures.has_object_motion(dynamic)
 
 
-def test_consistency_and_faithfulness_by_hand():
+def test_vbench_consistency_scores_match_a_hand_calculation():
     features = _features((1, 0), (1, 0), (0, 2), (-1, 0))
     assert measures.consistency(features) == pytest.approx(((1 + 1) + (0 + 0) + (0 + 0)) / 2 / 3)
     image = _features((3, 0))
@@ -80,7 +83,7 @@ def test_consistency_and_faithfulness_by_hand():
     assert measures.faithfulness(image, turned) == pytest.approx(0.4 * 0.5**0.5)
 
 
-def test_smooth_motion_scores_one():
+def test_motion_smoothness_is_one_minus_the_frame_interpolation_error():
     rgb = np.arange(9, dtype=np.uint8)[:, None, None, None] * np.full((1, 4, 4, 3), 10, np.uint8)
 
     def _halfway(frames: np.ndarray) -> np.ndarray:
@@ -98,67 +101,78 @@ def _normal(features: torch.Tensor, parts: int = 7) -> measures.Gaussian:
     return normal
 
 
-def test_frechet_of_two_normals():
+def test_frechet_distance_from_running_statistics_matches_the_closed_form():
     rng = torch.Generator().manual_seed(0)
     sample = torch.randn(4000, 3, generator=rng, dtype=torch.float64)
     assert _normal(sample).covariance.allclose(sample.T.cov())
     assert measures.frechet(_normal(sample), _normal(sample, 4000)) == pytest.approx(0, abs=1e-9)
+
     scale = torch.tensor([2.0, 1.0, 0.5]).double()
     expected = 3 + float(((scale - 1).square() * sample.var(0)).sum())
     other = sample * scale + (1 - sample.mean(0) * (scale - 1))
     assert measures.frechet(_normal(sample), _normal(other)) == pytest.approx(expected, rel=1e-9)
+
     with pytest.raises(InputError, match="at least two"):
         measures.frechet(_normal(sample[:1]), _normal(sample))
 
 
-def test_what_is_decoded_is_measured_apart_where_objects_move():
+def test_decoder_metrics_detect_scene_flow_that_leaks_into_static_pixels():
     batch = examples.batch("many_moving")
     truth = examples.truth(batch)
-    found = decoder.measure_prediction(truth, batch)
-    assert max(value for name, value in found.items() if name not in ("d1.25 scaled", "mask IoU")) < 1e-2
-    assert found["mask IoU"] == 1
+
+    scores = decoder.measure_prediction(truth, batch)
+    assert max(value for name, value in scores.items() if name not in ("d1.25 scaled", "mask IoU")) < 1e-2
+    assert scores["mask IoU"] == 1
+
     leaking = examples.changed(truth, scene_flow=truth.scene_flow + 0.1)
     assert decoder.measure_prediction(leaking, batch)["scene flow static"] == pytest.approx(0.1 * 3**0.5, rel=1e-4)
 
 
-def test_geometry_against_itself_is_perfect_whatever_its_unit():
+def test_geometry_metrics_are_invariant_to_the_scale_of_the_scene():
     clip = scene.tiny("orbit")
     shrunk = replace(clip.depth, z=clip.depth.z * np.float32(0.1), metric=False)
     poses = clip.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= 0.1
-    made = clip.with_(depth=shrunk, cameras=replace(clip.cameras, world_from_cam=poses, metric=False))
-    found = measures.measure_geometry(made, clip)
-    assert found["log_rmse"] < 1e-5
-    assert found["delta_1.25"] == 100
-    assert found["ate"] < 1e-6
-    assert found["rre_deg"] < 1e-4
+    generated = clip.with_(depth=shrunk, cameras=replace(clip.cameras, world_from_cam=poses, metric=False))
+
+    scores = measures.measure_geometry(generated, clip)
+
+    assert scores["log_rmse"] < 1e-5
+    assert scores["delta_1.25"] == 100
+    assert scores["ate"] < 1e-6
+    assert scores["rre_deg"] < 1e-4
     path = np.linalg.norm(np.diff(clip.cameras.world_from_cam[:, :3, 3], axis=0), axis=1).sum()
-    assert measures.measure_camera_motion(made)["length"] == pytest.approx(path / np.median(clip.depth.z), rel=1e-4)
+    assert measures.measure_camera_motion(generated)["length"] == pytest.approx(
+        path / np.median(clip.depth.z), rel=1e-4
+    )
 
 
-def test_geometry_notices_wrong_depth_and_wrong_cameras():
+def test_geometry_metrics_detect_distorted_depth_and_a_frozen_camera():
     clip = scene.tiny("orbit")
     bent = clip.depth.z * np.linspace(1, 2, 64, dtype=np.float32)
-    made = clip.with_(
+    generated = clip.with_(
         depth=replace(clip.depth, z=bent),
         cameras=replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (9, 1, 1))),
     )
-    found = measures.measure_geometry(made, clip)
-    assert found["log_rmse"] > 0.1
-    assert found["ate"] > 0.001
-    assert found["rre_deg"] > 0.05
+
+    scores = measures.measure_geometry(generated, clip)
+
+    assert scores["log_rmse"] > 0.1
+    assert scores["ate"] > 0.001
+    assert scores["rre_deg"] > 0.05
 
 
 @pytest.mark.parametrize("kind", ["orbit", "many_moving", "handheld", "dolly"])
-def test_truth_shows_no_failure(kind):
-    found = measures.find_signatures(scene.tiny(kind))
-    assert not found["geometric_inconsistency"]
-    assert not found["camera_scene_confusion"]
-    assert not found["static_collapse"]
-    assert found["own flow_gap"] < 1e-4
+def test_exact_labels_show_no_failure_mode(kind):
+    scores = measures.find_signatures(scene.tiny(kind))
+    assert not scores["geometric_inconsistency"]
+    assert not scores["camera_scene_confusion"]
+    assert not scores["static_collapse"]
+    assert scores["own flow_gap"] < 1e-4
 
 
 def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
+    """Returns a copy of a nine-frame clip that repeats its first frame, with labels in which nothing moves."""
     still = np.zeros_like(clip.flow.forward)
     nothing = np.zeros_like(clip.key_flow.forward)
     return clip.with_(
@@ -176,41 +190,41 @@ def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
 
 
 def test_a_frozen_clip_is_a_static_collapse():
-    found = measures.find_signatures(_frozen(scene.tiny("orbit")))
-    assert found["static_collapse"]
-    assert not found["geometric_inconsistency"]
+    scores = measures.find_signatures(_frozen(scene.tiny("orbit")))
+    assert scores["static_collapse"]
+    assert not scores["geometric_inconsistency"]
 
 
 def test_depth_that_wobbles_is_inconsistent():
     clip = scene.tiny("orbit")
     wobble = np.where(np.arange(9) % 8 < 4, 1.0, 1.15).astype(np.float32)[:, None, None]
-    found = measures.find_signatures(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
-    assert found["geometric_inconsistency"]
-    assert not found["static_collapse"]
+    scores = measures.find_signatures(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
+    assert scores["geometric_inconsistency"]
+    assert not scores["static_collapse"]
 
 
 def test_scene_flow_against_the_flow_is_inconsistent():
     clip = scene.tiny("many_moving")
     wrong = clip.motion.key_scene_flow + np.float32(0.3)
-    found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
-    assert found["geometric_inconsistency"]
+    scores = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
+    assert scores["geometric_inconsistency"]
 
 
-def test_camera_motion_told_as_scene_motion_is_confusion():
+def test_scene_flow_on_static_pixels_is_camera_scene_confusion():
     clip = scene.tiny("many_moving")
     drift = clip.motion.key_scene_flow + np.where(clip.motion.dynamic[:-1:4, ..., None], 0, 0.1).astype(np.float32)
-    found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
-    assert found["camera_scene_confusion"]
+    scores = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
+    assert scores["camera_scene_confusion"]
 
 
-def test_a_world_that_as_good_as_stands_still_confuses_nothing():
-    tremble = np.float32(1e-4) * np.ones_like(scene.tiny("orbit").motion.key_scene_flow)
+def test_scene_flow_in_a_static_scene_is_flagged_only_if_it_is_large():
+    tiny_flow = np.float32(1e-4) * np.ones_like(scene.tiny("orbit").motion.key_scene_flow)
     clip = _frozen(scene.tiny("orbit"))
-    found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=tremble)))
-    assert not found["camera_scene_confusion"]
-    assert measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=1000 * tremble)))[
-        "camera_scene_confusion"
-    ]
+    trembling = clip.with_(motion=replace(clip.motion, key_scene_flow=tiny_flow))
+    drifting = clip.with_(motion=replace(clip.motion, key_scene_flow=1000 * tiny_flow))
+
+    assert not measures.find_signatures(trembling)["camera_scene_confusion"]
+    assert measures.find_signatures(drifting)["camera_scene_confusion"]
 
 
 def test_tables_have_the_papers_layout():
@@ -219,39 +233,46 @@ def test_tables_have_the_papers_layout():
         "| ours | 1.000 | 0.987 |",
         "| base | - | 0.500 |",
     ]
+
+
+def test_averaging_skips_missing_metrics():
     assert metrics.average([{"a": 1.0, "b": 2.0}, {"a": 3.0}]) == {"a": 2.0, "b": 2.0}
 
 
-def test_video_quality_uses_what_it_is_given():
+def test_video_quality_metrics_are_computed_only_if_their_network_and_input_image_are_given():
     clip = scene.tiny("orbit")
 
     def _colors(rgb: np.ndarray) -> torch.Tensor:
         return torch.tensor(rgb).float().flatten(1)
 
-    seeing = dict.fromkeys(("i2v-s", "i2v-b", "s.c.", "b.c."), _colors)
-    found = measures.measure_quality(clip, seeing, image=clip.rgb[0], interpolate=lambda rgb: rgb[:-1])
-    assert set(found) == {"dynamic", "object dynamic", "m.s.", "i2v-s", "s.c.", "i2v-b", "b.c."}
-    assert 0.5 < found["s.c."] <= 1
-    assert measures.measure_quality(clip, seeing, image=255 - clip.rgb[0])["i2v-s"] < found["i2v-s"] - 0.01
-    assert "i2v-s" not in measures.measure_quality(clip, seeing)
+    backbones = dict.fromkeys(("i2v-s", "i2v-b", "s.c.", "b.c."), _colors)
+    scores = measures.measure_quality(clip, backbones, image=clip.rgb[0], interpolate=lambda rgb: rgb[:-1])
+    assert set(scores) == {"dynamic", "object dynamic", "m.s.", "i2v-s", "s.c.", "i2v-b", "b.c."}
+    assert 0.5 < scores["s.c."] <= 1
+    assert measures.measure_quality(clip, backbones, image=255 - clip.rgb[0])["i2v-s"] < scores["i2v-s"] - 0.01
+    assert "i2v-s" not in measures.measure_quality(clip, backbones)
     assert set(measures.measure_quality(clip)) == {"dynamic", "object dynamic"}
     assert set(measures.measure_quality(clip, {"b.c.": _colors})) == {"dynamic", "object dynamic", "b.c."}
 
 
-def test_without_depth_objects_and_cameras_are_still_measured():
+def test_without_valid_depth_motion_is_still_measured_but_geometry_is_refused():
     clip = scene.tiny("many_moving")
-    blind = clip.with_(depth=replace(clip.depth, z=0 * clip.depth.z, valid=np.zeros_like(clip.depth.valid)))
-    assert measures.measure_quality(blind)["object dynamic"] == 1
-    assert set(measures.measure_camera_motion(blind)) == {"rotation_deg"}  # these cameras have no known unit
+    no_depth = clip.with_(depth=replace(clip.depth, z=0 * clip.depth.z, valid=np.zeros_like(clip.depth.valid)))
+
+    assert measures.measure_quality(no_depth)["object dynamic"] == 1
+    assert set(measures.measure_camera_motion(no_depth)) == {"rotation_deg"}  # these cameras have no known unit
     assert (
-        measures.measure_camera_motion(blind.with_(cameras=replace(clip.cameras, source="flow_ba(dis)")))["length"] > 0
+        measures.measure_camera_motion(no_depth.with_(cameras=replace(clip.cameras, source="flow_ba(dis)")))["length"]
+        > 0
     )
+
     still = replace(clip.cameras, degenerate="static_camera")
     with pytest.raises(InputError, match="the estimated cameras are flagged static_camera"):
-        measures.measure_geometry(clip, blind.with_(cameras=still))
+        measures.measure_geometry(clip, no_depth.with_(cameras=still))
 
 
-def test_errors_of_the_truth_are_none_and_what_is_not_labeled_is_left_out():
+def test_decoder_metrics_are_perfect_for_an_exact_prediction_and_skip_missing_labels():
+    """The predicted depth is three times too large, which only the unaligned depth metric may notice."""
     clip = scene.clip("orbit", frames=9, height=48, width=64, focal=60.0)
     batch = sample.collate([targets.from_clip(clip, 9, 48, 64)])
     perfect = Predicted(
@@ -262,11 +283,13 @@ def test_errors_of_the_truth_are_none_and_what_is_not_labeled_is_left_out():
         sky_logit=batch.sky.float() - 0.5,
         scene_flow=batch.scene_flow,
     )
-    found = decoder.measure_prediction(perfect, batch)
-    assert found.pop("mask IoU") == found.pop("d1.25 scaled") == 1
-    assert found.pop("depth log-RMSE") == pytest.approx(np.log(3), rel=1e-3)
-    assert list(found.values()) == pytest.approx([0] * len(found), abs=2e-3)
-    assert {"camera position", "scene flow moving"} <= found.keys()
+
+    scores = decoder.measure_prediction(perfect, batch)
+    assert scores.pop("mask IoU") == scores.pop("d1.25 scaled") == 1
+    assert scores.pop("depth log-RMSE") == pytest.approx(np.log(3), rel=1e-3)
+    assert list(scores.values()) == pytest.approx([0] * len(scores), abs=2e-3)
+    assert {"camera position", "scene flow moving"} <= scores.keys()
+
     bare = sample.collate([targets.from_clip(clip.with_(cameras=None, motion=None), 9, 48, 64)])
     names = decoder.measure_prediction(perfect, bare).keys()
     assert {name.split()[0] for name in names} == {"depth", "d1.25"}

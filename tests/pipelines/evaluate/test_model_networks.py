@@ -42,7 +42,7 @@ def _rgb(frames: int = 5) -> np.ndarray:
     return np.random.default_rng(0).integers(0, 256, (frames, 24, 32, 3), dtype=np.uint8)
 
 
-def test_a_folder_of_transformers_is_a_backbone(tmp_path):
+def test_a_transformers_vit_backbone_returns_its_class_token(tmp_path):
     from transformers import ViTConfig, ViTModel
 
     config = ViTConfig(
@@ -52,10 +52,12 @@ def test_a_folder_of_transformers_is_a_backbone(tmp_path):
     network.save_pretrained(tmp_path)
     (tmp_path / "preprocessor_config.json").write_text(json.dumps({"image_mean": [0, 0, 0], "image_std": [1, 1, 1]}))
     rgb = np.full((2, 32, 32, 3), 51, np.uint8)
-    found = networks.backbone(str(tmp_path))(rgb)
+
+    features = networks.backbone(str(tmp_path))(rgb)
+
     with torch.no_grad():
         expected = network(pixel_values=torch.full((2, 3, 32, 32), 0.2)).last_hidden_state[:, 0]
-    assert torch.allclose(found, expected, atol=1e-5)
+    assert torch.allclose(features, expected, atol=1e-5)
 
 
 class _Size(nn.Module):
@@ -66,13 +68,15 @@ class _Size(nn.Module):
         return torch.cat((torch.tensor([[float(x.shape[2]), float(x.shape[3])]]).expand(len(x), 2), ends), -1)
 
 
-def test_each_measure_sees_frames_as_vbench_shows_them(saved):
-    """A wide frame whose left end is black and whose right end is white."""
+def test_backbone_inputs_are_resized_and_cropped_as_in_vbench(saved):
+    """The frame is black at the left and white at the right. The fake network returns its size and border colors."""
     path = saved(_Size())
     rgb = np.zeros((1, 100, 200, 3), np.uint8)
     rgb[:, :, 40:160] = 127
     rgb[:, :, 160:] = 255
-    whole, middle, squeezed = (networks.backbone(path, sees)(rgb)[0] for sees in ("whole", "middle", "squeezed"))
+
+    whole, middle, squeezed = (networks.backbone(path, view)(rgb)[0] for view in ("whole", "middle", "squeezed"))
+
     assert whole[:2].tolist() == [224, 448]
     assert middle[:2].tolist() == squeezed[:2].tolist() == [224, 224]
     assert whole[2] < middle[2] < whole[3]
@@ -80,37 +84,44 @@ def test_each_measure_sees_frames_as_vbench_shows_them(saved):
     assert squeezed[3] > middle[3]
 
 
-def test_of_clip_the_image_embedding_is_taken(tmp_path):
+def test_a_clip_backbone_returns_the_image_embedding_from_safetensors_or_bin_weights(tmp_path):
     from transformers import CLIPConfig, CLIPModel
 
-    part = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
+    tower = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
     config = CLIPConfig(
-        text_config={**part, "vocab_size": 64, "max_position_embeddings": 8},
-        vision_config={**part, "image_size": 32, "patch_size": 16},
+        text_config={**tower, "vocab_size": 64, "max_position_embeddings": 8},
+        vision_config={**tower, "image_size": 32, "patch_size": 16},
         projection_dim=12,
     )
     model = CLIPModel(config)
     model.save_pretrained(tmp_path)
+
     expected = networks.backbone(str(tmp_path), "middle")(_rgb())
     assert expected.shape == (5, 12)
-    (tmp_path / "model.safetensors").unlink()  # the published one is a .bin, which is read without running what it says
+
+    (tmp_path / "model.safetensors").unlink()  # the published checkpoint is a .bin file
     torch.save(model.state_dict(), tmp_path / "pytorch_model.bin")
     assert torch.equal(networks.backbone(str(tmp_path), "middle")(_rgb()), expected)
 
 
-def test_torchscript_files_see_what_their_task_defines(saved):
+def test_torchscript_metric_networks_receive_frames_in_their_expected_range_and_layout(saved):
     rgb = _rgb()
     assert networks.backbone(saved(_Mean()))(rgb).shape == (5, 3)
+
+    # Inception gets values from 0 to 255.
     whole = torch.tensor(rgb).double().mean((1, 2))
     assert torch.allclose(networks.frame_features(saved(_Mean()))(rgb), whole, atol=1e-3)
+
     middle = networks.interpolator(saved(_Middle()))(rgb)
     assert np.abs(middle.astype(int) - (rgb[:-1].astype(int) + rgb[1:]) / 2).max() <= 1
+
+    # I3D gets the whole video, with values from -1 to 1.
     low, high, frames = networks.video_features(saved(_Published()))(rgb)[0].tolist()
     assert -1 <= low < high <= 1
     assert frames == 5
 
 
-def test_weights_are_told_by_their_hash(tmp_path):
+def test_weight_hash_tells_files_apart_but_ignores_their_folder(tmp_path):
     for name, content in (("a", b"1"), ("b", b"2"), ("again/a", b"1")):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_bytes(content)
@@ -118,7 +129,7 @@ def test_weights_are_told_by_their_hash(tmp_path):
     assert first == again != second
 
 
-def test_what_is_no_network_is_refused(tmp_path):
+def test_loading_a_missing_or_invalid_network_raises_an_input_error(tmp_path):
     (tmp_path / "x.pt").write_bytes(b"nothing")
     with pytest.raises(InputError, match=r"x\.pt: not a TorchScript"):
         networks.backbone(str(tmp_path / "x.pt"))
@@ -129,7 +140,7 @@ def test_what_is_no_network_is_refused(tmp_path):
         networks.backbone(str(tmp_path))
 
 
-def test_a_torch_without_torchscript_is_named(saved, monkeypatch):
+def test_loading_explains_that_a_torch_version_lacks_torchscript(saved, monkeypatch):
     path = saved(_Middle())
     monkeypatch.delattr(torch.jit, "load", raising=False)
     monkeypatch.delattr(torch.jit, "_serialization")

@@ -1,4 +1,4 @@
-"""The networks of `evaluate model` from files as they are published. The numbers come from the original programs, fed the same."""
+"""Tests the networks of `evaluate model`. The expected numbers come from their official implementations."""
 
 import json
 import threading
@@ -22,13 +22,13 @@ DREAMSIM = 0.093620, -0.002962, -0.003072, -0.003109
 
 
 def filled(module: nn.Module) -> dict[str, Tensor]:
-    """Weights that any program can make: waves, as large as a layer bears."""
-    made = {}
+    """Makes a deterministic state dict of sine waves, which the official implementation can be given too."""
+    state = {}
     for number, (key, value) in enumerate(sorted(module.state_dict().items())):
         waves = torch.sin(torch.arange(value.numel(), dtype=torch.float64) * (1 + 0.01 * number)).view_as(value)
         scale = 0.1 if value.ndim < 2 else 1.5 / max(1, value[0].numel()) ** 0.5
-        made[key] = ((value.ndim < 2 and "norm" in key and "weight" in key) + scale * waves).float()
-    return made
+        state[key] = ((value.ndim < 2 and "norm" in key and "weight" in key) + scale * waves).float()
+    return state
 
 
 def pattern(height: int, width: int, phase: float = 0.0) -> Tensor:
@@ -39,20 +39,22 @@ def pattern(height: int, width: int, phase: float = 0.0) -> Tensor:
 
 @pytest.mark.slow
 @torch.no_grad()
-def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
+def test_amt_interpolation_matches_the_official_implementation(tmp_path: Path) -> None:
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
     network = vbench_weights.load("interpolator", str(tmp_path / "amt-s.pth"))
     assert isinstance(network, nn.Module)
-    made = network(pattern(136, 150), pattern(136, 150, 0.3)).flatten()
-    found = made.mean(), made[100], made[len(made) // 2], made[-100]
-    assert [float(value) for value in found] == pytest.approx(AMT, abs=2e-5)
+
+    frame = network(pattern(136, 150), pattern(136, 150, 0.3)).flatten()
+    samples = frame.mean(), frame[100], frame[len(frame) // 2], frame[-100]
+    assert [float(value) for value in samples] == pytest.approx(AMT, abs=2e-5)
+
     with pytest.raises(InputError, match="AMT was given 64x150 pixels, expected at least 128 a side"):
         network(pattern(64, 150), pattern(64, 150))
 
 
 @pytest.fixture
 def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """As its own package leaves it, but narrow."""
+    """Writes narrow DreamSim weights in the folder layout of the official package."""
     monkeypatch.setattr(dreamsim, "WIDTH", 48)
     folder = tmp_path / "dreamsim"
     (folder / dreamsim.DINO_FILE).parent.mkdir(parents=True)
@@ -61,6 +63,7 @@ def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for kind, file in dreamsim.PARTS.items():
         to_embedding = torch.sin(torch.arange(48 * 32.0)).view(48, 32) * 0.2
         torch.save({"state_dict": {**filled(dreamsim.ViT(kind)), "proj": to_embedding}}, folder / file)
+
     adapters = {}
     for part in range(3):
         for block in range(12):
@@ -73,41 +76,44 @@ def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @torch.no_grad()
-def test_dreamsim_gives_the_original_features(dreamsim_folder: Path) -> None:
+def test_dreamsim_features_match_the_official_implementation(dreamsim_folder: Path) -> None:
     network = vbench_weights.load("image_background", str(dreamsim_folder))
     assert isinstance(network, nn.Module)
-    found = network(pattern(224, 224))[0]
-    assert found.shape == (48 + 2 * 32,)
-    assert found[[0, 50, 75, 100]].tolist() == pytest.approx(DREAMSIM, abs=1e-5)
+    features = network(pattern(224, 224))[0]
+    assert features.shape == (48 + 2 * 32,)
+    assert features[[0, 50, 75, 100]].tolist() == pytest.approx(DREAMSIM, abs=1e-5)
 
 
-def test_fetched_networks_are_taken_without_being_named(
+def test_downloaded_metric_networks_are_unpacked_and_then_found_automatically(
     dreamsim_folder: Path, server_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From addresses on this machine: an archive is unpacked, and what is there is not asked for again."""
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
     with zipfile.ZipFile(tmp_path / "pretrained.zip", "w") as archive:
         for path in dreamsim_folder.rglob("*"):
             archive.write(path, path.relative_to(dreamsim_folder))
-    places = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
+
+    served_names = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
     for option in ("image_background", "interpolator"):
         network = vbench_weights.NETWORKS[option]
-        files = {file: f"{server_url}/{places[file]}" for file in network.files if file in places}
+        files = {file: f"{server_url}/{served_names[file]}" for file in network.files if file in served_names}
         monkeypatch.setitem(vbench_weights.NETWORKS, option, replace(network, files=files))
         assert vbench_weights.NETWORKS[option].find() is None
         assert vbench_weights.NETWORKS[option].fetch() == vbench_weights.NETWORKS[option].find()
+
     with pytest.raises(
         InputError, match="CLIP ViT-B/32: not on this machine, run `worldreel tools weights fetch --recipe evaluate`"
     ):
         vbench_weights.check()
+
+    # The server no longer has this file, so fetching it again must use the local copy.
     (tmp_path / "amt-s.pth").unlink()
-    given = judge.Networks().with_fetched()
-    assert given.background is None
-    assert given.interpolator == vbench_weights.NETWORKS["interpolator"].fetch()
-    assert isinstance(vbench_weights.load("image_background", str(given.image_background)), nn.Module)
+    paths = judge.Networks().with_fetched()
+    assert paths.background is None
+    assert paths.interpolator == vbench_weights.NETWORKS["interpolator"].fetch()
+    assert isinstance(vbench_weights.load("image_background", str(paths.image_background)), nn.Module)
 
 
-def test_backbones_that_normalize_by_themselves_see_what_vbench_shows() -> None:
+def test_a_module_backbone_receives_center_crops_without_normalization() -> None:
     class Corner(nn.Module):
         def forward(self, x: Tensor) -> Tensor:
             return torch.stack((x[:, 0, 0, 0], x[:, 0, -1, -1], torch.full_like(x[:, 0, 0, 0], x.shape[3])), 1)

@@ -37,7 +37,7 @@ def errors(depth: list[float], iou: list[float]) -> list[dict[str, float]]:
 
 
 def row(markdown: str, name: str, *, under: str) -> dict[str, str]:
-    """The cells of a row by their columns, from the table whose first column is `under`; empty if there is no such row."""
+    """Returns a row's cells by column, from the table whose first column is `under`, or {} if there is none."""
     (table,) = (part for part in markdown.split("\n\n") if part.startswith(f"| {under} |"))
     header, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines())
     return next((dict(zip(header[1:], cells[1:])) for cells in rows if cells[0] == name), {})
@@ -54,27 +54,27 @@ def test_agreements_and_disagreements_are_counted() -> None:
 
 
 def test_precision_and_recall_are_counted() -> None:
-    found = row(page(SCORES, ERRORS), "all", under="recordings")
-    assert (found["clips"], found["right"], found["kept"]) == ("10", "7", "3")
-    assert found["kept that are right"] == "3 of 3"
-    assert found["right that are kept"] == "3 of 7"
+    cells = row(page(SCORES, ERRORS), "all", under="recordings")
+    assert (cells["clips"], cells["right"], cells["kept"]) == ("10", "7", "3")
+    assert cells["kept that are right"] == "3 of 3"
+    assert cells["right that are kept"] == "3 of 7"
 
 
 def test_a_threshold_counts_the_right_and_wrong_clips_that_it_rejects() -> None:
-    found = row(page(SCORES, ERRORS), "rigid_key_px", under="score")
-    assert found["rejects"] == "above 2"
-    assert (found["clips"], found["wrong"], found["right, alone"]) == ("7", "3", "4")
+    cells = row(page(SCORES, ERRORS), "rigid_key_px", under="score")
+    assert cells["rejects"] == "above 2"
+    assert (cells["clips"], cells["wrong"], cells["right, alone"]) == ("7", "3", "4")
 
 
 def test_wrong_clips_are_counted_by_their_error() -> None:
-    said = page(SCORES, ERRORS)
-    depth = row(said, "depth", under="error")
-    masks = row(said, "masks", under="error")
+    text = page(SCORES, ERRORS)
+    depth = row(text, "depth", under="error")
+    masks = row(text, "masks", under="error")
     assert depth == {"wrong if": "static_depth.abs_rel above 0.1", "clips": "3", "rejected": "3"}
     assert masks == {"wrong if": "dynamic.iou below 0.5", "clips": "1", "rejected": "1"}
 
 
-def test_a_clip_without_a_number_is_not_too_wrong() -> None:
+def test_a_missing_metric_does_not_fail_its_criterion() -> None:
     """A still camera has no error of its path."""
     beyond = Usable().beyond([{}, {"cameras.ate_percent": 3.0}, {"static_depth.coverage": 0.1}])
     assert beyond["position"].tolist() == [False, True, False]
@@ -82,15 +82,15 @@ def test_a_clip_without_a_number_is_not_too_wrong() -> None:
 
 
 def test_the_scores_of_right_clips_are_summarized_by_a_quantile() -> None:
-    found = row(page(SCORES, ERRORS), "rigid_key_px", under="score")
-    assert found["95 % of right within"] == "6.7"  # of 0, 1, 2, 3, 4, 6 and 7
+    cells = row(page(SCORES, ERRORS), "rigid_key_px", under="score")
+    assert cells["95 % of right within"] == "6.7"  # of 0, 1, 2, 3, 4, 6 and 7
 
 
 def test_a_score_is_correlated_with_each_error_that_varies() -> None:
     iou = np.linspace(0.9, 0.2, 10).tolist()  # worse and worse as the score grows
-    found = row(page(SCORES, errors([0.01] * 10, iou)), "rigid_key_px", under="score")
-    assert found["dynamic.iou"] == "1"
-    assert found["static_depth.abs_rel"] == "–"
+    cells = row(page(SCORES, errors([0.01] * 10, iou)), "rigid_key_px", under="score")
+    assert cells["dynamic.iou"] == "1"
+    assert cells["static_depth.abs_rel"] == "–"
 
 
 def test_scores_that_no_clip_has_are_left_out() -> None:

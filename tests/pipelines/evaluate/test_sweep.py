@@ -49,7 +49,7 @@ FAST = [
 
 @pytest.fixture(scope="module")
 def out(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """Three true clips, one whose depth drifts away, and one more as a run of its own to measure on."""
+    """Writes a dataset of three clips, one with drifting depth, and beside it a held-out dataset that shares a clip."""
     folder = tmp_path_factory.mktemp("data")
     clips = [scene.clip(k, frames=9, height=48, width=72, focal=66.0) for k in ("dolly", "orbit", "lateral", "follow")]
     ramp = np.linspace(1, 2, 9, dtype=np.float32)[:, None, None]
@@ -76,6 +76,7 @@ class Resumed:
 
 @pytest.fixture(scope="module")
 def resumed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Resumed:
+    """Runs a sweep, interrupts it before its second training, and resumes it to the end."""
     folder = tmp_path_factory.mktemp("sweep")
     recipe = sweep_recipe("default", [*FAST, "control=true", f"held_out={Path(out).parent / 'true'}"])
     trained: list[str] = []
@@ -158,44 +159,51 @@ def test_a_sweep_is_refused_when_its_recipe_has_changed(out: str, resumed: Resum
         sweep.sweep(out, str(resumed.folder), load(SweepRecipe, resumed.recipe, ["seeds=[1]"]))
 
 
-def test_a_sweep_continues_in_a_release_with_more_options(out: str, tmp_path: Path) -> None:
+def test_a_sweep_resumes_if_its_saved_recipe_lacks_a_newer_option(out: str, tmp_path: Path) -> None:
     recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     rows = sweep.sweep(out, str(tmp_path), recipe)
     definition = (tmp_path / "sweep.json").read_text()
     older = definition.replace(r"  divergence: 3.0\n", "")
     assert older != definition
     (tmp_path / "sweep.json").write_text(older)
+
     assert sweep.sweep(out, str(tmp_path), recipe) == rows
 
 
 @pytest.mark.parametrize("change", ["review", "shard"])
-def test_a_sweep_is_refused_when_its_clips_have_changed(change: str, out: str, tmp_path: Path) -> None:
+def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_or_shards_changed(
+    change: str, out: str, tmp_path: Path
+) -> None:
     copy = shutil.copytree(out, tmp_path / "out")
     recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
+
     if change == "review":
         reviews.store(str(copy), {next(shards.read_clips(copy)).id: "keep"})
     else:
         with output.write(copy, kinds.CLIPS) as target:  # the same files, as other labels of equal size would be
             target.commit({"shards/a-000000": current.result_of("a-000000", "other")})
+
     with pytest.raises(InputError, match="holds a sweep with other clips"):
         sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
 
 
 @pytest.mark.slow
-def test_one_selection_is_trained_once(out: str, tmp_path: Path) -> None:
+def test_sweep_skips_training_for_settings_that_select_the_same_clips_or_none(out: str, tmp_path: Path) -> None:
     recipe = sweep_recipe("default", [*FAST, "strictness=[1,0.9,1000000]", f"held_out={Path(out).parent / 'true'}"])
-    one, same, none = sweep.sweep(out, str(tmp_path), recipe)
+
+    first, same, empty = sweep.sweep(out, str(tmp_path), recipe)
+
     assert (same["note"], same["run"], same["measures"]) == (
         "the selection of strictness 1",
-        one["run"],
-        one["measures"],
+        first["run"],
+        first["measures"],
     )
-    assert (none["clips"], none["note"], none["measures"]) == (0, "no clip is kept", {})
+    assert (empty["clips"], empty["note"], empty["measures"]) == (0, "no clip is kept", {})
     assert json.loads((tmp_path / "points" / "001" / "result.json").read_text()) == same
 
 
-def test_a_control_trains_on_as_many_clips_drawn_from_all(resumed: Resumed) -> None:
+def test_a_control_run_trains_on_equally_many_random_clips(resumed: Resumed) -> None:
     control = resumed.rows[-1]
     assert (control["label"], control["control"]) == ("strictness 1, as many at random", True)
     assert [row["clips"] for row in resumed.rows] == [2, 1, 1]  # the strict point drops the drifting clip
@@ -237,22 +245,28 @@ def test_a_decoder_reads_the_labels_and_is_scored_against_the_ground_truth(out: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rendered", ["rooms", "worlds"])
-def test_rendered_clips_are_compared_with_all_labels_and_with_curated_ones(
+def test_sweep_compares_synthetic_data_alone_with_added_uncurated_and_curated_clips(
     rendered: str, out: str, filmed: Path, tmp_path: Path
 ) -> None:
     options = [*FAST, "strictness=[null,1]", f"{rendered}=2", f"filmed={filmed}", "train.partial_clips=true"]
+
     rows = sweep.sweep(out, str(tmp_path), sweep_recipe("default", options))
+
     assert [(row["label"], row["clips"]) for row in rows] == [
         (f"{rendered} alone", 0),
         ("not curated", 2),
         ("strictness 1", 2),
     ]
+
+    # Video v2 is held out, and v1 has drifting depth, which only curation excludes.
     for point, is_curated in (("001", False), ("002", True)):
-        place = str(tmp_path / "points" / point)
-        trusted = {row["source"]: row["trusted"] for row in read_selection(place, ["source", "trusted"]).to_pylist()}
+        point_folder = str(tmp_path / "points" / point)
+        trusted = {
+            row["source"]: row["trusted"] for row in read_selection(point_folder, ["source", "trusted"]).to_pylist()
+        }
         assert "v2" not in trusted
         assert ("depth" not in trusted["v1"]) == is_curated
-        assert PixelFilter.of(read_schema(place).metadata).soft_weights == is_curated
+        assert PixelFilter.of(read_schema(point_folder).metadata).soft_weights == is_curated
     assert "| trivial prediction | 0 | 0 |" in (tmp_path / "table.md").read_text()
 
 

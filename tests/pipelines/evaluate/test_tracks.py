@@ -15,9 +15,11 @@ from worldreel.train.config import Size
 
 
 @pytest.mark.parametrize("layout", ["track", "tracks"])
-def test_true_scene_flow_has_no_error_and_no_motion_has_one(layout, tmp_path):
+def test_relative_error_against_point_tracks_is_0_for_exact_scene_flow_and_1_for_no_motion(layout, tmp_path):
     clip = scene.tiny("orbit", frames=17).with_(source="box")
     shards.write_shard(tmp_path / "out", "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
+
+    # Write the exact track of a point on the moving box as ground truth.
     world = scene.build("orbit", frames=17, height=48, width=64, focal=60.0, seed=0)
     row, column = np.argwhere(clip.motion.dynamic[8]).mean(0)
     on_box = raycast.cast(world, 8, np.array([[column], [row]])).local[:, 0]
@@ -31,7 +33,9 @@ def test_true_scene_flow_has_no_error_and_no_motion_has_one(layout, tmp_path):
     folder.mkdir(parents=True)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps))
     np.savez(folder / "truth.npz", frames=np.arange(17), world_from_cam=world.stage_from_cam, **arrays)
+
     windows = RealWindows(str(tmp_path / "out"), str(folder.parent), [], Size(frames=9, height=32, width=48))
+
     assert windows.measure(examples.truth)[TRACK_ERROR] < 0.04
     still = windows.measure(lambda batch: replace(examples.truth(batch), scene_flow=0 * batch.scene_flow))
     assert still[TRACK_ERROR] == pytest.approx(1)

@@ -24,12 +24,12 @@ HALF = 0.7071067811865476
     ],
     ids=["tum", "tum as a table", "kitti", "colmap"],
 )
-def test_each_format_gives_the_same_poses(tmp_path: Path, text: str) -> None:
+def test_tum_kitti_and_colmap_trajectory_files_give_the_same_poses(tmp_path: Path, text: str) -> None:
     (tmp_path / "poses.txt").write_text(text)
     np.testing.assert_allclose(trajectories.read(str(tmp_path / "poses.txt")), POSES, atol=1e-12)
 
 
-def test_other_lines_are_refused(tmp_path: Path) -> None:
+def test_a_trajectory_file_in_an_unknown_format_is_refused(tmp_path: Path) -> None:
     (tmp_path / "poses.txt").write_text("1 2 3\n")
     with pytest.raises(InputError, match="lines of 3 numbers, expected 8"):
         trajectories.read(str(tmp_path / "poses.txt"))
