@@ -132,7 +132,10 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
         remark = f"labels disagree with the frames: most after frame {np.nanargmax(by_step)}, and no cause was found"
         return Audit(verdict="doubtful", agreement=agreement, remark=remark)
     if len(unexamined_steps):
-        remark = f"too little texture: no flow is reliable in {len(unexamined_steps)} of {len(by_step)} steps, first after frame {unexamined_steps[0]}"
+        remark = (
+            f"too little texture: no flow is reliable in {len(unexamined_steps)} of {len(by_step)} steps, "
+            f"first after frame {unexamined_steps[0]}"
+        )
         return Audit(verdict="not determined", agreement=agreement, remark=remark)
     return Audit(verdict="sound", agreement=agreement)
 
@@ -353,7 +356,8 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | N
     num_jumps = np.count_nonzero(jumps)
     return Finding(
         cause=f"depth scale: from frame {worst_frame} on it is {np.exp(jumps[worst_frame]):.2f} times as large",
-        evidence=f"the depth of followed pixels jumps in {num_jumps} of {len(jumps) - 1} steps, and else changes by {median_change:.1%}",
+        evidence=f"the depth of followed pixels jumps in {num_jumps} of {len(jumps) - 1} steps, "
+        f"and else changes by {median_change:.1%}",
         repair=partial(edits.scale_depth, factor=np.exp(-np.cumsum(jumps))),
     )
 
@@ -488,7 +492,8 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
         return None
     return Finding(
         cause="motion mask: it marks other objects than those that move",
-        evidence=f"it marks what is at rest and misses what moves in {len(wrong_frames)} frames, first in frame {min(wrong_frames)}",
+        evidence=f"it marks what is at rest and misses what moves in {len(wrong_frames)} frames, "
+        f"first in frame {min(wrong_frames)}",
     )
 
 

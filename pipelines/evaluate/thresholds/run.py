@@ -37,8 +37,8 @@ def corrupt_and_measure(dataset_folder: str, recipe: CurateRecipe, to: str | Non
             if missing or row["dataset"] == "video" or is_renamed_video:
                 why = f"has no {' or '.join(missing)}" if missing else f"has estimated labels ({labels['depth']})"
                 raise InputError(
-                    f"{dataset_folder}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
-                    "give --truth FOLDER or --filmed FOLDER"
+                    f"{dataset_folder}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; "
+                    "to judge estimated labels, give --truth FOLDER or --filmed FOLDER"
                 )
 
     observed = corruption_report.observe(shards.read_clips(dataset_folder))
