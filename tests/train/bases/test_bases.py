@@ -154,7 +154,7 @@ def test_camera_conditioning_starts_as_a_no_op_is_trainable_and_survives_saving(
 
 def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
     """Generates a video from a saved model with diffusers alone, while our top-level packages cannot be imported."""
-    packages = ("annotate", "curate", "pipelines", "shared", "train")
+    packages = ("worldreel", "annotate", "curate", "pipelines", "shared", "train")
     with pytest.MonkeyPatch.context() as patch:
         for name in [*packages, *(name for name in sys.modules if name.partition(".")[0] in packages)]:
             patch.setitem(sys.modules, name, None)  # importing it fails

@@ -12,13 +12,13 @@ from pydantic import ValidationError
 
 from tests.support import scene
 from tests.support.training import examples
-from worldreel.pipelines.generate.run import SHIPPED
 from worldreel.shared import camera
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import warp
 from worldreel.shared.video import photo
 from worldreel.train.config import ModelConfig, Parallel, Rendering
+from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.experiments import splatting
