@@ -138,7 +138,7 @@ _UNCHANGED = [f.name for f in fields(Labels) if f.name in AnnotatedClip.__datacl
 
 
 @dataclass(frozen=True)
-class Label:
+class LabelSpec:
     """Describes how one kind of label, such as depth, is passed between labeling stages and stored in a clip."""
 
     slots: tuple[str, ...]
@@ -150,19 +150,19 @@ class Label:
 
 
 LABELS = {
-    "flow": Label(("flow", "key_flow"), ("key_flow",)),
-    "raw_depth": Label(("raw_depth",), is_stored=False),
-    "instances": Label(("instances",), is_stored=False),
-    "attached": Label((), is_stored=False),
-    "cameras": Label(("cameras",)),
-    "camera_flags": Label(("cameras",)),
-    "dynamic": Label(("motion",)),
-    "depth": Label(("depth", "points"), ("points", "unit")),
-    "raw_scene_flow": Label((), is_stored=False),
-    "scene_flow": Label(("motion",)),
-    "tracks": Label(("tracks",)),
-    "caption": Label(("caption", "caption_source"), ("caption_source",)),
-    "embedding": Label(("embedding",)),
+    "flow": LabelSpec(("flow", "key_flow"), ("key_flow",)),
+    "raw_depth": LabelSpec(("raw_depth",), is_stored=False),
+    "instances": LabelSpec(("instances",), is_stored=False),
+    "attached": LabelSpec((), is_stored=False),
+    "cameras": LabelSpec(("cameras",)),
+    "camera_flags": LabelSpec(("cameras",)),
+    "dynamic": LabelSpec(("motion",)),
+    "depth": LabelSpec(("depth", "points"), ("points", "unit")),
+    "raw_scene_flow": LabelSpec((), is_stored=False),
+    "scene_flow": LabelSpec(("motion",)),
+    "tracks": LabelSpec(("tracks",)),
+    "caption": LabelSpec(("caption", "caption_source"), ("caption_source",)),
+    "embedding": LabelSpec(("embedding",)),
 }
 """The label names that stages can declare.
 
@@ -219,7 +219,7 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
     return AnnotatedClip(**values, motion=motion, scores=labels.scores)
 
 
-def brought(clip: AnnotatedClip) -> Labels:
+def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
     """Returns the labels that a clip already has from its dataset or from imported files, before any stage runs.
 
     Incomplete labels become inputs for the stages that complete them: depth without cameras becomes `raw_depth`, and
@@ -227,7 +227,7 @@ def brought(clip: AnnotatedClip) -> Labels:
     """
     labels = Labels.of(clip)
     if IMPORTED in clip.scores:
-        labels = _as_unjudged(labels)
+        labels = _mark_as_unchecked(labels)
     if clip.depth is not None and clip.cameras is None:
         labels = replace(labels, depth=None, raw_depth=RawDepth(**vars(clip.depth)))
 
@@ -245,7 +245,7 @@ def brought(clip: AnnotatedClip) -> Labels:
     return labels
 
 
-def _as_unjudged(imported: Labels) -> Labels:
+def _mark_as_unchecked(imported: Labels) -> Labels:
     """Marks labels imported from another tool as unchecked estimates, so that they are checked like our own.
 
     The camera flags are cleared, so that the cameras get diagnosed. The depth becomes `raw_depth`, so that it gets a
@@ -261,7 +261,7 @@ def _as_unjudged(imported: Labels) -> Labels:
     return replace(labels, depth=None, raw_depth=replace(raw_depth, from_network=True))
 
 
-def present(labels: Labels) -> set[str]:
+def list_present(labels: Labels) -> set[str]:
     """Returns the names of the labels that need not be computed.
 
     These are the labels that exist, and the intermediate ones that they make unnecessary. For example, a clip with

@@ -36,8 +36,8 @@ class Plan:
     @classmethod
     def of(cls, stages: Iterable[Stage]) -> "Plan":
         """Orders stages by their dependencies. Those that do not depend on each other keep their order."""
-        unordered = cls(tuple(_without_replaced(list(stages))))
-        return cls(_ordered(unordered._dependencies()))
+        unordered = cls(tuple(_drop_unneeded_fallbacks(list(stages))))
+        return cls(_sort_topologically(unordered._dependencies()))
 
     def outputs(self, stage: Stage) -> tuple[str, ...]:
         """Returns the labels taken from a stage: those it provides, and its optional ones that no other stage provides.
@@ -135,7 +135,7 @@ class Plan:
             replaceable = stage.provides if stage.is_fallback else ()
             for label in (*stage.uses, *replaceable):
                 dependencies[stage] += [
-                    other for other in producers(label, stage) if stage not in _ancestors(other, dependencies)
+                    other for other in producers(label, stage) if stage not in _find_ancestors(other, dependencies)
                 ]
         return dependencies
 
@@ -146,7 +146,7 @@ def _without_segmentation(stage: Stage) -> Stage:
     return replace(stage, load=stage.load_for_given_instances, networks=())
 
 
-def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
+def _drop_unneeded_fallbacks(stages: list[Stage]) -> Iterator[Stage]:
     """Yields all labeling stages except the fallback stages whose labels are provided by other stages.
 
     Raises InputError if two of the remaining stages provide the same label or score.
@@ -167,7 +167,7 @@ def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
         yield stage
 
 
-def _ancestors(stage: Stage, dependencies: dict[Stage, list[Stage]]) -> set[Stage]:
+def _find_ancestors(stage: Stage, dependencies: dict[Stage, list[Stage]]) -> set[Stage]:
     """Returns all stages that `stage` depends on, directly or indirectly."""
     ancestors: set[Stage] = set()
     todo = list(dependencies[stage])
@@ -179,13 +179,13 @@ def _ancestors(stage: Stage, dependencies: dict[Stage, list[Stage]]) -> set[Stag
     return ancestors
 
 
-def _ordered(dependencies: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
+def _sort_topologically(dependencies: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
     """Orders the stages so that each comes after its dependencies. Raises InputError if they form a cycle."""
     order: list[Stage] = []
     while waiting := [stage for stage in dependencies if stage not in order]:
         ready = next((stage for stage in waiting if all(other in order for other in dependencies[stage])), None)
         if ready is None:
-            cycle = " and ".join(str(stage) for stage in waiting if stage in _ancestors(stage, dependencies))
+            cycle = " and ".join(str(stage) for stage in waiting if stage in _find_ancestors(stage, dependencies))
             raise InputError(
                 f"The stages {cycle} require each other's labels, so none of them can run first. Change the option "
                 "`kind` of one of them."

@@ -60,12 +60,12 @@ class Runner:
         Raises:
             InputError: If a stage does not return what it declares.
         """
-        dataset_labels = labels.brought(clip)
+        dataset_labels = labels.extract_dataset_labels(clip)
         keys = self.plan.stage_keys(provenance.fingerprint(clip, dataset_labels))
         restored = provenance.restore(earlier, keys) if earlier else {}
 
-        work = _Work(self, _map_arrays(_read_only, clip), clock or Clock())
-        for stage in self.plan.needed(labels.present(dataset_labels)):
+        work = _ClipLabeling(self, _map_arrays(_read_only, clip), clock or Clock())
+        for stage in self.plan.needed(labels.list_present(dataset_labels)):
             if work.present(before=stage).issuperset(stage.provides):
                 continue  # an earlier stage offered them
             if stage in restored:
@@ -92,7 +92,7 @@ class Runner:
 
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
         """Returns the names of the labeling stages that this clip needs, but whose models this runner did not load."""
-        stages = self.plan.needed(labels.present(labels.brought(clip)))
+        stages = self.plan.needed(labels.list_present(labels.extract_dataset_labels(clip)))
         needed_names = {stage.name for stage in stages}
         segments_objects = any(stage.load_for_given_instances for stage in stages)
         if segments_objects and not labels.has_imported_instances(clip):
@@ -101,7 +101,7 @@ class Runner:
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
         """Returns the licences of the stages that must run to label this clip."""
-        stages = self.plan.needed(labels.present(labels.brought(clip)))
+        stages = self.plan.needed(labels.list_present(labels.extract_dataset_labels(clip)))
         if any("flow" in stage.requires for stage in stages):  # they ask the flow model for further pairs
             stages.append(self._flow_stage)
         return {stage.licence for stage in stages}
@@ -123,7 +123,7 @@ class Runner:
 
         # Annotators of earlier releases return the whole clip.
         if isinstance(outputs, AnnotatedClip):
-            return upgrade.declared_labels(stage, inputs, outputs)
+            return upgrade.extract_declared_labels(stage, inputs, outputs)
 
         undeclared = outputs.by_name().keys() - fields_of((*stage.provides, *stage.offers))
         undeclared |= {f"the score {name}" for name in outputs.scores if name not in (stage.scores or ())}
@@ -136,7 +136,7 @@ class Runner:
         return outputs
 
 
-class _Work:
+class _ClipLabeling:
     """Runs labeling stages on one clip, and passes the outputs of each to the later ones."""
 
     def __init__(self, runner: Runner, clip: AnnotatedClip, clock: Clock) -> None:
@@ -144,20 +144,20 @@ class _Work:
         self._plan = runner.plan
         self._clip = clip
         self._clock = clock
-        self._brought = labels.brought(clip)
+        self._dataset_labels = labels.extract_dataset_labels(clip)
         self._flow = PairFlows(clip.rgb, runner.flow)  # stages need overlapping pairs: each is computed once
-        self._lent: dict[Stage, Labels] = {}
+        self._read_only_labels: dict[Stage, Labels] = {}
         self.results: dict[Stage, StageOutput] = {}
 
     def present(self, before: Stage) -> set[str]:
         """Returns the names of the labels that exist before the stage `before` runs."""
         earlier = (self.results[stage].names for stage in self._plan.before(before) if stage in self.results)
-        return labels.present(self._brought).union(*earlier)
+        return labels.list_present(self._dataset_labels).union(*earlier)
 
     def keep(self, stage: Stage, result: StageOutput) -> None:
         """Stores a stage's output, and makes it available read-only to the later stages."""
         self.results[stage] = result
-        self._lent[stage] = _map_arrays(_read_only, scale_origin.mark_labels(result.labels, stage))
+        self._read_only_labels[stage] = _map_arrays(_read_only, scale_origin.mark_scale_source(result.labels, stage))
         if "flow" in stage.provides:
             self._flow.remember(result.labels.flow, result.labels.key_flow)
 
@@ -185,13 +185,13 @@ class _Work:
     def _collect_inputs(self, stage: Stage) -> Labels:
         """Returns the dataset's own labels, together with those that `stage` reads from earlier stages."""
         input_names = fields_of(self._plan.inputs(stage))
-        inputs = self._brought
+        inputs = self._dataset_labels
         for producer in self._plan.sources(stage):
             if producer not in self.results:
                 continue
             if self.results[producer].left_out & input_names:
                 self.run(producer)  # `--redo` restored its result from a shard, which does not store these labels
-            inputs |= self._lent[producer].only(input_names)
+            inputs |= self._read_only_labels[producer].only(input_names)
         return inputs
 
 

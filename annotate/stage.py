@@ -64,6 +64,6 @@ class Stage:
         return f"{self.name} ({self.kind})"
 
 
-def late(name: str) -> Callable[[], Any]:
+def lazy_loader(name: str) -> Callable[[], Any]:
     """Returns a `Stage.load` that imports `module:function` only when called, so that planning needs no torch."""
     return partial(resolve_name, name)

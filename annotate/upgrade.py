@@ -11,7 +11,7 @@ from .stage import Stage
 log = logging.getLogger(__name__)
 
 
-def declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:
+def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:
     """Extracts the declared labels and the new scores from the output of a legacy annotator, which is a whole clip.
 
     `clip` is the annotator's input. Changes to anything that the annotator does not declare are dropped with a warning.

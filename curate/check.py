@@ -217,7 +217,7 @@ def thresholds_of(check: Config | None) -> dict[str, Thresholds]:
     return {name: thresholds for name, thresholds in check or () if isinstance(thresholds, Thresholds)}
 
 
-def meaning(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str]:
+def describe_failure(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str]:
     """Looks up what it means for a clip if one of its scores fails a threshold on the given side.
 
     Returns:
@@ -262,7 +262,7 @@ def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[st
     thresholds_by_effect = defaultdict[str, list[str]](list)
     for name in type(thresholds).model_fields:
         effect, _, side = name.partition("_")
-        labels, _ = meaning(check, score, "above" if side == "above" else "below")
+        labels, _ = describe_failure(check, score, "above" if side == "above" else "below")
         thresholds_by_effect[_describe_effect(check, "fail" if all_fail else effect, labels)].append(name)
 
     lines = [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]

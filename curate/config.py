@@ -94,7 +94,7 @@ class Splits(Config):
     `split`. `auto` respects them too, but fills a missing validation or test split from the training videos."""
 
     @model_validator(mode="after")
-    def _is_possible(self) -> "Splits":
+    def _validate_group_and_fractions(self) -> "Splits":
         try:
             re.compile(self.group or "")
         except re.error as error:
@@ -166,11 +166,11 @@ class CurateRecipe(Config):
 
     @model_validator(mode="before")
     @classmethod
-    def _of_any_release(cls, options: Any) -> Any:
+    def _upgrade_old_recipe(cls, options: Any) -> Any:
         return upgrade.convert_recipe(options)
 
     @model_validator(mode="after")
-    def _thresholds_exist(self) -> "CurateRecipe":
+    def _validate_per_source(self) -> "CurateRecipe":
         """Raises InputError if an entry of `per_source` overrides a threshold that does not exist."""
         for index, entry in enumerate(self.per_source):
             try:

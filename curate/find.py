@@ -54,22 +54,22 @@ def find_row(dataset_folder: str, clip_id: str) -> IndexRow:
     """
     clip_id = resolve_id(dataset_folder, clip_id)
     selected = find_selected(dataset_folder, clip_id)
-    if selected is not None and (rows := index_rows(dataset_folder, [selected])):
+    if selected is not None and (rows := read_index_rows(dataset_folder, [selected])):
         return rows[clip_id]
 
     # The selection does not say which shard has the clip, so search all indexes.
     nearest = ""
     for ids in shards.iter_index(dataset_folder, ["clip_id", "shard"]):
         if matches := _with_id(ids, clip_id).to_pylist():
-            return index_rows(dataset_folder, matches)[clip_id]
-        nearest = max([nearest, *ids["clip_id"].to_pylist()], key=lambda other: _likeness(clip_id, other))
+            return read_index_rows(dataset_folder, matches)[clip_id]
+        nearest = max([nearest, *ids["clip_id"].to_pylist()], key=lambda other: _id_similarity(clip_id, other))
 
     hint = f"; the nearest is {nearest}" if nearest else ""
     list_command = terminal.command("worldreel", "clips", dataset_folder)
     raise InputError(f"{dataset_folder}: holds no clip {clip_id}{hint} (`{list_command}` lists all)")
 
 
-def index_rows(dataset_folder: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, IndexRow]:
+def read_index_rows(dataset_folder: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, IndexRow]:
     """Reads the full index rows of some clips, and returns them by clip ID.
 
     Each row of `wanted` needs a `clip_id` and a `shard`. Only the indexes of these shards are read. Clips that are no
@@ -95,6 +95,6 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
     return table.filter(pc.equal(table["clip_id"], clip_id))  # pyright: ignore[reportAttributeAccessIssue]
 
 
-def _likeness(clip_id: str, other: str) -> int:
+def _id_similarity(clip_id: str, other: str) -> int:
     """Adds the lengths of the common prefix and suffix of two IDs. For a typo, that is all letters but one."""
     return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))  # noqa: RUF071

@@ -36,7 +36,7 @@ def score_names(score: str) -> list[str]:
     return [f"{score}{SEPARATOR}{number}" for number in range(MAX_RANGES)]
 
 
-def worst_steps(
+def reduce_by_frame_range(
     score: str, pair_values: Float[np.ndarray, " P"], worst: Callable[[Iterable[float]], float] = max
 ) -> dict[str, float]:
     """Reduces a measurement per pair of consecutive frames to its worst value in each frame range and in the clip.

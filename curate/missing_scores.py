@@ -49,7 +49,7 @@ _NEVER_EXPECTED = {
 
 
 @dataclass(frozen=True)
-class Missing:
+class MissingScores:
     """The quality scores that are missing from a clip's index row, and the checks that must run to add them."""
 
     names: list[str]
@@ -79,7 +79,7 @@ class InstalledChecks:
             else:
                 self._plug_in_scores[name] = scores
 
-    def find_missing(self, row: IndexRow) -> Missing:
+    def find_missing(self, row: IndexRow) -> MissingScores:
         """Finds the quality scores that a clip should have but lacks, using only its index row."""
         absent_scores = [score for score in self._built_in_scores if row.get(SCORE + score) is None]
         names = [score for score in absent_scores if _is_expected(score, row)] + _find_missing_motion_columns(row)
@@ -95,7 +95,7 @@ class InstalledChecks:
         # A check without thresholds does not say what it measures, so it always runs.
         undeclared = [check for check, scores in self._plug_in_scores.items() if not scores]
         checks = list(self.versions) if is_outdated else plug_ins + undeclared
-        return Missing(names, checks, plug_ins, is_outdated)
+        return MissingScores(names, checks, plug_ins, is_outdated)
 
 
 def _is_expected(score: str, row: IndexRow) -> bool:

@@ -32,7 +32,7 @@ from .corpus.duplicates import stored
 from .corpus.ranking import Corpus
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
-from .report.summary import Evaluation, Sample, Summary
+from .report.summary import EvaluationSets, ScoreSample, Summary
 from .verdicts import clip_lists, quality, removed_duplicates, reviews, rules, unjudged
 from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
@@ -48,7 +48,7 @@ _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object motion."""
 
 
-class _Used(NamedTuple):
+class _PreviousSelection(NamedTuple):
     """The sorted hashes of the clips that a selection keeps, and of those that are partly usable."""
 
     kept: UInt64[np.ndarray, " K"]
@@ -87,14 +87,14 @@ def _select(
 ) -> Summary:
     """Judges each clip, decides duplicates, weights and splits over all clips, and writes the result to `target`."""
     summary = Summary()
-    sample = Sample(recipe.report.sample)
+    sample = ScoreSample(recipe.report.sample)
     splitter = Splitter(dataset_folder, recipe.splits)
     # Users may copy tars directly into the dataset folder.
     shard_prefix = "shards/" if files.is_folder(files.join(dataset_folder, "shards")) else ""
     may_write_cache = target == dataset_folder and not dry_run
 
     with SortedRows() as rows, closing(Corpus(dataset_folder, recipe, may_write=may_write_cache)) as corpus:
-        for judged in _judged_tables(dataset_folder, recipe, marks):
+        for judged in _read_and_judge(dataset_folder, recipe, marks):
             clip_hashes = hash_texts(judged.table["clip_id"])
             source_hashes = splitter.hash_sources(judged.table)
             given_splits = splitter.given(judged.table, clip_hashes)
@@ -110,7 +110,9 @@ def _select(
             rows.add(
                 clip_hashes,
                 _with_columns(
-                    _selection_rows(judged, source_hashes, recipe, shard_prefix), quality=qualities, given=given_splits
+                    _build_preliminary_rows(judged, source_hashes, recipe, shard_prefix),
+                    quality=qualities,
+                    given=given_splits,
                 ),
             )
 
@@ -127,7 +129,7 @@ def _select(
         corpus.decide()
         splitter.decide(corpus.duplicates)
         summary.failed_by.update(corpus.rejected_by)
-        decided = _decided_tables(rows, corpus, splitter, recipe, summary, _used_before(target))
+        decided = _finalize_selection(rows, corpus, splitter, recipe, summary, _read_previous_selection(target))
 
         if dry_run:
             deque(decided, maxlen=0)  # only counts
@@ -140,7 +142,7 @@ def _select(
     return summary
 
 
-def _judged_tables(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str]) -> Iterator[JudgedTable]:
+def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str]) -> Iterator[JudgedTable]:
     """Reads the dataset's index in batches, and yields each with its verdicts from thresholds, filters and reviews."""
     columns = {
         *_COPIED,
@@ -161,11 +163,11 @@ def _judged_tables(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str
 
     lists = clip_lists.read(dataset_folder, recipe)
     removed_originals = removed_duplicates.read(dataset_folder)
-    for index in _batches(shards.iter_index(dataset_folder, columns)):
+    for index in _rebatch(shards.iter_index(dataset_folder, columns)):
         yield rules.judge(index, recipe, marks, lists, removed_originals)
 
 
-def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+def _rebatch(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     """Regroups tables into batches of up to `BATCH` rows, because judging has a fixed cost per table."""
     pending: list[pa.Table] = []
     num_rows = num_bytes = 0
@@ -189,7 +191,7 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
     return pa.concat_tables(tables, promote_options="default").combine_chunks()
 
 
-def _selection_rows(
+def _build_preliminary_rows(
     judged: JudgedTable, source_hashes: UInt64[np.ndarray, " N"], recipe: CurateRecipe, shard_prefix: str
 ) -> pa.Table:
     """Builds the selection's rows for a batch of clips, from each clip's own verdicts.
@@ -209,9 +211,9 @@ def _selection_rows(
         level=judged.levels(),
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
-        **_per_case(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed_ranges),
-        **_per_case(_encode_labels, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
-        **_per_case(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
+        **_map_distinct_rows(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed_ranges),
+        **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
+        **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         usable=judged.is_chosen,
         lacks_object_motion=judged.regions[Exclusion(ACROSS)],
         scale_source=_scale_sources(judged.table),
@@ -222,7 +224,7 @@ def _selection_rows(
     )
 
 
-def _per_case(
+def _map_distinct_rows(
     encode: Callable[..., dict[str, Any]], fields: Iterable[pa.Field], *arguments: np.ndarray
 ) -> dict[str, pa.Array]:
     """Applies `encode` row by row to the `arguments` arrays, and returns its results as Arrow columns.
@@ -254,7 +256,7 @@ def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:
     return {"kept_frames": other_frames(frame_ranges.lost_frames(failed, num_frames), num_frames)}
 
 
-def _encode_labels(num_frames: int, *excluded: int) -> dict[str, Any]:
+def _encode_label_exclusions(num_frames: int, *excluded: int) -> dict[str, Any]:
     """Builds the selection's columns that say which of a clip's labels are excluded from training in which frames.
 
     `excluded` has a bit mask of frame ranges for each label in `JUDGED`, or `ABSENT` if the clip lacks the label.
@@ -273,24 +275,24 @@ def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
     return np.stack(terms).sum(axis=0)
 
 
-def _decided_tables(
+def _finalize_selection(
     rows: SortedRows,
     corpus: Corpus,
     splitter: Splitter,
     recipe: CurateRecipe,
     summary: Summary,
-    previous: _Used | None,
+    previous: _PreviousSelection | None,
 ) -> Iterator[pa.Table]:
     """Yields the final selection in batches, sorted by clip hash, with each clip's verdict, weight and split.
 
     On the way, it adds their statistics to `summary`, including the differences from the `previous` selection.
     """
-    evaluation = Evaluation(recipe.evaluation_clips)
+    evaluation = EvaluationSets(recipe.evaluation_clips)
     composition = facets.Composition()
     for hashes, part in rows.parts():
         for begin in range(0, len(part), BATCH):
             clip_hashes = hashes[begin : begin + BATCH]
-            table = _decide(clip_hashes, part.slice(begin, BATCH), corpus, recipe)
+            table = _finalize_verdicts(clip_hashes, part.slice(begin, BATCH), corpus, recipe)
             source_hashes = table["source_hash"].to_numpy()
             splits = splitter.assign(source_hashes, table["given"].to_numpy())
             table = _with_columns(table, split_key=splitter.keys(source_hashes), split=splits)
@@ -306,7 +308,9 @@ def _decided_tables(
     summary.composition = composition.largest()
 
 
-def _decide(clip_hashes: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe) -> pa.Table:
+def _finalize_verdicts(
+    clip_hashes: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe
+) -> pa.Table:
     """Decides which clips of a batch are kept, and computes their sampling weights.
 
     It combines each clip's own verdict with the dataset-wide results in `corpus`: duplicates, caps and balancing.
@@ -333,14 +337,16 @@ def _decide(clip_hashes: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corp
         keep=keep,
         weight=weight * factors,
         partial_weight=partial_weight,
-        kept_frames=_long_enough(table["kept_frames"].combine_chunks(), keep | (partial_weight > 0), recipe.min_frames),
+        kept_frames=_filter_frame_ranges(
+            table["kept_frames"].combine_chunks(), keep | (partial_weight > 0), recipe.min_frames
+        ),
         outcome=np.array(OUTCOMES)[level],
         reasons=reasons,
         level=level,
     )
 
 
-def _long_enough(ranges: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
+def _filter_frame_ranges(ranges: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
     """Removes from each clip's list of frame ranges those shorter than `min_frames`, and all those of unused clips."""
     flat = ranges.flatten()
     row = ranges.value_parent_indices().to_numpy()
@@ -354,7 +360,7 @@ def _with_columns(table: pa.Table, **columns: Any) -> pa.Table:
     return pa.table({**dict(zip(table.column_names, table.columns)), **columns})
 
 
-def _used_before(dataset_folder: str) -> _Used | None:
+def _read_previous_selection(dataset_folder: str) -> _PreviousSelection | None:
     """Reads which clips the existing selection keeps or partly uses. Returns None if the dataset has no selection."""
     if not selection.has_selection(dataset_folder):
         return None
@@ -365,7 +371,7 @@ def _used_before(dataset_folder: str) -> _Used | None:
         kept.append(hash_texts(rows["clip_id"].filter(rows["keep"])))
         if "partial_weight" in rows.schema.names:
             partial.append(hash_texts(rows.filter(pc.field("partial_weight") > 0)["clip_id"]))
-    return _Used(np.sort(np.concatenate(kept)), np.sort(np.concatenate(partial)))
+    return _PreviousSelection(np.sort(np.concatenate(kept)), np.sort(np.concatenate(partial)))
 
 
 def _is_among(clip_hashes: Hashes, sorted_hashes: UInt64[np.ndarray, " M"]) -> Bool[np.ndarray, " N"]:

@@ -100,11 +100,11 @@ def convert_recipe(options: Any) -> Any:
     Other recipes are returned unchanged. Only that release wrote `pixels.soft_weights` together with exactly four
     thresholds for the affected scores.
     """
-    if _find(options, "pixels", "soft_weights") is None:
+    if _get_nested(options, "pixels", "soft_weights") is None:
         return options
 
     for (check, score), names in _FLAGS_OF_0AA322A.items():
-        thresholds = _find(options, "checks", check, score)
+        thresholds = _get_nested(options, "checks", check, score)
         if not isinstance(thresholds, dict) or thresholds.keys() != Thresholds.model_fields.keys():
             continue
 
@@ -126,7 +126,7 @@ def convert_recipe(options: Any) -> Any:
 
 
 def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
-    thresholds = _find(entry, "set")
+    thresholds = _get_nested(entry, "set")
     flag = f"{gate}.flag_above"
     if not isinstance(thresholds, dict) or flag not in thresholds:
         return entry
@@ -150,7 +150,7 @@ def former_scores(scores: Mapping[str, Any]) -> dict[str, Any]:
     return {old: scores.get(new) for old, new in FORMER_SCORES.items()}
 
 
-def marks_in_selection(dataset_folder: str) -> dict[str, str]:
+def recover_reviews(dataset_folder: str) -> dict[str, str]:
     """Recovers manual reviews, by clip ID, from the rejection reasons in the dataset's selection.
 
     Earlier releases stored reviews nowhere else. A review of `keep` left no reason, so it cannot be recovered.
@@ -168,7 +168,7 @@ def marks_in_selection(dataset_folder: str) -> dict[str, str]:
     return marks
 
 
-def _find(options: Any, *path: str) -> Any:
+def _get_nested(options: Any, *path: str) -> Any:
     for name in path:
         options = options.get(name) if isinstance(options, dict) else None
     return options

@@ -73,7 +73,7 @@ def _refuse_stored_address(value: object, option: str) -> None:
             )
 
 
-def spelled_as(saved: TrainRecipe, recipe: TrainRecipe) -> TrainRecipe:
+def with_saved_path_spelling(saved: TrainRecipe, recipe: TrainRecipe) -> TrainRecipe:
     """Returns `recipe` with its model paths written as in the run's `saved` recipe, if they name the same folder.
 
     A resumed run must keep these options, and `./base` in place of `base` must not count as a change.

@@ -151,7 +151,7 @@ instances. `open` has large networks whose licences allow commercial use. `paper
 write captions."""
 
 
-def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
+def cpu_fallback_overrides(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
     """Returns the `--set` overrides that move the networks of the GPU recipes `open` and `paper` to the CPU.
 
     An existing dataset folder keeps the networks on the CPU that ran there before. For a new folder, `open` falls back
@@ -199,7 +199,7 @@ def choose_and_fetch(
     needs_depth = "raw_depth" not in given_labels
     needs_objects = "instances" not in given_labels
 
-    def obtain(subject: verdicts.Subject) -> bool:
+    def obtain(subject: verdicts.NetworkUnderTest) -> bool:
         (network,) = subject.networks
         is_needed = needs_depth if subject.label == "depth" else needs_objects
         dry_run = not (fetch and is_needed)
@@ -208,8 +208,8 @@ def choose_and_fetch(
             unusable_by_reason[reason].append(network.name)
         return not reason
 
-    moge, sam, detector = verdicts.subjects(light.plan, light.motion)
-    zoe_depth, *_ = verdicts.subjects(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
+    moge, sam, detector = verdicts.list_testable_networks(light.plan, light.motion)
+    zoe_depth, *_ = verdicts.list_testable_networks(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
 
     recipe = light
     depth_effect = objects_effect = ""
@@ -285,7 +285,7 @@ def annotate_recipe(
     source_kind = dataset[0] if dataset else "video"
     kind_override = [f"source.kind={source_kind}"] if dataset or source_options else []
 
-    base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
+    base = _resolve_recipe(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
         base = precedence.with_chosen(base, _METHODS)
     recipe = load(AnnotateRecipe, base, [*kind_override, *overrides], advise=isinstance(name_or_file, str))
@@ -305,13 +305,13 @@ def with_saved_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateR
     del saved_values["fleet"]
     filled = precedence.fill(recipe, saved_values)
     if message := precedence.describe_kept(
-        dataset_folder, for_out(recipe, dataset_folder), for_out(filled, dataset_folder)
+        dataset_folder, with_saved_cut_options(recipe, dataset_folder), with_saved_cut_options(filled, dataset_folder)
     ):
         log.info(message)
     return filled
 
 
-def for_out(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
+def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
     """Fills unset `upgrade.cut_options` from the dataset folder, so that its clips and their IDs stay the same."""
     if not (saved := saved_recipe(dataset_folder)):
         return recipe
@@ -321,7 +321,7 @@ def for_out(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
     return recipe.changed(cut=recipe.cut.changed(**saved_values))
 
 
-def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
+def with_source_defaults(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
     """Returns the recipe with default reader options for `source`, unless it already has options for that dataset.
 
     If the recipe estimates cameras with ViPE, SpatialVID's own labels are ignored unless the user asks for them.
@@ -342,7 +342,7 @@ def reference_recipe(name_or_file: str, overrides: Sequence[str] = ()) -> Annota
 
     It writes no captions. If ViPE estimates the cameras, it also gives the depth, as in the paper's Table 2.
     """
-    recipe = annotate_recipe(name_or_file, [*without_gpu(name_or_file), "caption.kind=none", *overrides])
+    recipe = annotate_recipe(name_or_file, [*cpu_fallback_overrides(name_or_file), "caption.kind=none", *overrides])
     if isinstance(recipe.cameras, Vipe) and not any(option.startswith("depth.kind=") for option in overrides):
         return recipe.changed(cameras=recipe.cameras.changed(dense_depth=True), depth=Multiview())
     return recipe
@@ -353,7 +353,7 @@ CURATE = {"default": CurateRecipe()}
 
 def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
     """Loads the options of `worldreel curate` from a built-in recipe or a YAML file, and applies `--set`."""
-    return load(CurateRecipe, _base(name_or_file, CURATE), overrides, advise=True)
+    return load(CurateRecipe, _resolve_recipe(name_or_file, CURATE), overrides, advise=True)
 
 
 TRAIN = {
@@ -380,7 +380,7 @@ FINETUNE = "finetune"
 
 def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """Loads the options of `worldreel train` from a built-in recipe or a YAML file, and applies `--set`."""
-    recipe = load(TrainRecipe, _train_base(name_or_file, overrides), overrides, advise=True)
+    recipe = load(TrainRecipe, _resolve_train_recipe(name_or_file, overrides), overrides, advise=True)
     path_options.check(recipe)
     return recipe
 
@@ -392,14 +392,14 @@ def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) 
     """
     if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load(TrainRecipe, saved_path))
-        saved_options.say(f"Using the options that are saved in {saved_path}. Change them with `--set`.")
+        saved_options.log_on_first_rank(f"Using the options that are saved in {saved_path}. Change them with `--set`.")
     else:
-        base = _train_base(name_or_file, overrides)
+        base = _resolve_train_recipe(name_or_file, overrides)
     recipe = saved_options.fill(load(TrainRecipe, base, overrides), run_folder)
 
     previous_recipe = saved_options.read_recipe(run_folder)
     path_options.check(recipe, previous_recipe)
-    return recipe if previous_recipe is None else path_options.spelled_as(previous_recipe, recipe)
+    return recipe if previous_recipe is None else path_options.with_saved_path_spelling(previous_recipe, recipe)
 
 
 def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:
@@ -422,16 +422,16 @@ def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]
     return f"# Save this as my.yaml, change it, and use it: worldreel {command} {arguments} --recipe my.yaml\n\n{text}"
 
 
-def _train_base(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | paths.AnyPath:
+def _resolve_train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe | paths.AnyPath:
     """Returns the training recipe of this name, or the path of a recipe file. `finetune` is derived from its base."""
     if name_or_file != FINETUNE:
-        return _base(name_or_file, TRAIN, FINETUNE)
+        return _resolve_recipe(name_or_file, TRAIN, FINETUNE)
     from ..train.run import finetuning  # imported late: it loads torch
 
     return precedence.as_defaults(finetuning.derive_recipe(overrides))
 
 
-def _base(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
+def _resolve_recipe(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
     """Returns the built-in recipe of this name, or the path of a recipe file. The error also suggests `derived`."""
     if name_or_file in built_in:
         return precedence.as_defaults(built_in[name_or_file])

@@ -87,7 +87,7 @@ def count_progress(dataset_folder: str) -> Progress | None:
 
     progress = Progress(shards_committed=len(finished_batches(files.sizes(files.join(dataset_folder, "shards")))))
     shard_statistics.add_batch(
-        progress, (shard_statistics.of_rows(table.to_pylist()) for table in shards.iter_index(dataset_folder))
+        progress, (shard_statistics.summarize_rows(table.to_pylist()) for table in shards.iter_index(dataset_folder))
     )
     progress.videos = len(blocks)
     progress.shards = len(set(blocks))

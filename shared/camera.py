@@ -89,10 +89,14 @@ def plane_homographies(
     `source` and `target` are the intrinsics of the two cameras.
     """
     motions = np.stack((target_from_source[..., :3, :3], target_from_source[..., :3, 3:] * (0, 0, 1)), -3)
-    return _matrix(target)[..., None, :, :] @ motions @ np.linalg.inv(_matrix(source))[..., None, :, :]
+    return (
+        _intrinsics_matrix(target)[..., None, :, :]
+        @ motions
+        @ np.linalg.inv(_intrinsics_matrix(source))[..., None, :, :]
+    )
 
 
-def _matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*batch 3 3"]:
+def _intrinsics_matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*batch 3 3"]:
     matrix = np.tile(np.eye(3), (*intrinsics.shape[:-1], 1, 1))
     matrix[..., (0, 1, 0, 1), (0, 1, 2, 2)] = intrinsics
     return matrix

@@ -35,7 +35,7 @@ def replace_old(recipe: dict[str, Any], old_options: OldOptions) -> str:
     without_effect = []
     for old, new in old_options.items():
         path, _, required_value = old.partition("=")
-        for group, indexes in list(_groups(recipe, path.split(".")[:-1])):
+        for group, indexes in list(_find_groups(recipe, path.split(".")[:-1])):
             name = path.rpartition(".")[2]
             if name not in group or (required_value and group[name] != yaml.safe_load(required_value)):
                 continue
@@ -43,17 +43,17 @@ def replace_old(recipe: dict[str, Any], old_options: OldOptions) -> str:
             old_value = group.pop(name)
             for assignment in new.split():
                 new_path, equals, text = assignment.partition("=")
-                _set(recipe, _fill(new_path, indexes), yaml.safe_load(text) if equals else old_value)
+                _set_option(recipe, _fill_wildcards(new_path, indexes), yaml.safe_load(text) if equals else old_value)
             if new:
-                renamed.append(f"{_fill(old, indexes)} is now {_fill(new, indexes)}")
+                renamed.append(f"{_fill_wildcards(old, indexes)} is now {_fill_wildcards(new, indexes)}")
             else:
-                without_effect.append(_fill(old, indexes))
+                without_effect.append(_fill_wildcards(old, indexes))
 
     unused = [f"without effect since: {', '.join(without_effect)}"] if without_effect else []
     return "; ".join([*renamed, *unused])
 
 
-def _groups(
+def _find_groups(
     node: Any, path: list[str], indexes: tuple[str, ...] = ()
 ) -> Iterator[tuple[dict[str, Any], tuple[str, ...]]]:
     """Finds the dictionaries at a path in a nested config. A `*` in the path matches every entry of a list.
@@ -66,18 +66,18 @@ def _groups(
     elif path[0] == "*":
         if isinstance(node, list):
             for index, entry in enumerate(node):
-                yield from _groups(entry, path[1:], (*indexes, str(index)))
+                yield from _find_groups(entry, path[1:], (*indexes, str(index)))
     elif isinstance(node, dict):
-        yield from _groups(node.get(path[0]), path[1:], indexes)
+        yield from _find_groups(node.get(path[0]), path[1:], indexes)
 
 
-def _fill(path: str, indexes: tuple[str, ...]) -> str:
+def _fill_wildcards(path: str, indexes: tuple[str, ...]) -> str:
     for index in indexes:
         path = path.replace("*", index, 1)
     return path
 
 
-def _set(recipe: dict[str, Any], path: str, value: Any) -> None:
+def _set_option(recipe: dict[str, Any], path: str, value: Any) -> None:
     *parents, name = path.split(".")
     node: Any = recipe
     for parent in parents:

@@ -78,7 +78,9 @@ class Row:
         try:
             return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
         except (TypeError, ValueError, OverflowError) as error:
-            raise InputError(f"{self.where}: column {column} holds {_shorten(repr(value))}, {_reason(error)}") from None
+            raise InputError(
+                f"{self.where}: column {column} holds {_shorten(repr(value))}, {_describe_number_error(error)}"
+            ) from None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -124,9 +126,9 @@ class Table:
         Raises InputError if the file as a whole is not a table of the expected kind.
         """
         if files.is_folder(self.uri):
-            return self._rows_of_parts()
+            return self._read_parquet_folder()
         if self.uri.lower().endswith(".parquet"):
-            return self._parquet_rows(self.uri, {})
+            return self._read_parquet_file(self.uri, {})
         if self.uri.lower().endswith(".json") and _begins_with_bracket(self.uri):  # its only line may be very long
             return self._json_list_rows()
 
@@ -137,8 +139,8 @@ class Table:
         if first_line.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(first_line)):
             return self._json_list_rows()
         if first_line.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
-            return self._json_lines(itertools.chain(head, rest))
-        return self._text_rows(head, rest)
+            return self._read_json_lines(itertools.chain(head, rest))
+        return self._read_csv_rows(head, rest)
 
     def is_plain_text(self) -> bool:
         """Tells whether the table is a file whose suffix is neither that of Parquet nor that of JSON."""
@@ -159,7 +161,7 @@ class Table:
             return False
         return isinstance(item, dict) and not all(isinstance(value, dict | list) for value in item.values())
 
-    def _text_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row | BadRow]:
+    def _read_csv_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row | BadRow]:
         """Yields the rows below the header of a CSV or TSV file, with a `BadRow` for each malformed one.
 
         `head` holds the first lines, which are searched for the header, and `rest` yields the remaining lines.
@@ -170,7 +172,7 @@ class Table:
             raise InputError(f"{self.uri}: {first}, expected {self._expected}")
 
         body = (line for line in itertools.chain(head[header_index + 1 :], rest) if self._holding in line)
-        parsed = self._parse(itertools.chain([head[header_index]], body), separator, header_index)
+        parsed = self._parse_csv(itertools.chain([head[header_index]], body), separator, header_index)
         where, columns, problem = next(parsed)
         if problem:
             raise InputError(f"{where}: {problem}")
@@ -189,7 +191,7 @@ class Table:
             elif values and cells != columns:  # files that were joined repeat the header
                 yield _make_row(where, values, decimal_comma=separator == ";")
 
-    def _parse(self, text: Iterator[str], separator: str, num_skipped: int) -> Iterator[tuple[str, list[str], str]]:
+    def _parse_csv(self, text: Iterator[str], separator: str, num_skipped: int) -> Iterator[tuple[str, list[str], str]]:
         """Splits CSV lines into cells, and continues after a syntax error such as an unclosed quote.
 
         Yields (location for messages, cells, error description or "") for each row. `num_skipped` is the number of
@@ -244,9 +246,9 @@ class Table:
         self.columns |= {name: self._is_known(name) for name in names}
 
     def _json_list_rows(self) -> Iterator[Row | BadRow]:
-        return filter(None, itertools.starmap(self._json_row, _json_list(self.uri)))
+        return filter(None, itertools.starmap(self._convert_json_row, _json_list(self.uri)))
 
-    def _json_lines(self, text: Iterator[str]) -> Iterator[Row | BadRow]:
+    def _read_json_lines(self, text: Iterator[str]) -> Iterator[Row | BadRow]:
         """Yields the non-empty rows of a JSON Lines file, with a `BadRow` for each malformed line."""
         for number, line in enumerate(text, 1):
             where = f"{self.uri}, line {number}"
@@ -255,10 +257,10 @@ class Table:
             except InputError as error:
                 yield BadRow(where=where, problem=str(error).removeprefix(f"{where}: "), fragments=_quoted_texts(line))
                 continue
-            if row := self._json_row(where, item):
+            if row := self._convert_json_row(where, item):
                 yield row
 
-    def _json_row(self, where: str, item: Any) -> Row | BadRow | None:
+    def _convert_json_row(self, where: str, item: Any) -> Row | BadRow | None:
         """Converts a JSON value to a row. Returns None if all its cells are empty."""
         if not isinstance(item, dict):
             text = json.dumps(item)
@@ -269,7 +271,7 @@ class Table:
         values = {name: value for name, value in item.items() if has_value(value)}
         return _make_row(where, values) if values else None
 
-    def _rows_of_parts(self) -> Iterator[Row | BadRow]:
+    def _read_parquet_folder(self) -> Iterator[Row | BadRow]:
         """Yields the rows of all Parquet files in a folder, as pandas, Spark and DuckDB write it.
 
         A partition folder such as `split=train` adds that column and value to its rows.
@@ -280,9 +282,9 @@ class Table:
             raise InputError(f"{self.uri}: is a folder without Parquet files, expected a table with {self._expected}")
         for part in parts:
             pairs = re.findall(r"([^/=]+)=([^/]*)/", part.removeprefix(folder))
-            yield from self._parquet_rows(part, {unquote(name): unquote(value) for name, value in pairs})
+            yield from self._read_parquet_file(part, {unquote(name): unquote(value) for name, value in pairs})
 
-    def _parquet_rows(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row | BadRow]:
+    def _read_parquet_file(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row | BadRow]:
         """Yields the rows of a Parquet file, reading only the columns that the caller asked for.
 
         `partition` holds the values that folder names such as `split=train` add to every row.
@@ -332,7 +334,7 @@ def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
                 "that file instead"
             )
 
-        encoding = _unicode_encoding(start)
+        encoding = _detect_encoding(start)
         # Latin-1 keeps every byte as it is, so that line ends are found before the encoding of a line is known
         text = io.TextIOWrapper(stream, encoding or "latin-1", newline="")
         for number in itertools.count(1):
@@ -377,7 +379,7 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:
-            raise InputError(f"{where}: holds {_shorten(text)}, {_reason(error)}") from None
+            raise InputError(f"{where}: holds {_shorten(text)}, {_describe_number_error(error)}") from None
         if rows and len(row) != len(rows[0]):
             raise InputError(f"{where}: has {len(row)} numbers, expected {len(rows[0])} as above")
         rows.append(row)
@@ -408,7 +410,7 @@ def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
 
 def decode_file(data: bytes, uri: str) -> str:
     """Decodes the content of a text file, which may begin with a byte order mark."""
-    encoding = _unicode_encoding(data[:4])
+    encoding = _detect_encoding(data[:4])
     try:
         return data.decode(encoding) if encoding else decode(data, uri)
     except UnicodeError as error:
@@ -512,7 +514,7 @@ def _split_numbers(line: str) -> list[str]:
 def _begins_with_bracket(uri: str) -> bool:
     with files.open_input(uri) as stream:
         start = stream.read(64)
-    return start.decode(_unicode_encoding(start) or "utf-8", errors="replace").lstrip().startswith("[")
+    return start.decode(_detect_encoding(start) or "utf-8", errors="replace").lstrip().startswith("[")
 
 
 def _json_list(uri: str) -> Iterator[tuple[str, Any]]:
@@ -537,7 +539,7 @@ def _describe_csv_error(error: csv.Error, num_lines: int) -> str:
     return f"{error}; close every quote, and write a quote within a text twice"
 
 
-def _unicode_encoding(start: bytes) -> str | None:
+def _detect_encoding(start: bytes) -> str | None:
     """Detects UTF-16 or a UTF-8 byte order mark in the first bytes of a file. Returns None for other files."""
     for mark, encoding in _UNICODE_MARKS.items():
         if start.startswith(mark):
@@ -574,7 +576,7 @@ def _make_row(where: str, cells: dict[str, Any], decimal_comma: bool = False) ->
     return Row(where=where, cells=cells, decimal_comma=decimal_comma)
 
 
-def _reason(error: Exception) -> str:
+def _describe_number_error(error: Exception) -> str:
     """Returns the clause of an error message that says why a value could not be parsed as a number."""
     if isinstance(error, OverflowError):
         return "which is too large"

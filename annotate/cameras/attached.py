@@ -45,7 +45,7 @@ Inside the inner one, flow mixes the two parts.
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
 """A region's boundary is fixed if `MIN_STREAMING` of its ring moves `MIN_JUMP` times as far as the region may."""
 MIN_LASTING, MIN_MOVING = 0.1, 0.6
-"""The `Streaming.lasting` above which a grid point keeps moving, and the share of such points outside the region that
+"""The `ImageMotion.lasting` above which a grid point keeps moving, and the share of such points outside the region that
 shows a moving camera. Measured shares: 0.67 to 1, and at most 0.44 around people before a fixed camera."""
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
@@ -69,7 +69,7 @@ Steps = Float32[np.ndarray, "S rows columns 2"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Streaming:
+class ImageMotion:
     """How much the image moves at each grid point during a clip, relative to the fast-moving part of the frame."""
 
     travel: Grid
@@ -80,15 +80,15 @@ class Streaming:
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
     """Finds the image region that travels with the camera. This is the stage `attached`."""
-    return Labels(attached=_find(Views.of(clip, flow, LONG_SIDE_PX)) or Attached())
+    return Labels(attached=_detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX)) or Attached())
 
 
 def without_attached(views: Views, attached: Attached) -> Views:
     """Returns the solver's inputs with zero weight on the attached region and a margin around it."""
-    return views if attached.region is None else views.without(_distance(attached.region) <= RING_INNER)
+    return views if attached.region is None else views.without(_distance_to(attached.region) <= RING_INNER)
 
 
-def _find(views: Views) -> Attached | None:
+def _detect_attached_region(views: Views) -> Attached | None:
     """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none."""
     if len(views.keys) < 3:
         return None
@@ -98,11 +98,11 @@ def _find(views: Views) -> Attached | None:
     usable = weight > MIN_WEIGHT
 
     # The region must stay in place while most of the remaining image keeps moving.
-    streaming = _measure_streaming(steps, usable)
+    streaming = _measure_image_motion(steps, usable)
     if streaming is None:
         return None
-    region = _still_region(streaming, weight)
-    rest = usable & (_distance(region) > RING_INNER)
+    region = _find_still_region(streaming, weight)
+    rest = usable & (_distance_to(region) > RING_INNER)
     if not (region & usable).any() or not rest.any():
         return None
     if np.average(streaming.lasting[rest] > MIN_LASTING, weights=weight[rest]) < MIN_MOVING:
@@ -110,17 +110,17 @@ def _find(views: Views) -> Attached | None:
 
     # The remaining image must be one rigid scene that lies behind the region.
     in_front = _is_in_front(views.fine, region & usable, rest)
-    rigid, flat = _inlier_shares(views.fine, rest)
+    rigid, flat = _measure_inlier_shares(views.fine, rest)
     if in_front is False or rigid < MAYBE_RIGID:
         return None
 
     # A plane that slides along the region's boundary could also be a train in front of a fixed camera.
-    may_be_a_train = flat > FLAT_SHARE * rigid and _crossing(steps, region, rest) < MIN_CROSSING
+    may_be_a_train = flat > FLAT_SHARE * rigid and _measure_crossing_flow(steps, region, rest) < MIN_CROSSING
     is_certain = bool(in_front) and rigid >= RIGID and not may_be_a_train
     return Attached(region=region, is_certain=is_certain)
 
 
-def _measure_streaming(steps: Steps, usable: Region) -> Streaming | None:
+def _measure_image_motion(steps: Steps, usable: Region) -> ImageMotion | None:
     """Measures how far and how persistently the image moves at each grid point, from the flow between keyframes.
 
     Returns None if the `usable` points hardly move.
@@ -137,10 +137,10 @@ def _measure_streaming(steps: Steps, usable: Region) -> Streaming | None:
     pace = np.quantile(speed[:, usable], FAST_QUANTILE, axis=1)
     moves = pace > pace.mean() / 2  # a camera may halt for a while
     slow = np.quantile(speed[moves] / pace[moves, None, None], SLOW_QUANTILE, axis=0)
-    return Streaming(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
+    return ImageMotion(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
 
 
-def _still_region(streaming: Streaming, weight: Grid) -> Region:
+def _find_still_region(streaming: ImageMotion, weight: Grid) -> Region:
     """Returns a mask of the regions at the image border that stay in place while their surroundings keep moving."""
     candidates = []
     for max_travel in STILL_TRAVEL_SHARES:
@@ -148,7 +148,7 @@ def _still_region(streaming: Streaming, weight: Grid) -> Region:
         for component in (labels == label for label in range(1, count)):
             is_at_border = component[1:-1, 1:-1].sum() < component.sum()
             if is_at_border and weight[component].sum() > MIN_SHARE * weight.sum():
-                around = streaming.lasting[_ring(component) & (weight > MIN_WEIGHT)]
+                around = streaming.lasting[_ring_around(component) & (weight > MIN_WEIGHT)]
                 candidates.append((np.sum(around > MIN_JUMP * max_travel) / max(len(around), 1), component))
 
     # Among overlapping candidates, prefer the one with the most motion around it.
@@ -161,12 +161,12 @@ def _still_region(streaming: Streaming, weight: Grid) -> Region:
     return region
 
 
-def _distance(region: Region) -> Grid:
+def _distance_to(region: Region) -> Grid:
     return np.asarray(cv2.distanceTransform((~region).astype(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE), np.float32)
 
 
-def _ring(region: Region) -> Region:
-    distance = _distance(region)
+def _ring_around(region: Region) -> Region:
+    distance = _distance_to(region)
     return (distance > RING_INNER) & (distance <= RING_OUTER)
 
 
@@ -187,7 +187,7 @@ def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
     return None if nearer_share > BEHIND_SHARE or bottom_bias > MIN_BORDER_BIAS else False
 
 
-def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
+def _measure_inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
     """Measures how well a rigid scene and a plane explain the flow inside the mask `rest`.
 
     Returns the inlier shares of a fundamental matrix and of a homography, as medians over the keyframe pairs with the
@@ -206,10 +206,10 @@ def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
     return float(rigid), float(flat)
 
 
-def _crossing(steps: Steps, region: Region, rest: Region) -> float:
+def _measure_crossing_flow(steps: Steps, region: Region, rest: Region) -> float:
     """Returns the share of the flow around a region that is normal to the region's boundary."""
-    ring = _ring(region) & rest
-    normal = np.stack(np.gradient(cv2.GaussianBlur(_distance(region), (0, 0), 2))[::-1], axis=-1)[ring]
+    ring = _ring_around(region) & rest
+    normal = np.stack(np.gradient(cv2.GaussianBlur(_distance_to(region), (0, 0), 2))[::-1], axis=-1)[ring]
     normal /= np.linalg.norm(normal, axis=-1, keepdims=True) + 1e-9
     flow = steps[:, ring]
     return float(np.abs((flow * normal).sum(-1)).sum() / (np.linalg.norm(flow, axis=-1).sum() + 1e-9))

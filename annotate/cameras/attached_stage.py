@@ -3,12 +3,12 @@
 Cameras, their flags and the motion masks all read its result.
 """
 
-from ..stage import Stage, late
+from ..stage import Stage, lazy_loader
 
 ATTACHED = Stage(
     name="attached",
     kind="streaming",
-    load=late("worldreel.annotate.cameras.attached:find_attached"),
+    load=lazy_loader("worldreel.annotate.cameras.attached:find_attached"),
     provides=("attached",),
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),

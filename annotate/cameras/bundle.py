@@ -146,7 +146,7 @@ class State:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Solve:
+class SolverSettings:
     """The settings of one bundle adjustment: which unknowns are optimized, with which priors, and for how long."""
 
     iterations: int
@@ -180,7 +180,7 @@ class Fit:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Linear:
+class Linearization:
     """The reprojection residuals and Jacobians of every keyframe pair, scaled by the square roots of their weights.
 
     `columns` is the Jacobian with respect to the target keyframe's translation, rotation and zoom, and the shared log
@@ -221,7 +221,7 @@ def rays(problem: Problem, state: State) -> Float[Tensor, "E 3 N"]:
     return camera.rays(problem.points, intrinsics).mT.contiguous().index_select(0, problem.edges[:, 0])
 
 
-def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 3 3"], Float[Tensor, "E 3"]]:
+def relative_poses(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 3 3"], Float[Tensor, "E 3"]]:
     """Returns the rotation and the translation from each edge's source camera to its target camera."""
     i, j = edges.T
     rotation = state.rotation[j] @ state.rotation[i].transpose(-1, -2)
@@ -229,7 +229,7 @@ def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 
     return rotation, translation
 
 
-class Predicted(NamedTuple):
+class Reprojection(NamedTuple):
     """The grid points of each source keyframe as seen from a target keyframe, and their reprojection residuals."""
 
     residual: Float[Tensor, "E 2 N"]
@@ -240,21 +240,23 @@ class Predicted(NamedTuple):
         return dot(self.residual, self.residual)
 
 
-def predict(problem: Problem, state: State) -> Predicted:
+def predict(problem: Problem, state: State) -> Reprojection:
     """Projects the points of every edge into its target camera, and compares them with the flow."""
-    rotation, translation = (part.to(problem.points) for part in relative(state, problem.edges))
+    rotation, translation = (part.to(problem.points) for part in relative_poses(state, problem.edges))
     focal = state.log_focal.exp().to(problem.points)[problem.edges[:, 1]]
     d = state.inverse_depth[problem.edges[:, 0]]
     y = torch.addcmul(rotation @ rays(problem, state), translation[..., None], d[:, None])
-    return Predicted(residual=(-camera.project(y.mT, problem.intrinsics(focal), NEAR_Z) + problem.target).mT, points=y)
+    return Reprojection(
+        residual=(-camera.project(y.mT, problem.intrinsics(focal), NEAR_Z) + problem.target).mT, points=y
+    )
 
 
-def in_front(predicted: Predicted) -> Bool[Tensor, "E N"]:
+def in_front(predicted: Reprojection) -> Bool[Tensor, "E N"]:
     """True where a point is in front of the target camera."""
     return predicted.points[:, 2] >= MIN_DEPTH_RATIO
 
 
-def linearize(problem: Problem, state: State, predicted: Predicted, weight: Float[Tensor, "E N"]) -> Linear:
+def linearize(problem: Problem, state: State, predicted: Reprojection, weight: Float[Tensor, "E N"]) -> Linearization:
     """Computes the weighted reprojection residuals and their Jacobians for poses, focal lengths and inverse depths.
 
     Each Jacobian is that of the projection times the derivative of the point Y in the target camera. That derivative is
@@ -262,7 +264,7 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     image.
     """
     residual, y = predicted
-    rotation, translation = relative(state, problem.edges)
+    rotation, translation = relative_poses(state, problem.edges)
     adjoint = _adjoint(rotation, translation)
     rotation = rotation.to(weight)
     translation = translation.to(weight)
@@ -293,7 +295,7 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     columns[:, 5, 1] = scaled_y[:, 0]
     columns[:, 6] = root_focal[:, None] * p
     columns[:, 7] = columns[:, 6] - to_pixel_motion(rotation[:, :, :2] @ x[:, :2])
-    return Linear(
+    return Linearization(
         residual=root[:, None] * residual,
         columns=columns,
         depth=to_pixel_motion(translation[..., None]),
@@ -319,7 +321,7 @@ def dot(a: Float[Tensor, "*_ 2 N"], b: Float[Tensor, "*_ 2 N"]) -> Float[Tensor,
     return torch.addcmul(a[..., 0, :] * b[..., 0, :], a[..., 1, :], b[..., 1, :])
 
 
-def _noise(problem: Problem, predicted: Predicted) -> float:
+def _estimate_noise(problem: Problem, predicted: Reprojection) -> float:
     return noise_px(predicted.squared_error(), problem.weight, MIN_SIGMA_PX)
 
 
@@ -330,7 +332,7 @@ def noise_px(squared: Tensor, weight: Tensor, least: float) -> float:
     return float((SIGMA_PER_MEDIAN * samples.median().sqrt()).clamp(least, MAX_SIGMA_PX))
 
 
-def cost(problem: Problem, predicted: Predicted, sigma_px: float) -> float:
+def cost(problem: Problem, predicted: Reprojection, sigma_px: float) -> float:
     """Returns the weighted mean of the Cauchy cost ln(1 + |r|²/σ²) of the reprojection residuals."""
     point_costs = torch.where(in_front(predicted), torch.log1p(predicted.squared_error() / sigma_px**2), BEHIND_COST)
     weight = problem.solver_weight
@@ -372,7 +374,7 @@ class SchurSparsity:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Depths:
+class DepthBlocks:
     """The blocks of the normal equations that involve inverse depths."""
 
     sparsity: SchurSparsity
@@ -383,7 +385,7 @@ class Depths:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Normal:
+class NormalEquations:
     """The normal equations of bundle adjustment, split into camera and depth blocks for the Schur complement.
 
     With the camera update x and the depth update d, they are B x + Eᵀ d = g and E x + C d = g_d.
@@ -391,13 +393,17 @@ class Normal:
 
     hessian: Float[Tensor, "M M"]
     gradient: Float[Tensor, " M"]
-    depths: Depths | None
+    depths: DepthBlocks | None
     """The blocks of the inverse depths; None if those are fixed."""
 
 
 def normal_equations(
-    problem: Problem, state: State, sigma_px: float, sparsity: SchurSparsity | None, predicted: Predicted | None = None
-) -> Normal:
+    problem: Problem,
+    state: State,
+    sigma_px: float,
+    sparsity: SchurSparsity | None,
+    predicted: Reprojection | None = None,
+) -> NormalEquations:
     """Builds the robustly weighted normal equations for one Gauss-Newton step of bundle adjustment.
 
     The camera block has 7 columns per keyframe, and a last one for the shared log focal length. Without `sparsity`, the
@@ -423,14 +429,14 @@ def normal_equations(
 
     zeros = to_both_cameras.new_zeros
     flat_index = edge_columns[:, :, None] * size + edge_columns[:, None, :]
-    return Normal(
+    return NormalEquations(
         hessian=zeros(size * size).index_add_(0, flat_index.flatten(), blocks.flatten()).view(size, size),
         gradient=zeros(size).index_add_(0, edge_columns.flatten(), gradients.flatten()),
-        depths=None if sparsity is None else _depth_equations(linear, i, sparsity),
+        depths=None if sparsity is None else _build_depth_blocks(linear, i, sparsity),
     )
 
 
-def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsity) -> Depths:
+def _build_depth_blocks(linear: Linearization, i: Int[Tensor, " E"], sparsity: SchurSparsity) -> DepthBlocks:
     """Builds the blocks of the normal equations that involve inverse depths. `i` is each edge's source keyframe."""
     num_keys, width = sparsity.columns.shape
     num_points = linear.depth.shape[2]
@@ -447,7 +453,7 @@ def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsi
     # The other rows couple them with the poses of its target keyframes.
     target_blocks = mixed[:, source_rows:].unflatten(1, (-1, PARAMS_PER_KEYFRAME))
     target_blocks[i, sparsity.rank] = products[:, :PARAMS_PER_KEYFRAME]
-    return Depths(
+    return DepthBlocks(
         sparsity=sparsity,
         mixed=mixed,
         diagonal=zeros(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.depth)),
@@ -456,7 +462,7 @@ def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsi
 
 
 def solve_step(
-    normal: Normal, columns: Int[Tensor, " F"], damping: float
+    normal: NormalEquations, columns: Int[Tensor, " F"], damping: float
 ) -> tuple[Float[Tensor, " M"], Float[Tensor, "K N"] | None, Float[Tensor, "F F"]]:
     """Solves the damped normal equations by the Schur complement. `columns` indexes the free camera parameters.
 
@@ -480,7 +486,7 @@ def solve_step(
     return step, (depths.gradient - camera_effect) / depths.diagonal, system
 
 
-def _eliminate_depths(normal: Normal, depths: Depths) -> tuple[Float[Tensor, "M M"], Float[Tensor, " M"]]:
+def _eliminate_depths(normal: NormalEquations, depths: DepthBlocks) -> tuple[Float[Tensor, "M M"], Float[Tensor, " M"]]:
     """Eliminates the depths by the Schur complement, and returns the reduced Hessian and gradient of the cameras."""
     columns = depths.sparsity.columns
     scaled = depths.mixed * (-1 / depths.diagonal[:, None])
@@ -500,7 +506,7 @@ def neighbor_mean(d: Float[Tensor, "K N"], grid: tuple[int, int]) -> Float[Tenso
     return torch.nn.functional.avg_pool2d(image, 3, 1, 1, count_include_pad=False).view_as(d)
 
 
-def solve(problem: Problem, state: State, settings: Solve) -> tuple[State, Fit]:
+def solve(problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit]:
     """Runs bundle adjustment by iteratively reweighted Gauss-Newton, until the robust cost stops changing.
 
     Returns the optimized cameras and depths, and the quality of their fit.
@@ -508,13 +514,13 @@ def solve(problem: Problem, state: State, settings: Solve) -> tuple[State, Fit]:
     columns = _free_columns(len(state.rotation), settings).to(problem.edges.device)
     sparsity = SchurSparsity.of(problem.edges, len(state.rotation)) if settings.depths else None
     predicted = predict(problem, state)
-    sigma = _noise(problem, predicted)
+    sigma = _estimate_noise(problem, predicted)
     previous_cost = cost(problem, predicted, sigma)
     system = None
 
     for iteration in range(settings.iterations):
         if iteration and iteration % 3 == 0:
-            new_sigma = _noise(problem, predicted)
+            new_sigma = _estimate_noise(problem, predicted)
             previous_cost = previous_cost if new_sigma == sigma else cost(problem, predicted, new_sigma)
             sigma = new_sigma
 
@@ -528,7 +534,7 @@ def solve(problem: Problem, state: State, settings: Solve) -> tuple[State, Fit]:
         previous_cost = current_cost
 
     focal_std = _last_std(system) if settings.focal_prior and system is not None else 0.0
-    return state, Fit(sigma_px=_noise(problem, predicted), focal_std=focal_std)
+    return state, Fit(sigma_px=_estimate_noise(problem, predicted), focal_std=focal_std)
 
 
 def _last_std(system: Float[Tensor, "F F"]) -> float:
@@ -539,7 +545,7 @@ def _last_std(system: Float[Tensor, "F F"]) -> float:
     return math.sqrt(variance) if 0 <= variance < math.inf else math.inf
 
 
-def _free_columns(num_keys: int, settings: Solve) -> Int[Tensor, " F"]:
+def _free_columns(num_keys: int, settings: SolverSettings) -> Int[Tensor, " F"]:
     """Returns the indices of the camera parameters that the settings allow to change."""
     free = settings.free if settings.free is not None else torch.arange(num_keys) > 0
     pose = free[:, None].repeat(1, PARAMS_PER_KEYFRAME)
@@ -548,7 +554,7 @@ def _free_columns(num_keys: int, settings: Solve) -> Int[Tensor, " F"]:
     return torch.cat((pose.flatten(), torch.tensor([settings.focal_prior is not None]))).nonzero()[:, 0]
 
 
-def _regularize(normal: Normal, problem: Problem, state: State, settings: Solve) -> Normal:
+def _regularize(normal: NormalEquations, problem: Problem, state: State, settings: SolverSettings) -> NormalEquations:
     """Adds the regularizers to the normal equations: priors on focal length and depth, and smooth zoom and depth."""
     hessian = normal.hessian.clone()
     gradient = normal.gradient.clone()
@@ -572,11 +578,11 @@ def _regularize(normal: Normal, problem: Problem, state: State, settings: Solve)
         smooth = settings.smoothing * depths.diagonal.median()
         to_neighbors = neighbor_mean(state.inverse_depth, problem.grid) - state.inverse_depth
         if problem.prior is not None and settings.prior_sigma is not None:
-            depths = _add_prior(depths, problem.prior, state.inverse_depth, settings.prior_sigma)
+            depths = _add_depth_prior(depths, problem.prior, state.inverse_depth, settings.prior_sigma)
         depths = replace(
             depths, diagonal=depths.diagonal + smooth + 1e-6, gradient=depths.gradient + smooth * to_neighbors
         )
-    return Normal(hessian=hessian, gradient=gradient, depths=depths)
+    return NormalEquations(hessian=hessian, gradient=gradient, depths=depths)
 
 
 def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
@@ -587,7 +593,9 @@ def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
     return change.mT @ (change / ((times[2:] - times[:-2]) / 2)[:, None])
 
 
-def _add_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K N"], sigma: float) -> Depths:
+def _add_depth_prior(
+    depths: DepthBlocks, prior: Float[Tensor, "K N"], d: Float[Tensor, "K N"], sigma: float
+) -> DepthBlocks:
     """Adds a robust term to the normal equations that pulls the inverse depths `d` towards a network's prediction.
 
     The term's weight is constant, while that of the flow grows with the square of the parallax. So the prior fades

@@ -56,7 +56,7 @@ class Agreement:
         return self.agreeing < least and not is_background
 
 
-def far(problem: Problem) -> Bool[Tensor, " E"]:
+def find_long_edges(problem: Problem) -> Bool[Tensor, " E"]:
     """Marks the edges between keyframes at least 2 apart, or all edges if there are no such edges."""
     apart = (problem.edges[:, 0] - problem.edges[:, 1]).abs() >= 2
     return apart if apart.any() else torch.ones_like(apart)
@@ -73,7 +73,7 @@ def median_flow(problem: Problem) -> float:
     return _median_of_medians((problem.target - problem.points).norm(dim=-1), problem.weight)
 
 
-def still_border(problem: Problem) -> float:
+def measure_still_border(problem: Problem) -> float:
     """Measures the share of the image border that has no optical flow, which is high for a static camera.
 
     A near object can fill most of a frame, but rarely its border, even if it keeps pace with the camera. The result is
@@ -121,7 +121,7 @@ def parallax_spread(problem: Problem, state: State) -> float:
     return float((quantiles[1] - quantiles[0]).median())
 
 
-def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
+def measure_agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
     """Measures the share of the optical flow that the cameras and depths explain, overall and at the image border."""
     error_px = bundle.predict(problem, state).residual.norm(dim=1)
     threshold = max(1.0, 4 * sigma_px)
@@ -154,7 +154,7 @@ def loses_tracking(problem: Problem, state: State) -> bool:
 
 def is_static(problem: Problem) -> bool:
     """Returns whether the camera is static, so that only objects move."""
-    return median_flow(problem) < STILL_PX or still_border(problem) > STILL_BORDER
+    return median_flow(problem) < STILL_PX or measure_still_border(problem) > STILL_BORDER
 
 
 def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float) -> bool:
@@ -166,7 +166,7 @@ def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float
     residual_px = median_residual(problem, rotating)
     if residual_px >= min(2 * max(sigma_px, median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
         return False
-    rotating_share, full_share = (agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
+    rotating_share, full_share = (measure_agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
     return rotating_share > MIN_ROTATION_AGREEMENT * full_share
 
 

@@ -11,7 +11,7 @@ from ...shared.clip import IMPORTED, Cameras
 from ..annotator import FlowModel
 from ..labels import Inputs, Labels
 from . import attached, bundle, degenerate, epipolar, flat, initialization, triangulate
-from .bundle import Fit, Solve, State
+from .bundle import Fit, SolverSettings, State
 from .search import COMMON_NOISE_PX
 from .views import LONG_SIDE_PX, Views
 from .zoom import MIN_ZOOM
@@ -76,7 +76,7 @@ def _diagnose(
     if (cameras.world_from_cam == np.eye(4)).all() or (not has_attached and degenerate.is_static(far)):
         return ["static_camera", "dynamic_dominated"] if has_attached else ["static_camera"], scores
 
-    agreement = degenerate.agreement(far, state, fit.sigma_px)
+    agreement = degenerate.measure_agreement(far, state, fit.sigma_px)
     _, confidence, cycle_px = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
     scores |= {
         "agreeing": agreement.agreeing,
@@ -90,10 +90,12 @@ def _diagnose(
     }
 
     if not cameras.world_from_cam[:, :3, 3].any():
-        misses_scene = has_attached and degenerate.agreement(far, state, COMMON_NOISE_PX).is_unreliable(MIN_EXPLAINED)
+        misses_scene = has_attached and degenerate.measure_agreement(far, state, COMMON_NOISE_PX).is_unreliable(
+            MIN_EXPLAINED
+        )
         return ["rotation_only", "dynamic_dominated"] if misses_scene else ["rotation_only"], scores
 
-    rotating, _ = initialization.rotating(views.coarse, len(views.keys), state.focal)
+    rotating, _ = initialization.fit_rotation_only(views.coarse, len(views.keys), state.focal)
     only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
     tests = {
         "rotation_only": only_rotates,
@@ -128,7 +130,7 @@ def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State
         log_focal=poses.new_full((len(poses),), math.log(focal_px)),
     )
 
-    settings = Solve(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
+    settings = SolverSettings(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
     state, _ = bundle.solve(views.coarse, state, settings)
     inliers = epipolar.reweight(views.coarse, epipolar.static_by_residual(views.coarse, state, COMMON_NOISE_PX))
     return bundle.solve(inliers, state, settings)  # so that objects without a mask do not count as noise

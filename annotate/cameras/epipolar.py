@@ -58,12 +58,12 @@ def inlier_shares(source: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"]) ->
         return 0.0, 0.0
     _, on_plane = cv2.findHomography(source.numpy(), target.numpy(), cv2.RANSAC, THRESHOLD_PX, maxIters=MAX_SAMPLES)
     flat = 0.0 if on_plane is None else float(on_plane.mean())
-    fundamental = _fundamental(source, target)
-    rigid = 0.0 if fundamental is None else float(_agreement(source, target, fundamental).mean())
+    fundamental = _fit_fundamental_matrix(source, target)
+    rigid = 0.0 if fundamental is None else float(_score_epipolar_fit(source, target, fundamental).mean())
     return max(rigid, flat), flat
 
 
-def _fundamental(source: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"]) -> Float[Tensor, "3 3"] | None:
+def _fit_fundamental_matrix(source: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"]) -> Float[Tensor, "3 3"] | None:
     """Fits a fundamental matrix to point matches with MAGSAC. Returns None if that fails."""
     try:
         matrix, _ = cv2.findFundamentalMat(
@@ -74,7 +74,7 @@ def _fundamental(source: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"]) -> 
     return None if matrix is None or matrix.shape != (3, 3) else torch.from_numpy(matrix)
 
 
-def _agreement(
+def _score_epipolar_fit(
     points: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"], fundamental: Float[Tensor, "3 3"]
 ) -> Float[Tensor, " N"]:
     """Scores from 0 to 1 how well each match fits the fundamental matrix, by its Sampson distance in pixels."""

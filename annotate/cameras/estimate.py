@@ -15,7 +15,7 @@ from torch import Tensor
 
 from ...shared.camera import world_from_cam
 from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, search, steady, zoom
-from .bundle import Solve, State
+from .bundle import SolverSettings, State
 from .focal import Focal
 from .search import Solution
 from .views import COARSE, FINE, Views
@@ -28,7 +28,7 @@ the poses."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Estimate:
+class CameraEstimate:
     """The estimated camera pose and focal length of every frame of a clip, with the solver's warnings."""
 
     world_from_cam: Float64[np.ndarray, "T 4 4"]
@@ -38,11 +38,11 @@ class Estimate:
     flags: tuple[str, ...] = ()
     """The problems that the solver noticed, as in `Cameras.flags`."""
 
-    def with_flag(self, flag: str) -> "Estimate":
+    def with_flag(self, flag: str) -> "CameraEstimate":
         return replace(self, flags=(*self.flags, flag))
 
 
-def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estimate:
+def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> CameraEstimate:
     """Estimates a clip's camera poses and focal lengths, choosing between a static, a rotating and a moving camera.
 
     Args:
@@ -52,21 +52,23 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estim
             moves, whatever else stands still. It cannot be zooming on a tripod, which would enlarge that region too.
     """
     num_frames = len(views.pairs.rgb)
-    still = Estimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
+    still = CameraEstimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
     if num_frames == 1 or (not has_attached and degenerate.is_static(views.far)):
         return still
-    if not has_attached and (steadied := steady.rotations(views, focal.px)) is not None:
+    if not has_attached and (steadied := steady.fit_steady_camera(views, focal.px)) is not None:
         solution = Solution.of(views.coarse, *steadied)
         return still if steady.is_still(solution.state) else _solve_rotating(views, solution, focal, is_steady=True)
 
     solution = search.search(views, focal) if views.prior is None else _solve_with_prior(views, focal)
-    if not has_attached and (zooming := zoom.on_a_tripod(views, solution, focal)) is not None:
+    if not has_attached and (zooming := zoom.fit_on_tripod(views, solution, focal)) is not None:
         return _solve_rotating(views, *zooming)
     if views.prior is not None:
         return _solve_moving(views, solution, focal, has_attached=has_attached)
 
     # Without network depth, little parallax leaves the translation and the order of depths uncertain.
-    rotating = Solution.of(views.coarse, *initialization.rotating(views.coarse, len(views.keys), focal.px, focal))
+    rotating = Solution.of(
+        views.coarse, *initialization.fit_rotation_only(views.coarse, len(views.keys), focal.px, focal)
+    )
     if degenerate.only_rotates(views.far, rotating.state, solution.state, solution.fit.sigma_px):
         return _solve_rotating(views, rotating, focal)
     solution, is_ambiguous = search.resolve_mirror(views.coarse, solution, focal)
@@ -86,7 +88,9 @@ def _solve_with_prior(views: Views, focal: Focal) -> Solution:
         return from_prior
 
     from_flow = search.search(views, focal)
-    prior_share, flow_share = (search.explained(views.coarse, solution.state) for solution in (from_prior, from_flow))
+    prior_share, flow_share = (
+        search.explained_share(views.coarse, solution.state) for solution in (from_prior, from_flow)
+    )
     return from_flow if prior_share < search.TIE_RATIO * flow_share else from_prior
 
 
@@ -100,7 +104,7 @@ def _solve_from_prior(views: Views, focal: Focal) -> Solution:
     # The second pass weakens the prior according to the parallax that the first one found.
     for sigma in (PRIOR_SIGMA, None):
         settings = focal.free_in(
-            Solve(iterations=12, prior_sigma=sigma or _prior_sigma(views, solution), tolerance=1e-3)
+            SolverSettings(iterations=12, prior_sigma=sigma or _prior_sigma(views, solution), tolerance=1e-3)
         )
         solution = Solution.of(
             problem, *bundle.solve(epipolar.reweight(problem, solution.static), solution.state, settings)
@@ -113,15 +117,15 @@ def _prior_sigma(views: Views, solution: Solution) -> float:
     return PRIOR_SIGMA * max(1.0, degenerate.parallax_spread(views.far, solution.state) / FADE_PX)
 
 
-def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attached: bool) -> Estimate:
+def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attached: bool) -> CameraEstimate:
     """Refines a coarse keyframe solution of a translating camera into the final poses and focal lengths of all frames.
 
     If the translation turns out to be a misread pan or zoom, the result is a camera that only rotates.
     """
     coarse = views.coarse
     fine = views.fine
-    settings = Solve(iterations=12, prior_sigma=_prior_sigma(views, solution))
-    if (zooming := zoom.while_moving(views, solution, focal, settings)) is not None:
+    settings = SolverSettings(iterations=12, prior_sigma=_prior_sigma(views, solution))
+    if (zooming := zoom.fit_while_moving(views, solution, focal, settings)) is not None:
         solution = zooming
         settings = replace(settings, zoom_frames=views.keys)
     state, fit, final_focal = focal.solve(epipolar.reweight(coarse, solution.static), solution.state, settings)
@@ -141,7 +145,7 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
     return estimated.with_flag("tracking_lost") if degenerate.loses_tracking(fine, state) else estimated
 
 
-def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady: bool = False) -> Estimate:
+def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady: bool = False) -> CameraEstimate:
     """Refines a rotation-only keyframe solution on its inliers, and extends it to the cameras of all frames.
 
     `is_steady` marks a nearly still camera, which turns too little to reveal its focal length and is not refined. It
@@ -163,8 +167,13 @@ def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady
 
 
 def _solve_all_frames(
-    views: Views, state: State, static: Float[Tensor, "K N"], long_side_points: int, settings: Solve, focal: Focal
-) -> Estimate:
+    views: Views,
+    state: State,
+    static: Float[Tensor, "K N"],
+    long_side_points: int,
+    settings: SolverSettings,
+    focal: Focal,
+) -> CameraEstimate:
     """Extends the keyframes' cameras to all frames, by resecting each other frame against up to four nearby keyframes.
 
     `static` weights the keyframes' grid points, of which `long_side_points` lie along the image's long side.
@@ -172,15 +181,15 @@ def _solve_all_frames(
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
     if between:
-        edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.around(keys, t)])
+        edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.find_neighbors(keys, t)])
         problem = epipolar.reweight(views.problem([*keys, *between], edges, long_side_points), static)
         free = torch.arange(len(keys) + len(between)) >= len(keys)
-        resect = Solve(iterations=8, free=free, translations=settings.translations, depths=False)
+        resect = SolverSettings(iterations=8, free=free, translations=settings.translations, depths=False)
         resect = replace(resect, zoom_frames=settings.zoom_frames and [*keys, *between])
         state, _ = bundle.solve(problem, _interpolate_poses(state, keys, between), resect)
 
     order = np.argsort([*keys, *between])
-    return Estimate(
+    return CameraEstimate(
         world_from_cam=world_from_cam(state.cam_from_world().cpu().numpy()[order]),
         focal=replace(focal, px=state.focal),
         zoom=state.log_focal.exp().cpu().numpy()[order] / state.focal,

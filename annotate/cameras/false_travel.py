@@ -40,8 +40,8 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
     """
     if focal.is_given:
         return None
-    min_explained = TIE_RATIO * search.explained(views.coarse, travel.state)
-    has_diverged = search.explained(views.coarse, calibrated) < min_explained
+    min_explained = TIE_RATIO * search.explained_share(views.coarse, travel.state)
+    has_diverged = search.explained_share(views.coarse, calibrated) < min_explained
     is_wall = _measure_relief(views, travel, calibrated.inverse_depth) < MAX_WALL_RELIEF
     if not (is_wall or has_diverged):
         return None
@@ -50,7 +50,7 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
 
     tripods = (_fit_tripod(views, focal, factor * focal.px) for factor in START_FOCAL_FACTORS)
     tripod = search.best_of(views.coarse, tripods)
-    if search.explained(views.coarse, tripod.state) < min_explained:
+    if search.explained_share(views.coarse, tripod.state) < min_explained:
         return None
     if not degenerate.only_rotates(views.far, tripod.state, travel.state, travel.fit.sigma_px):
         return None

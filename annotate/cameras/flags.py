@@ -1,6 +1,6 @@
 """The stage that says whether cameras of any source are degenerate, or do not fit the flow."""
 
-from ..stage import Stage, late
+from ..stage import Stage, lazy_loader
 
 WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
 UNRELIABLE = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
@@ -24,7 +24,7 @@ _SCORES = [
 FLAGS = Stage(
     name="camera_flags",
     kind="flow",
-    load=late("worldreel.annotate.cameras.diagnosis:find_flags"),
+    load=lazy_loader("worldreel.annotate.cameras.diagnosis:find_flags"),
     provides=("camera_flags",),
     requires=("flow", "cameras", "attached"),
     uses=("raw_depth", "instances", "dynamic"),

@@ -36,11 +36,11 @@ class FlowBA(Annotator):
     clip. Intrinsics in a list of videos take precedence."""
 
     def load(self) -> Annotate:
-        return _FlowBA(self)
+        return _LoadedFlowBA(self)
 
 
 @dataclass(frozen=True)
-class _FlowBA:
+class _LoadedFlowBA:
     """Estimates a clip's cameras by dense bundle adjustment, with the options of `FlowBA`."""
 
     config: FlowBA

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass, replace
 
 from . import bundle
-from .bundle import Fit, Problem, Solve, State
+from .bundle import Fit, Problem, SolverSettings, State
 
 DEFAULT_FOCAL = 0.9
 """The focal length in long sides when nothing is known: a field of view of 58 degrees."""
@@ -38,7 +38,7 @@ class Focal:
     def is_given(self) -> bool:
         return self.rel_sigma is None
 
-    def free_in(self, settings: Solve) -> Solve:
+    def free_in(self, settings: SolverSettings) -> SolverSettings:
         """Frees the focal length in these settings, unless it is given. The prior only keeps it from collapsing."""
         return (
             settings
@@ -46,7 +46,7 @@ class Focal:
             else replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
         )
 
-    def solve(self, problem: Problem, state: State, settings: Solve) -> tuple[State, Fit, "Focal"]:
+    def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
         """Runs bundle adjustment, and calibrates the focal length if the flow constrains it better than this prior.
 
         Otherwise the focal length is fixed at the prior. Returns the state, its fit, and the focal length that was

@@ -9,11 +9,11 @@ from jaxtyping import Float, Float64
 from torch import Tensor
 
 from . import bundle
-from .bundle import CONFIDENT, Fit, Problem, Solve, State
+from .bundle import CONFIDENT, Fit, Problem, SolverSettings, State
 from .epipolar import FEWEST_POINTS, MAX_SAMPLES, falloff
 from .focal import Focal
 
-ROTATING = Solve(iterations=12, translations=False, depths=False, damping=1e-5)
+ROTATING = SolverSettings(iterations=12, translations=False, depths=False, damping=1e-5)
 """The solver's settings for the rotation model."""
 THRESHOLD_PX, MAX_DEPTH_BASELINES = 0.5, 1e3
 """An inlier's largest distance from its epipolar line in pixels, and its largest depth in baselines."""
@@ -21,13 +21,15 @@ SLOW_QUANTILE = 0.4
 """The quantile of flow length below which a point counts as slow."""
 
 
-def rotating(problem: Problem, num_keyframes: int, focal_px: float, focal: Focal | None = None) -> tuple[State, Fit]:
+def fit_rotation_only(
+    problem: Problem, num_keyframes: int, focal_px: float, focal: Focal | None = None
+) -> tuple[State, Fit]:
     """Fits a camera that only rotates. With the prior `focal`, a second pass also optimizes the focal length."""
     state, fit = solve_roughly(problem, State.start(problem, num_keyframes, focal_px), ROTATING)
     return (state, fit) if focal is None or focal.is_given else solve_roughly(problem, state, focal.free_in(ROTATING))
 
 
-def solve_roughly(problem: Problem, state: State, settings: Solve) -> tuple[State, Fit]:
+def solve_roughly(problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit]:
     """Fits a rotation-only camera to a quarter of the points, which is enough for so few unknowns."""
     thinned = problem.subsample()
     far = torch.zeros_like(state.inverse_depth)
@@ -35,23 +37,23 @@ def solve_roughly(problem: Problem, state: State, settings: Solve) -> tuple[Stat
     return replace(state, inverse_depth=far), fit
 
 
-def before_a_plane(problem: Problem, num_keyframes: int, focal_px: float) -> State:
+def from_plane(problem: Problem, num_keyframes: int, focal_px: float) -> State:
     """Initializes bundle adjustment with fitted rotations, and all points at the same depth.
 
     Identity poses would fail on long lenses and fast pans.
     """
-    state, _ = rotating(problem, num_keyframes, focal_px)
+    state, _ = fit_rotation_only(problem, num_keyframes, focal_px)
     return replace(state, inverse_depth=torch.ones_like(state.inverse_depth))
 
 
 def from_depth(problem: Problem, inverse_depth: Float[Tensor, "K N"], focal_px: float) -> tuple[State, Fit]:
     """Fits camera poses to a fixed inverse depth, starting from a rotation-only solution."""
-    state, _ = rotating(problem, len(inverse_depth), focal_px)
-    settings = Solve(iterations=10, depths=False, damping=1e-5, tolerance=1e-3)
+    state, _ = fit_rotation_only(problem, len(inverse_depth), focal_px)
+    settings = SolverSettings(iterations=10, depths=False, damping=1e-5, tolerance=1e-3)
     return bundle.solve(problem, replace(state, inverse_depth=inverse_depth), settings)
 
 
-def slowest(problem: Problem) -> Problem:
+def favor_slow_points(problem: Problem) -> Problem:
     """Reweights the problem towards the points with the least flow, which are mostly distant background."""
     flow_px = (problem.target - problem.points).norm(dim=-1)
     confident_px = torch.where(problem.weight > CONFIDENT, flow_px, torch.nan)
@@ -59,7 +61,7 @@ def slowest(problem: Problem) -> Problem:
     return replace(problem, weight=problem.weight * falloff(flow_px, slow_px))
 
 
-def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
+def from_essential_matrices(problem: Problem, num_keyframes: int, focal: float) -> State:
     """Initializes bundle adjustment by chaining the relative poses from essential matrices of adjacent keyframes.
 
     Each pair is scaled to a median depth of 1. This works where a large object would dominate a rotation-only fit, but
@@ -78,7 +80,7 @@ def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
     for i in range(num_keyframes - 1):
         edge = edge_of[i, i + 1]
         confident = weights[edge] > CONFIDENT
-        geometry = _two_views(points[confident], targets[edge][confident], intrinsics)
+        geometry = _solve_two_views(points[confident], targets[edge][confident], intrinsics)
         if geometry is not None:
             step_rotation, step, inverse_depth[i, confident] = geometry
             rotation = step_rotation @ rotation
@@ -90,7 +92,7 @@ def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
     return replace(state, rotation=rotations, translation=translations, inverse_depth=d)
 
 
-def _two_views(
+def _solve_two_views(
     source: Float[np.ndarray, "N 2"], target: Float[np.ndarray, "N 2"], intrinsics: Float64[np.ndarray, "3 3"]
 ) -> tuple[Float64[np.ndarray, "3 3"], Float64[np.ndarray, " 3"], Float64[np.ndarray, " N"]] | None:
     """Recovers the relative pose of two views from point matches by the essential matrix. Returns None on failure.

@@ -92,7 +92,7 @@ def choose(pairs: PairFlows) -> list[int]:
     return pick_evenly(keys, max_keyframes)
 
 
-def around(keys: list[int], t: int) -> list[int]:
+def find_neighbors(keys: list[int], t: int) -> list[int]:
     """Chooses up to four keyframes to match frame `t` against, and returns their indices into `keys`.
 
     A frame between keyframes gets the two nearest on each side. A keyframe gets its neighbors, and the keyframes up to
@@ -136,7 +136,7 @@ def make_problem(
         target = points + flow
         uncertainty = pairs.uncertainty_at(frames, points)
     else:
-        target, confidence, uncertainty = _seen_by_centered_camera(pairs, frames, points, intrinsics)
+        target, confidence, uncertainty = _sample_for_centered_camera(pairs, frames, points, intrinsics)
     return Problem(
         points=points,
         grid=grid,
@@ -148,7 +148,7 @@ def make_problem(
     )
 
 
-def _seen_by_centered_camera(
+def _sample_for_centered_camera(
     pairs: PairFlows, frames: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], intrinsics: np.ndarray
 ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
     """Converts flow from the real intrinsics to the solver's camera, which is centered and has one focal length.

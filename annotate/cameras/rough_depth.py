@@ -20,7 +20,7 @@ def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[n
     z = warping.resized(raw.z[frames], size, cv2.INTER_NEAREST_EXACT)
     if raw.inverse:
         z = guess_depth(z)
-    inverse = np.nan_to_num(np.exp(-_carry(to_log(z), frames, warping.reduced(flow, size))))
+    inverse = np.nan_to_num(np.exp(-_interpolate_log_depth(to_log(z), frames, warping.reduced(flow, size))))
     return inverse / np.median(inverse[inverse > 0]) if inverse.any() else inverse
 
 
@@ -32,7 +32,9 @@ def guess_depth(inverse: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarr
     return 1 / (inverse + np.median(inverse, (-2, -1), keepdims=True) / 3 + 1e-9)
 
 
-def _carry(log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow) -> Float32[np.ndarray, "T h w"]:
+def _interpolate_log_depth(
+    log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow
+) -> Float32[np.ndarray, "T h w"]:
     """Interpolates log depth maps along the optical flow from `frames` to all frames. Unknown pixels are NaN."""
     all_log_z = np.full((len(flow.forward) + 1, *log_z.shape[1:]), np.nan, np.float32)
     all_log_z[frames] = log_z

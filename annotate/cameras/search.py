@@ -12,7 +12,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from . import bundle, degenerate, epipolar, initialization
-from .bundle import Fit, Problem, Solve, State
+from .bundle import Fit, Problem, SolverSettings, State
 from .focal import Focal
 from .views import Views
 
@@ -56,38 +56,38 @@ class Solution:
 def search(views: Views, focal: Focal) -> Solution:
     """Runs coarse bundle adjustment from several initializations, and returns the solution that explains most flow."""
     problem = views.coarse
-    best = refit_on_inliers(problem, best_of(problem, _starts(views, focal)), focal)
+    best = refit_on_inliers(problem, best_of(problem, _solve_from_initializations(views, focal)), focal)
 
     # A solution with many outliers may have followed a large moving object.
     if _agreement(views, best).agreeing < MIN_EXPLAINED:
         best = _refit_at_fixed_noise(problem, best, focal)
     if _agreement(views, best).is_unreliable(MIN_EXPLAINED):
-        best = best_of(problem, [best, *solve_parts(problem, best, focal)])
+        best = best_of(problem, [best, *solve_point_subsets(problem, best, focal)])
     return best
 
 
 def best_of(problem: Problem, solutions: Iterable[Solution]) -> Solution:
-    return max(solutions, key=lambda solution: explained(problem, solution.state))
+    return max(solutions, key=lambda solution: explained_share(problem, solution.state))
 
 
-def explained(problem: Problem, state: State) -> float:
+def explained_share(problem: Problem, state: State) -> float:
     """Returns the weighted share of the flow that a solution explains, at a noise scale common to all solutions."""
-    return area(problem, epipolar.static_by_residual(problem, state, COMMON_NOISE_PX))
+    return static_share(problem, epipolar.static_by_residual(problem, state, COMMON_NOISE_PX))
 
 
-def area(problem: Problem, static: Float[Tensor, "K N"]) -> float:
+def static_share(problem: Problem, static: Float[Tensor, "K N"]) -> float:
     """Returns the share of the flow's weight that lies on static points."""
     return float((problem.weight * static[problem.edges[:, 0]]).sum() / problem.weight.sum().clamp(min=1e-9))
 
 
 def refit_on_inliers(problem: Problem, solution: Solution, focal: Focal) -> Solution:
     """Repeats bundle adjustment on the inliers while their share grows, which gradually excludes a moving object."""
-    settings = focal.free_in(Solve(iterations=15, tolerance=1e-5))
+    settings = focal.free_in(SolverSettings(iterations=15, tolerance=1e-5))
     for _ in range(MAX_REFITS):
         previous = solution
         inliers = epipolar.reweight(problem, previous.static)
         solution = Solution.of(problem, *bundle.solve(inliers, previous.state, settings))
-        if area(problem, solution.static) <= area(problem, previous.static):
+        if static_share(problem, solution.static) <= static_share(problem, previous.static):
             break
     return solution
 
@@ -109,8 +109,8 @@ def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[
     )
 
     # The flow decides if it can.
-    share = explained(problem, solution.state)
-    twin_share = explained(problem, twin.state)
+    share = explained_share(problem, solution.state)
+    twin_share = explained_share(problem, twin.state)
     has_flipped_back = (solution.static * (d - 1).sign() * (twin.state.inverse_depth - 1).sign()).sum() > 0
     if has_flipped_back or min(share, twin_share) < TIE_RATIO * max(share, twin_share):
         better = solution if share >= twin_share else twin
@@ -123,30 +123,30 @@ def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[
     return better, is_guess
 
 
-def solve_parts(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
+def solve_point_subsets(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
     """Yields alternative camera solutions, in case `solution` has followed a moving object instead of the background.
 
     They start from its outliers, and from the points with the least flow, which are mostly background.
     """
     outliers = epipolar.reweight(problem, 1 - solution.static)
-    slowest = initialization.slowest(problem)
-    focals = _focals(focal)
+    slowest = initialization.favor_slow_points(problem)
+    focals = _initial_focal_lengths(focal)
     for subset, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
-        first = _first_solution(subset, initialization.before_a_plane(subset, len(solution.static), focal_px), focal)
+        first = _first_solution(subset, initialization.from_plane(subset, len(solution.static), focal_px), focal)
         yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, Solution.of(problem, *first), focal), focal)
 
 
-def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
+def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution]:
     """Yields bundle adjustment solutions from different initializations, until two agree and explain enough flow.
 
     The first initialization is a planar scene. The others use essential matrices, with different focal lengths.
     """
     problem = views.coarse
     num_keys = len(views.keys)
-    focals = _focals(focal)
+    focals = _initial_focal_lengths(focal)
     initializations = [
-        (initialization.before_a_plane, focals[0]),
-        *((initialization.by_two_views, f) for f in (*focals[1:], focals[0])),
+        (initialization.from_plane, focals[0]),
+        *((initialization.from_essential_matrices, f) for f in (*focals[1:], focals[0])),
     ]
 
     earlier_inliers: list[Tensor] = []
@@ -162,10 +162,12 @@ def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
 
 def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State, Fit]:
     """Solves from a start, with more smoothing of depth than usual until the basin of convergence is found."""
-    state, fit = bundle.solve(problem, state, Solve(iterations=25, damping=1e-5, tolerance=1e-3, smoothing=0.002))
+    state, fit = bundle.solve(
+        problem, state, SolverSettings(iterations=25, damping=1e-5, tolerance=1e-3, smoothing=0.002)
+    )
     if focal.is_given:
         return state, fit
-    return bundle.solve(problem, state, focal.free_in(Solve(iterations=8, tolerance=1e-3)))
+    return bundle.solve(problem, state, focal.free_in(SolverSettings(iterations=8, tolerance=1e-3)))
 
 
 def _refit_at_fixed_noise(problem: Problem, solution: Solution, focal: Focal) -> Solution:
@@ -176,8 +178,8 @@ def _refit_at_fixed_noise(problem: Problem, solution: Solution, focal: Focal) ->
 
 
 def _agreement(views: Views, solution: Solution) -> degenerate.Agreement:
-    return degenerate.agreement(views.far, solution.state, solution.fit.sigma_px)
+    return degenerate.measure_agreement(views.far, solution.state, solution.fit.sigma_px)
 
 
-def _focals(focal: Focal) -> list[float]:
+def _initial_focal_lengths(focal: Focal) -> list[float]:
     return [focal.px] if focal.is_given else [ratio * focal.px for ratio in START_FOCAL_FACTORS]

@@ -32,7 +32,7 @@ STEADY_PX = 0.6
 rotation."""
 
 
-def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
+def fit_steady_camera(views: Views, focal_px: float) -> tuple[State, Fit] | None:
     """Detects a nearly still camera, as on a tripod, and fits its small rotations to the unchanged background.
 
     Returns None if too little of the image border stays unchanged, or if rotation does not explain the flow there.
@@ -43,7 +43,9 @@ def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
         return None
 
     weight = None if views.weight is None else views.at_points(views.weight, compared, problem)
-    unchanged_rate, border_share = background(views.pairs.rgb[compared], problem.points, problem.grid, weight)
+    unchanged_rate, border_share = find_still_background(
+        views.pairs.rgb[compared], problem.points, problem.grid, weight
+    )
     if border_share < MIN_BORDER_SHARE:
         return None
 
@@ -59,7 +61,7 @@ def is_still(state: State) -> bool:
     return float(bundle.logarithm(state.rotation @ state.rotation[0].mT).norm(dim=-1).max()) * state.focal < STEADY_PX
 
 
-def background(
+def find_still_background(
     frames: UInt8[np.ndarray, "K H W 3"],
     points: Float[Tensor, "N 2"],
     grid: tuple[int, int],

@@ -104,10 +104,12 @@ def triangulate(
     # The solver's limits assume a median depth of 1.
     frame_maps = []
     for t in frames:
-        observations = _observe(pairs, cameras.world_from_cam, intrinsics, t, points)
+        observations = _collect_observations(pairs, cameras.world_from_cam, intrinsics, t, points)
         observations = replace(observations, translation=observations.translation / unit)
         frame_maps.append(
-            _evaluate(observations, _solve(observations), grid, min_views=min(2, len(observations.weight)))
+            _evaluate_depth(
+                observations, _solve_inverse_depth(observations), grid, min_views=min(2, len(observations.weight))
+            )
         )
 
     d, precision, is_outlier, noise = (np.stack(maps) for maps in zip(*frame_maps))
@@ -121,7 +123,7 @@ def triangulate(
     )
 
 
-def outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T h w"]:
+def find_outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T h w"]:
     """Marks the pixels whose depth `z` contradicts the optical flow to the adjacent frames, if the scene is static.
 
     The masks have half the resolution of the flow, and are false where the depth is invalid.
@@ -130,9 +132,9 @@ def outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]
     grid, points = keyframes.point_grid(pairs.size, max(pairs.size) // 2)
     masks = []
     for t, depth in enumerate(warping.resized(z, grid, cv2.INTER_NEAREST_EXACT)):
-        observations = _observe(pairs, cameras.world_from_cam, intrinsics, t, points, with_keyframes=False)
+        observations = _collect_observations(pairs, cameras.world_from_cam, intrinsics, t, points, with_keyframes=False)
         d = torch.from_numpy((depth > 0) / depth.clip(min=1e-6)).flatten()
-        masks.append(_evaluate(observations, d, grid, min_views=1).is_outlier & (depth > 0))
+        masks.append(_evaluate_depth(observations, d, grid, min_views=1).is_outlier & (depth > 0))
     return np.stack(masks)
 
 
@@ -143,7 +145,7 @@ def median_depth(
     _, points = keyframes.point_grid(pairs.size, 20)
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
-        observations = _observe(pairs, world_from_cam, intrinsics, t, points)
+        observations = _collect_observations(pairs, world_from_cam, intrinsics, t, points)
         d = observations.linear()[observations.confidence.sum(0) > 0.5]
         positive = d[d > 0]
         if positive.numel():
@@ -151,7 +153,7 @@ def median_depth(
     return 1 / float(np.median(medians)) if medians else 1.0
 
 
-def _observe(
+def _collect_observations(
     pairs: PairFlows,
     world_from_cam: np.ndarray,
     intrinsics: np.ndarray,
@@ -167,7 +169,7 @@ def _observe(
     others = [j for j in (t - 1, t + 1) if 0 <= j < len(pairs.rgb)]
     if with_keyframes:
         keys = pairs.keyframes
-        others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.around(keys, t))]))
+        others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.find_neighbors(keys, t))]))
 
     frames = np.array([(t, j) for j in others], np.int64)
     flow, confidence, _ = pairs.at_points(frames, points)
@@ -184,27 +186,29 @@ def _observe(
     )
 
 
-def _solve(observations: _Observations) -> Float[Tensor, " N"]:
+def _solve_inverse_depth(observations: _Observations) -> Float[Tensor, " N"]:
     """Triangulates each point's inverse depth: a linear solution, then Gauss-Newton with a narrowing robust kernel."""
     d = observations.linear().clamp(-2, MAX_INVERSE_DEPTH)
     for width in (4, 2):
         residual, jacobian = observations.linearized(d)
         squared = dot(residual, residual)
-        weight = observations.weight * cauchy_weight(squared, width * _noise(observations, squared))
+        weight = observations.weight * cauchy_weight(squared, width * _estimate_noise(observations, squared))
         hessian = (weight * dot(jacobian, jacobian)).sum(0)
         step = (weight * dot(jacobian, residual)).sum(0) / (hessian + 1e-4 * hessian.mean() + 1e-9)
         d = (d + step.clamp(-0.5, 0.5)).clamp(-2, MAX_INVERSE_DEPTH)
     return d
 
 
-def _evaluate(observations: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int], min_views: int) -> _FrameMaps:
+def _evaluate_depth(
+    observations: _Observations, d: Float[Tensor, " N"], grid: tuple[int, int], min_views: int
+) -> _FrameMaps:
     """Computes a precision map and an outlier mask for a frame's inverse depths `d`, from their reprojection errors.
 
     A point with confident flow to fewer than `min_views` other frames gets zero precision, and is no outlier.
     """
     residual, jacobian = observations.linearized(d)
     squared = dot(residual, residual)
-    noise = _noise(observations, squared)
+    noise = _estimate_noise(observations, squared)
     is_seen = (observations.confidence > CONFIDENT).sum(0) >= min_views
     misfit = (
         ((observations.weight * squared.clamp(max=100)).sum(0) / observations.weight.sum(0).clamp(min=1e-6))
@@ -227,5 +231,5 @@ def _evaluate(observations: _Observations, d: Float[Tensor, " N"], grid: tuple[i
     )
 
 
-def _noise(observations: _Observations, squared: Float[Tensor, "J N"]) -> float:
+def _estimate_noise(observations: _Observations, squared: Float[Tensor, "J N"]) -> float:
     return noise_px(squared[:, ::5], observations.confidence[:, ::5], MIN_NOISE_PX)

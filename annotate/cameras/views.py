@@ -105,7 +105,7 @@ class Views:
     @cached_property
     def far(self) -> Problem:
         """The coarse problem's edges between keyframes at least 2 apart: solutions are judged by them."""
-        return self.coarse.only(degenerate.far(self.coarse))
+        return self.coarse.only(degenerate.find_long_edges(self.coarse))
 
     def problem(self, frames: list[int], edges: Int64[np.ndarray, "E 2"], long_side_points: int) -> Problem:
         """Builds the bundle adjustment problem for the frame pairs `edges`, with the pixel weights and the depth prior.

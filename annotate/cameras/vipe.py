@@ -94,7 +94,7 @@ class Vipe(Annotator):
         Raises InputError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
         """
         from ..external import vipe_installation
-        from ..external.vipe_session import Session
+        from ..external.vipe_session import VipeSession
 
         self.check()
         if not self.command:
@@ -107,7 +107,7 @@ class Vipe(Annotator):
                     "run `worldreel tools weights fetch` with the same options"
                 )
             weights.get(network)
-        return Session(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
+        return VipeSession(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
 
     def _attempts(self) -> dict[tuple[str, ...], str]:
         """Maps the commands to try to their presets: the configured one, then lighter ones with no further weights."""

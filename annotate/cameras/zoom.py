@@ -6,7 +6,7 @@ It looks much like a step forward, so it is accepted only if it is large and fit
 from dataclasses import replace
 
 from . import bundle, degenerate, epipolar, initialization, search
-from .bundle import Solve
+from .bundle import SolverSettings
 from .focal import Focal
 from .search import Solution
 from .views import Views
@@ -20,7 +20,7 @@ MAX_COST = 0.93
 """The largest cost of a zoom, relative to a constant focal length. In compressed video a step forward reaches 0.95."""
 
 
-def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
+def fit_on_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
     """Tests whether the camera zooms from a fixed position, which the solver may have mistaken for forward motion.
 
     Returns the zooming solution and its focal length if it explains the flow as well as the translating solution
@@ -45,7 +45,7 @@ def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution,
     return None
 
 
-def while_moving(views: Views, constant: Solution, focal: Focal, settings: Solve) -> Solution | None:
+def fit_while_moving(views: Views, constant: Solution, focal: Focal, settings: SolverSettings) -> Solution | None:
     """Fits a varying focal length for a translating camera.
 
     Returns None unless the zoom is large and fits clearly better than the solution with a `constant` focal length.

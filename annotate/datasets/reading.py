@@ -45,10 +45,10 @@ def decode_rgb(data: bytes, name: str) -> UInt8[np.ndarray, "H W 3"]:
     """Decodes the bytes of a color image as RGB. `name` identifies the file in error messages."""
     import cv2
 
-    return _decode(data, name, cv2.IMREAD_COLOR_RGB)
+    return _decode_image(data, name, cv2.IMREAD_COLOR_RGB)
 
 
-def pixels(uri: str) -> np.ndarray:
+def read_pixels(uri: str) -> np.ndarray:
     """Reads an image with its stored bit depth and channels; colors are in the order RGB or RGBA."""
     return decode_pixels(files.read_bytes(uri), uri)
 
@@ -60,13 +60,13 @@ def decode_pixels(data: bytes, name: str) -> np.ndarray:
     """
     import cv2
 
-    image = _decode(data, name, cv2.IMREAD_UNCHANGED)
+    image = _decode_image(data, name, cv2.IMREAD_UNCHANGED)
     if image.ndim == 3 and image.shape[2] >= 3:
         image = image[..., [2, 1, 0, *range(3, image.shape[2])]]
     return np.ascontiguousarray(image)
 
 
-def _decode(data: bytes, name: str, mode: int) -> np.ndarray:
+def _decode_image(data: bytes, name: str, mode: int) -> np.ndarray:
     """Decodes the bytes of an image file with the OpenCV flag `mode`. Raises an InputError that begins with `name`."""
     import cv2
 
@@ -79,21 +79,21 @@ def _decode(data: bytes, name: str, mode: int) -> np.ndarray:
     return image
 
 
-def uint16(uri: str) -> np.ndarray:
+def read_uint16(uri: str) -> np.ndarray:
     """Reads a 16-bit image. Raises InputError for an 8-bit image, whose values were lost in a conversion."""
-    image = pixels(uri)
+    image = read_pixels(uri)
     if image.dtype != np.uint16:
         raise InputError(f"{uri}: holds {image.dtype}, expected 16 bits per channel")
     return image
 
 
-def mask(uri: str, above: int = 0) -> Bool[np.ndarray, "H W"]:
+def read_mask(uri: str, above: int = 0) -> Bool[np.ndarray, "H W"]:
     """Reads a mask: True where any color channel exceeds `above`."""
-    image = pixels(uri)
+    image = read_pixels(uri)
     return (image if image.ndim == 2 else image[..., :3].max(-1)) > above
 
 
-def instance_ids(uri: str) -> np.ndarray:
+def read_instance_ids(uri: str) -> np.ndarray:
     """Reads instance IDs: the gray values or palette indices of an image, or one ID per color."""
     from PIL import Image, UnidentifiedImageError
 
@@ -111,7 +111,7 @@ def colors_as_ids(rgb: UInt8[np.ndarray, "H W 3"]) -> np.ndarray:
     return r << 16 | g << 8 | b
 
 
-def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.ndarray, "H W"]:
+def decode_coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.ndarray, "H W"]:
     """Decodes a binary mask from COCO's run-length encoding.
 
     `counts` holds alternating run lengths of False and True in column-major order, as a list or a compressed string.
@@ -145,7 +145,7 @@ def _decompress_runs(text: str) -> np.ndarray:
     return np.array(runs, np.int64)
 
 
-def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
+def read_exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
     """Reads the first channel of `names` that an OpenEXR file has. If it has none, its only channel is read."""
     with expect(uri, "an OpenEXR image"):
         channels = exr.read(files.read_bytes(uri))
@@ -158,7 +158,7 @@ def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
     return next(iter(channels.values()))
 
 
-def array(uri: str) -> np.ndarray:
+def read_array(uri: str) -> np.ndarray:
     """Reads one array from an .npy or .npz file, without unpickling anything.
 
     From an .npz, it takes the array named `depth`, or else the only array that is shaped like images.
@@ -188,7 +188,7 @@ def npz_shape(uri: str, name: str) -> tuple[int, ...] | None:
         return None if dtype.hasobject else shape
 
 
-def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
+def read_npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
     """Reads `array[rows]` from the array `name` of an .npz file. The rows may be in any order.
 
     Only the requested rows are held in memory, unless the array is stored column-major.
@@ -240,7 +240,7 @@ def read_exactly(stream: Any, num_bytes: int) -> bytes:
     return data
 
 
-def gzipped_items(uri: str) -> Iterator[dict[str, Any]]:
+def stream_gzipped_json_list(uri: str) -> Iterator[dict[str, Any]]:
     """Yields the objects of a gzipped JSON list one by one, so that the whole list is never in memory."""
     decoder = json.JSONDecoder()
     with expect(uri, "a gzipped JSON list"), files.open_input(uri) as packed, gzip.open(packed, "rt") as stream:
@@ -305,7 +305,7 @@ def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.nd
     return np.array(common, np.int64)
 
 
-def facts(
+def build_facts(
     uri: str,
     config: Any,
     images: Mapping[int, str],

@@ -42,7 +42,7 @@ memory."""
 _MESSAGES = message_factory.GetMessages([text_format.Parse(_SCHEMA, descriptor_pb2.FileDescriptorProto())])
 
 
-def count(uri: str) -> int:
+def count_records(uri: str) -> int:
     """Counts the records of a TFRecord file from their headers, up to and including the first damaged header."""
     records = 0
     try:
@@ -53,7 +53,7 @@ def count(uri: str) -> int:
     return records
 
 
-def record(uri: str, number: int) -> bytes:
+def read_record(uri: str, number: int) -> bytes:
     """Reads the data of one record of a TFRecord file. Raises InputError if it is missing, truncated or corrupt."""
     for i, (offset, length) in enumerate(_locate_records(uri)):
         if i < number:
@@ -102,13 +102,13 @@ class Example:
         return len(self._features.get(str(name), b"")) > _EMPTY_BYTES
 
     def byte_strings(self, name: str) -> list[bytes]:
-        return list(self._values(name, "bytes"))
+        return list(self._read_feature(name, "bytes"))
 
     def floats(self, name: str) -> Float32[np.ndarray, " N"]:
-        return np.array(self._values(name, "float32"), np.float32)
+        return np.array(self._read_feature(name, "float32"), np.float32)
 
     def integers(self, name: str) -> Int64[np.ndarray, " N"]:
-        return np.array(self._values(name, "int64"), np.int64)
+        return np.array(self._read_feature(name, "int64"), np.int64)
 
     def uint16s(self, name: str) -> UInt16[np.ndarray, " N"]:
         """16-bit integers, which are stored as int64."""
@@ -117,7 +117,7 @@ class Example:
             raise InputError(f"{self._source}: feature {name} holds numbers of more than 16 bits")
         return values.astype(np.uint16)
 
-    def _values(self, name: str, expected: str) -> Any:
+    def _read_feature(self, name: str, expected: str) -> Any:
         """Returns the values of a feature. Raises InputError if it is missing, empty, or not of the `expected` type."""
         if name not in self:
             raise InputError(f"{self._source}: has no feature {name}")

@@ -52,18 +52,18 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         depth, new_scores = _add_confidence(clip, raw, flow)
         scores |= new_scores
     elif raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
-        depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
+        depth = _invalidate(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
         pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
         triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
         if raw.metric and cameras.metric:
-            triangulation = _defer_to_meters(clip, raw, triangulation)
+            triangulation = _preserve_metric_scale(clip, raw, triangulation)
 
         if raw.from_network:
-            depth, log_unit, new_scores = _corrected(clip, raw, triangulation)
+            depth, log_unit, new_scores = _correct_network_depth(clip, raw, triangulation)
             has_scale_of_cameras = bool(triangulation.precision.any())
         else:
-            depth, log_unit, new_scores = _rescaled(clip, raw, triangulation)
+            depth, log_unit, new_scores = _rescale_to_cameras(clip, raw, triangulation)
             has_scale_of_cameras = "depth_scale" in new_scores
 
         # Cameras without a metric scale take it from the depth.
@@ -72,12 +72,12 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
         scores |= new_scores
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
-            scores |= depth_scores.compare_order(raw, triangulation, certain(clip, triangulation))
+            scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
 
     if raw.in_unit_of_cameras and is_estimate and clip.motion is not None and clip.motion.sky is not None:
-        depth = _masked(depth, clip.motion.sky)  # clouds can be triangulated
+        depth = _invalidate(depth, clip.motion.sky)  # clouds can be triangulated
     if clip.overlay is not None:
-        depth = _masked(depth, clip.overlay)
+        depth = _invalidate(depth, clip.overlay)
     depth = _down_weight_unknown(depth, clip)
 
     has_imported_meters = IMPORTED in clip.scores and cameras.metric
@@ -88,7 +88,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     # The heights of people and cars can confirm or refute the meters that a depth network guessed.
     is_measured = scale_origin.is_measured(raw, cameras, has_scale_of_cameras=has_scale_of_cameras)
     has_meters_of_network = raw.from_network and depth.metric and not cameras.metric and not is_measured
-    if has_meters_of_network and (ratio := meters.size_ratio(clip, depth)):
+    if has_meters_of_network and (ratio := meters.measure_size_ratio(clip, depth)):
         metric = meters.is_plausible(ratio)
         scores["depth_size_ratio"] = ratio
         depth = replace(depth, metric=metric)
@@ -105,18 +105,18 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     """
     assert clip.cameras is not None
     assert clip.motion is not None
-    depth = raw.plain() if clip.motion.sky is None else _masked(raw.plain(), clip.motion.sky)
+    depth = raw.plain() if clip.motion.sky is None else _invalidate(raw.plain(), clip.motion.sky)
     pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
     triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], _JUDGING_SPACING_PX)
 
-    sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _static(clip, triangulation))
+    sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _find_static_points(clip, triangulation))
     scores["depth_gap_frames"] = 1.0
     if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
-        scores |= depth_scores.compare_order(raw, triangulation, certain(clip, triangulation))
+        scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
     return replace(depth, confidence=confidence(sigma, depth.valid)), scores
 
 
-def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
+def _invalidate(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
     valid = depth.valid & ~invalid
     confidence = None if depth.confidence is None else depth.confidence * valid
     return replace(depth, z=depth.z * valid, valid=valid, confidence=confidence)
@@ -135,12 +135,12 @@ def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
     return replace(depth, confidence=capped)
 
 
-def certain(
+def find_reliable_points(
     clip: AnnotatedClip, triangulation: Triangulation, rel_sigma: float = MAX_REL_SIGMA
 ) -> Bool[np.ndarray, "T h w"]:
     """Marks the triangulated points that are static, are inliers, and have a relative uncertainty below `rel_sigma`."""
     is_precise = triangulation.inverse_depth * np.sqrt(triangulation.precision) > 1 / rel_sigma
-    return is_precise & ~triangulation.is_outlier & _static(clip, triangulation)
+    return is_precise & ~triangulation.is_outlier & _find_static_points(clip, triangulation)
 
 
 def confidence(
@@ -155,7 +155,7 @@ def confidence(
     return np.multiply(enlarged, valid, out=enlarged)
 
 
-def _static(clip: AnnotatedClip, triangulation: Triangulation) -> Bool[np.ndarray, "T h w"]:
+def _find_static_points(clip: AnnotatedClip, triangulation: Triangulation) -> Bool[np.ndarray, "T h w"]:
     """Marks the triangulation's grid points that have no dynamic pixel and no overlay in or beside their cell."""
     assert clip.motion is not None
     excluded = clip.motion.dynamic if clip.overlay is None else clip.motion.dynamic | clip.overlay
@@ -173,14 +173,14 @@ def _log_ratios(
     return np.log((z * triangulation.inverse_depth)[usable & (z > 0)])
 
 
-def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
+def _preserve_metric_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
     """Adjusts the triangulation, so that flow errors cannot rescale depth when both it and the cameras are metric.
 
     All points share these errors, so the triangulated scale is no more certain than a typical point. If it differs from
     the depth's scale by less than that, the triangulation is rescaled to the depth. If too few points are reliable, the
     triangulation gets zero precision.
     """
-    usable = certain(clip, triangulation)
+    usable = find_reliable_points(clip, triangulation)
     log_ratios = _log_ratios(raw, triangulation, usable) if usable.mean() >= 0.1 else np.empty(0)
     if not len(log_ratios):
         return replace(triangulation, precision=np.zeros_like(triangulation.precision))
@@ -188,7 +188,9 @@ def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangul
     # Noise makes the points that it brings nearer seem more certain, so the network's depth chooses them again.
     z = warping.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     expected = np.exp(np.median(log_ratios)) * (z > 0) / (z + 1e-9)
-    ratio = np.median((z * triangulation.inverse_depth)[certain(clip, replace(triangulation, inverse_depth=expected))])
+    ratio = np.median(
+        (z * triangulation.inverse_depth)[find_reliable_points(clip, replace(triangulation, inverse_depth=expected))]
+    )
 
     signal_to_noise = np.median((triangulation.inverse_depth * np.sqrt(triangulation.precision))[usable])
     if abs(ratio - 1) * signal_to_noise > 1:
@@ -198,14 +200,14 @@ def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangul
     )
 
 
-def _rescaled(
+def _rescale_to_cameras(
     clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation
 ) -> tuple[Depth, float, dict[str, float]]:
     """Scales depth that needs no correction, such as a dataset's, by its median ratio to the triangulated depth.
 
     Returns the scaled depth, the logarithm of that ratio, and the scores of the fit.
     """
-    log_ratios = _log_ratios(raw, triangulation, certain(clip, triangulation))
+    log_ratios = _log_ratios(raw, triangulation, find_reliable_points(clip, triangulation))
     if len(log_ratios) < MIN_POINTS:
         return raw.plain(), 0.0, {}
 
@@ -217,7 +219,7 @@ def _rescaled(
     return replace(raw.plain(), z=raw.z / np.float32(np.exp(log_unit))), log_unit, scores
 
 
-def _corrected(
+def _correct_network_depth(
     clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation
 ) -> tuple[Depth, float, dict[str, float]]:
     """Corrects a network's depth by triangulation, and propagates it to the frames that the network skipped.
@@ -227,11 +229,13 @@ def _corrected(
     """
     network_z = raw.z[triangulation.frames]
     if raw.inverse:
-        network_z = _from_relative(network_z, triangulation.inverse_depth, certain(clip, triangulation))
+        network_z = _convert_relative_depth(
+            network_z, triangulation.inverse_depth, find_reliable_points(clip, triangulation)
+        )
     if not network_z.any():
-        return _masked(raw.plain(), raw.valid), 0.0, {}
+        return _invalidate(raw.plain(), raw.valid), 0.0, {}
 
-    layered = assemble.build(clip, network_z, triangulation)
+    layered = assemble.assemble_depth(clip, network_z, triangulation)
     valid = layered.z > 0
 
     # Regions that may be sky keep their depth, but get a low confidence.
@@ -244,7 +248,7 @@ def _corrected(
     return Depth(z=layered.z, valid=valid, from_network=True, **fields), layered.log_unit, scores
 
 
-def _from_relative(
+def _convert_relative_depth(
     relative: Float32[np.ndarray, "K H W"],
     triangulated: Float32[np.ndarray, "K h w"],
     usable: Bool[np.ndarray, "K h w"],

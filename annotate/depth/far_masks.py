@@ -16,7 +16,7 @@ COLOR_BINS = 16
 """The bins of a color histogram in each channel."""
 
 
-def carry(
+def propagate_masks(
     rgb: UInt8[np.ndarray, "T H W 3"],
     views: PosedFrames,
     keyframes: list[int],
@@ -31,17 +31,17 @@ def carry(
     if masks.any():
         odds = _color_odds(views.rgb[keyframes], masks)
         for t in frames:
-            carried[t] = _refine(_vote(views, t, keyframes, masks), rgb[t], odds)
+            carried[t] = _upsample_by_color(_vote_on_sky(views, t, keyframes, masks), rgb[t], odds)
     return carried
 
 
-def rotate(views: PosedFrames, t: int, other: int) -> tuple[warping.Coordinates, Bool[np.ndarray, "h w"]]:
+def project_at_infinity(views: PosedFrames, t: int, other: int) -> tuple[warping.Coordinates, Bool[np.ndarray, "h w"]]:
     """Projects frame t's pixels into frame `other` at infinite depth. Returns the coordinates and an in-bounds mask."""
     at, log_z = views.project(np.full(views.size, np.inf, np.float32), t, other)
     return at, ~np.isnan(log_z)
 
 
-def _vote(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
+def _vote_on_sky(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
     """Returns, for each pixel of frame t, the share of the keyframes whose masks label it as sky.
 
     A keyframe's vote counts only as far as it shows the same color in that viewing direction.
@@ -49,14 +49,14 @@ def _vote(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarr
     votes = np.zeros(views.size, np.float32)
     total_weight = np.full(views.size, 0.1, np.float32)
     for key, mask in zip(keyframes, masks):
-        at, is_inside = rotate(views, t, key)
+        at, is_inside = project_at_infinity(views, t, key)
         weight = is_inside * cauchy_weight(views.compare_colors(t, key, at) ** 2, COLOR_NOISE)
         votes += weight * warping.nearest_values(mask.view(np.uint8), at)
         total_weight += weight
     return votes / total_weight
 
 
-def _refine(
+def _upsample_by_color(
     probability: Map, rgb: UInt8[np.ndarray, "H W 3"], color_odds: Float32[np.ndarray, " B"]
 ) -> Bool[np.ndarray, "H W"]:
     """Upsamples a coarse sky probability to a full-resolution mask. Near the boundary, each pixel's color decides."""

@@ -17,7 +17,7 @@ MIN_COVERED, MIN_GAP = 0.8, 4
 """A gap of over `MIN_GAP` frames is halved if flow tracks less than the share `MIN_COVERED` of its middle frame."""
 
 
-def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
+def choose_depth_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
     """Chooses the frames on which the depth network runs: evenly spaced, and at most `every` frames apart.
 
     If `every` is None, a GPU takes all frames. A CPU takes every 16th, and more where the view changes fast.
@@ -29,13 +29,15 @@ def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list
     # Halve each gap until optical flow can bridge it.
     while True:
         gaps = [(first, last) for first, last in pairwise(frames) if last - first > MIN_GAP]
-        midpoints = [(first + last) // 2 for first, last in gaps if _covered(clip.flow, first, last) < MIN_COVERED]
+        midpoints = [
+            (first + last) // 2 for first, last in gaps if _measure_flow_coverage(clip.flow, first, last) < MIN_COVERED
+        ]
         if not midpoints:
             return frames
         frames = sorted(frames + midpoints)
 
 
-def _covered(flow: Flow, first: int, last: int) -> float:
+def _measure_flow_coverage(flow: Flow, first: int, last: int) -> float:
     """Returns the share of the pixels, in the frame midway between two frames, that flow can track to either one."""
     middle = (first + last) // 2
     covered = np.zeros(1, bool)
@@ -44,7 +46,7 @@ def _covered(flow: Flow, first: int, last: int) -> float:
         at = (u[4::8, 4::8].copy(), v[4::8, 4::8].copy())
         is_followed = np.ones(1, bool)
         for t in range(middle, end, sign):
-            at, trust = warping.followed(flow, t, sign, at)
+            at, trust = warping.track_points(flow, t, sign, at)
             is_followed = is_followed & (trust > MIN_TRUST)
         covered = covered | is_followed
     return float(covered.mean())

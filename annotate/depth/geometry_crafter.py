@@ -93,7 +93,7 @@ class GeometryCrafter(Annotator):
     published ViT-L weights are used."""
 
     @model_validator(mode="after")
-    def _windows_end(self) -> "GeometryCrafter":
+    def _check_overlap_is_below_window(self) -> "GeometryCrafter":
         if self.overlap >= self.window:
             raise InputError(
                 f"windows of {self.window} frames overlap by {self.overlap}; depth.overlap must be smaller than "
@@ -112,28 +112,28 @@ class GeometryCrafter(Annotator):
                 name=f"GeometryCrafter UNet {self.variant}",
                 file=f"unet_{self.variant}/diffusion_pytorch_model.safetensors",
                 num_bytes=3_050_000_000,
-                build=functools.partial(_build, self.variant),
+                build=functools.partial(_build_network, self.variant),
                 **CRAFTER_FILES,
             ),
             Network(
                 name="GeometryCrafter point-map VAE",
                 file="point_map_vae/diffusion_pytorch_model.safetensors",
                 num_bytes=393_000_000,
-                build=functools.partial(_build, "pointmap_vae"),
+                build=functools.partial(_build_network, "pointmap_vae"),
                 **CRAFTER_FILES,
             ),
             Network(
                 name="SVD-xt VAE",
                 file="vae/diffusion_pytorch_model.fp16.safetensors",
                 num_bytes=195_500_000,
-                build=functools.partial(_build, "svd_encoder"),
+                build=functools.partial(_build_network, "svd_encoder"),
                 **SVD_FILES,
             ),
             Network(
                 name="SVD-xt CLIP ViT-H",
                 file="image_encoder/model.fp16.safetensors",
                 num_bytes=1_264_200_000,
-                build=functools.partial(_build, "clip"),
+                build=functools.partial(_build_network, "clip"),
                 **SVD_FILES,
             ),
             Network(
@@ -143,7 +143,7 @@ class GeometryCrafter(Annotator):
                 revision=None if self.moge_weights else "979e84da9415762c30e6c0cf8dc0962896c793df",
                 num_bytes=1_256_700_000,
                 licence="MIT AND Apache-2.0 (code); weights: hub card of Ruicheng/moge-vitl",
-                build=functools.partial(_build, "moge"),
+                build=functools.partial(_build_network, "moge"),
             ),
         )
 
@@ -161,10 +161,10 @@ class GeometryCrafter(Annotator):
         self.check()
         for network in self.networks():
             get(network)
-        return Loaded(self)
+        return LoadedGeometryCrafter(self)
 
 
-def _build(name: str) -> Loadable:
+def _build_network(name: str) -> Loadable:
     """Builds one of GeometryCrafter's networks by name, without loading its weights."""
     # These modules import torch, so they are imported only here.
     from ..networks.clip_vision import ClipVision
@@ -183,13 +183,13 @@ def _build(name: str) -> Loadable:
     return builders[name]()
 
 
-class Loaded:
+class LoadedGeometryCrafter:
     """Runs GeometryCrafter on a clip to predict its raw depth, which a later stage aligns with the cameras."""
 
     def __init__(self, config: GeometryCrafter, networks: "geometry_crafter.Networks | None" = None) -> None:
         self._config = config
         self._device = device_of(config.gpus)
-        self._networks = networks or _official_networks(config, self._device)
+        self._networks = networks or _load_networks_lazily(config, self._device)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Predicts the clip's raw depth, at an arbitrary scale that is the same for all frames."""
@@ -240,7 +240,7 @@ def processing_size(height: int, width: int, max_side_px: int) -> tuple[int, int
     return rows, columns
 
 
-def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafter.Networks":
+def _load_networks_lazily(config: GeometryCrafter, device: str) -> "geometry_crafter.Networks":
     """Returns GeometryCrafter's networks, each of which is loaded from its checkpoint when it is first used."""
     import torch
 

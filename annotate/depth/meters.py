@@ -31,7 +31,7 @@ KNOWN_SIZES = {
 }
 
 
-def size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
+def measure_size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
     """Returns how tall the depth makes people and cars, relative to their usual height, or None if there are none.
 
     For example, 0.5 means that everything is half as far as it should be. It is a weighted median over the instances.

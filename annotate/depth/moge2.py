@@ -98,20 +98,20 @@ class MoGe2(Annotator):
 
     def load(self) -> Annotate:
         """Loads MoGe-2. Raises InputError if the weights are unavailable, or belong to another variant."""
-        return Loaded(self, self._load_network())
+        return LoadedMoGe(self, self._load_network())
 
     @shareable
     def _load_network(self) -> "Predict":
         net = self._build().load_checkpoint(get(self.networks()[0]))
         if not self.gpus:
             net.tune_for_cpu(is_float32=self.dtype == "float32")
-        return Predictor(self, net)
+        return MoGePredictor(self, net)
 
 
-Predict = Callable[[UInt8[np.ndarray, "K H W 3"]], "list[FrameMaps]"]
+Predict = Callable[[UInt8[np.ndarray, "K H W 3"]], "list[FramePrediction]"]
 
 
-class Loaded:
+class LoadedMoGe:
     """Runs MoGe-2 on a clip to predict its metric depth and one focal length.
 
     The focal length is solved outside the network call, so that a network shared by several workers need not wait for
@@ -122,17 +122,17 @@ class Loaded:
         from torch import nn
 
         self._config = config
-        self._predict = Predictor(config, net) if isinstance(net, nn.Module) else net
+        self._predict = MoGePredictor(config, net) if isinstance(net, nn.Module) else net
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Predicts the clip's raw depth in meters. Frames without a valid pixel get no depth."""
         from ..networks.moge import focal_px
-        from .frame_selection import seen_frames
+        from .frame_selection import choose_depth_frames
 
         config = self._config
         num_frames = len(clip.rgb)
-        frames = seen_frames(clip, config.every, config.gpus)
-        z, focal = _depth_with_one_focal(self._predict(clip.rgb[frames]))
+        frames = choose_depth_frames(clip, config.every, config.gpus)
+        z, focal = _solve_depth_with_shared_focal(self._predict(clip.rgb[frames]))
 
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
@@ -143,7 +143,7 @@ class Loaded:
         )
 
 
-class Predictor:
+class MoGePredictor:
     """Runs the MoGe-2 network on batches of frames, and returns its outputs before the focal length is solved."""
 
     def __init__(self, config: MoGe2, net: Any) -> None:
@@ -154,7 +154,7 @@ class Predictor:
         self._net = net.to(self._device, memory_format=torch.channels_last) if config.gpus else net
 
     @in_network()
-    def __call__(self, rgb: UInt8[np.ndarray, "K H W 3"]) -> "list[FrameMaps]":
+    def __call__(self, rgb: UInt8[np.ndarray, "K H W 3"]) -> "list[FramePrediction]":
         """Predicts all frames. They are copied to the GPU and back only once, so that it stays busy in between."""
         import torch
 
@@ -165,7 +165,7 @@ class Predictor:
             return in_batches(lambda batch: self._run(part[batch]), len(part), batch_size)
 
         parts = map_frames(run, frames.split(len(rgb) if self._config.gpus else 1), on_cpu=not self._config.gpus)
-        return [FrameMaps.of(*maps) for part in parts for batch in part for maps in zip(*batch)]
+        return [FramePrediction.from_network_output(*maps) for part in parts for batch in part for maps in zip(*batch)]
 
     def _run(self, rgb: "Tensor") -> "tuple[Tensor, Tensor, Tensor]":
         """Runs the network on one batch. Returns each frame's pointmap, validity mask and metric scale."""
@@ -181,7 +181,7 @@ class Predictor:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class FrameMaps:
+class FramePrediction:
     """MoGe-2's output for one frame, kept until the clip's focal length is known.
 
     The metric depth is `(z + shift) * scale`, where the shift is solved from `samples` and the focal length.
@@ -194,14 +194,14 @@ class FrameMaps:
     """Meters per unit of z."""
 
     @classmethod
-    def of(cls, points: "Tensor", valid: "Tensor", scale: "Tensor") -> "FrameMaps":
+    def from_network_output(cls, points: "Tensor", valid: "Tensor", scale: "Tensor") -> "FramePrediction":
         from ..networks import moge
 
         z = points[..., 2].contiguous().cpu().numpy()  # a view would keep all three coordinates in memory
         return cls(samples=moge.samples(points[None], valid[None]), z=z, valid=valid.cpu().numpy(), scale=float(scale))
 
 
-def _depth_with_one_focal(frames: list[FrameMaps]) -> tuple[Float32[np.ndarray, "K H W"], float | None]:
+def _solve_depth_with_shared_focal(frames: list[FramePrediction]) -> tuple[Float32[np.ndarray, "K H W"], float | None]:
     """Converts MoGe-2's per-frame predictions to metric depth, with one focal length for all frames.
 
     Returns the depth (0 where invalid) and that focal length: the median of the per-frame fits, or None if all failed.

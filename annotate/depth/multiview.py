@@ -31,10 +31,10 @@ class Multiview(Annotator):
     """Largest uncertainty at which a triangulated depth is kept, as its standard deviation divided by the depth."""
 
     def load(self) -> Annotate:
-        return partial(_with_depth, self)
+        return partial(_triangulate_depth, self)
 
 
-def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+def _triangulate_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labels:
     """Triangulates the depth of a clip's static pixels from its optical flow and cameras.
 
     If the cameras have no parallax or are unreliable, all depth is invalid.
@@ -56,7 +56,7 @@ def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labe
     scores = {}
     if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.UNRELIABLE).isdisjoint(cameras.flags):
         triangulation = triangulate.triangulate(with_keyframes(clip.rgb, flow, config.long_side_px), cameras, size, 2)
-        is_reliable = align.certain(clip, triangulation, config.max_rel_sigma)
+        is_reliable = align.find_reliable_points(clip, triangulation, config.max_rel_sigma)
 
         # Denoise the inverse depth. Beside invalid points the median may be near 0, so it is clipped.
         min_d = triangulation.inverse_depth[is_reliable].min(initial=np.inf)

@@ -14,7 +14,7 @@ from .stage import ALIGNMENT
 SCORE = "is_scale_guessed"
 
 
-def mark_labels(labels: Labels, stage: Stage) -> Labels:
+def mark_scale_source(labels: Labels, stage: Stage) -> Labels:
     """Records on a labeling stage's raw depth and cameras whether their scale was measured, or guessed by a network."""
     source = "measured" if stage.measures_scale else "network"
     if labels.raw_depth is not None:

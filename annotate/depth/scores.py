@@ -26,7 +26,7 @@ CONTRADICTION = 0.3
 """The difference of ln z between two frames (a factor of 1.35) above which a region is wrong in one of them."""
 
 
-def compare_order(
+def score_depth_order(
     raw: RawDepth, triangulation: Triangulation, is_reliable: Bool[np.ndarray, "K h w"]
 ) -> dict[str, float]:
     """Computes the score `network_agreement`: the mean rank correlation of predicted and triangulated depth.
@@ -45,7 +45,7 @@ def compare_order(
     return {"network_agreement": float(np.mean(correlations))} if correlations else {}
 
 
-def compare_views(
+def score_multiview_consistency(
     log_z: static.Maps, frames: Sequence[int], views: PosedFrames
 ) -> tuple[dict[str, float], static.Maps]:
     """Measures how well the log depth maps of different frames agree, by warping a few of them into the other frames.
@@ -54,7 +54,7 @@ def compare_views(
     contradicts, with 0 elsewhere. Such a region, for example a window, is left out of the score and loses confidence
     instead.
     """
-    references = static.choose_anchors(len(frames), HELD_OUT_FRAMES)
+    references = static.choose_reference_frames(len(frames), HELD_OUT_FRAMES)
     errors = []
     contradictions = np.zeros_like(log_z)
     for first, last in pairwise(references):

@@ -19,7 +19,7 @@ from ..cameras.flags import WITHOUT_PARALLAX
 from ..flow import warping
 from ..flow.fields import read
 from . import far_masks
-from .scene_layers.static import COLOR_NOISE, choose_anchors
+from .scene_layers.static import COLOR_NOISE, choose_reference_frames
 from .views import Map, PosedFrames
 
 MIN_BLUE, BLUE_RATIO = 120, 1.35
@@ -31,7 +31,7 @@ MIN_PARALLAX_PX, MIN_FLOW_GAIN = 2.0, 0.5
 levels."""
 OUTDOORS_M, OUTDOORS_RATIO = 8.0, 3.0
 """The depth beyond which no ceiling or wall lies: in meters, and for a network without meters in units of
-`_Candidates.z`."""
+`_SkyCandidates.z`."""
 OUTSHONE_SHARE = 0.9
 """A white sky is at least as bright as this share of the scene that it lights. Hazy hills are not."""
 MIN_DEPTH_SHARE, MIN_BRIGHTNESS_SHARE = 0.5, 0.8
@@ -50,7 +50,7 @@ Verdict = Literal["sky", "uncertain", "surface"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _Candidates:
+class _SkyCandidates:
     """The regions of one frame that may be sky."""
 
     rgb: UInt8[np.ndarray, "h w 3"]
@@ -76,7 +76,7 @@ def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
     if raw is None or not raw.from_network or clip.flow is None or clip.cameras is None:
         return None
 
-    sky = _carry_marked(clip, raw) if raw.marks_sky else _find_regions(clip, raw, "sky")
+    sky = _propagate_network_sky(clip, raw) if raw.marks_sky else _segment_sky_like_regions(clip, raw, "sky")
     return sky if instances is None else sky & (instances.ids == 0)  # a white shirt has the colors of a cloud
 
 
@@ -86,46 +86,48 @@ def find_uncertain(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H 
     They keep their depth.
     """
     has_sky = clip.motion is not None and clip.motion.sky is not None and clip.motion.sky.any()
-    return np.zeros(clip.shape, bool) if has_sky or raw.marks_sky else _find_regions(clip, raw, "uncertain")
+    return np.zeros(clip.shape, bool) if has_sky or raw.marks_sky else _segment_sky_like_regions(clip, raw, "uncertain")
 
 
-def _reduce(clip: AnnotatedClip, raw: RawDepth) -> tuple[Flow, PosedFrames, list[int]]:
+def _downsample_clip(clip: AnnotatedClip, raw: RawDepth) -> tuple[Flow, PosedFrames, list[int]]:
     """Returns the flow and the posed frames at a low resolution, and the numbers of the frames to search for sky."""
     assert clip.flow is not None
     flow = warping.reduced(clip.flow)
     depth_frames = raw.frames or range(len(clip.rgb))
-    views = PosedFrames.of(clip).resize((flow.forward.shape[1], flow.forward.shape[2]))
-    return flow, views, [depth_frames[k] for k in choose_anchors(len(depth_frames))]
+    views = PosedFrames.from_clip(clip).resize((flow.forward.shape[1], flow.forward.shape[2]))
+    return flow, views, [depth_frames[k] for k in choose_reference_frames(len(depth_frames))]
 
 
-def _carry_marked(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
+def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
     """Propagates the sky, which the depth network marked as invalid pixels, to the frames that the network skipped."""
     depth_frames = list(raw.frames or range(len(clip.rgb)))
     if len(depth_frames) == len(clip.rgb):
         return ~raw.valid
 
-    _, views, keyframes = _reduce(clip, raw)
+    _, views, keyframes = _downsample_clip(clip, raw)
     masks = warping.resized_mask(~raw.valid[keyframes], views.size)
-    sky = far_masks.carry(clip.rgb, views, keyframes, masks, set(range(len(clip.rgb))).difference(depth_frames))
+    sky = far_masks.propagate_masks(
+        clip.rgb, views, keyframes, masks, set(range(len(clip.rgb))).difference(depth_frames)
+    )
     sky[depth_frames] = ~raw.valid[depth_frames]
     return sky
 
 
-def _find_regions(clip: AnnotatedClip, raw: RawDepth, wanted: Verdict) -> Bool[np.ndarray, "T H W"]:
+def _segment_sky_like_regions(clip: AnnotatedClip, raw: RawDepth, wanted: Verdict) -> Bool[np.ndarray, "T H W"]:
     """Segments the sky-like regions at the top of the frames, and classifies them as sky, uncertain or a surface.
 
     Returns their masks in all frames if the class is `wanted`, and otherwise empty masks.
     """
     assert clip.cameras is not None
-    flow, views, keyframes = _reduce(clip, raw)
+    flow, views, keyframes = _downsample_clip(clip, raw)
     has_parallax = WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags)
-    candidates = [_find_candidates(raw, views, flow if has_parallax else None, t) for t in keyframes]
-    if _judge(candidates, raw) != wanted:
+    candidates = [_find_sky_candidates(raw, views, flow if has_parallax else None, t) for t in keyframes]
+    if _classify_sky_candidates(candidates, raw) != wanted:
         return np.zeros(clip.shape, bool)
 
     blue = np.concatenate([frame.rgb[frame.at_top, 2] for frame in candidates])
-    masks = np.stack([_grow(frame, MIN_BRIGHTNESS_SHARE * float(np.median(blue))) for frame in candidates])
-    return far_masks.carry(clip.rgb, views, keyframes, masks, range(len(clip.rgb)))
+    masks = np.stack([_grow_sky_mask(frame, MIN_BRIGHTNESS_SHARE * float(np.median(blue))) for frame in candidates])
+    return far_masks.propagate_masks(clip.rgb, views, keyframes, masks, range(len(clip.rgb)))
 
 
 def _has_sky_colors(rgb: UInt8[np.ndarray, "h w 3"]) -> Mask:
@@ -143,7 +145,7 @@ def _is_plain_sky(rgb: UInt8[np.ndarray, "h w 3"]) -> Mask:
     return _has_sky_colors(rgb) & (gradient.max(-1) < MAX_GRADIENT)
 
 
-def _find_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: int) -> _Candidates:
+def _find_sky_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: int) -> _SkyCandidates:
     """Finds the regions of frame t that may be sky: they are smooth, white or blue, and have no parallax.
 
     Without `flow`, parallax is not tested.
@@ -166,7 +168,7 @@ def _find_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: in
         unit = 1.0
     else:
         unit = float(np.median(rest)) + 1e-9
-    return _Candidates(rgb=views.rgb[t], regions=regions, at_top=at_top, z=z / unit, unit=unit)
+    return _SkyCandidates(rgb=views.rgb[t], regions=regions, at_top=at_top, z=z / unit, unit=unit)
 
 
 def _has_parallax(regions: Int32[np.ndarray, "h w"], views: PosedFrames, flow: Flow, t: int, other: int) -> Mask:
@@ -175,7 +177,7 @@ def _has_parallax(regions: Int32[np.ndarray, "h w"], views: PosedFrames, flow: F
     The photometric error decides. Flow alone would not tell, because a plain sky takes on the flow of the foreground.
     """
     by_flow = warping.trace(flow, other, t).coordinates
-    by_rotation, is_inside = far_masks.rotate(views, t, other)
+    by_rotation, is_inside = far_masks.project_at_infinity(views, t, other)
     is_plain = _is_plain_sky(views.rgb[other]).view(np.uint8)
     is_seen = is_inside & (
         warping.nearest_values(is_plain, by_flow) & warping.nearest_values(is_plain, by_rotation) > 0
@@ -193,7 +195,7 @@ def _has_parallax(regions: Int32[np.ndarray, "h w"], views: PosedFrames, flow: F
     return (parallax_px > MIN_PARALLAX_PX) & (rotation_error > flow_error + MIN_FLOW_GAIN)
 
 
-def _judge(frames: list[_Candidates], raw: RawDepth) -> Verdict:
+def _classify_sky_candidates(frames: list[_SkyCandidates], raw: RawDepth) -> Verdict:
     """Classifies the sky-like regions at the top of the frames as sky, uncertain or a surface, by depth and color.
 
     All frames are classified together, because a depth network's scale jumps between them.
@@ -218,7 +220,7 @@ def _judge(frames: list[_Candidates], raw: RawDepth) -> Verdict:
     return "sky" if is_blue or is_outshone.sum() >= OUTSHONE_SHARE * is_outshone.size else "uncertain"
 
 
-def _grow(frame: _Candidates, min_blue: float) -> Mask:
+def _grow_sky_mask(frame: _SkyCandidates, min_blue: float) -> Mask:
     """Grows a frame's sky mask from the regions at its top, across occluders such as wires and over enclosed clouds.
 
     Pixels whose blue channel is below `min_blue` are never sky.
@@ -233,9 +235,11 @@ def _grow(frame: _Candidates, min_blue: float) -> Mask:
     regions = frame.regions * may_be_sky
     sky = added = frame.at_top & may_be_sky
     while added.any():
-        added = np.isin(regions, regions[_continue_colors(frame.rgb, sky, regions > 0)])
+        added = np.isin(regions, regions[_match_nearest_sky_color(frame.rgb, sky, regions > 0)])
         sky = sky | added
-    sky |= _continue_colors(frame.rgb, sky, may_be_sky & ~_is_plain_sky(frame.rgb))  # boundaries and narrow gaps
+    sky |= _match_nearest_sky_color(
+        frame.rgb, sky, may_be_sky & ~_is_plain_sky(frame.rgb)
+    )  # boundaries and narrow gaps
 
     # Fill the sky-colored holes that do not reach the bottom of the frame.
     holes = cv2.connectedComponents((~sky).view(np.uint8), connectivity=4)[1].astype(np.intp)
@@ -243,7 +247,7 @@ def _grow(frame: _Candidates, min_blue: float) -> Mask:
     return sky | (may_be_sky & (other_colors < 0.1)[holes] & ~np.isin(holes, holes[-1]))
 
 
-def _continue_colors(rgb: UInt8[np.ndarray, "h w 3"], sky: Mask, wanted: Mask) -> Mask:
+def _match_nearest_sky_color(rgb: UInt8[np.ndarray, "h w 3"], sky: Mask, wanted: Mask) -> Mask:
     """Marks the `wanted` pixels outside the sky mask that have the same color as the nearest sky pixel."""
     beyond, source = nearest(sky, wanted & ~sky)
     is_near = _is_blue(rgb[beyond]) | (np.hypot(*np.subtract(beyond, source)) < MAX_OCCLUDER_PX)

@@ -1,11 +1,11 @@
 """The stage that brings depth and cameras into one unit. Later stages read that unit and never change it."""
 
-from ..stage import Stage, late
+from ..stage import Stage, lazy_loader
 
 ALIGNMENT = Stage(
     name="alignment",
     kind="geometric",
-    load=late("worldreel.annotate.depth.align:align"),
+    load=lazy_loader("worldreel.annotate.depth.align:align"),
     provides=("depth",),
     requires=("flow", "raw_depth", "cameras", "camera_flags", "dynamic"),
     scores=(

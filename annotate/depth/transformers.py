@@ -66,10 +66,10 @@ class Transformers(Annotator):
             net = load_pretrained(AutoModelForDepthEstimation, folder)
         except (OSError, ValueError, ImportError) as error:
             raise cannot_load("depth.model", self.model, error) from None
-        return Loaded(self, processor, net)
+        return LoadedDepthModel(self, processor, net)
 
 
-class _Batch(NamedTuple):
+class _DepthPrediction(NamedTuple):
     """The depth network's output for one batch of frames."""
 
     z: Float[np.ndarray, "B H W"]
@@ -80,7 +80,7 @@ class _Batch(NamedTuple):
     """The logits of the model's metric heads, summed over the frames. The network used the head with the largest."""
 
 
-class Loaded:
+class LoadedDepthModel:
     """Runs a depth model of the transformers library on a clip to predict its raw depth."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
@@ -101,16 +101,16 @@ class Loaded:
         self._relative = kind == "relative" if config.relative is None else config.relative
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        from .frame_selection import seen_frames
+        from .frame_selection import choose_depth_frames
 
         config = self._config
         num_frames = len(clip.rgb)
-        frames = seen_frames(clip, config.every, config.gpus)
+        frames = choose_depth_frames(clip, config.every, config.gpus)
 
         batch_size = config.frames_at_once
         chunks = [clip.rgb[frames[start : start + batch_size]] for start in range(0, len(frames), batch_size)]
-        predictions = map_frames(self._run, chunks, on_cpu=self._device == "cpu")
-        batches = [batch for chunk in self._with_one_head(chunks, predictions) for batch in chunk]
+        predictions = map_frames(self._predict_cached, chunks, on_cpu=self._device == "cpu")
+        batches = [batch for chunk in self._enforce_one_metric_head(chunks, predictions) for batch in chunk]
 
         z = np.concatenate([batch.z for batch in batches])
         focals = np.concatenate([batch.focals_px for batch in batches])
@@ -124,7 +124,9 @@ class Loaded:
             )
         )
 
-    def _with_one_head(self, chunks: list[np.ndarray], predictions: list[list[_Batch]]) -> list[list[_Batch]]:
+    def _enforce_one_metric_head(
+        self, chunks: list[np.ndarray], predictions: list[list[_DepthPrediction]]
+    ) -> list[list[_DepthPrediction]]:
         """Makes all frames of a clip use the same metric head of ZoeDepth, by rerunning the chunks that chose another.
 
         The depths of its indoor and outdoor heads can differ by a factor of six.
@@ -140,18 +142,20 @@ class Loaded:
             n for n, chunk in enumerate(predictions) if any(batch.head_logits.argmax() != head for batch in chunk)
         ]
         with zoedepth.use_head(self._net, head):
-            reruns = map_frames(lambda n: self._run(chunks[n], f" head {head}"), to_rerun, on_cpu=self._device == "cpu")
+            reruns = map_frames(
+                lambda n: self._predict_cached(chunks[n], f" head {head}"), to_rerun, on_cpu=self._device == "cpu"
+            )
 
         replaced = dict(zip(to_rerun, reruns))
         return [replaced.get(n, chunk) for n, chunk in enumerate(predictions)]
 
-    def _run(self, rgb: UInt8[np.ndarray, "B H W 3"], cache_suffix: str = "") -> list[_Batch]:
-        def run(batch: slice) -> _Batch:
-            return _Batch(*cached(self._name + cache_suffix, [rgb[batch]], lambda: self._predict(rgb[batch])))
+    def _predict_cached(self, rgb: UInt8[np.ndarray, "B H W 3"], cache_suffix: str = "") -> list[_DepthPrediction]:
+        def run(batch: slice) -> _DepthPrediction:
+            return _DepthPrediction(*cached(self._name + cache_suffix, [rgb[batch]], lambda: self._predict(rgb[batch])))
 
         return in_batches(run, len(rgb), len(rgb))
 
-    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> _Batch:
+    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> _DepthPrediction:
         """Runs the depth model on one batch of frames, and returns its prediction at the frames' resolution."""
         import torch
 
@@ -171,7 +175,7 @@ class Loaded:
                 depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
                 focals = [float(output["focal_length"]) for output in resized if output.get("focal_length") is not None]
 
-        return _Batch(
+        return _DepthPrediction(
             z=np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0),
             focals_px=np.array(focals),
             head_logits=np.zeros(1) if logits is None else logits.sum(0).float().cpu().numpy(),

@@ -38,11 +38,13 @@ def estimate_sigma(
     """
     _, rows, columns = is_static.shape
     log_z = to_log(warping.resized(depth.z, (rows, columns), cv2.INTER_NEAREST_EXACT) * is_static)
-    views = PosedFrames.of(clip).resize((2 * rows, 2 * columns))
+    views = PosedFrames.from_clip(clip).resize((2 * rows, 2 * columns))
     precision = correction.find_usable_precision(log_z, triangulation, views)
 
     # If two frames contradict each other, both are uncertain until the parallax shows which of them is right.
-    scores, contradiction = depth_scores.compare_views(log_z, triangulation.frames, views.resize((rows, columns)))
+    scores, contradiction = depth_scores.score_multiview_consistency(
+        log_z, triangulation.frames, views.resize((rows, columns))
+    )
     sigma = np.maximum(contradiction, np.float32(NETWORK_SIGMA))
     for t in np.flatnonzero(precision.any((1, 2))):
         sigma[t] = _compare_with_parallax(log_z[t], triangulation.inverse_depth[t], precision[t], sigma[t])

@@ -33,7 +33,7 @@ class PosedFrames:
     intrinsics: Float64[np.ndarray, "T 4"]
 
     @classmethod
-    def of(cls, clip: AnnotatedClip) -> "PosedFrames":
+    def from_clip(cls, clip: AnnotatedClip) -> "PosedFrames":
         assert clip.cameras is not None
         return cls(rgb=clip.rgb, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
 

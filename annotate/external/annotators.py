@@ -78,7 +78,9 @@ class _ExternalModel(Annotator):
         """Starts the script, and returns a function that runs it on a clip. Raises InputError if it cannot load."""
         from .process import ModelProcess
 
-        return partial(_run, ModelProcess([drivers.SCRIPTS.get(part, part) for part in self.command], self.name()))
+        return partial(
+            _run_model, ModelProcess([drivers.SCRIPTS.get(part, part) for part in self.command], self.name())
+        )
 
 
 class External(_ExternalModel):
@@ -100,7 +102,7 @@ class External(_ExternalModel):
 
     def load(self, needed: str | None = None) -> Annotate:
         """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
-        return _Labeler(self.start_model(), self.name(), self.timeout_s, needed)
+        return _ExternalLabeler(self.start_model(), self.name(), self.timeout_s, needed)
 
 
 class ExternalFlow(_ExternalModel):
@@ -108,10 +110,10 @@ class ExternalFlow(_ExternalModel):
 
     def load(self) -> FlowModel:
         """Starts the script. Raises InputError if it cannot load its model."""
-        return _Flow(self.start_model(), self.name(), self.timeout_s)
+        return _ExternalFlowModel(self.start_model(), self.name(), self.timeout_s)
 
 
-def _run(process: "ModelProcess", clip: Clip, timeout_s: float | None, extra_fields: dict[str, Any]) -> Arrays:
+def _run_model(process: "ModelProcess", clip: Clip, timeout_s: float | None, extra_fields: dict[str, Any]) -> Arrays:
     """Sends a clip to an external model's process, and returns the arrays of the `labels.npz` that it writes.
 
     Raises InputError if that file cannot be read, and passes on the errors of `ModelProcess.run`.
@@ -132,7 +134,7 @@ def _warn_of_unread(source: str, names: list[str]) -> None:
 
 
 @dataclass
-class _Labeler:
+class _ExternalLabeler:
     """Runs an external model on a clip, and converts the arrays that it wrote to labels.
 
     The conversion runs in each worker, even if several workers share the model. `needed` names an array that must be
@@ -154,7 +156,7 @@ class _Labeler:
         used_names.update(name for name, others in _READ_WITH.items() if arrays.keys() & others)
         _warn_of_unread(self.source, [name for name in arrays if name not in used_names])
 
-        output = _Answer(clip, arrays, self.source)
+        output = _ModelOutput(clip, arrays, self.source)
         raw_depth = output.depth() if "z" in arrays else None
         instances = output.instances() if "instances" in arrays else None
         return Labels(
@@ -167,7 +169,7 @@ class _Labeler:
 
 
 @dataclass
-class _Answer:
+class _ModelOutput:
     """Converts an external model's arrays to labels at the clip's resolution. Wrong shapes raise InputError."""
 
     clip: Clip
@@ -175,7 +177,7 @@ class _Answer:
     source: str
 
     def depth(self) -> RawDepth:
-        z = self._maps("z").astype(np.float32)
+        z = self._read_resized_maps("z").astype(np.float32)
         z = np.where(np.isfinite(z) & (z > 0), z, np.float32(0))
         return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
 
@@ -184,12 +186,12 @@ class _Answer:
         from ...shared.camera import world_from_cam
 
         num_frames = len(self.clip.rgb)
-        poses = self._array("world_from_cam", (num_frames, 4, 4))
-        intrinsics = self._array("intrinsics", (num_frames, 4))
+        poses = self._read_finite_array("world_from_cam", (num_frames, 4, 4))
+        intrinsics = self._read_finite_array("intrinsics", (num_frames, 4))
 
         # With depth, the model's intrinsics refer to its depth maps, which may be resized and cropped.
         if "z" in self.arrays:
-            corner, size = self._crop()
+            corner, size = self._read_crop()
             intrinsics = intrinsics * np.tile(size / self.arrays["z"].shape[:0:-1], 2) + (0, 0, *corner)
         return Cameras(
             world_from_cam=world_from_cam(np.linalg.inv(poses)),
@@ -200,25 +202,27 @@ class _Answer:
         )
 
     def instances(self) -> Instances:
-        ids = self._maps("instances").astype(np.int32)
+        ids = self._read_resized_maps("instances").astype(np.int32)
         classes = [str(name) for name in self.arrays.get("classes", ())]
         if classes and len(classes) < ids.max():
-            raise self._wrong(f"{len(classes)} classes", f"one for each of its {ids.max()} instances")
+            raise self._format_error(f"{len(classes)} classes", f"one for each of its {ids.max()} instances")
         return Instances(ids=ids, classes=classes, sky=self._sky(), source=self.source)
 
     def dynamic(self, instances: Instances | None) -> Dynamic:
-        return Dynamic(mask=self._maps("dynamic") > 0, instances=instances, sky=self._sky(), source=self.source)
+        return Dynamic(
+            mask=self._read_resized_maps("dynamic") > 0, instances=instances, sky=self._sky(), source=self.source
+        )
 
     def scene_flow(self, depth: RawDepth | None) -> RawSceneFlow:
         """Returns the external model's scene flow in each frame's camera axes, with the depth that gives its scale."""
         if depth is None:
-            raise self._wrong("scene_flow without z", "both, because the depth gives the unit")
+            raise self._format_error("scene_flow without z", "both, because the depth gives the unit")
 
-        vectors = self._maps("scene_flow", is_scene_flow=True).astype(np.float32)
+        vectors = self._read_resized_maps("scene_flow", is_scene_flow=True).astype(np.float32)
         valid = np.isfinite(vectors).all(-1) & depth.valid[:-1]
         vectors[~valid] = 0
         if "world_from_cam" in self.arrays:
-            rotations = self._array("world_from_cam", (len(depth.z), 4, 4))[:-1, None, :3, :3]
+            rotations = self._read_finite_array("world_from_cam", (len(depth.z), 4, 4))[:-1, None, :3, :3]
             vectors = vectors @ rotations.astype(np.float32)
         return RawSceneFlow(vectors=vectors, valid=valid, z=depth.z)
 
@@ -226,18 +230,18 @@ class _Answer:
         return bool(self.arrays.get("metric", False))
 
     def _sky(self) -> np.ndarray | None:
-        return self._maps("sky") > 0 if "sky" in self.arrays else None
+        return self._read_resized_maps("sky") > 0 if "sky" in self.arrays else None
 
-    def _crop(self) -> tuple[Float64[np.ndarray, " 2"], Float64[np.ndarray, " 2"]]:
+    def _read_crop(self) -> tuple[Float64[np.ndarray, " 2"], Float64[np.ndarray, " 2"]]:
         """Returns the top left corner and the size, as (x, y) pixels, of the image region that the model saw."""
         if "crop" not in self.arrays:
             return np.zeros(2), np.array(self.clip.shape[:0:-1], np.float64)
-        corner, end = self._array("crop", (4,)).reshape(2, 2)
+        corner, end = self._read_finite_array("crop", (4,)).reshape(2, 2)
         if not (end > corner).all():
-            raise self._wrong(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
+            raise self._format_error(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
         return corner, end - corner
 
-    def _maps(self, name: str, *, is_scene_flow: bool = False) -> np.ndarray:
+    def _read_resized_maps(self, name: str, *, is_scene_flow: bool = False) -> np.ndarray:
         """Resizes the model's per-frame array `name` to the clip's resolution, by nearest neighbor.
 
         Pixels outside the model's crop are 0. With `is_scene_flow`, the array holds 3-D vectors for all frames but the
@@ -247,28 +251,28 @@ class _Answer:
         frames, height, width = self.clip.shape
         count, channels = (frames - 1, (3,)) if is_scene_flow else (frames, ())
         if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:
-            raise self._wrong(
+            raise self._format_error(
                 f"{name} of shape {maps.shape}", f"{count} maps of 3-D vectors" if is_scene_flow else f"{count} maps"
             )
 
-        (left, top), (crop_width, crop_height) = self._crop()
+        (left, top), (crop_width, crop_height) = self._read_crop()
         rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)
         columns = np.floor((np.arange(width) + 0.5 - left) * maps.shape[2] / crop_width).astype(int)
         padded = np.pad(maps, ((0, 0), (1, 1), (1, 1), (0, 0))[: maps.ndim])
         return padded.take(rows + 1, axis=1, mode="clip").take(columns + 1, axis=2, mode="clip")
 
-    def _array(self, name: str, shape: tuple[int, ...]) -> np.ndarray:
+    def _read_finite_array(self, name: str, shape: tuple[int, ...]) -> np.ndarray:
         array = np.asarray(self.arrays.get(name, ()), np.float64)
         if array.shape != shape or not np.isfinite(array).all():
-            raise self._wrong(f"{name} of shape {array.shape}", f"finite numbers of shape {shape}")
+            raise self._format_error(f"{name} of shape {array.shape}", f"finite numbers of shape {shape}")
         return array
 
-    def _wrong(self, actual: str, expected: str) -> InputError:
+    def _format_error(self, actual: str, expected: str) -> InputError:
         return InputError(f"{self.clip.id}: {self.source} wrote {actual}, expected {expected}")
 
 
 @dataclass
-class _Flow:
+class _ExternalFlowModel:
     """Computes the optical flow of frame pairs with a model in another process, and checks the shape of its output."""
 
     model: _Model

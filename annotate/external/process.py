@@ -122,7 +122,7 @@ class ModelProcess:
         """Starts the external model's process, and waits until it has loaded its weights."""
         self.num_clips = 0
         """How many clips the current process was given."""
-        self._process = _Process(self.command, self.name, users_environment() | dict(self._environment))
+        self._process = _ScriptProcess(self.command, self.name, users_environment() | dict(self._environment))
         self._close = weakref.finalize(self, self._process.close)
 
         try:
@@ -137,7 +137,7 @@ def users_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name != "PYTHONSAFEPATH"}
 
 
-class _Process:
+class _ScriptProcess:
     """A subprocess that exchanges JSON lines. Its stderr goes to a temporary file, whose last lines explain a crash."""
 
     def __init__(self, command: Sequence[str], name: str, environment: dict[str, str]) -> None:
@@ -174,7 +174,7 @@ class _Process:
         try:
             print(json.dumps(request), file=self._child.stdin, flush=True)
         except OSError:
-            raise self._death() from None
+            raise self._exit_error() from None
 
     def wait_for(self, event: str, timeout_s: float) -> None:
         """Waits for the subprocess's next JSON message, and raises ModelError unless it reports `event` in time."""
@@ -183,16 +183,16 @@ class _Process:
         except queue.Empty:
             raise ModelError("timeout", f"{self._name} gave no answer within {timeout_s:g} s and was stopped") from None
         if line is None:
-            raise self._death()
+            raise self._exit_error()
 
         try:
             answer = dict(json.loads(line))
         except (TypeError, ValueError):
             raise ModelError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
         if answer.get("event") != event:
-            raise self._reported_error(answer)
+            raise self._parse_error(answer)
 
-    def _reported_error(self, answer: dict[str, Any]) -> ModelError:
+    def _parse_error(self, answer: dict[str, Any]) -> ModelError:
         """Converts an external model's error message to a ModelError, and recognizes GPU failures by their text."""
         trace = str(answer.get("trace") or "")
         # Users keep their own copy of protocol.py, which may not search the chain of causes.
@@ -221,7 +221,7 @@ class _Process:
                 self._lines.put(line)
         self._lines.put(None)
 
-    def _death(self) -> ModelError:
+    def _exit_error(self) -> ModelError:
         """Waits for the subprocess to exit, and returns an error with its exit status and its last lines of output."""
         status = self._child.wait()
         log = self._log.fileno()

@@ -52,7 +52,7 @@ def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:
     with open_npz(uri) as arrays:
         numbers, world_from_cam = vipe.read_poses(arrays)
     _check_frames(uri, numbers, clip)
-    poses.checked(uri, world_from_cam)  # raises InputError unless they are rigid
+    poses.validate(uri, world_from_cam)  # raises InputError unless they are rigid
     return camera.world_from_cam(np.linalg.inv(world_from_cam))
 
 

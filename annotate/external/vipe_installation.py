@@ -44,17 +44,17 @@ def check(python: str, settings: Mapping[str, str]) -> None:
         probe = [python, "-c", _PROBE, *modules]
         result = subprocess.run(probe, capture_output=True, errors="replace", env=users_environment())
     except OSError as error:
-        raise _explain(python, "", str(error.strerror)) from None
+        raise _installation_error(python, "", str(error.strerror)) from None
 
     # The probe prints each module's name before it imports the module.
     if result.returncode:
         failed_module = next((line for line in reversed(result.stdout.splitlines()) if line in modules), "")
-        raise _explain(
+        raise _installation_error(
             python, failed_module, result.stderr.strip().rpartition("\n")[2] or f"status {result.returncode}"
         )
 
 
-def _explain(python: str, module: str, problem: str) -> InputError:
+def _installation_error(python: str, module: str, problem: str) -> InputError:
     remedy = _REMEDIES.get(module, "Set cameras.python to the Python of an environment that has nvidia-vipe.")
     return InputError(
         f"cameras.python: {python} cannot import ViPE ({problem}). {remedy} "

@@ -17,7 +17,7 @@ HOST_BYTES_PER_PIXEL = 36
 """ViPE holds a clip about three times as float32 RGB."""
 
 
-class Session:
+class VipeSession:
     """Labels clips with a ViPE process that keeps running, and retries failed clips with lighter presets.
 
     The process is restarted when the preset changes, and after `clips_per_process` clips.

@@ -120,11 +120,11 @@ def networks(vipe_settings: Mapping[str, str], weights_dir: str | None) -> tuple
     for depth_model in dict.fromkeys([vipe_settings[KEYFRAME_DEPTH], *dense_models]):
         needed.extend(_DEPTH.get(depth_model, ()))
 
-    torch_home, hub_cache = _caches(weights_dir)
+    torch_home, hub_cache = _find_cache_folders(weights_dir)
     return tuple(replace(network, cache=torch_home / "hub" if network.is_url else hub_cache) for network in needed)
 
 
-def _caches(weights_dir: str | None) -> tuple[Path, Path]:
+def _find_cache_folders(weights_dir: str | None) -> tuple[Path, Path]:
     """Returns the folders that ViPE uses as TORCH_HOME and HF_HUB_CACHE.
 
     The rules of torch and huggingface_hub are repeated here, because these libraries take seconds to import.

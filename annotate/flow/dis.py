@@ -42,7 +42,7 @@ _PATCH_PX = 8
 MIN_SIDE_PX = 2 * _PATCH_PX
 
 
-class Search:
+class GrayscaleDis:
     """Computes optical flow between two grayscale images with OpenCV's dense inverse search (DIS)."""
 
     def __init__(self, finest_scale: int, patch_stride: int, descents: int, refinements: int) -> None:
@@ -102,7 +102,7 @@ class DisFlow:
     source = "dis"
 
     def __init__(self, config: Dis) -> None:
-        self._search = Search(config.finest_scale, config.patch_stride, config.descents, config.refinements)
+        self._search = GrayscaleDis(config.finest_scale, config.patch_stride, config.descents, config.refinements)
 
     def __call__(
         self,

@@ -25,7 +25,7 @@ MAX_UNCERTAINTY = 4.0
 """From this uncertainty on, a vector is no measurement. Datasets mark their missing flow so."""
 
 
-class _ChainEnd(NamedTuple):
+class _TrackedPoints(NamedTuple):
     """The positions of points after following the optical flow through several frames, with their reliability."""
 
     uv: Float32[np.ndarray, "N 2"]
@@ -65,7 +65,7 @@ class PairFlows:
 
         model = flow.model if isinstance(flow, RetryingFlow) else flow
         self._search = model if isinstance(model, DisFlow) else DisFlow(Dis())
-        self._known: dict[Pair, Field] = {}
+        self._fields: dict[Pair, Field] = {}
         self._uncertainty: dict[Pair, Map] = {}
         self._agreement: dict[Pair, Map] = {}
         self._smaller: dict[tuple[int, int], PairFlows] = {}
@@ -79,7 +79,7 @@ class PairFlows:
         """Adds the flow of these labels to the cache."""
         for flow in filter(None, labels):
             pairs = [(t, t + flow.stride) for t in range(0, len(flow.forward) * flow.stride, flow.stride)]
-            self._known.update([*zip(pairs, flow.forward), *zip(((j, i) for i, j in pairs), flow.backward)])
+            self._fields.update([*zip(pairs, flow.forward), *zip(((j, i) for i, j in pairs), flow.backward)])
             self._uncertainty.update(zip(pairs, () if flow.uncertainty is None else flow.uncertainty))
 
     def compare(self, pairs: Iterable[Pair]) -> None:
@@ -105,7 +105,7 @@ class PairFlows:
     def get(self, pairs: Int64[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N H W 2"]:
         """Returns the flow field of each pair of two different frames, in pixels of `rgb`."""
         wanted = [(int(i), int(j)) for i, j in pairs]
-        if wanted and self._larger is None and not self._known and all(map(_is_adjacent, wanted)):
+        if wanted and self._larger is None and not self._fields and all(map(_is_adjacent, wanted)):
             return self._ask_model(wanted)  # without a copy: a clip's flow labels are hundreds of megabytes
         return np.stack([self._field(pair) for pair in wanted]) if wanted else np.zeros((0, *self.size, 2), np.float32)
 
@@ -133,9 +133,9 @@ class PairFlows:
         return flow
 
     def _field(self, pair: Pair) -> Field:
-        if pair not in self._known:
+        if pair not in self._fields:
             self._compute(min(pair), max(pair))
-        return self._known[pair]
+        return self._fields[pair]
 
     def _compute(self, first: int, last: int) -> None:
         """Computes and caches the flow between two frames, in both directions.
@@ -145,18 +145,18 @@ class PairFlows:
         """
         both_ways = (first, last), (last, first)
         if self._larger is not None and last in self._larger._direct[first]:
-            self._known.update((pair, self._reduce(self._larger, pair)) for pair in both_ways)
+            self._fields.update((pair, self._downsample(self._larger, pair)) for pair in both_ways)
             # The same search would find nothing new in its own flow, nor in chained flow, which is refined already.
             if last - first == 1 and self.source != DisFlow.source:
                 self._refine(first, last)
         elif last - first > 1:
-            self._known.update({pair: self._chain_fields(pair) for pair in both_ways})
+            self._fields.update({pair: self._chain_fields(pair) for pair in both_ways})
             self._refine(first, last)
         else:
             adjacent = (pair for t in range(len(self.rgb) - 1) for pair in ((t, t + 1), (t + 1, t)))
-            self._ask_model([pair for pair in adjacent if pair not in self._known])
+            self._ask_model([pair for pair in adjacent if pair not in self._fields])
 
-    def _reduce(self, larger: "PairFlows", pair: Pair) -> Field:
+    def _downsample(self, larger: "PairFlows", pair: Pair) -> Field:
         """Returns a pair's flow from `larger` at this size, and caches the uncertainty of a forward pair."""
         field = resized_field(larger._field(pair), self.size)
         if pair[0] < pair[1] and pair in larger._uncertainty:
@@ -165,12 +165,12 @@ class PairFlows:
 
     def _refine(self, first: int, last: int) -> None:
         refine = refine_adjacent if last - first == 1 else refine_chained
-        refined = refine(self.rgb[[first, last]], [self._known[first, last], self._known[last, first]], self._search)
-        self._known[first, last], self._known[last, first] = refined
+        refined = refine(self.rgb[[first, last]], [self._fields[first, last], self._fields[last, first]], self._search)
+        self._fields[first, last], self._fields[last, first] = refined
 
     def _ask_model(self, pairs: list[Pair]) -> Float32[np.ndarray, "N H W 2"]:
         prediction = self.flow(self.rgb, np.array(pairs, np.int64))
-        self._known.update(zip(pairs, prediction.flow))
+        self._fields.update(zip(pairs, prediction.flow))
         if prediction.uncertainty is not None:
             self._uncertainty.update(zip(pairs, prediction.uncertainty))
         return prediction.flow
@@ -240,10 +240,10 @@ class PairFlows:
 
         start_uv = points.float().cpu().numpy()
         chains = [tuple(self._chain(int(i), int(j))) for i, j in pairs]
-        cache: dict[tuple[Pair, ...], _ChainEnd] = {
-            (): _ChainEnd(start_uv, np.zeros_like(start_uv), np.ones_like(start_uv[:, 0]))
+        cache: dict[tuple[Pair, ...], _TrackedPoints] = {
+            (): _TrackedPoints(start_uv, np.zeros_like(start_uv), np.ones_like(start_uv[:, 0]))
         }
-        tracked = zip(*(self._chain_end(chain, cache) for chain in chains))
+        tracked = zip(*(self._track_points(chain, cache) for chain in chains))
         ends, cycle, trust = (torch.from_numpy(np.stack(values)).to(points) for values in tracked)
 
         flow = ends - points
@@ -274,20 +274,20 @@ class PairFlows:
                 uv = end
         return torch.from_numpy(worst).to(points)
 
-    def _chain_end(self, chain: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _ChainEnd]) -> _ChainEnd:
+    def _track_points(self, chain: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
         """Follows points along the flow of a sequence of frame pairs, accumulating their forward-backward error.
 
         `cache` holds the result for each prefix of the sequence. Its entry for the empty prefix has the starting
         points.
         """
         if chain not in cache:
-            uv, cycle, trust = self._chain_end(chain[:-1], cache)
+            uv, cycle, trust = self._track_points(chain[:-1], cache)
             i, j = chain[-1]
             end = uv + _sample(self._field((i, j)), uv)
             back = end + _sample(self._field((j, i)), end)
             # Clips store only the forward uncertainty, so a backward step is judged from its end.
             step_trust = _sample(self._trust(i, j), uv) if i < j else _sample(self._trust(j, i), end)
-            cache[chain] = _ChainEnd(end, cycle + back - uv, np.minimum(trust, step_trust))
+            cache[chain] = _TrackedPoints(end, cycle + back - uv, np.minimum(trust, step_trust))
         return cache[chain]
 
     def _trust(self, first: int, last: int) -> Map:

@@ -41,7 +41,7 @@ def refine_adjacent(rgb: Frames, original: BothWays, search: DisFlow) -> BothWay
     DIS starts from scratch, because from the network's flow it could not recover a small object that was lost.
     """
     refined = list(search(rgb, _PAIRS).flow)
-    accepted = [verdict.is_harmless | verdict.is_better for verdict in _judge_both(rgb, original, refined)]
+    accepted = [verdict.is_harmless | verdict.is_better for verdict in _compare_both_directions(rgb, original, refined)]
     return list(map(_merge, original, refined, accepted))
 
 
@@ -60,16 +60,21 @@ def refine_chained(rgb: Frames, original: BothWays, search: DisFlow) -> BothWays
 
 def _search_nearby(rgb: Frames, original: BothWays, search: DisFlow) -> BothWays:
     refined = list(search(rgb, _PAIRS, original).flow)
-    accepted = [verdict.is_harmless for verdict in _judge_both(rgb, original, refined)]
+    accepted = [verdict.is_harmless for verdict in _compare_both_directions(rgb, original, refined)]
     return list(map(_merge, original, refined, accepted))
 
 
-def _judge_both(rgb: Frames, original: BothWays, refined: BothWays) -> list[_Verdict]:
+def _compare_both_directions(rgb: Frames, original: BothWays, refined: BothWays) -> list[_Verdict]:
     first, second = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb)
-    return [_judge(first, second, original, refined), _judge(second, first, original[::-1], refined[::-1])]
+    return [
+        _compare_flows(first, second, original, refined),
+        _compare_flows(second, first, original[::-1], refined[::-1]),
+    ]
 
 
-def _judge(first: photometric.Gray, second: photometric.Gray, original: BothWays, refined: BothWays) -> _Verdict:
+def _compare_flows(
+    first: photometric.Gray, second: photometric.Gray, original: BothWays, refined: BothWays
+) -> _Verdict:
     """Decides for each pixel whether the refined flow from `first` to `second` may replace the original flow.
 
     It compares their photometric errors, and also their forward-backward errors, which rise where the refinement has

@@ -78,7 +78,7 @@ class SeaRaft(Annotator):
         Raises ValueError if the weights are unavailable, or belong to another network or variant.
         """
         net = self._build().load_checkpoint(get(self.networks()[0]))
-        return Loaded(self, net)
+        return LoadedSeaRaft(self, net)
 
     def _build(self) -> "SeaRAFT":
         from ..networks.sea_raft import SeaRAFT
@@ -86,7 +86,7 @@ class SeaRaft(Annotator):
         return SeaRAFT(self.variant, scale=self.scale, max_volume_mib=self.max_volume_mib)
 
 
-class Loaded:
+class LoadedSeaRaft:
     """SEA-RAFT as a `FlowModel`, on the GPU if the options ask for one."""
 
     def __init__(self, config: SeaRaft, net: "SeaRAFT") -> None:

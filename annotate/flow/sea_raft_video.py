@@ -18,9 +18,9 @@ from torch.nn.utils import fuse_conv_bn_eval
 
 from ..networks.sea_raft import (
     Cells,
+    ConvNeXtBlock,
     Correlation,
     Encoder,
-    Refine,
     ResidualBlock,
     SeaRAFT,
     last,
@@ -68,7 +68,7 @@ class VideoFlow:
         for position, (first, second) in enumerate(pairs.tolist()):
             positions.setdefault((first, second), []).append(position)
         size = (frames.shape[-2], frames.shape[-1])
-        for group, stems, features in self._encode(frames, _group_pairs(positions, self._at_once(*size))):
+        for group, stems, features in self._encode(frames, _group_pairs(positions, self._batch_size(*size))):
             for predicted, cells in self._predict(group, stems, features):
                 with self._precision(cells[0]):
                     full = self.net.upsample(*cells)
@@ -78,14 +78,14 @@ class VideoFlow:
                 source = [k for _, k in answers]
                 yield [position for position, _ in answers], _select(flow, source), _select(info, source)
 
-    def _at_once(self, height: int, width: int) -> int:
+    def _batch_size(self, height: int, width: int) -> int:
         """Returns the batch size for this frame size: `pairs_at_once`, or fewer if the correlations would not fit."""
         volume = volume_mib(height, width, self.net.scale)
         return max(1, min(self.pairs_at_once, int(self.net.max_volume_mib / 2 / volume)))
 
     def _encode(
-        self, frames: Tensor, groups: list["_Group"]
-    ) -> Iterator[tuple["_Group", dict[int, Tensor], dict[int, Tensor]]]:
+        self, frames: Tensor, groups: list["_PairBatch"]
+    ) -> Iterator[tuple["_PairBatch", dict[int, Tensor], dict[int, Tensor]]]:
         """Encodes each frame once, and yields every batch of frame pairs with the encodings that it needs.
 
         These are two dictionaries by frame: the output of the context network's first convolution (the stem), and the
@@ -109,7 +109,7 @@ class VideoFlow:
                 del stems[frame], features[frame]
 
     def _predict(
-        self, group: "_Group", stems: dict[int, Tensor], features: dict[int, Tensor]
+        self, group: "_PairBatch", stems: dict[int, Tensor], features: dict[int, Tensor]
     ) -> Iterator[tuple[list[Pair], Cells]]:
         """Runs SEA-RAFT's refinement on a batch of frame pairs, and yields the pairs with their low-resolution output.
 
@@ -138,7 +138,7 @@ def _select(batch: Tensor, indices: list[int]) -> Tensor:
 
 
 @dataclass(frozen=True)
-class _Group:
+class _PairBatch:
     """Frame pairs whose flow is computed together.
 
     `backward[k]` is the reverse of `forward[k]`. Pairs without a reverse come last in `forward`.
@@ -148,7 +148,7 @@ class _Group:
     backward: list[Pair]
 
 
-def _group_pairs(pairs: Collection[Pair], pairs_at_once: int) -> list[_Group]:
+def _group_pairs(pairs: Collection[Pair], pairs_at_once: int) -> list[_PairBatch]:
     """Splits frame pairs into batches, keeping each pair together with its reverse so that they can share work.
 
     The batches are ordered by time, so that few frames are in memory at once.
@@ -156,12 +156,12 @@ def _group_pairs(pairs: Collection[Pair], pairs_at_once: int) -> list[_Group]:
     two_way = {pair for pair in pairs if pair[0] < pair[1] and pair[::-1] in pairs}
     leading = [pair for pair in pairs if pair in two_way or pair[::-1] not in two_way]
 
-    groups: list[_Group] = []
+    groups: list[_PairBatch] = []
     room = 0
     for pair in sorted(leading, key=lambda pair: (max(pair), pair)):
         size = 1 + (pair in two_way)
         if size > room:
-            groups.append(_Group([], []))
+            groups.append(_PairBatch([], []))
             room = max(pairs_at_once, size)
         room -= size
         groups[-1].forward.append(pair)
@@ -180,7 +180,7 @@ def _fold_layers(net: SeaRAFT) -> tuple[SeaRAFT, nn.Conv2d]:
     net = copy.deepcopy(net).eval().requires_grad_(False)
     for encoder in (net.cnet, net.fnet):
         _fold_norms(encoder)
-    refine = [block for block in net.update_block.refine if isinstance(block, Refine)]
+    refine = [block for block in net.update_block.refine if isinstance(block, ConvNeXtBlock)]
     net.update_block.refine = nn.ModuleList([_FoldedRefine(block) for block in refine])
     stem = _split_by_image(net.cnet.conv1)
     net.cnet.register_module("conv1", nn.Identity())
@@ -225,7 +225,7 @@ class _FoldedRefine(nn.Module):
     It uses final(x + γ·pw2(y)) = final(x) + (final·γ·pw2)(y).
     """
 
-    def __init__(self, refine: Refine) -> None:
+    def __init__(self, refine: ConvNeXtBlock) -> None:
         super().__init__()
         self.dwconv = refine.dwconv
         self.norm = refine.norm

@@ -36,7 +36,7 @@ MIN_TRUST = 1e-3
 _reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
 """The reduced copies of each flow, by size. Four stages follow tracks on the same grid."""
 _steps = WeakKeyDictionary[Flow, dict[tuple[int, int], tuple[Coordinates, Trust]]]()
-"""Caches `followed` for the pixel grid of each flow, by frame and direction.
+"""Caches `track_points` for the pixel grid of each flow, by frame and direction.
 
 The stages ask for each step about ten times.
 """
@@ -118,19 +118,19 @@ def pixel_grid(size: Sequence[int]) -> Coordinates:
     return u, v
 
 
-def moved(flow: Flow, t: int, sign: int, at: Coordinates) -> Coordinates:
+def move_points(flow: Flow, t: int, sign: int, at: Coordinates) -> Coordinates:
     """Moves the points `at` along the flow from frame `t` to frame `t + sign`."""
     step = read(flow.forward[t] if sign > 0 else flow.backward[t - 1], *at)
     return at[0] + step[..., 0], at[1] + step[..., 1]
 
 
-def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinates, Trust]:
+def track_points(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinates, Trust]:
     """Moves the points `at` along the flow from frame `t` to the adjacent frame `t + sign`.
 
     Returns their new coordinates and their forward-backward consistency from 0 to 1, which is 0 outside the image.
     """
-    u, v = moved(flow, t, sign, at)
-    back = moved(flow, t + sign, -sign, (u, v))
+    u, v = move_points(flow, t, sign, at)
+    back = move_points(flow, t + sign, -sign, (u, v))
     height, width = flow.forward.shape[1:3]
     squared_error, squared_length = ((x - at[0]) ** 2 + (y - at[1]) ** 2 for x, y in (back, (u, v)))
     inside = (u > -0.5) & (u < width - 0.5) & (v > -0.5) & (v < height - 0.5)
@@ -151,7 +151,7 @@ def origins(flow: Flow, start: int, end: int) -> Iterator[Origins]:
     steps = _steps.setdefault(flow, {})
     for t in range(start + sign, end + sign, sign):
         if (t, -sign) not in steps:
-            steps[t, -sign] = followed(flow, t, -sign, grid)
+            steps[t, -sign] = track_points(flow, t, -sign, grid)
         previous_uv, consistency = steps[t, -sign]
         u = read(u, *previous_uv)
         v = read(v, *previous_uv)
@@ -164,7 +164,7 @@ def trace(flow: Flow, start: int, end: int) -> Origins:
     return deque(origins(flow, start, end), maxlen=1).pop()
 
 
-def enlarged(at: Coordinates, size: Sequence[int]) -> Coordinates:
+def upsample_coordinates(at: Coordinates, size: Sequence[int]) -> Coordinates:
     """Upsamples a warp, given as the (u, v) that each pixel maps to, and scales its coordinates to the new `size`."""
     if at[0].shape == tuple(size):
         return at
@@ -187,7 +187,7 @@ def from_both_sides(flow: Flow, frames: Sequence[int], size: Sequence[int]) -> I
     """
 
     def make_neighbor(key: int, share: float, at: Coordinates, trust: Trust) -> Neighbor:
-        return Neighbor(key, share, enlarged(at, size), np.asarray(cv2.resize(trust, (size[1], size[0]))))
+        return Neighbor(key, share, upsample_coordinates(at, size), np.asarray(cv2.resize(trust, (size[1], size[0]))))
 
     for first, last in pairwise(frames):
         if last - first > 1:

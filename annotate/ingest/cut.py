@@ -25,9 +25,9 @@ from .layout import SPLIT_SCREEN, Layout
 from .options import Cut
 from .sampling import Frames, Windows
 from .scene_frames import SceneFrames
-from .screen import Meter, Screen
-from .shots import Shots
-from .split_screens import SplitScreens
+from .screen import QualityMeter, Screen
+from .shots import ShotDetector
+from .split_screens import SplitScreenDetector
 from .video_options import KnownCamera
 
 _MIN_SIDE_PX = 32
@@ -121,7 +121,7 @@ def find_clips(
         size = f"{video.width} x {video.height}"
         raise InputError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
 
-    parts: list[_Part] = []
+    parts: list[_SegmentCutter] = []
     """The parts whose clips have not all been passed to `on_clips`."""
     seconds = video.seconds
     tag = tag or video_options.range_tag(start, end)
@@ -141,19 +141,21 @@ def find_clips(
     def report(spans: list[Span]) -> None:
         nonlocal counted_seconds
         counted_seconds += _count_seconds(spans)
-        spans = [_with_times(span, seconds) if span.frames[0] >= first_gap else span for span in spans]
+        spans = [_add_timestamps(span, seconds) if span.frames[0] >= first_gap else span for span in spans]
         on_clips([replace(span, id=span.id + tag) for span in spans])
 
     def add_frame(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:
         if thumbnail.is_first:
             if parts and thumbnail.as_announced:
-                report(parts.pop().rest(video, seconds))
-            mapping = _source_map(video, thumbnail.size, layout, camera, cut)
-            lens = _ShotLens(cut, is_estimated=estimates_lens)
-            parts.append(_Part(thumbnail, mapping, layout.reason, cut, screen, video.fps, lens, labeled_frames))
+                report(parts.pop().finish(video, seconds))
+            mapping = _build_source_map(video, thumbnail.size, layout, camera, cut)
+            lens = _ShotLensEstimator(cut, is_estimated=estimates_lens)
+            parts.append(
+                _SegmentCutter(thumbnail, mapping, layout.reason, cut, screen, video.fps, lens, labeled_frames)
+            )
         parts[-1].add(thumbnail, shift)
         if thumbnail.as_announced:
-            spans = parts[-1].settled(video, seconds)
+            spans = parts[-1].pop_finished_clips(video, seconds)
             if spans:
                 report(spans)
 
@@ -165,10 +167,10 @@ def find_clips(
     # The remaining clips use the timestamps of the frames that were really decoded.
     seconds = scanned.seconds
     first_gap = _find_first_gap(scanned)
-    *spans, last = (span for part in parts for span in part.rest(scanned, seconds))
+    *spans, last = (span for part in parts for span in part.finish(scanned, seconds))
     duration = min(end or np.inf, video.stated_seconds) - start
     missing_seconds = duration - counted_seconds - _count_seconds([*spans, last])
-    report([*spans, _with_missing_time(last, missing_seconds, scanned)])
+    report([*spans, _add_missing_time(last, missing_seconds, scanned)])
     if end is not None and end > video.stated_seconds + _LATE_END_S and not scanned.unused:
         return replace(scanned, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
     return scanned
@@ -186,7 +188,7 @@ def _find_first_gap(video: Video) -> int:
     return int(gaps[0]) + 1 if len(gaps) else video.num_frames
 
 
-def _with_times(span: Span, seconds: Float64[np.ndarray, " N"]) -> Span:
+def _add_timestamps(span: Span, seconds: Float64[np.ndarray, " N"]) -> Span:
     """Stores the timestamps of a clip's frames in its source map. A skipped clip is returned unchanged."""
     if span.source_map is None or span.reason:
         return span
@@ -197,7 +199,7 @@ def _count_seconds(spans: list[Span]) -> float:
     return sum(span.scores.get(name, 0.0) for span in spans for name in sampling.TIME_SCORES)
 
 
-def _with_missing_time(span: Span, seconds: float, video: Video) -> Span:
+def _add_missing_time(span: Span, seconds: float, video: Video) -> Span:
     """Adds the time that lies in none of a video's shots to the scores of its last span."""
     if seconds < video.rounding_seconds:
         return span
@@ -205,7 +207,7 @@ def _with_missing_time(span: Span, seconds: float, video: Video) -> Span:
     return replace(span, scores={**span.scores, name: round(span.scores.get(name, 0.0) + seconds, 3)})
 
 
-def _source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | None, cut: Cut) -> SourceMap:
+def _build_source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | None, cut: Cut) -> SourceMap:
     """Builds the mapping from source to clip pixels: cropping, resizing, and a known camera's undistortion."""
     unscaled = SourceMap.centered(size, size, layout.crop, video.pixel_aspect * layout.stretch)
     target_size = clip_size(*unscaled.shown_size, cut)
@@ -216,7 +218,7 @@ def _source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | 
         raise InputError(f"{video.uri}: {error}") from None
 
 
-class _ShotLens:
+class _ShotLensEstimator:
     """Estimates fisheye distortion once for each shot, so that all clips of the shot are undistorted alike.
 
     For a long shot, the estimate comes from the clips that are cut first.
@@ -256,7 +258,7 @@ class _ShotLens:
                 yield load_clip(replace(span, video=video), self._cut, undistort=False)
 
 
-class _Part:
+class _SegmentCutter:
     """Cuts a segment of a video into shots and clips while its frames are decoded.
 
     A segment is a run of consecutive frames of one size. Most videos are one segment, and no shot spans two. The
@@ -271,7 +273,7 @@ class _Part:
         cut: Cut,
         screen: Screen,
         fps: float,
-        lens: _ShotLens,
+        lens: _ShotLensEstimator,
         labeled_frames: Frames | None,
     ) -> None:
         """`reason` says why the layout of these frames cannot be used; it is empty if it can."""
@@ -281,8 +283,8 @@ class _Part:
         self._screen = screen
         self._lens = lens
         self._labeled_frames = labeled_frames
-        self._shots = Shots(cut, fps)
-        self._split_screens = SplitScreens(confirm=cut.confirms)
+        self._shots = ShotDetector(cut, fps)
+        self._split_screens = SplitScreenDetector(confirm=cut.confirms)
         self._numbers: list[int] = []
         self._shifts: list[float] = []
         """When each frame was recorded, minus when the file shows it. They differ where repeats were dropped."""
@@ -290,9 +292,9 @@ class _Part:
         """The first frames of the shots and transitions after the current one."""
         self._start, self._has_clips = 0, False
         """The current shot's first frame after the clips that were found in it, and whether there are any."""
-        self._look_at = thumbnail.seconds + _LONG_SHOT_S
+        self._next_check_seconds = thumbnail.seconds + _LONG_SHOT_S
         """The time at which a shot that has not ended is cut as far as it is known."""
-        self._meter = Meter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
+        self._meter = QualityMeter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
 
     def add(self, thumbnail: videos.Thumbnail, shift: float) -> None:
         """Passes the next frame to the detectors of cuts and split screens, and measures its quality.
@@ -309,11 +311,11 @@ class _Part:
         if self._cut.finds_edits and self._cut.layout.screen_unsupported:
             self._split_screens.add(index, thumbnail.luma)
         self._end_shots(self._shots.add(thumbnail))
-        self._split_screens.continue_shot(self._num_known)
+        self._split_screens.continue_shot(self._num_decided)
         self._meter.add(replace(thumbnail, number=index))
 
     @property
-    def _num_known(self) -> int:
+    def _num_decided(self) -> int:
         """The number of frames among which no further shot can begin."""
         return self._shots.num_decided - 1 - self._cut.min_shot_frames - _LATE_CUT_FRAMES
 
@@ -322,7 +324,7 @@ class _Part:
         for end in cuts:
             self._split_screens.end_shot(end)
 
-    def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
+    def pop_finished_clips(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
         """Returns the new clips that no later frame can change, so that they can be labeled while decoding continues.
 
         A long shot is cut before it ends. Its last clips depend on where it ends and are held back, so that the
@@ -330,12 +332,12 @@ class _Part:
         """
         if self._cuts:
             is_decided = self._split_screens.is_decided(self._cuts[0])
-            return self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True) if is_decided else []
-        if self._seconds < self._look_at or self._cut.max_clips_per_shot or self._reason:
+            return self._finish_shot(video, seconds, self._cuts.pop(0), is_cut=True) if is_decided else []
+        if self._seconds < self._next_check_seconds or self._cut.max_clips_per_shot or self._reason:
             return []
 
-        self._look_at = self._seconds + _LONG_SHOT_S / 2
-        decided_frames = range(self._start, self._num_known)
+        self._next_check_seconds = self._seconds + _LONG_SHOT_S / 2
+        decided_frames = range(self._start, self._num_decided)
         spans = self._cut_shot(video, seconds, decided_frames, is_cut=False) if decided_frames else []
 
         # A clip of leftover frames is too short to keep the rate, and may have taken frames from the clip before it.
@@ -348,25 +350,25 @@ class _Part:
         self._has_clips = True
         return self._lens.assign(spans, ends_shot=False)[:-num_held]
 
-    def rest(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
+    def finish(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
         """Ends the last shot after the last frame was added, and returns all clips that have not been returned yet."""
         if self._reason:
             numbers = np.array(self._numbers)
-            return spans_of(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
+            return build_spans(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
 
         self._end_shots(self._shots.finish())
         self._split_screens.end_shot(len(self._numbers))
         spans = []
         while self._cuts:
-            spans += self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)
-        return spans + self._next_shot(video, seconds, len(self._numbers), is_cut=False)
+            spans += self._finish_shot(video, seconds, self._cuts.pop(0), is_cut=True)
+        return spans + self._finish_shot(video, seconds, len(self._numbers), is_cut=False)
 
-    def _next_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], end: int, *, is_cut: bool) -> list[Span]:
+    def _finish_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], end: int, *, is_cut: bool) -> list[Span]:
         """Cuts the current shot, which ends before frame `end`, into clips, and begins the next shot."""
         spans = self._cut_shot(video, seconds, range(self._start, end), is_cut=is_cut)
         self._start = end
         self._has_clips = False
-        self._look_at = self._seconds + _LONG_SHOT_S
+        self._next_check_seconds = self._seconds + _LONG_SHOT_S
         return self._lens.assign(spans, ends_shot=True)
 
     def _cut_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool) -> list[Span]:
@@ -385,9 +387,9 @@ class _Part:
         times = seconds[numbers] + self._shifts[shot.start : shot.stop]
         if self._shots.is_transition(shot.start):
             reason = f"transition: a dissolve, fade or wipe of {len(shot)} frames (cut.transitions)"
-            return spans_of(video, sampling.refuse(times, self._cut, reason), numbers, self._cut)
+            return build_spans(video, sampling.refuse(times, self._cut, reason), numbers, self._cut)
         if self._split_screens.is_split(shot.stop):
-            return spans_of(video, sampling.refuse(times, self._cut, SPLIT_SCREEN), numbers, self._cut)
+            return build_spans(video, sampling.refuse(times, self._cut, SPLIT_SCREEN), numbers, self._cut)
 
         least_fps = self._meter.least_fps(shot.start, shot.stop)
         first = self._cut.trim_frames if shot.start > 0 and not self._has_clips else 0
@@ -395,18 +397,18 @@ class _Part:
         if self._labeled_frames is not None:
             labeled = np.flatnonzero(np.isin(numbers, self._labeled_frames))
             if not len(labeled):
-                return spans_of(video, sampling.refuse(times, self._cut, _NO_LABELS), numbers, self._cut)
+                return build_spans(video, sampling.refuse(times, self._cut, _NO_LABELS), numbers, self._cut)
             numbers = numbers[labeled]
             times = times[labeled]
             first, end = np.searchsorted(labeled, (first, end)).tolist()
 
         # If the trimmed shot gives no clip, try again without trimming.
-        clips = sampling.windows(times, first, end, self._cut, least_fps) if first < end else None
+        clips = sampling.choose_clips(times, first, end, self._cut, least_fps) if first < end else None
         if clips is None or not clips.frames:
-            clips = sampling.windows(times, 0, len(times), self._cut, least_fps)
-        return [self._with_scores(span) for span in spans_of(video, clips, numbers, self._cut, self._mapping)]
+            clips = sampling.choose_clips(times, 0, len(times), self._cut, least_fps)
+        return [self._score_clip(span) for span in build_spans(video, clips, numbers, self._cut, self._mapping)]
 
-    def _with_scores(self, span: Span) -> Span:
+    def _score_clip(self, span: Span) -> Span:
         """Adds a clip's quality scores and perceptual hash, and a reason to skip it if a score is out of range."""
         first, last = (bisect_left(self._numbers, span.frames[end]) for end in (0, -1))
         scores = self._meter.scores(first, last, span.video)
@@ -432,13 +434,13 @@ def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
         InputError: If exactly these frames cannot be decoded, or if the lens is too wide to undistort.
     """
     video = span.video
-    mapping = span.source_map or _source_map(video, (video.height, video.width), Layout(), None, cut)
+    mapping = span.source_map or _build_source_map(video, (video.height, video.width), Layout(), None, cut)
     clip = _read_clip(span, cut, mapping)
     if not (undistort and cut.layout.undistort) or mapping.intrinsics is not None:
         return clip
 
     lens = span.lens or wide_lens.estimate([clip])
-    undistortion_map = wide_lens.undistorted(clip, lens, confirm=cut.confirms)
+    undistortion_map = wide_lens.build_undistortion_map(clip, lens, confirm=cut.confirms)
     return clip if undistortion_map is None else _read_clip(span, cut, undistortion_map)
 
 
@@ -492,7 +494,7 @@ def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int
     return height, width
 
 
-def spans_of(
+def build_spans(
     video: Video, clips: Windows, shot: Int64[np.ndarray, " N"], cut: Cut, mapping: SourceMap | None = None
 ) -> list[Span]:
     """Builds the description of each clip that was chosen from a shot, with its clip ID and source frame numbers.

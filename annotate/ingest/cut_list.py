@@ -25,7 +25,7 @@ _CLIPS_PER_FILE = 4
 
 
 @dataclass(frozen=True, kw_only=True)
-class Listed:
+class ListedClip:
     """An entry in a video's list of clips, with what is needed to schedule the clip's labeling and to index it."""
 
     clip_id: str
@@ -39,7 +39,7 @@ class Listed:
     """The clip's position among all clips of its video."""
 
 
-class Writer:
+class ClipListWriter:
     """Writes a video's list of clips to small JSON files, so that labeling can begin before cutting ends."""
 
     def __init__(self, uri: str, dataset: str) -> None:
@@ -52,8 +52,8 @@ class Writer:
     def add(self, spans: list[Span]) -> None:
         """Adds the next clips, those that are screened out too."""
         self._spans += spans
-        while len(self._spans) > (count := _next(self._written) - self._written):
-            self._write(_part(self._uri, self._written), self._spans[:count], self._spans[count - 1].video)
+        while len(self._spans) > (count := _next_file_start(self._written) - self._written):
+            self._write(_part_uri(self._uri, self._written), self._spans[:count], self._spans[count - 1].video)
             self._written = self._written + count
             self._spans = self._spans[count:]
 
@@ -83,36 +83,36 @@ class Writer:
 
 def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
     """Writes the complete list of a video's clips at once."""
-    writer = Writer(uri, dataset)
+    writer = ClipListWriter(uri, dataset)
     writer.add(spans)
     writer.close(video)
 
 
-def read(uri: str, since: int = 0) -> list[Listed]:
+def read(uri: str, since: int = 0) -> list[ListedClip]:
     """Reads the complete list of a video's clips from its JSON files, beginning with clip number `since`."""
     last_file = _load(uri)
     num_earlier_clips = last_file["first_clip"]
     unused = last_file["video"].get("unused", "")
 
-    clips: list[Listed] = []
+    clips: list[ListedClip] = []
     for first_clip in (0, *range(1, num_earlier_clips, _CLIPS_PER_FILE)):
-        if since < _next(first_clip) <= num_earlier_clips:
-            part_uri = _part(uri, first_clip)
-            clips += _listed(part_uri, _load(part_uri))
-    clips += _listed(uri, last_file)
+        if since < _next_file_start(first_clip) <= num_earlier_clips:
+            part_uri = _part_uri(uri, first_clip)
+            clips += _parse_clips(part_uri, _load(part_uri))
+    clips += _parse_clips(uri, last_file)
     return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips if clip.number >= since]
 
 
-def read_unfinished(uri: str, since: int = 0) -> Iterator[Listed]:
+def read_unfinished(uri: str, since: int = 0) -> Iterator[ListedClip]:
     """Yields the clips from number `since` on of an incomplete list, whose video is still being cut or was given up."""
-    while files.exists(part := _part(uri, since)):
-        yield from _listed(part, _load(part))
-        since = _next(since)
+    while files.exists(part := _part_uri(uri, since)):
+        yield from _parse_clips(part, _load(part))
+        since = _next_file_start(since)
 
 
 def has_started(uri: str, since: int, names: set[str]) -> bool:
     """Checks whether `read_unfinished` would find a clip, given the names of all files in the list's folder."""
-    return _part(uri, since).rpartition("/")[2] in names
+    return _part_uri(uri, since).rpartition("/")[2] in names
 
 
 def read_span(uri: str, number: int) -> Span:
@@ -125,11 +125,11 @@ def read_span(uri: str, number: int) -> Span:
     if number < first:
         # The clip is in an earlier file. Clip 0 has a file of its own.
         first_in_file = (number - 1) // _CLIPS_PER_FILE * _CLIPS_PER_FILE + 1 if number else 0
-        return read_span(_part(uri, first_in_file), number)
+        return read_span(_part_uri(uri, first_in_file), number)
     span = content["spans"][number - first]
     return Span(
         id=span["id"],
-        video=_video(content, span),
+        video=_video_from_json(content, span),
         frames=np.array(span["frames"], np.int64),
         fps=span["fps"],
         scores=span["scores"],
@@ -140,11 +140,11 @@ def read_span(uri: str, number: int) -> Span:
     )
 
 
-def _part(uri: str, first_clip: int) -> str:
+def _part_uri(uri: str, first_clip: int) -> str:
     return f"{uri}.{first_clip:06d}"
 
 
-def _next(first_clip: int) -> int:
+def _next_file_start(first_clip: int) -> int:
     """The number of the first clip in the file after the one that begins with `first_clip`."""
     return first_clip + _CLIPS_PER_FILE if first_clip else 1
 
@@ -157,7 +157,7 @@ def _load(uri: str) -> dict[str, Any]:
     return content
 
 
-def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
+def _video_from_json(content: dict[str, Any], span: dict[str, Any]) -> Video:
     """Rebuilds the metadata of a clip's source video from the JSON file that describes the clip.
 
     The file stores timestamps only for its own clips. All other frames get the timestamp of the first frame.
@@ -175,9 +175,11 @@ def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
     return Video(**video_fields | {"time_base": Fraction(video_fields["time_base"]), "pts": pts})
 
 
-def _listed(uri: str, content: dict[str, Any]) -> list[Listed]:
+def _parse_clips(uri: str, content: dict[str, Any]) -> list[ListedClip]:
     return [
-        Listed(clip_id=span["id"], reason=span["reason"], row=_row(content, span), uri=uri, number=number)
+        ListedClip(
+            clip_id=span["id"], reason=span["reason"], row=_build_index_row(content, span), uri=uri, number=number
+        )
         for number, span in enumerate(content["spans"], content["first_clip"])
     ]
 
@@ -200,7 +202,7 @@ def _span_to_json(span: Span) -> dict[str, Any]:
     }
 
 
-def _row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
+def _build_index_row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
     """Builds a clip's row for the dataset index, with the columns that are known before labeling.
 
     `span` is the clip's entry in the parsed JSON file `content`.

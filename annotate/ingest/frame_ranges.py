@@ -39,10 +39,10 @@ def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameR
     them. A time step of up to `longest_step` seconds never prevents such a merge.
     """
     steps = np.diff(seconds)
-    typical_steps = _usual_steps(seconds)
+    typical_steps = _local_median_steps(seconds)
     is_irregular = (steps > JITTER * typical_steps) | (steps < typical_steps / JITTER)
     edges = [0, *(np.flatnonzero(is_irregular) + 1).tolist(), len(seconds)]
-    runs = [run for first, end in pairwise(edges) for run in _constant_runs(seconds, first, end)]
+    runs = [run for first, end in pairwise(edges) for run in _split_at_rate_changes(seconds, first, end)]
 
     is_gap = steps > np.maximum(_GAP_RATIO * typical_steps, longest_step)
     frame_ranges: list[FrameRange] = []
@@ -62,19 +62,19 @@ def durations(seconds: Seconds, default: float) -> tuple[Seconds, Seconds]:
     if len(seconds) < 2:
         return np.full(len(seconds), default), np.zeros(len(seconds))
     steps = np.diff(seconds)
-    typical_steps = _usual_steps(seconds)
+    typical_steps = _local_median_steps(seconds)
     gaps = np.where(steps > JITTER * typical_steps, steps - typical_steps, 0)
     return np.append(steps - gaps, typical_steps[-1]), np.append(gaps, 0)
 
 
-def _usual_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
+def _local_median_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
     steps = np.diff(seconds)
     if len(steps) <= 2 * _NEIGHBORS:
         return np.full_like(steps, np.quantile(steps, 0.5, method="lower")) if len(steps) else steps
     return np.pad(np.median(sliding_window_view(steps, 2 * _NEIGHBORS + 1), axis=1), _NEIGHBORS, mode="edge")
 
 
-def _constant_runs(seconds: Seconds, first: int, end: int) -> list[tuple[int, int]]:
+def _split_at_rate_changes(seconds: Seconds, first: int, end: int) -> list[tuple[int, int]]:
     """Splits the frames `first` to `end - 1` into ranges `(first, end)` that each have a constant frame rate.
 
     A range is split again and again at the frame whose timestamp is furthest from even spacing.

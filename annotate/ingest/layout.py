@@ -14,7 +14,7 @@ from jaxtyping import Float32, Float64, Int16, UInt8
 
 from ...shared.config import Config
 from ...shared.source_map import Box, Size
-from ..flow.dis import Search
+from ..flow.dis import GrayscaleDis
 
 Frames = Sequence[UInt8[np.ndarray, "h w"]]
 """The luma of some frames, which may have been shrunk."""
@@ -94,7 +94,7 @@ def find(
         confirm: The option `cut.confirm`.
         soft_bars: The option `cut.soft_bars`.
     """
-    nonblank_frames = _without_blank(frames)
+    nonblank_frames = _drop_blank_frames(frames)
     if not nonblank_frames or not (options.crop or options.screen_unsupported):
         return Layout()
 
@@ -147,10 +147,10 @@ def find_seams(frames: Frames, *, confirm: bool) -> dict[Seam, bool]:
     An edge maps to True if unrelated scenes move on its two sides. Any other edge may be a horizon or a door frame.
     With `confirm`, the edges of an encoder's blocks are left out.
     """
-    nonblank_frames = _without_blank(frames)
+    nonblank_frames = _drop_blank_frames(frames)
     if not nonblank_frames:
         return {}
-    scene = _without_padding(nonblank_frames)
+    scene = _crop_padding(nonblank_frames)
     if min(scene.shape[1:]) < 96:
         return {}
 
@@ -176,7 +176,7 @@ def is_cut_in_one_pane(across_cut: Frames, seam: Seam) -> bool:
     `across_cut` holds a frame before the cut and a frame after it, and `seam` is the dividing line.
     """
     direction, share = seam
-    scene = _without_padding(across_cut).astype(np.float32)
+    scene = _crop_padding(across_cut).astype(np.float32)
     scene = scene if direction == "horizontal" else scene.swapaxes(1, 2)
     scene -= scene.mean(2, keepdims=True)  # two plain skies above a horizon are not the same scene
 
@@ -185,13 +185,13 @@ def is_cut_in_one_pane(across_cut: Frames, seam: Seam) -> bool:
     return replaced < 0.3 and continued > 0.8 and all(pane.std() > 2 * _FLAT for pane in panes)
 
 
-def _without_padding(frames: Frames) -> Int16[np.ndarray, "N rows columns"]:
+def _crop_padding(frames: Frames) -> Int16[np.ndarray, "N rows columns"]:
     lumas = np.stack(frames).astype(np.int16)
     left, top, right, bottom = scene_box(lumas)
     return lumas[:, top:bottom, left:right]
 
 
-def _without_blank(frames: Frames) -> Frames:
+def _drop_blank_frames(frames: Frames) -> Frames:
     """Drops fades and blank frames, which say nothing about a layout."""
     return [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]
 
@@ -202,8 +202,8 @@ def scene_box(lumas: Lumas, *, confirm: bool = False, soft_bars: bool = False) -
     With `confirm`, a bar on only one side counts only if the scene does not reach into it. With `soft_bars`, two black
     bars of the same width need no sharp edges.
     """
-    top, bottom = _padding(lumas, confirm, soft_bars)
-    left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2), confirm, soft_bars)
+    top, bottom = _find_scene_rows(lumas, confirm, soft_bars)
+    left, right = _find_scene_rows(lumas[:, top:bottom].swapaxes(1, 2), confirm, soft_bars)
 
     scene = lumas[:, top:bottom, left:right]
     rows, columns = max(scene.shape[1] // 16, 1), max(scene.shape[2] // 16, 1)
@@ -213,7 +213,7 @@ def scene_box(lumas: Lumas, *, confirm: bool = False, soft_bars: bool = False) -
     return left, top, right, bottom
 
 
-def _padding(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
+def _find_scene_rows(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
     """Detects letterbox bars or blurred padding at the top and bottom, and returns the row range between them.
 
     The range is `(first, end)`, with `end` excluded. `scene_box` explains `confirm` and `soft_bars`.
@@ -221,15 +221,15 @@ def _padding(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
     height = lumas.shape[1]
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
     steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2), dtype=np.float32)
-    top, top_is_clean = _bar(lumas, steps)
-    bottom, bottom_is_clean = _bar(lumas[:, ::-1], steps[::-1])
+    top, top_is_clean = _find_top_bar(lumas, steps)
+    bottom, bottom_is_clean = _find_top_bar(lumas[:, ::-1], steps[::-1])
 
     if soft_bars and not (top and bottom):
         scene_rows = _find_rows_between_soft_bars(lumas, steps)
         if scene_rows:
             return scene_rows
     if not top and not bottom:
-        blurred = _blurred_padding(lumas, steps)
+        blurred = _find_blurred_padding(lumas, steps)
         return blurred, height - blurred
 
     levels = np.median(lumas[:, 0]), np.median(lumas[:, -1])
@@ -303,7 +303,7 @@ def _scene_reaches_into(bar: Lumas) -> bool:
     return bool(np.median(is_scene.mean(1)) > 0.05)
 
 
-def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
+def _find_top_bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
     """Detects a letterbox bar at the top of the frames: rows of one flat color that end at a straight edge.
 
     Returns the bar's height (0 if there is none), and whether it is free of text. `steps` is the mean luma difference
@@ -326,15 +326,15 @@ def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
     is_straight = flat_share[end + 1 :][:3].max() < 0.6 and before.mean() < 0.3 * after.mean() < steps[end - 1]
     if not is_straight or np.median(before) > _FLAT or end < max(_MIN_BAR * height, 3):
         return 0, False
-    return _past_edge(steps, end), bool(flat_share[: max(end - _RINGING_PX, 1)].min() > 0.95)
+    return _skip_blended_row(steps, end), bool(flat_share[: max(end - _RINGING_PX, 1)].min() > 0.95)
 
 
-def _past_edge(steps: Float32[np.ndarray, " S"], row: int) -> int:
+def _skip_blended_row(steps: Float32[np.ndarray, " S"], row: int) -> int:
     """Returns `row`, the first after an edge, or the next row if resizing has blended `row` with the padding."""
     return row + int(steps[row] > 1.5 * steps[row + 1 : row + 4].mean() + 0.15 * steps[row - 1])
 
 
-def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
+def _find_blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
     """Returns the height of the equal blurred bands that pad a video at the top and bottom, or 0 if it has none.
 
     `steps` is the mean luma difference between adjacent rows.
@@ -358,7 +358,7 @@ def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
         around = np.median(np.r_[side_steps[row - 6 : row - 2], side_steps[row + 1 : row + 5]])
         if outside > min(0.5 * inside, 1.5) or side_steps[row - 2 : row + 1].max() < _SEAM_RATIO * around + 3:
             return 0
-    return max(_past_edge(steps, row), _past_edge(steps[::-1], row))
+    return max(_skip_blended_row(steps, row), _skip_blended_row(steps[::-1], row))
 
 
 def _has_seam(lumas: Lumas, row: int) -> bool:
@@ -383,7 +383,7 @@ def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
         return False
 
     # Stereo views match once one of them is warped by the horizontal flow alone.
-    search = Search(finest_scale=0, patch_stride=4, descents=12, refinements=0)
+    search = GrayscaleDis(finest_scale=0, patch_stride=4, descents=12, refinements=0)
     similarities = []
     for luma in lumas[:: max(len(lumas) // 3, 1)].astype(np.uint8):
         eyes = (eye.T if side_by_side else eye for eye in (luma[:half], luma[-half:]))

@@ -44,7 +44,7 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
         sides = [side for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2)]
         motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
         is_repeat[step + 1] = motion > _MIN_MOTION and change < min(_REPEAT * motion, _NOISE)
-    return is_repeat if _is_cadence(is_repeat) else np.zeros_like(is_repeat)
+    return is_repeat if _has_regular_cadence(is_repeat) else np.zeros_like(is_repeat)
 
 
 def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarray, " N"]) -> bool:
@@ -90,7 +90,7 @@ def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:
     return [*find_rate_changes(seconds[: worst + 1]), worst, *later]
 
 
-def step_seconds(seconds: Float64[np.ndarray, " N"], previous_interval: float | None) -> float:
+def estimate_frame_interval(seconds: Float64[np.ndarray, " N"], previous_interval: float | None) -> float:
     """Estimates the original time between frames from the timestamps that remain after duplicates were dropped.
 
     If `previous_interval`, the estimate for the preceding frames, fits too, it is kept, so that a video has one rate.
@@ -101,7 +101,7 @@ def step_seconds(seconds: Float64[np.ndarray, " N"], previous_interval: float | 
     return 1 / (round(rate) if abs(round(rate) / rate - 1) < 0.01 else rate)
 
 
-def _is_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
+def _has_regular_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
     """Checks whether duplicate frames recur in the regular pattern that a frame rate conversion produces."""
     distinct = np.flatnonzero(~is_repeat)
     holds = np.diff(distinct)

@@ -59,7 +59,7 @@ class Windows:
         return [window.frames for window in self.parts if not window.reason]
 
 
-def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
+def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
     """Divides the frames `first` to `end - 1` of a shot into consecutive clips, and lists the frame ranges without one.
 
     The shot is first split at gaps in its timestamps `seconds` and at changes of frame rate. Each frame range is
@@ -76,14 +76,14 @@ def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float =
     ]
     has_several_ranges = sum(part.end - part.first >= min_frames for part in ranges) > 1
     rest_mode = cut.rest_mode or has_several_ranges
-    candidates = [window for part in ranges for window in _sample(seconds, part, cut, least_fps, rest_mode)]
+    candidates = [window for part in ranges for window in _cut_frame_range(seconds, part, cut, least_fps, rest_mode)]
 
     # Consecutive ranges that are too short are reported as one.
     parts: list[Window] = []
     for reason, group in groupby(candidates, key=lambda window: window.reason):
         same_reason = list(group)
         if reason == _TOO_SHORT:
-            parts.append(_join_short(seconds, same_reason, cut))
+            parts.append(_merge_short_ranges(seconds, same_reason, cut))
         else:
             parts += same_reason
 
@@ -91,15 +91,17 @@ def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float =
     clips = [window for window in parts if not window.reason]
     count = min(len(clips), cut.max_clips_per_shot or len(clips))
     skipped = set(clips) - {clips[index * len(clips) // count] for index in range(count)}
-    return _with_times(seconds, [window for window in parts if window not in skipped], skipped, cut)
+    return _add_time_scores(seconds, [window for window in parts if window not in skipped], skipped, cut)
 
 
 def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
     """Marks a whole shot as skipped, for a reason other than its timestamps."""
-    return _with_times(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
+    return _add_time_scores(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
 
 
-def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, rest_mode: RestMode) -> list[Window]:
+def _cut_frame_range(
+    seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, rest_mode: RestMode
+) -> list[Window]:
     """Chooses a frame rate for a range of frames without gaps, and cuts the range into clips at that rate.
 
     If the range is too short or too slow, the result is a single entry with the reason. `least_fps` is the lowest rate
@@ -117,8 +119,8 @@ def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: floa
         reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
         return [Window(frames=all_frames, fps=cut.fps, reason=reason)]
 
-    rates = [fps for fps in _rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
-    rates = rates or _rates(gapless_fps, cut)
+    rates = [fps for fps in _list_candidate_rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
+    rates = rates or _list_candidate_rates(gapless_fps, cut)
     if frame_range.is_constant:
         times = np.arange(len(times)) / source_fps  # without the jitter of the clock
 
@@ -132,19 +134,19 @@ def _sample(seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: floa
     return [Window(frames=frame_range.first + frames, fps=picker.fps) for frames in clips]
 
 
-def _stride(source_fps: float, fps: float) -> int | None:
+def _find_stride(source_fps: float, fps: float) -> int | None:
     """Returns the n for which every n-th source frame gives about `fps`, or None if there is none."""
     stride = max(round(source_fps / fps), 1)
     return stride if abs(source_fps / stride / fps - 1) <= _SAME_RATE else None
 
 
-def _rates(source_fps: float, cut: Cut) -> list[float]:
+def _list_candidate_rates(source_fps: float, cut: Cut) -> list[float]:
     """Lists the frame rates that a clip may have, in ascending order.
 
     These take every n-th frame of the source, so that frames are evenly spaced. Only if `cut.max_fps` allows none of
     them, the result is `cut.fps`, with uneven spacing.
     """
-    rates = [cut.fps] if _stride(source_fps, cut.fps) else []
+    rates = [cut.fps] if _find_stride(source_fps, cut.fps) else []
     if source_fps < cut.fps:
         return rates or [round(source_fps, 3)]
 
@@ -161,7 +163,7 @@ class _FramePicker:
         self.fps = fps
         self._times = times
         self._cut = cut
-        stride = _stride(source_fps, fps)
+        stride = _find_stride(source_fps, fps)
         self._step_seconds = stride / source_fps if stride else 1 / fps
         self._frame_ends = np.append((times[:-1] + times[1:]) / 2, times[-1] + 0.5 / source_fps)
         """For each frame, the latest time to which it is the nearest frame."""
@@ -234,7 +236,7 @@ class _FramePicker:
         return max(int(np.searchsorted(self._frame_ends, next_time)), next_frame)
 
 
-def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
+def _merge_short_ranges(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
     """Merges consecutive frame ranges that are too short for a clip, so that they are reported only once."""
     frames = np.concatenate([window.frames for window in short])
     duration = sum(part.sum() for part in frame_ranges.durations(seconds[frames], 1 / cut.fps))
@@ -244,7 +246,7 @@ def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
     )
 
 
-def _with_times(seconds: Seconds, parts: list[Window], skipped: set[Window], cut: Cut) -> Windows:
+def _add_time_scores(seconds: Seconds, parts: list[Window], skipped: set[Window], cut: Cut) -> Windows:
     """Records with each clip how many seconds of its shot it covers, and how many beside it go unused.
 
     Unused time is leftover frames, gaps in the timestamps, or the `skipped` clips. Each entry of `parts` accounts for

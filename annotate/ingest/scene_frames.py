@@ -35,8 +35,8 @@ class SceneFrames:
         self._video = video
         self._wanted = wanted
         self._cut = cut
-        self._show = on_frame
-        self._waiting: list[Thumbnail] = []
+        self._on_frame = on_frame
+        self._buffer: list[Thumbnail] = []
         self._layouts: dict[tuple[int, int], Layout] = {}
         """The layout for each frame size, which may change within a file."""
         self._step: float | None = None
@@ -47,46 +47,46 @@ class SceneFrames:
     def add(self, thumbnail: Thumbnail) -> None:
         if thumbnail.is_first:
             self.flush()
-        self._waiting.append(thumbnail)
-        if len(self._waiting) == _BLOCK_FRAMES + _BLOCK_FRAMES // 2:  # so that the last block is never short
-            self._pass_on(_BLOCK_FRAMES)
+        self._buffer.append(thumbnail)
+        if len(self._buffer) == _BLOCK_FRAMES + _BLOCK_FRAMES // 2:  # so that the last block is never short
+            self._process_block(_BLOCK_FRAMES)
 
     def flush(self) -> None:
         """Passes on all buffered frames. Call it after the last frame."""
-        if self._waiting:
-            self._pass_on(len(self._waiting))
+        if self._buffer:
+            self._process_block(len(self._buffer))
         self._last = self._step = None
 
-    def _pass_on(self, count: int) -> None:
+    def _process_block(self, count: int) -> None:
         """Crops the next `count` buffered frames, drops duplicates, and passes the remaining frames to the callback."""
-        size = self._waiting[0].size
+        size = self._buffer[0].size
         if size not in self._layouts:
             self._layouts[size] = self._find_layout()
         layout = self._layouts[size]
-        block = [_cropped(thumbnail, layout) for thumbnail in self._waiting[:count]]
-        self._waiting = self._waiting[count:]
+        block = [_crop_thumbnail(thumbnail, layout) for thumbnail in self._buffer[:count]]
+        self._buffer = self._buffer[count:]
 
         # Dropping duplicates leaves uneven timestamps, so estimate the original rate of each frame range.
-        distinct = self._distinct(block)
+        distinct = self._drop_duplicates(block)
         seconds = np.array([thumbnail.seconds for thumbnail in distinct])
         has_repeats = len(distinct) < len(block)
         changes = repeats.find_rate_changes(seconds) if has_repeats and self._cut.finds_edits else []
         for first, last in pairwise([0, *changes, len(distinct) - 1]):
             if changes:
                 has_repeats = distinct[last].number - distinct[first].number > last - first
-            self._step = repeats.step_seconds(seconds[first : last + 1], self._step) if has_repeats else None
-            self._show_range(distinct[first + 1 if first else 0 : last + 1], layout)
+            self._step = repeats.estimate_frame_interval(seconds[first : last + 1], self._step) if has_repeats else None
+            self._emit_frames(distinct[first + 1 if first else 0 : last + 1], layout)
         self._last = block[-1]
 
-    def _show_range(self, distinct: list[Thumbnail], layout: Layout) -> None:
+    def _emit_frames(self, distinct: list[Thumbnail], layout: Layout) -> None:
         """Passes frames to the callback, with evenly spaced timestamps if duplicates were dropped between them."""
         for thumbnail in distinct:
             if self._step is not None and not thumbnail.is_first:
                 self._shift = self._last_seconds + self._step - thumbnail.seconds
             self._last_seconds = thumbnail.seconds + self._shift
-            self._show(replace(thumbnail, seconds=self._last_seconds), layout, self._shift)
+            self._on_frame(replace(thumbnail, seconds=self._last_seconds), layout, self._shift)
 
-    def _distinct(self, block: list[Thumbnail]) -> list[Thumbnail]:
+    def _drop_duplicates(self, block: list[Thumbnail]) -> list[Thumbnail]:
         """Removes the frames that only repeat the previous frame, unless `cut.layout.drop_repeats` is off."""
         if not self._cut.layout.drop_repeats:
             return block
@@ -105,15 +105,15 @@ class SceneFrames:
 
         The first call also samples frames from the rest of the video, because the video may begin with a title.
         """
-        first = self._waiting[0]
+        first = self._buffer[0]
         later = []
         if not self._layouts:
-            rest = range(self._waiting[-1].number + 1, self._wanted.stop)
+            rest = range(self._buffer[-1].number + 1, self._wanted.stop)
             glimpses = videos.glimpses(self._video, rest, min(len(rest) // _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES))
             later = [luma for luma in glimpses if luma.shape == first.luma.shape]
 
-        count = min(max(_LAYOUT_FRAMES - len(later), 2), len(self._waiting))
-        early = [self._waiting[index].luma for index in np.linspace(0, len(self._waiting) - 1, count).astype(int)]
+        count = min(max(_LAYOUT_FRAMES - len(later), 2), len(self._buffer))
+        early = [self._buffer[index].luma for index in np.linspace(0, len(self._buffer) - 1, count).astype(int)]
         aspect = self._video.pixel_aspect
         return layouts.find(
             early + later,
@@ -126,7 +126,7 @@ class SceneFrames:
         )
 
 
-def _cropped(thumbnail: Thumbnail, layout: Layout) -> Thumbnail:
+def _crop_thumbnail(thumbnail: Thumbnail, layout: Layout) -> Thumbnail:
     """Crops a downscaled frame to `layout.crop`, which is in source pixels, and recomputes its mean brightness."""
     if layout.crop is None:
         return thumbnail

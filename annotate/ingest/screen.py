@@ -17,7 +17,7 @@ from pydantic import Field
 
 from ...shared.config import Config
 from ...shared.video import SCAN_PIXELS, Thumbnail, Video
-from ..flow.dis import Search
+from ..flow.dis import GrayscaleDis
 
 
 class Range(Config):
@@ -73,7 +73,7 @@ class Screen(Config):
         ranges = {name: allowed for name, allowed in self if isinstance(allowed, Range)}
         if has_moving_subject:
             ranges = {name: allowed for name, allowed in ranges.items() if allowed != Screen.model_fields[name].default}
-        complaints = (_complaint(name, scores.get(name), allowed) for name, allowed in ranges.items())
+        complaints = (_describe_out_of_range(name, scores.get(name), allowed) for name, allowed in ranges.items())
         return "; ".join(filter(None, complaints))
 
 
@@ -85,7 +85,7 @@ They are for scores at source size: at 640 x 360 a 1080p drone flight scores 2.4
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _Sample:
+class _FrameMeasurements:
     """The image quality and motion that were measured on one sampled frame of a video."""
 
     number: int
@@ -101,15 +101,15 @@ class _Sample:
     """The lowest rate at which flow from an earlier frame to this one is reliable; 0: the lowest that was tried."""
 
 
-class Meter:
+class QualityMeter:
     """Measures the frames of a video once, and then computes the quality scores of any frame range."""
 
     def __init__(self, sample_seconds: float, lowest_fps: float) -> None:
         import cv2
 
         cv2.setNumThreads(1)
-        self._search = Search(finest_scale=2, patch_stride=3, descents=25, refinements=5)
-        self._exact_search = Search(finest_scale=1, patch_stride=4, descents=16, refinements=2)
+        self._search = GrayscaleDis(finest_scale=2, patch_stride=3, descents=25, refinements=5)
+        self._exact_search = GrayscaleDis(finest_scale=1, patch_stride=4, descents=16, refinements=2)
         self._sample_seconds = sample_seconds
         self._lowest_fps = lowest_fps
         self._recent: deque[Thumbnail] = deque()
@@ -117,7 +117,7 @@ class Meter:
         self._luminance: list[float] = []
         self._change: list[float] = []
         self._has_local_motion: list[bool] = []
-        self._samples: list[_Sample] = []
+        self._samples: list[_FrameMeasurements] = []
         self._half_luma: UInt8[np.ndarray, "h w"] | None = None
         """The last sample's luma at half size."""
         self._blurred: Float32[np.ndarray, "h w"] | None = None
@@ -125,7 +125,7 @@ class Meter:
     def add(self, thumbnail: Thumbnail) -> None:
         """Measures the next frame's brightness and change, and at intervals also its sharpness and flow."""
         self._luminance.append(thumbnail.luminance)
-        mean_change, peak_change = self._change_to(thumbnail.luma)
+        mean_change, peak_change = self._measure_change(thumbnail.luma)
         self._change.append(mean_change)
         has_local_change = peak_change > max(_MIN_PEAK_CHANGE, _NOISE_PEAK_RATIO * mean_change)
         self._has_local_motion.append(has_local_change and self._shows_anything())
@@ -133,7 +133,7 @@ class Meter:
         while len(self._recent) > 1 and thumbnail.seconds - self._recent[0].seconds > 1 / self._lowest_fps + 1e-6:
             self._recent.popleft()
         if not self._samples or thumbnail.seconds >= self._samples[-1].seconds + self._sample_seconds - 1e-6:
-            self._samples.append(self._sample(thumbnail))
+            self._samples.append(self._measure_frame(thumbnail))
         self._recent.append(thumbnail)
 
     def scores(self, first: int, last: int, video: Video) -> dict[str, float]:
@@ -148,7 +148,11 @@ class Meter:
             "bitrate": video.bits_per_second / (video.fps * video.height * video.width),
         }
         if len(steps):
-            scores |= {"motion2": motion2(steps), "frozen": float((steps < _NO_CHANGE).mean()), "cut": jump(steps)}
+            scores |= {
+                "motion2": motion2(steps),
+                "frozen": float((steps < _NO_CHANGE).mean()),
+                "cut": measure_largest_jump(steps),
+            }
             scores["freeze"] = float(find_freezes(steps).mean())
 
         top, bottom, left, right = np.min([sample.borders for sample in samples], axis=0).tolist()
@@ -177,18 +181,18 @@ class Meter:
         """The hash of the sampled frame nearest to the middle of the span."""
         return self._sample_near(first, last).phash
 
-    def _sample_near(self, first: int, last: int) -> _Sample:
+    def _sample_near(self, first: int, last: int) -> _FrameMeasurements:
         """The sample nearest to the middle of a span. A short span at a high rate may lie between two samples."""
         middle = (first + last) / 2
         after = bisect_left(self._samples, middle, key=_number)
         return min(self._samples[max(after - 1, 0) : after + 1], key=lambda sample: abs(sample.number - middle))
 
-    def _samples_in(self, first: int, end: int) -> list[_Sample]:
+    def _samples_in(self, first: int, end: int) -> list[_FrameMeasurements]:
         return self._samples[
             bisect_left(self._samples, first, key=_number) : bisect_left(self._samples, end, key=_number)
         ]
 
-    def _change_to(self, luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float]:
+    def _measure_change(self, luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float]:
         """Returns the mean and the largest change of blurred luma since the last frame. Both are 0 for the first."""
         import cv2
 
@@ -221,7 +225,7 @@ class Meter:
             fps = 1 / max(seconds, 1e-3)  # damaged files repeat times
         return fps
 
-    def _sample(self, thumbnail: Thumbnail) -> _Sample:
+    def _measure_frame(self, thumbnail: Thumbnail) -> _FrameMeasurements:
         """Measures a frame's contrast, sharpness, black borders and hash, and the flow since the last sampled frame."""
         import cv2
 
@@ -235,12 +239,12 @@ class Meter:
             motion = length_px * _MOTION_SECONDS / (thumbnail.seconds - before.seconds)
         self._half_luma = half_luma
 
-        return _Sample(
+        return _FrameMeasurements(
             number=thumbnail.number,
             seconds=thumbnail.seconds,
-            contrast=_deviation(luma),
-            blur=_deviation(cv2.Laplacian(luma, cv2.CV_16S)) ** 2,
-            borders=borders(luma),
+            contrast=_standard_deviation(luma),
+            blur=_standard_deviation(cv2.Laplacian(luma, cv2.CV_16S)) ** 2,
+            borders=measure_black_borders(luma),
             phash=phash(luma),
             motion=motion,
             least_fps=self._find_least_fps(thumbnail, half_luma),
@@ -289,7 +293,7 @@ def motion2(steps: np.ndarray) -> float:
     return float(np.minimum(steps, following).sum() / (len(steps) + 1))
 
 
-def jump(steps: np.ndarray) -> float:
+def measure_largest_jump(steps: np.ndarray) -> float:
     """Measures how much the most abrupt change between two frames stands out, which can reveal a missed cut.
 
     Each change in `steps` is divided by the mean of the two before and the two after it, or by 1 if that is larger.
@@ -324,7 +328,7 @@ def _stops_suddenly(steps: np.ndarray) -> bool:
     return bool(steps[-1] > _FULL_SPEED * np.quantile(steps[-_SLOWING_STEPS:], 0.75))
 
 
-def borders(luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float, float, float]:
+def measure_black_borders(luma: UInt8[np.ndarray, "h w"]) -> tuple[float, float, float, float]:
     """Measures the black borders at the top, bottom, left and right, as shares of the frame's height or width.
 
     All four are 1 for a black frame.
@@ -373,13 +377,13 @@ def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[n
     return float((np.linalg.norm(error, axis=-1) < allowed)[inside].mean()) if inside.any() else 0.0
 
 
-def _deviation(image: np.ndarray) -> float:
+def _standard_deviation(image: np.ndarray) -> float:
     import cv2
 
     return float(cv2.meanStdDev(image)[1][0, 0])
 
 
-def _complaint(name: str, score: float | None, allowed: Range) -> str:
+def _describe_out_of_range(name: str, score: float | None, allowed: Range) -> str:
     """Returns a message if a score is missing or outside its allowed range, and an empty string otherwise."""
     if score is None or math.isnan(score):
         return f"{name} is not known"

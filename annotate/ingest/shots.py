@@ -25,7 +25,7 @@ _MAX_REPEAT_CHANGE = 0.2
 """The largest mean change of color between a coarse frame and its repeat."""
 
 
-class Shots:
+class ShotDetector:
     """Divides a stream of frames, counted from 0, into shots and the gradual transitions between them."""
 
     def __init__(self, cut: Cut, fps: float) -> None:
@@ -47,19 +47,19 @@ class Shots:
             return cuts
         self._cuts.update(cuts)
         self._transitions.add(thumbnail.luma)
-        return self._decide(self._transitions.inside)
+        return self._collect_boundaries(self._transitions.inside)
 
     def finish(self) -> list[int]:
         """Returns the first frames of the remaining shots and transitions, after the last frame was added."""
         if self._transitions is None:
             return []
         self._transitions.finish()
-        return self._decide(self._transitions.inside)
+        return self._collect_boundaries(self._transitions.inside)
 
     def is_transition(self, index: int) -> bool:
         return self._transitions is not None and self._transitions.inside[index]
 
-    def _decide(self, in_transition: list[bool]) -> list[int]:
+    def _collect_boundaries(self, in_transition: list[bool]) -> list[int]:
         """Returns the new shot boundaries in order: hard cuts, and the starts and ends of fades, dissolves and wipes.
 
         `in_transition` says for each frame analyzed so far whether it is part of such a transition. Cuts inside a
@@ -189,13 +189,13 @@ class CutDetector:
         if self._keyframe_filter:
             cuts = self._keyframe_filter.add(bgr, cuts)
         if self._cut.detector == "adaptive":
-            self._measure(bgr)
+            self._record_luma_change(bgr)
             if not cuts and index - _NEIGHBORS - self._last_cut >= min_length and self._is_faint_cut():
                 cuts = [index - _NEIGHBORS]
         self._last_cut = max([self._last_cut, *cuts])
         return cuts
 
-    def _measure(self, bgr: UInt8[np.ndarray, "H W 3"]) -> None:
+    def _record_luma_change(self, bgr: UInt8[np.ndarray, "H W 3"]) -> None:
         """Records the luma change since the previous frame, and the threshold for a cut at these frames' contrast."""
         import cv2
 

@@ -22,7 +22,7 @@ class _SeamRun:
     is_split: bool = False
 
 
-class SplitScreens:
+class SplitScreenDetector:
     """Detects the shots that show a split screen. It takes frames, counted from 0, before their shot's end is known."""
 
     def __init__(self, *, confirm: bool = True) -> None:
@@ -41,16 +41,16 @@ class SplitScreens:
 
     def end_shot(self, end: int) -> None:
         """Judges the current shot, which ends before this frame, and forgets its frames."""
-        if self._before(end):
+        if self._stored_frames_before(end):
             self._open, self._earlier = self._follow_seams(end)
         self._ended[end] = list(self._open.values())
-        self._forget(self._before(end))
+        self._forget(self._stored_frames_before(end))
 
     def continue_shot(self, end: int) -> None:
         """Thins out the frames before `end`, which are known to belong to the current shot."""
-        shot_frames = self._before(end)
+        shot_frames = self._stored_frames_before(end)
         if len(shot_frames) > 4 * _FRAMES:
-            self._forget(sorted(set(shot_frames) - set(_spread(shot_frames, 2 * _FRAMES))))
+            self._forget(sorted(set(shot_frames) - set(_pick_evenly(shot_frames, 2 * _FRAMES))))
 
     def is_decided(self, end: int) -> bool:
         """Whether no later shot can change the verdict on the finished shot that ends before this frame."""
@@ -67,7 +67,7 @@ class SplitScreens:
         Consecutive shots with the same line share one verdict, which is updated here. Returns the verdict for each
         line, and the frames that were examined.
         """
-        frames = [self._lumas[index] for index in _spread(self._before(end), _FRAMES)]
+        frames = [self._lumas[index] for index in _pick_evenly(self._stored_frames_before(end), _FRAMES)]
         seams = layout.find_seams(frames, confirm=self._confirm)
         continued = seams.keys() & self._open.keys()
         if continued:
@@ -80,7 +80,7 @@ class SplitScreens:
             run.is_split |= seams[seam]
         return runs, frames
 
-    def _before(self, end: int) -> list[int]:
+    def _stored_frames_before(self, end: int) -> list[int]:
         return [index for index in self._lumas if index < end]
 
     def _forget(self, indices: list[int]) -> None:
@@ -88,7 +88,7 @@ class SplitScreens:
             del self._lumas[index]
 
 
-def _spread(indices: list[int], count: int) -> list[int]:
+def _pick_evenly(indices: list[int], count: int) -> list[int]:
     """Up to `count` of these sorted indices, as evenly spaced as they allow."""
     if len(indices) <= count:
         return indices

@@ -96,7 +96,7 @@ class KnownCamera:
         Raises InputError if the calibration does not fit the video.
         """
         left, top, right, bottom = mapping.crop
-        fx = self.fx or self._focal_of_fov(mapping)
+        fx = self.fx or self._fov_to_focal_length(mapping)
         cx = (left + right) / 2 if self.cx is None else self.cx
         cy = (top + bottom) / 2 if self.cy is None else self.cy
         if not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
@@ -109,7 +109,7 @@ class KnownCamera:
         mapping = replace(mapping, intrinsics=(fx, self.fy or fx * mapping.pixel_aspect, cx, cy))
         return mapping if self.model is None else mapping.undistorted(self.model, self.distortion, size)
 
-    def _focal_of_fov(self, mapping: SourceMap) -> float:
+    def _fov_to_focal_length(self, mapping: SourceMap) -> float:
         """Converts the horizontal field of view to a focal length in pixels, taking lens distortion into account."""
         assert self.fov is not None
         half_width = (mapping.crop[2] - mapping.crop[0]) / 2

@@ -42,7 +42,7 @@ _NOISE_PX = 0.3
 
 
 @dataclass(frozen=True)
-class _Pair:
+class _Correspondences:
     """Point correspondences between two frames, relative to the image center and in units of the image's long side."""
 
     ends: Float64[np.ndarray, "2 N 2"]
@@ -63,7 +63,7 @@ PINHOLE = Fisheye(angle=0.0, cost_ratio=1.0)
 """A lens whose frames are left as they are."""
 
 
-def undistorted(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> SourceMap | None:
+def build_undistortion_map(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> SourceMap | None:
     """Returns the map that undistorts a clip with this lens, or None if the lens has no strong distortion.
 
     With `confirm`, an uncertain distortion only gives a warning. Raises InputError if the lens is too wide.
@@ -98,13 +98,13 @@ def estimate(clips: Iterable[Clip]) -> Fisheye:
     It searches for the field of view at which the tracks fit epipolar geometry best. Returns `PINHOLE` unless the
     distortion is strong and explains the tracks clearly better.
     """
-    pairs_by_clip = (_tracked(clip.rgb, clip.overlay) for clip in clips)
+    pairs_by_clip = (_find_correspondences(clip.rgb, clip.overlay) for clip in clips)
     with_motion = (clip_pairs for clip_pairs in pairs_by_clip if len(clip_pairs) >= _MIN_PAIRS)
     pairs = [pair for clip_pairs in islice(with_motion, _MAX_CLIPS) for pair in clip_pairs]
     if not pairs:
         return PINHOLE
 
-    costs_by_pair = np.array([_costs(pair, _ANGLES) for pair in pairs])
+    costs_by_pair = np.array([_compute_epipolar_costs(pair, _ANGLES) for pair in pairs])
     costs = costs_by_pair.mean(0)
     votes = np.mean(_ANGLES[costs_by_pair.argmin(1)] > _MIN_ANGLE)
     if votes < _MIN_VOTES or costs.min() > _MAX_COST * costs[0]:
@@ -112,11 +112,13 @@ def estimate(clips: Iterable[Clip]) -> Fisheye:
 
     # Refine the best angle in steps of one degree.
     fine_angles = _ANGLES[costs.argmin()] + np.radians(np.arange(-15.0, 16.0))
-    angle = float(fine_angles[np.mean([_costs(pair, fine_angles) for pair in pairs], axis=0).argmin()])
+    angle = float(fine_angles[np.mean([_compute_epipolar_costs(pair, fine_angles) for pair in pairs], axis=0).argmin()])
     return Fisheye(angle, float(costs.min() / costs[0])) if angle > _MIN_ANGLE else PINHOLE
 
 
-def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> list[_Pair]:
+def _find_correspondences(
+    rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None
+) -> list[_Correspondences]:
     """Tracks corners from several frames of a clip, and returns the point correspondences of each pair of frames.
 
     Corners on overlays are ignored, and pairs with too few tracks or too little motion are left out.
@@ -137,17 +139,17 @@ def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W
         corners = cv2.goodFeaturesToTrack(frames[0], _CORNERS, 0.005, 12, mask=scene)
         if corners is None or len(corners) < _MIN_TRACKS:
             continue
-        ends = _followed(frames[: _MAX_STEPS + 1], corners[:, 0])
+        ends = _track_corners(frames[: _MAX_STEPS + 1], corners[:, 0])
         if ends.shape[1] < _MIN_TRACKS or np.median(np.linalg.norm(ends[1] - ends[0], axis=1)) < _MIN_MOTION_PX:
             continue
 
         _, inliers = cv2.findFundamentalMat(ends[0], ends[1], cv2.FM_RANSAC, 1.5, 0.99, 200)
         if inliers is not None and inliers.sum() >= _MIN_TRACKS:
-            pairs.append(_Pair((ends + 0.5 - np.array(size) / 2) / max(size), inliers[:, 0] > 0, max(size)))
+            pairs.append(_Correspondences((ends + 0.5 - np.array(size) / 2) / max(size), inliers[:, 0] > 0, max(size)))
     return pairs
 
 
-def _followed(grays: list[np.ndarray], corners: np.ndarray) -> Float64[np.ndarray, "2 N 2"]:
+def _track_corners(grays: list[np.ndarray], corners: np.ndarray) -> Float64[np.ndarray, "2 N 2"]:
     """Tracks corners with Lucas-Kanade flow for as long as half of them survive.
 
     Returns their start and end positions.
@@ -170,14 +172,14 @@ def _followed(grays: list[np.ndarray], corners: np.ndarray) -> Float64[np.ndarra
     return np.stack((starts, points)).astype(np.float64)
 
 
-def _costs(pair: _Pair, angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray, " A"]:
+def _compute_epipolar_costs(pair: _Correspondences, angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray, " A"]:
     """Measures how badly point correspondences fit epipolar geometry for each candidate fisheye field of view.
 
     A fundamental matrix is fitted with the iteratively reweighted eight-point algorithm. The result is the mean Cauchy
     cost of the Sampson distances, which are measured in pixels of the distorted frames.
     """
-    rays = _rays(pair.ends, angles)
-    ray_differences = np.stack([_rays(pair.ends + 1e-6 * step, angles) - rays for step in np.eye(2)])
+    rays = _unproject_fisheye(pair.ends, angles)
+    ray_differences = np.stack([_unproject_fisheye(pair.ends + 1e-6 * step, angles) - rays for step in np.eye(2)])
     ray_jacobian = ray_differences / (1e-6 * pair.long_side_px)
     rows = (rays[:, 1, :, :, None] * rays[:, 0, :, None, :]).reshape(len(angles), -1, 9)
 
@@ -192,7 +194,9 @@ def _costs(pair: _Pair, angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray
     return np.log1p(squared_distances / _NOISE_PX**2).mean(1)
 
 
-def _rays(xy: Float64[np.ndarray, "2 N 2"], angles: Float64[np.ndarray, " A"]) -> Float64[np.ndarray, "A 2 N 3"]:
+def _unproject_fisheye(
+    xy: Float64[np.ndarray, "2 N 2"], angles: Float64[np.ndarray, " A"]
+) -> Float64[np.ndarray, "A 2 N 3"]:
     """Unprojects image points through an equidistant fisheye lens, for each candidate field of view in `angles`.
 
     The result is in homogeneous coordinates, which also exist beyond 90° from the axis. The factor 4 gives the three

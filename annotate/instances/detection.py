@@ -38,7 +38,7 @@ class DetectInstances:
             boxes = np.array([detection.box for detection in detections[t]], np.float32).reshape(-1, 4)
             proposals = []
             occupied = empty_mask
-            for detection, (logits, quality) in zip(detections[t], tracker.masks(t, boxes)):
+            for detection, (logits, quality) in zip(detections[t], tracker.predict_masks(t, boxes)):
                 if quality > MIN_QUALITY and is_mostly_free(logits > 0, occupied):
                     proposals.append(Proposal(logits=logits, name=detection.name, is_sure=detection.score > SURE_SCORE))
                     occupied = occupied | (logits > 0)

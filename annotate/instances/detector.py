@@ -138,13 +138,13 @@ class _Detector:
         import torch
 
         with torch.inference_mode():
-            outputs = self._net(**self._prepare(rgb))
+            outputs = self._net(**self._preprocess(rgb))
             results = self._processor.post_process_object_detection(
                 outputs, MIN_SCORE, target_sizes=[(1, 1)] * len(rgb)
             )
         return [result[name].cpu().numpy() for name in ("boxes", "labels", "scores") for result in results]
 
-    def _prepare(self, rgb: Frames) -> Any:
+    def _preprocess(self, rgb: Frames) -> Any:
         """Resizes and normalizes frames into the detector's input.
 
         For DETR on a GPU, torch does this on the device, because the image processor would keep the GPU waiting for 80

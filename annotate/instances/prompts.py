@@ -24,7 +24,7 @@ Of two masks of similar quality, the larger wins.
 """
 
 
-def without_stuff(
+def suppress_border_regions(
     logits: Float32[np.ndarray, "T h w"], occupied: Bool[np.ndarray, "T h w"]
 ) -> Float32[np.ndarray, "T h w"]:
     """Negates the motion logits of the moving regions that lie along the frame's border, rather than reach in from it.
@@ -35,11 +35,11 @@ def without_stuff(
     logits = logits.copy()
     for frame_logits, is_instance in zip(logits, occupied):
         _, regions = cv2.connectedComponents(((frame_logits > 0) & ~is_instance).view(np.uint8))
-        frame_logits[_is_stuff(regions, np.bincount(regions.ravel()))[regions]] *= -1
+        frame_logits[_lies_along_border(regions, np.bincount(regions.ravel()))[regions]] *= -1
     return logits
 
 
-def _is_stuff(regions: np.ndarray, areas: np.ndarray) -> Bool[np.ndarray, " N"]:
+def _lies_along_border(regions: np.ndarray, areas: np.ndarray) -> Bool[np.ndarray, " N"]:
     """Returns whether each numbered region lies along the frame's border, as water or ground does. 0 is no region."""
     inner = regions[2:-2, 2:-2]  # SAM's masks often stop short of the border
     contact = np.bincount(np.concatenate((inner[0], inner[-1], inner[1:-1, 0], inner[1:-1, -1])), minlength=len(areas))
@@ -47,7 +47,7 @@ def _is_stuff(regions: np.ndarray, areas: np.ndarray) -> Bool[np.ndarray, " N"]:
     return contact**2 > BORDER_CONTACT * areas
 
 
-def with_prompted(
+def add_moving_instances(
     detected: Instances, tracker: Tracker, probability: Float32[np.ndarray, "T h w"]
 ) -> tuple[Instances, list[int]]:
     """Adds the moving objects that the detector missed, by prompting SAM where the `probability` of motion is high.
@@ -59,14 +59,17 @@ def with_prompted(
 
     def propose(t: int) -> list[Proposal]:
         occupied = detected_ids[t] > 0
-        masks = tracker.masks(t, points((motion_probability[t] > 0.5) & ~occupied))
+        masks = tracker.predict_masks(t, sample_point_prompts((motion_probability[t] > 0.5) & ~occupied))
         binary_masks = [(logits > 0, iou) for logits, iou in masks]
-        return [Proposal(logits=masks[k][0]) for k in chosen(binary_masks, motion_probability[t], occupied)]
+        return [
+            Proposal(logits=masks[k][0]) for k in select_moving_masks(binary_masks, motion_probability[t], occupied)
+        ]
 
     tracks = tracker.track(propose, lambda t: detected_ids[t] > 0)
     count = detected.count
     parents = [
-        _owner(track, tracker, detected_ids, motion_probability) or k for k, track in enumerate(tracks, count + 1)
+        _find_parent_instance(track, tracker, detected_ids, motion_probability) or k
+        for k, track in enumerate(tracks, count + 1)
     ]
 
     # The new IDs follow the existing ones, and never overwrite them.
@@ -80,7 +83,7 @@ def with_prompted(
     return replace(detected, ids=ids, classes=classes), [*range(count + 1), *parents]
 
 
-def _owner(
+def _find_parent_instance(
     track: Track,
     tracker: Tracker,
     detected_ids: Int32[np.ndarray, "T h w"],
@@ -109,7 +112,7 @@ def _owner(
     return 0
 
 
-def points(region: Mask) -> Float32[np.ndarray, "N 2"]:
+def sample_point_prompts(region: Mask) -> Float32[np.ndarray, "N 2"]:
     """Picks point prompts for SAM that are spread over a region, the innermost first. Thin strips get none.
 
     The points are (x, y), normalized to 0..1.
@@ -127,7 +130,7 @@ def points(region: Mask) -> Float32[np.ndarray, "N 2"]:
     return np.array(prompts, np.float32).reshape(-1, 2)
 
 
-def chosen(
+def select_moving_masks(
     masks: list[tuple[Mask, float]], motion_probability: Float32[np.ndarray, "h w"], occupied: Mask
 ) -> list[int]:
     """Greedily selects the SAM masks that cover moving objects, and returns their indices, the best first.
@@ -137,7 +140,7 @@ def chosen(
     candidates = []
     for k, (mask, quality) in enumerate(masks):
         areas = np.array((0, np.count_nonzero(mask)))
-        if quality > MIN_QUALITY and not _is_stuff(mask.view(np.uint8), areas)[1]:
+        if quality > MIN_QUALITY and not _lies_along_border(mask.view(np.uint8), areas)[1]:
             candidates.append(k)
 
     selected: list[int] = []

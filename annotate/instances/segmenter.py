@@ -51,16 +51,16 @@ class Masks:
 Frames = UInt8[np.ndarray, "K H W 3"]
 Prompts = Float32[np.ndarray, "N C"]
 """Points (C = 2) or boxes (C = 4), as shares of a frame's width and height."""
-Ask = Callable[[int, Prompts], Masks]
+PredictMasks = Callable[[int, Prompts], Masks]
 """Gives the masks for some prompts in the k-th frame."""
-Segment = Callable[[Frames], Ask]
-"""Gives the `Ask` function of some frames of one clip.
+Segment = Callable[[Frames], PredictMasks]
+"""Gives the `PredictMasks` function of some frames of one clip.
 
 That function holds their embeddings, and encodes no frame twice.
 """
 
 
-def weights_of(variant: Variant) -> Network:
+def published_weights(variant: Variant) -> Network:
     """Describes the published SAM 2.1 checkpoint of one model size, so that it can be downloaded and loaded."""
     revision, num_bytes = PUBLISHED[variant]
     return Network(
@@ -80,7 +80,7 @@ def load(variant: Variant, device: str) -> Segment:
     from ..networks.loading import load_tuned
 
     try:
-        path = get(weights_of(variant))
+        path = get(published_weights(variant))
     except InputError as error:
         raise InputError(f"{error}. To run without SAM, set motion.objects=none.") from None
 
@@ -94,14 +94,14 @@ def _build(variant: Variant, size_px: int) -> "Sam2":
     return Sam2(variant, size_px)
 
 
-class KeepingLast:
+class CachingSegmenter:
     """Caches SAM's image embeddings of the latest frames, because two labeling stages prompt the same frames."""
 
     def __init__(self, segment: Segment) -> None:
         self._segment = segment
-        self._last: tuple[Frames, Ask] | None = None
+        self._last: tuple[Frames, PredictMasks] | None = None
 
-    def __call__(self, rgb: Frames) -> Ask:
+    def __call__(self, rgb: Frames) -> PredictMasks:
         if self._last is None or not np.array_equal(self._last[0], rgb):
             self._last = rgb, self._segment(rgb)
         return self._last[1]
@@ -124,7 +124,7 @@ class Segmenter:
         is_half = device != "cpu" and torch.cuda.is_bf16_supported(including_emulation=False)  # as its authors run it
         self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)
 
-    def __call__(self, rgb: Frames) -> Ask:
+    def __call__(self, rgb: Frames) -> PredictMasks:
         import torch
 
         batch_size = self._frames_at_once

@@ -79,7 +79,7 @@ class Tracker:
         self._flow = warping.reduced(flow)
         self._ask = segment(clip.rgb[self.keyframes])
 
-    def masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
+    def predict_masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
         """Prompts SAM with points or boxes in keyframe t. Returns each mask's logits and predicted IoU."""
         if not len(prompts):
             return []
@@ -96,23 +96,23 @@ class Tracker:
         """
         tracks: list[Track] = []
         for before, t in pairwise([-1, *self.keyframes]):
-            expected = self._carried([track for track in tracks if before in track.logits], before, t)
+            expected = self._warp_masks([track for track in tracks if before in track.logits], before, t)
             proposals = [proposal for proposal in propose(t) if _is_large(proposal.logits > 0)]
-            for proposal, track in _matched(proposals, expected):
+            for proposal, track in _match_by_iou(proposals, expected):
                 if track is None and proposal.is_sure:
-                    track = self._lost(tracks, expected, proposal, t)
+                    track = self._reidentify(tracks, expected, proposal, t)
                     if track not in tracks:
                         tracks.append(track)
                 if track is not None:
                     track.logits[t] = proposal.logits
                     if proposal.name:
                         track.names[proposal.name] += 1
-            self._extend(tracks, expected, t, occupied(t))
+            self._extend_tracks(tracks, expected, t, occupied(t))
 
         # Extend the tracks backwards, to the keyframes in which they were missed.
         for after, t in pairwise(reversed(self.keyframes)):
             missing = [track for track in tracks if after in track.logits and t not in track.logits]
-            self._extend(tracks, self._carried(missing, after, t), t, occupied(t))
+            self._extend_tracks(tracks, self._warp_masks(missing, after, t), t, occupied(t))
         return tracks
 
     def ids(self, tracks: Sequence[Track], size: Sequence[int]) -> Int32[np.ndarray, "T H W"]:
@@ -122,21 +122,21 @@ class Tracker:
             return ids
 
         for t in self.keyframes:
-            ids[t] = _strongest(self._steady(tracks, t), size)
+            ids[t] = _logits_to_id_map(self._stabilize_masks(tracks, t), size)
 
         # The other frames blend the warped logits of the keyframes before and after them.
         for t, sides in warping.from_both_sides(self._flow, self.keyframes, self.size):
-            weights = [share * self._agreement(t, key, at) for key, share, at, _ in sides]
+            weights = [share * self._photometric_consistency(t, key, at) for key, share, at, _ in sides]
             earlier_weight = weights[0] / (weights[0] + weights[1])
             blended = dict[int, Logits]()
             for k, track in enumerate(tracks, 1):
                 if any(key in track.logits for key, *_ in sides):
                     logits = [read(track.logits[key], *at) if key in track.logits else -1 for key, _, at, _ in sides]
                     blended[k] = logits[1] + earlier_weight * (logits[0] - logits[1])
-            ids[t] = _strongest(blended, size)
+            ids[t] = _logits_to_id_map(blended, size)
         return ids
 
-    def _steady(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
+    def _stabilize_masks(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
         """Returns the mask logits of keyframe t by instance ID, after a majority vote among the nearby keyframes.
 
         The vote restores parts that a mask has lost, and drops masks that appear only for a moment.
@@ -145,7 +145,7 @@ class Tracker:
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
                 at = warping.trace(self._flow, other, t).coordinates
-                origins[other] = warping.enlarged(at, self.size)
+                origins[other] = warping.upsample_coordinates(at, self.size)
         if len(origins) < 3:
             return {k: track.logits[t] for k, track in enumerate(tracks, 1) if t in track.logits}
 
@@ -159,20 +159,20 @@ class Tracker:
                 stabilized[k] = np.where(votes >= majority, np.maximum(logits, 1), logits)
         return stabilized
 
-    def _agreement(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
+    def _photometric_consistency(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
         """Returns how well each pixel of frame t matches its origin `at` in a keyframe, from 0 to 1."""
         difference = cv2.cvtColor(cv2.absdiff(self._rgb[t], read(self._rgb[key], *at)), cv2.COLOR_RGB2GRAY)
         return cauchy_weight(cv2.blur(difference.astype(np.float32), (3, 3)) ** 2, COLOR_NOISE)
 
-    def _carried(self, tracks: Sequence[Track], start: int, t: int) -> dict[Track, Mask]:
+    def _warp_masks(self, tracks: Sequence[Track], start: int, t: int) -> dict[Track, Mask]:
         """Warps the masks of keyframe `start` into keyframe t along the flow."""
         if not tracks:
             return {}
         at = warping.trace(self._flow, start, t).coordinates
-        at = warping.enlarged(at, self.size)
+        at = warping.upsample_coordinates(at, self.size)
         return {track: read(track.logits[start], *at) > 0 for track in tracks}
 
-    def _extend(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:
+    def _extend_tracks(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:
         """Continues the tracks without a mask in keyframe t, by prompting SAM with their `expected` mask's box."""
         for track in tracks:
             if t in track.logits:
@@ -182,13 +182,13 @@ class Tracker:
             track for track, mask in expected.items() if t not in track.logits and is_mostly_free(mask, occupied)
         ]
         boxes = np.array([_box(expected[track]) for track in missing], np.float32).reshape(-1, 4)
-        for track, (logits, quality) in zip(missing, self.masks(t, boxes)):
+        for track, (logits, quality) in zip(missing, self.predict_masks(t, boxes)):
             mask = logits > 0
             if quality > MIN_QUALITY and iou(mask, expected[track]) > EXTEND_IOU and is_mostly_free(mask, occupied):
                 track.logits[t] = logits
                 occupied = occupied | mask
 
-    def _lost(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
+    def _reidentify(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
         """Matches a new mask to a lost track by class, color and position. Returns a new track if none matches."""
         mask = proposal.logits > 0
         colors = _histogram(self._rgb[t], mask)
@@ -218,7 +218,7 @@ def _is_large(mask: Mask) -> bool:
     return bool(np.count_nonzero(mask) >= MIN_PIXELS)
 
 
-def _matched(proposals: Sequence[Proposal], expected: dict[Track, Mask]) -> list[tuple[Proposal, Track | None]]:
+def _match_by_iou(proposals: Sequence[Proposal], expected: dict[Track, Mask]) -> list[tuple[Proposal, Track | None]]:
     """Greedily matches candidate masks to tracks, by their IoU with each track's `expected` mask.
 
     Returns (candidate, track) pairs, the best first. Unmatched candidates come last, with None as their track.
@@ -236,7 +236,7 @@ def _matched(proposals: Sequence[Proposal], expected: dict[Track, Mask]) -> list
     return [*matches.items(), *unmatched]
 
 
-def _strongest(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarray, "H W"]:
+def _logits_to_id_map(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarray, "H W"]:
     """Gives each pixel the ID of the instance with the highest positive mask logit, or 0 if there is none.
 
     The logits are upsampled to `size` before they are compared, so that boundaries are smooth.

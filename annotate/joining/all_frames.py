@@ -10,7 +10,7 @@ from jaxtyping import Float
 from ...shared import camera
 from ...shared.process import heartbeat
 from ..cameras import bundle, epipolar
-from ..cameras.bundle import Solve, State
+from ..cameras.bundle import SolverSettings, State
 from . import chain, depth_fields
 from .adjustment import Adjustment
 from .graph import make_problem
@@ -83,6 +83,6 @@ def _solve_poses(
     problem = make_problem(tracks.frame_edges, (tracks.keyframes[0].frame + times).tolist(), estimate.lens.size)
     problem = epipolar.reweight(estimate.undistort(problem), adjustment.static[clip_keyframes][key_before])
     is_between = torch.from_numpy(~np.isin(times, keys))
-    settings = Solve(iterations=6, free=is_between, translations=adjustment.free.translations, depths=False)
+    settings = SolverSettings(iterations=6, free=is_between, translations=adjustment.free.translations, depths=False)
     state, _ = bundle.solve(problem, state, settings)
     return camera.invert(replace(state, translation=state.translation * unit).cam_from_world().numpy())

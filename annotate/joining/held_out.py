@@ -66,7 +66,7 @@ def mean_errors(tracks: Sequence[Problem], *estimates: ShotEstimate) -> list[flo
 def _reprojection_errors(tracks: Problem, estimate: ShotEstimate) -> Float[np.ndarray, " M"]:
     """Triangulates feature tracks with the estimated cameras, and returns each match's clamped error in pixels."""
     problem = estimate.undistort(tracks)
-    rotation, translation = (part.float() for part in bundle.relative(estimate.state, tracks.edges))
+    rotation, translation = (part.float() for part in bundle.relative_poses(estimate.state, tracks.edges))
     source_camera, target_cameras = (
         tracks.intrinsics(estimate.state.log_focal[ends].exp().float()) for ends in tracks.edges.T
     )

@@ -60,11 +60,11 @@ class LoopFinder:
         loops = []
         for later in range(MIN_SPAN, len(self._graph.keyframes), 2):
             keyframe_loops = []
-            for earlier in self._similar_before_loss(later) or self._candidates(later):
-                forward = self._measure(earlier, later)
+            for earlier in self._similar_before_loss(later) or self._find_overlapping(later):
+                forward = self._measure_edge(earlier, later)
                 if forward is None:
                     continue
-                backward = self._measure(later, earlier)
+                backward = self._measure_edge(later, earlier)
                 if backward is not None:
                     keyframe_loops.append((forward, backward))
                 if len(keyframe_loops) == MAX_LOOPS:
@@ -80,7 +80,7 @@ class LoopFinder:
         searched = pick_evenly(list(range(0, min(losses[-1], later - MIN_SPAN) + 1, 2)), MAX_SEARCHED)
         return sorted(searched, key=lambda earlier: -len(self._matcher.match(earlier, later)[0]))[:MAX_CANDIDATES]
 
-    def _candidates(self, later: int) -> list[int]:
+    def _find_overlapping(self, later: int) -> list[int]:
         """Proposes loop closure candidates: the earlier keyframes that overlap most with `later`, oldest first."""
         earlier = np.arange(0, later - MIN_SPAN + 1, 2)
         earlier_from_later = self._cam_from_world[earlier] @ self._world_from_cam[later]
@@ -99,7 +99,7 @@ class LoopFinder:
             overlap[np.abs(earlier - best) < MIN_SPAN / 2] = 0  # its neighbors would add nothing new
         return sorted(candidates)
 
-    def _measure(self, source: int, target: int) -> Edge | None:
+    def _measure_edge(self, source: int, target: int) -> Edge | None:
         """Verifies a loop closure candidate, and tracks the source keyframe's grid points into the target keyframe.
 
         Returns the tracked points as a graph edge, or None if the keyframes do not show the same place.

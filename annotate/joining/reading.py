@@ -71,7 +71,7 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
             group, tracker, earlier = [], GridTracker(), None
 
         # One clip that must keep its cameras decides for its group, so the later ones need not be tracked.
-        chain_reason = (group[-1].chain_reason if group else "") or _reason_to_chain(clip, earlier)
+        chain_reason = (group[-1].chain_reason if group else "") or _reason_to_keep_cameras(clip, earlier)
         if tracker.num_keyframes > MAX_KEYFRAMES:
             chain_reason = f"the shot has more than {MAX_KEYFRAMES:,} keyframes"
         summary = ClipSummary(
@@ -96,7 +96,7 @@ def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, F
     adjustment should try to connect the clips.
     """
     prefix = f"{later.source}: clips {earlier.id} and {later.id} are not joined at frame {later.frames[0]}: "
-    if defect := _defect(earlier) or _defect(later):
+    if defect := _find_defect(earlier) or _find_defect(later):
         return Seam(refusal=prefix + defect), None
     if earlier.shape[1:] != later.shape[1:]:
         return Seam(refusal=prefix + "the two clips' frames differ in size"), None
@@ -109,12 +109,12 @@ def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, F
     except InputError as error:
         if not _show_same_region(earlier, later):
             return Seam(refusal=prefix + "the two clips were cropped or undistorted differently"), None
-        may_adjust = not (_reason_to_chain(earlier) or _reason_to_chain(later))
+        may_adjust = not (_reason_to_keep_cameras(earlier) or _reason_to_keep_cameras(later))
         return replace(seam, refusal=f"{prefix}{error}"), flow if may_adjust else None
     return replace(seam, join=join), flow
 
 
-def _defect(clip: AnnotatedClip) -> str:
+def _find_defect(clip: AnnotatedClip) -> str:
     """Returns why a clip cannot be aligned with others (no cameras, no depth, or unreliable cameras), or else ""."""
     if clip.cameras is None:
         return f"clip {clip.id} has no cameras"
@@ -125,12 +125,12 @@ def _defect(clip: AnnotatedClip) -> str:
     return ""
 
 
-def _reason_to_chain(clip: AnnotatedClip, earlier: AnnotatedClip | None = None) -> str:
+def _reason_to_keep_cameras(clip: AnnotatedClip, earlier: AnnotatedClip | None = None) -> str:
     """Returns why a multi-clip bundle adjustment must not re-estimate this clip's cameras, or "" if it may.
 
     `earlier` is the preceding clip, if there is one.
     """
-    if defect := _defect(clip):
+    if defect := _find_defect(clip):
         return defect
     assert clip.cameras is not None
     if _has_given_labels(clip):

@@ -141,7 +141,7 @@ def _linearize(graph: KeyframeGraph, estimate: ShotEstimate) -> list[_BatchEquat
     return batches
 
 
-def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) -> bundle.Linear:
+def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) -> bundle.Linearization:
     """Computes robustly weighted reprojection residuals, and their Jacobians for pose, focal length and distortion.
 
     The Jacobian's columns are the target camera's pose, the log focal length and the distortion.
@@ -172,7 +172,7 @@ def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) 
 def _eliminate_depths(
     graph: KeyframeGraph,
     estimate: ShotEstimate,
-    linear: bundle.Linear,
+    linear: bundle.Linearization,
     keyframes: Int[Tensor, " B"],
     targets: Int[Tensor, "B D"],
 ) -> _BatchEquations:

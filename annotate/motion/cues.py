@@ -16,7 +16,7 @@ from torch import Tensor
 from ...shared.clip import Cameras, Flow
 from ..flow import warping
 from . import filters
-from .neighbors import Coordinates, Maps, Neighbors, Tracks, inside, length
+from .neighbors import Coordinates, FlowTracker, Maps, NeighborFrames, is_in_bounds, length
 
 GAPS = (1, 3, 8)
 """The distances in frames to the earlier and later frames with which a frame is compared."""
@@ -41,7 +41,7 @@ Colors = Float32[Tensor, "B #S #G h w 4"]
 OfNeighbors = Float32[Tensor, "B S G h w"]
 
 
-class Cues:
+class MotionCues:
     """Computes the input features of the motion segmentation network, at the resolution of the optical flow.
 
     The clip must have two frames or more.
@@ -56,10 +56,10 @@ class Cues:
 
         self._frames = torch.tensor(frames, device=device)
         self._smooth = torch.from_numpy(smooth).to(device)
-        self._tracks = Tracks(flow, cameras, rgb.shape[1:3], device)
+        self._tracks = FlowTracker(flow, cameras, rgb.shape[1:3], device)
         self._num_planes = NUM_PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1
 
-    def of(self, frames: Sequence[int]) -> Int8[Tensor, "B C h w"]:
+    def compute(self, frames: Sequence[int]) -> Int8[Tensor, "B C h w"]:
         """Computes the motion segmentation network's int8 input channels for a batch of frames.
 
         They hold each frame's colors and estimates of its inverse depth, followed by the flow and color residuals that
@@ -67,7 +67,7 @@ class Cues:
         """
         neighbors = self._tracks.neighbors(frames, GAPS)
         colors = self._smooth[list(frames)]
-        comparison = _Comparison(self._smooth, colors, neighbors)
+        comparison = _PhotometricComparison(self._smooth, colors, neighbors)
 
         # Estimate the inverse depth in three ways: from flow, by a plane sweep, and from the surroundings.
         by_flow = neighbors[:-1].triangulated()
@@ -78,7 +78,7 @@ class Cues:
         levels = (by_flow / near).clamp(0, 1).mul(255).round().to(torch.uint8)
         by_surroundings = filters.median(levels, SURROUNDINGS) * near / 255
 
-        edges = _gray(filters.spread(colors))
+        edges = _gray(filters.morphological_gradient(colors))
         frame_cues = [*(self._frames[list(frames)] / 64 - 2).unbind(-1), _log(edges, 4.0), _log(parallax, 1.0)]
         frame_cues += [
             2 * by_flow / near,
@@ -88,16 +88,16 @@ class Cues:
         ]
 
         side_cues = [_log(min_side_costs, 1.5), _log(self._tracks.cycle_error(frames, neighbors), 0.1)]
-        residual_cues = _unexplained(comparison, by_flow.clamp(min=0), by_color, by_surroundings)
-        sides = torch.cat((_bytes(side_cues), _bytes(residual_cues).flatten(2, 3)), 2)
-        return torch.cat((_bytes(frame_cues), sides.flatten(1, 2)), 1)
+        residual_cues = _compute_residual_cues(comparison, by_flow.clamp(min=0), by_color, by_surroundings)
+        sides = torch.cat((_stack_as_int8(side_cues), _stack_as_int8(residual_cues).flatten(2, 3)), 2)
+        return torch.cat((_stack_as_int8(frame_cues), sides.flatten(1, 2)), 1)
 
 
-class _Comparison:
+class _PhotometricComparison:
     """Measures photometric errors between a batch of frames and their temporal neighbors, after matching exposure."""
 
     def __init__(
-        self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], neighbors: Neighbors
+        self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], neighbors: NeighborFrames
     ) -> None:
         self.here = here[:, None, None]
         self.others = neighbors
@@ -119,12 +119,12 @@ class _Comparison:
         The adjacent frames are left out, because they have too little parallax.
         """
         far, by_depth = self.others.homographies[:, :, 1:].unbind(3)
-        colors = filters.warped(self._images, self._which[:, :, 1:], far + d[:, None, None] * by_depth)
+        colors = filters.warp_by_homographies(self._images, self._which[:, :, 1:], far + d[:, None, None] * by_depth)
         return filters.mean(_gray(colors.sub_(self.here).abs_()).clamp_(max=MAX_DIFFERENCE).mean(2), WINDOW)
 
 
 def _plane_sweep(
-    comparison: _Comparison, near: Float32[Tensor, "B 1 1"], num_planes: int
+    comparison: _PhotometricComparison, near: Float32[Tensor, "B 1 1"], num_planes: int
 ) -> tuple[Maps, Maps, Float32[Tensor, "B S h w"]]:
     """Runs plane-sweep stereo over inverse depths from 0 to `near`.
 
@@ -141,7 +141,9 @@ def _plane_sweep(
     return best_d, min_cost, side_costs.amin(0)
 
 
-def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, by_surroundings: Maps) -> list[OfNeighbors]:
+def _compute_residual_cues(
+    comparison: _PhotometricComparison, by_flow: Maps, by_color: Maps, by_surroundings: Maps
+) -> list[OfNeighbors]:
     """Computes the flow and color residuals that a static scene leaves in neighboring frames, as evidence of motion.
 
     The three maps are alternative estimates of inverse depth. The results are the distance between optical and rigid
@@ -151,16 +153,16 @@ def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, by_surr
     static = neighbors.project(by_flow)
     behind = neighbors.project(by_surroundings)
 
-    flow_in_view = inside(neighbors.ends)
+    flow_in_view = is_in_bounds(neighbors.ends)
     cues = [_log(length(neighbors.ends - static), 0.15).where(flow_in_view, UNSEEN)]
     cues += [_log(comparison.difference(neighbors.ends), 2.0).where(flow_in_view, UNSEEN)]
     for uv in (static, neighbors.project(by_color)):
-        cues.append(_log(comparison.difference(uv), 2.0).where(inside(uv), UNSEEN))
+        cues.append(_log(comparison.difference(uv), 2.0).where(is_in_bounds(uv), UNSEEN))
 
     # Brightness and hue are separate cues here, because a shadow changes only the brightness.
     ratio = comparison.colors(behind).add_(8).div_(comparison.here + 8).log_()
     brighter = _gray(ratio)
-    in_view = inside(behind)
+    in_view = is_in_bounds(behind)
     hue = _gray(ratio.sub_(brighter[..., None]).abs_())
     return [
         *cues,
@@ -177,5 +179,5 @@ def _log(values: Tensor, noise: float) -> Tensor:
     return (values / noise).add_(1).log_()
 
 
-def _bytes(cues: list[Float32[Tensor, "*batch h w"]]) -> Int8[Tensor, "*batch C h w"]:
+def _stack_as_int8(cues: list[Float32[Tensor, "*batch h w"]]) -> Int8[Tensor, "*batch C h w"]:
     return torch.stack([(cue * INT8_SCALE).clamp_(-127, 127).round_().to(torch.int8) for cue in cues], -3)

@@ -24,7 +24,7 @@ from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker
 from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
 from . import evidence, measured, verify, voting
-from .evidence import DYNAMIC_LOGIT, MAX_LOGIT, Odds, Weigh
+from .evidence import DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
 
 CONFIDENT_LOGIT = 4.0
@@ -40,7 +40,7 @@ class FindDynamic:
     `annotate.motion.options` explains its options.
     """
 
-    weigh: Weigh
+    weigh: PredictMotion
     segment: Segment | None
     every: int
     long_side_px: int
@@ -50,7 +50,9 @@ class FindDynamic:
         sky = find_sky(clip)
         if len(clip.rgb) < 2:
             empty_masks = np.zeros(clip.shape, bool)
-            return Labels(dynamic=_label(empty_masks, None, clip.instances, sky, f"motion_unet({flow.source})"))
+            return Labels(
+                dynamic=_build_motion_label(empty_masks, None, clip.instances, sky, f"motion_unet({flow.source})")
+            )
 
         assert clip.cameras is not None
         excluded = np.zeros(clip.shape, bool)
@@ -61,59 +63,62 @@ class FindDynamic:
         pairs = with_keyframes(clip.rgb, flow, self.long_side_px)
         adjacent_flow = refined_flow(clip, flow, self.long_side_px)
         coarse_flow = warping.reduced(adjacent_flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
-        inverse_depth = _find_nearness(clip, coarse_flow)
-        vote = voting.Vote(clip, pairs, coarse_flow, inverse_depth * _has_parallax(clip), self.still_px)
+        inverse_depth = _normalized_inverse_depth(clip, coarse_flow)
+        vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, inverse_depth * _has_parallax(clip), self.still_px)
 
         # With ground-truth depth and cameras, a rigidity test replaces the motion network.
         is_measured = has_measured_geometry(clip)
         if is_measured:
-            logits = np.where(measured.not_rigid(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
+            logits = np.where(measured.find_moving_pixels(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
         else:
             logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
             logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
 
         if self.segment is None or is_measured:
-            dynamic = _decide_with_given(clip, logits, vote)
+            dynamic = _segment_motion_without_sam(clip, logits, vote)
             instances = clip.instances
         else:
             tracker = Tracker(clip, adjacent_flow, self.segment, self.every)
-            dynamic, instances = _decide_with_sam(clip, logits, vote, tracker, coarse_flow)
+            dynamic, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
         if not is_measured:
             dynamic |= _find_attached(clip, inverse_depth)
         dynamic &= ~excluded
 
-        unknown = None if is_measured else _find_unknown(dynamic, instances, logits) & ~excluded
+        unknown = None if is_measured else _find_unknown_motion(dynamic, instances, logits) & ~excluded
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
-        return Labels(dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, logits))
+        return Labels(
+            dynamic=_build_motion_label(dynamic, unknown, instances, sky, source),
+            scores=_score_mask_stability(dynamic, logits),
+        )
 
 
-def _decide_with_given(clip: AnnotatedClip, logits: Odds, vote: voting.Vote) -> Masks:
+def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote: voting.InstanceMotionVote) -> Masks:
     """Turns per-pixel motion logits into motion masks, without SAM.
 
     Each instance that the clip already has is dynamic or static as a whole. All other pixels are thresholded.
     """
-    dynamic = _exceed(logits, DYNAMIC_LOGIT, clip.shape[1:])
+    dynamic = _upsample_and_threshold(logits, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
         return dynamic
 
     ids = clip.instances.ids
     count = clip.instances.count
     moves = vote(warping.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
-    return np.where(ids > 0, _paint(moves, ids), dynamic)
+    return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic)
 
 
-def _decide_with_sam(
-    clip: AnnotatedClip, logits: Odds, vote: voting.Vote, tracker: Tracker, flow: Flow
+def _segment_motion_with_sam(
+    clip: AnnotatedClip, logits: MotionLogits, vote: voting.InstanceMotionVote, tracker: Tracker, flow: Flow
 ) -> tuple[Masks, Instances]:
     """Turns per-pixel motion logits into motion masks of whole objects. Returns the masks and the updated instances.
 
     Only instances can be dynamic: the detected ones, and those that SAM finds where motion is likely.
     """
     detected = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
-    logits = prompts.without_stuff(logits, warping.resized_mask(detected.ids, logits.shape[1:]) > 0)
+    logits = prompts.suppress_border_regions(logits, warping.resized_mask(detected.ids, logits.shape[1:]) > 0)
     probability = _probability(logits)
     num_detected = detected.count
-    instances, parents = prompts.with_prompted(detected, tracker, probability)
+    instances, parents = prompts.add_moving_instances(detected, tracker, probability)
 
     ids = warping.resized_mask(instances.ids, logits.shape[1:])
     moves = vote(ids, len(instances.classes), probability)
@@ -121,22 +126,22 @@ def _decide_with_sam(
     is_part = every_id != parents
 
     # An instance that only motion suggested may come from failed flow, so verify it.
-    prompted = ids * (_paint(moves, ids) & (ids > num_detected))
+    prompted = ids * (_mask_moving_instances(moves, ids) & (ids > num_detected))
     if prompted.any():
         by_flow = (logits > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
-        moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow)] = False
+        moves[:, verify.find_static_instances(clip, flow, tracker.keyframes, prompted, by_flow)] = False
 
     # Drop the new instances that never move, and merge moving parts, such as limbs, into their parents.
     is_kept = moves.any(0) | (every_id <= num_detected)
     is_whole = is_kept & ~is_part
     instances = _renumber(instances, (np.cumsum(is_whole) - 1)[parents] * is_kept, is_whole)
 
-    dynamic = _paint(moves[:, is_whole], instances.ids)
+    dynamic = _mask_moving_instances(moves[:, is_whole], instances.ids)
     add_limbs(dynamic, instances.ids, clip.rgb, logits)
     return dynamic, instances
 
 
-def _paint(moves: Bool[np.ndarray, "T N"], ids: Int32[np.ndarray, "T H W"]) -> Masks:
+def _mask_moving_instances(moves: Bool[np.ndarray, "T N"], ids: Int32[np.ndarray, "T H W"]) -> Masks:
     """Marks the pixels of each instance in the frames in which it moves."""
     return np.stack([is_moving.take(frame_ids) for is_moving, frame_ids in zip(moves, ids)])
 
@@ -148,13 +153,13 @@ def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Boo
     return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
-def _find_unknown(dynamic: Masks, instances: Instances | None, logits: Odds) -> Masks:
+def _find_unknown_motion(dynamic: Masks, instances: Instances | None, logits: MotionLogits) -> Masks:
     """Marks the pixels outside the motion mask that may be moving, so that they are not treated as static.
 
     `logits` is the output of the motion network, on a coarser grid than the masks.
     """
     grid_size = logits.shape[1:]
-    may_move = _exceed(logits, threshold=0, size=dynamic.shape[1:])
+    may_move = _upsample_and_threshold(logits, threshold=0, size=dynamic.shape[1:])
 
     # If enough pixels of an instance seem to move, all of its pixels are uncertain.
     if instances is not None:
@@ -175,7 +180,7 @@ def _has_parallax(clip: AnnotatedClip) -> bool:
     return (flags.WITHOUT_PARALLAX | flags.UNRELIABLE | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
 
 
-def _find_nearness(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
+def _normalized_inverse_depth(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
     """Returns the network's inverse depth at the flow's resolution, with a median of 1. It is 0 where it is unknown."""
     if clip.raw_depth is None or not clip.raw_depth.valid.any():
         return np.zeros((len(clip.rgb), *flow.forward.shape[1:3]), np.float32)
@@ -205,11 +210,13 @@ def _find_attached(clip: Inputs, inverse_depth: voting.Maps) -> Bool[np.ndarray,
     return region & is_near
 
 
-def _exceed(logits: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
+def _upsample_and_threshold(logits: MotionLogits, threshold: float, size: tuple[int, ...]) -> Masks:
     return np.stack([cv2.resize(frame, size[::-1]) > threshold for frame in logits])
 
 
-def _label(mask: Masks, unknown: Masks | None, instances: Instances | None, sky: Masks | None, source: str) -> Dynamic:
+def _build_motion_label(
+    mask: Masks, unknown: Masks | None, instances: Instances | None, sky: Masks | None, source: str
+) -> Dynamic:
     """Bundles the motion masks into a label, and removes the sky from the instance masks."""
     if instances is not None:
         source = f"{source}, {instances.source}"
@@ -218,7 +225,7 @@ def _label(mask: Masks, unknown: Masks | None, instances: Instances | None, sky:
     return Dynamic(mask=mask, unknown=unknown, instances=instances, sky=sky, source=source)
 
 
-def _scores(dynamic: Masks, logits: Odds) -> dict[str, float]:
+def _score_mask_stability(dynamic: Masks, logits: MotionLogits) -> dict[str, float]:
     """Computes the score `motion_mask_stability`: the IoU of the final motion masks and the thresholded motion logits.
 
     Pixels with uncertain logits count as agreeing.
@@ -230,5 +237,5 @@ def _scores(dynamic: Masks, logits: Odds) -> dict[str, float]:
     return {"motion_mask_stability": float(1 - disagreement / (union + smoothing))}
 
 
-def _probability(logits: Odds) -> Float32[np.ndarray, "T h w"]:
+def _probability(logits: MotionLogits) -> Float32[np.ndarray, "T h w"]:
     return 1 / (1 + np.exp(DYNAMIC_LOGIT - logits))

@@ -14,7 +14,7 @@ from ..flow import warping
 from ..flow.fields import read
 from ..flow.warping import MIN_TRUST
 from ..networks.sharing import shareable
-from .cues import Cues
+from .cues import MotionCues
 from .unet import MotionUNet
 
 NUM_PIXELS = 120 * 160
@@ -31,9 +31,9 @@ DECAY = 0.6
 BATCH = 8
 """The batch size on a GPU, in frames. A CPU takes one frame, which fits its cache."""
 
-Odds = Float32[np.ndarray, "T h w"]
+MotionLogits = Float32[np.ndarray, "T h w"]
 """The logarithm of the odds that a pixel moves."""
-Weigh = Callable[[UInt8[np.ndarray, "T H W 3"], Cameras, Flow], Odds]
+PredictMotion = Callable[[UInt8[np.ndarray, "T H W 3"], Cameras, Flow], MotionLogits]
 """Gives the log odds of motion of a clip, on the grid of its flow."""
 
 
@@ -48,10 +48,10 @@ def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
 
     @torch.inference_mode()
     def predict(rgb: np.ndarray, cameras: Cameras, flow: Flow, frames: list[int]) -> np.ndarray:
-        cues = Cues(rgb, cameras, flow, device)
+        cues = MotionCues(rgb, cameras, flow, device)
         logits = []
         for start in range(0, len(frames), batch_size):
-            features = cues.of(frames[start : start + batch_size])
+            features = cues.compute(frames[start : start + batch_size])
             with in_network():
                 logits.append(net(features))
         return torch.cat(logits).clamp(-MAX_LOGIT, MAX_LOGIT).cpu().numpy()
@@ -59,23 +59,23 @@ def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
     return predict
 
 
-def load(device: str, every: int = 1) -> Weigh:
+def load(device: str, every: int = 1) -> PredictMotion:
     """Loads the bundled motion segmentation network, and returns a function from a clip to per-pixel motion logits.
 
     The network runs on every n-th frame, and optical flow propagates its logits to the others.
     """
     predict = _load_network(device)
 
-    def predict_motion(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> Odds:
+    def predict_motion(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> MotionLogits:
         frames = warping.evenly_spaced(len(rgb), every)
         grid = flow.forward.shape[1:3]
         cameras = replace(cameras, intrinsics=camera.resized(cameras.intrinsics, rgb.shape[1:3], grid))
-        return steadied(predict(warping.resized(rgb, grid), cameras, flow, frames), frames, flow)
+        return smooth_along_flow(predict(warping.resized(rgb, grid), cameras, flow, frames), frames, flow)
 
     return predict_motion
 
 
-def steadied(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> Odds:
+def smooth_along_flow(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> MotionLogits:
     """Extends the motion logits of `frames` to all frames, by a decaying average along the optical flow."""
     grid = warping.pixel_grid(logits.shape[1:])
 
@@ -88,7 +88,7 @@ def steadied(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: 
     for sign in (1, -1):
         propagated = np.zeros_like(observed[0])
         for t in range(len(observed))[::sign][1:]:
-            at, trust = warping.followed(flow, t, -sign, grid)
+            at, trust = warping.track_points(flow, t, -sign, grid)
             propagated = (DECAY * trust + MIN_TRUST) * np.stack(
                 [read(channel, *at) for channel in propagated + observed[t - sign]]
             )

@@ -30,7 +30,7 @@ def sample(
     return result
 
 
-def warped(
+def warp_by_homographies(
     images: Float32[Tensor, "T h w C"],
     indices: Int64[np.ndarray, " *batch"],
     homographies: Float32[Tensor, "*batch 3 3"],
@@ -52,7 +52,7 @@ def warped(
     return result
 
 
-def spread(images: Float32[Tensor, "B h w C"]) -> Float32[Tensor, "B h w C"]:
+def morphological_gradient(images: Float32[Tensor, "B h w C"]) -> Float32[Tensor, "B h w C"]:
     """Returns the maximum minus the minimum of each 3x3 window, as a measure of edge strength."""
     padded = F.pad(images.movedim(-1, 1), (1,) * 4, "replicate").movedim(1, -1)
     extremes = []

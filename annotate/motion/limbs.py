@@ -7,14 +7,17 @@ from scipy import ndimage
 
 from ...shared.geometry.nearest import nearest
 from ..depth.far_masks import COLOR_BINS, color_bins
-from .evidence import DYNAMIC_LOGIT, Odds
+from .evidence import DYNAMIC_LOGIT, MotionLogits
 
 MAX_LIMB_DISTANCE = 0.05
 """The largest distance of a limb from its mask, as a share of the long side."""
 
 
 def add_limbs(
-    dynamic: Bool[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], rgb: UInt8[np.ndarray, "T H W 3"], logits: Odds
+    dynamic: Bool[np.ndarray, "T H W"],
+    ids: Int32[np.ndarray, "T H W"],
+    rgb: UInt8[np.ndarray, "T H W 3"],
+    logits: MotionLogits,
 ) -> None:
     """Grows the motion masks and instance IDs, in place, over adjoining moving pixels such as a limb that SAM missed.
 

@@ -8,7 +8,7 @@ from jaxtyping import Bool
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
 from ...shared.geometry import warp
-from ..cameras.triangulate import outliers
+from ..cameras.triangulate import find_outliers
 from ..flow import warping
 from ..flow.pairs import PairFlows
 
@@ -18,19 +18,19 @@ BEHIND_RATIO = 1.02
 """The ratio of a surface's depth to a point's above which the surface is behind the point."""
 
 
-def not_rigid(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray, "T H W"]:
+def find_moving_pixels(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray, "T H W"]:
     """Marks the moving pixels of a clip that has ground-truth depth and cameras.
 
     A pixel moves if its optical flow differs from the rigid flow, or if its 3-D point is gone in a nearby frame.
     """
     assert clip.depth is not None
     assert clip.cameras is not None
-    coarse_outliers = outliers(pairs, clip.cameras, clip.depth.z).astype(np.float32)
+    coarse_outliers = find_outliers(pairs, clip.cameras, clip.depth.z).astype(np.float32)
     is_outlier = warping.resized(coarse_outliers, clip.shape[1:], cv2.INTER_LINEAR) > 0.5
-    return (is_outlier & clip.depth.valid) | vanished(clip)
+    return (is_outlier & clip.depth.valid) | find_vanished_points(clip)
 
 
-def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
+def find_vanished_points(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
     """Marks the pixels whose 3-D point must have moved, because a nearby frame sees a surface behind its position."""
     assert clip.depth is not None
     assert clip.cameras is not None

@@ -25,7 +25,7 @@ Coordinates = Float32[Tensor, "B S G 2 h w"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Neighbors:
+class NeighborFrames:
     """The relative cameras and the flow correspondences from a batch of frames to their earlier and later neighbors.
 
     The axes are B frames, S = 2 directions in time, and G neighbors in each direction. A static pixel of inverse depth
@@ -41,8 +41,8 @@ class Neighbors:
     ends: Coordinates
     """The flow target of each pixel in each neighbor."""
 
-    def __getitem__(self, gaps: slice) -> "Neighbors":
-        return Neighbors(**{name: value[:, :, gaps] for name, value in vars(self).items()})
+    def __getitem__(self, gaps: slice) -> "NeighborFrames":
+        return NeighborFrames(**{name: value[:, :, gaps] for name, value in vars(self).items()})
 
     def project(self, d: Float32[Tensor, " B #h #w"]) -> Coordinates:
         """Projects static pixels of inverse depth d into each neighbor."""
@@ -60,12 +60,12 @@ class Neighbors:
     def triangulated(self) -> Maps:
         """Returns the inverse depth that explains the flow best. It is 0 without parallax."""
         a, b = self.linear()
-        weight = (inside(self.ends) + 0.05)[:, :, :, None]
+        weight = (is_in_bounds(self.ends) + 0.05)[:, :, :, None]
         weighted = a * weight
         return (weighted * b).sum((1, 2, 3)) / ((weighted * a).sum((1, 2, 3)) + 1e-12)
 
 
-class Tracks:
+class FlowTracker:
     """Tracks the pixels of a clip into neighboring frames by chaining optical flow, on any device.
 
     The clip must have two frames or more. `size` is the resolution to which the intrinsics refer.
@@ -79,7 +79,7 @@ class Tracks:
         self._steps = torch.from_numpy(np.concatenate((flow.forward, flow.backward))).to(device)
         self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
 
-    def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> Neighbors:
+    def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> NeighborFrames:
         """Computes flow correspondences and relative cameras from each frame to those `gaps` frames before and after.
 
         The clip's first and last frame have neighbors in only one direction, which is then used twice.
@@ -89,7 +89,7 @@ class Tracks:
         at = self.pixels.expand(*signs.shape, -1, -1, -1)
         ends = []
         for gap in range(max(gaps)):
-            at = self._moved(at, first + gap * signs, signs)
+            at = self._advance(at, first + gap * signs, signs)
             if gap + 1 in gaps:
                 ends.append(at)
 
@@ -100,7 +100,7 @@ class Tracks:
         other_from_first = self.pixels.new_tensor(poses)
         rays = camera.rays(self.pixels.flatten(1).T, self.pixels.new_tensor(self._intrinsics[first])).mT
 
-        return Neighbors(
+        return NeighborFrames(
             frames=others,
             far=(other_from_first[..., :3, :3] @ rays[:, None, None]).unflatten(-1, self.pixels.shape[1:]),
             shift=other_from_first[..., :3, 3, None, None],
@@ -109,15 +109,15 @@ class Tracks:
             ends=torch.stack(ends, 2),
         )
 
-    def cycle_error(self, frames: Sequence[int], adjacent: Neighbors) -> Float32[Tensor, "B S h w"]:
+    def cycle_error(self, frames: Sequence[int], adjacent: NeighborFrames) -> Float32[Tensor, "B S h w"]:
         """Returns the forward-backward error of the flow to the adjacent frames, in pixels."""
-        back = self._moved(adjacent.ends[:, :, 0], adjacent.frames[:, :, 0], -self._signs(frames))
+        back = self._advance(adjacent.ends[:, :, 0], adjacent.frames[:, :, 0], -self._signs(frames))
         return length(back - self.pixels)
 
     def _signs(self, frames: Sequence[int]) -> Int64[np.ndarray, "B S"]:
         return np.array([(-1 if t else 1, 1 if t < self._last else -1) for t in frames])
 
-    def _moved(
+    def _advance(
         self, at: Float32[Tensor, "B S 2 h w"], frames: Int64[np.ndarray, "B S"], signs: Int64[np.ndarray, "B S"]
     ) -> Float32[Tensor, "B S 2 h w"]:
         """Moves the points `at` along the optical flow by one frame, forwards or backwards according to `signs`.
@@ -130,7 +130,7 @@ class Tracks:
         return torch.addcmul(at, step, at.new_tensor(exists[..., None, None, None]))
 
 
-def inside(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
+def is_in_bounds(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
     u, v = uv.unbind(-3)
     height, width = uv.shape[-2:]
     return torch.maximum((u - (width - 1) / 2).abs_() - width / 2, (v - (height - 1) / 2).abs_() - height / 2) < 0

@@ -74,8 +74,8 @@ class Motion(Annotator):
         if self.objects == "none":
             return ()
         if self.detector == detectors.DEFAULT:
-            return segmenter.weights_of(self.variant), detectors.default_weights()
-        return (segmenter.weights_of(self.variant),)
+            return segmenter.published_weights(self.variant), detectors.default_weights()
+        return (segmenter.published_weights(self.variant),)
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         """Returns the labeling stages for object instances (only with a detector), motion masks and scene flow."""
@@ -139,7 +139,7 @@ class Motion(Annotator):
     def _load_segment(self) -> segmenter.Segment | None:
         if self.objects == "none":
             return None
-        return segmenter.KeepingLast(segmenter.load(self.variant, device_of(self.gpus)))
+        return segmenter.CachingSegmenter(segmenter.load(self.variant, device_of(self.gpus)))
 
     def _load_instances(self, segment: segmenter.Segment | None) -> Annotate:
         """Loads the object detector, and returns the stage that segments and tracks its detections with SAM."""

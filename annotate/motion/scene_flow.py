@@ -41,8 +41,8 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     assert clip.flow is not None
     assert clip.key_flow is not None
     dynamic = clip.motion.dynamic
-    provided = None if clip.raw_scene_flow is None else _in_world(clip, clip.raw_scene_flow)
-    estimator = _FromFlow(clip, config)
+    provided = None if clip.raw_scene_flow is None else _to_world_frame(clip, clip.raw_scene_flow)
+    estimator = _SceneFlowEstimator(clip, config)
     scores = {"motion_dynamic": float(np.count_nonzero(dynamic) / dynamic.size)}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
@@ -65,7 +65,7 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     return Labels(scene_flow=scene_flow, scores=scores)
 
 
-def _in_world(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
+def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
     """Rotates and scales a network's scene flow into the clip's world frame. It is valid only at dynamic pixels.
 
     A dataset's scene flow, which has no `z`, is returned unchanged.
@@ -82,7 +82,7 @@ def _in_world(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
     return SceneFlow(vectors=raw.vectors @ to_world.mT, valid=valid)
 
 
-class _FromFlow:
+class _SceneFlowEstimator:
     """Computes scene flow from flow and depth (equation 5 of the paper) at the dynamic pixels of a clip."""
 
     def __init__(self, clip: AnnotatedClip, config: Options) -> None:
@@ -99,7 +99,10 @@ class _FromFlow:
         self._has_depth = geometry.valid
         self._unknown = clip.motion.unknown
         self._smooth = np.stack(
-            [_off_edges(*frame, config.max_depth_ratio) for frame in zip(self._z, self._has_depth & self._dynamic)]
+            [
+                _exclude_depth_edges(*frame, config.max_depth_ratio)
+                for frame in zip(self._z, self._has_depth & self._dynamic)
+            ]
         )
 
     def __call__(
@@ -117,7 +120,7 @@ class _FromFlow:
 
         passed = Counter[str]()
         pairs = [pair for pair, dynamic in enumerate(self._dynamic[starts]) if dynamic.any()]
-        results = [self._displacements(flow, pair, passed) for pair in pairs]
+        results = [self._compute_displacements(flow, pair, passed) for pair in pairs]
         num_tested = int(np.count_nonzero(self._dynamic[starts]))
         shares = {test: count / num_tested for test, count in passed.items()}
 
@@ -130,13 +133,15 @@ class _FromFlow:
                 is_inlier = speed <= max_speed
                 vectors[pair].reshape(-1, 3)[index.numpy()[is_inlier]] = displacements.numpy().compress(is_inlier, 0)
                 passed["all"] += int(is_inlier.sum())
-                self._validate(pair * flow.stride, index.numpy()[is_inlier], vectors[pair], valid[pair])
+                self._mark_valid_and_fill_boundary(
+                    pair * flow.stride, index.numpy()[is_inlier], vectors[pair], valid[pair]
+                )
             shares["speed"] = passed["all"] / count
         if pairs:
             shares["all"] = passed["all"] / num_tested
         return vectors, valid, shares
 
-    def _displacements(
+    def _compute_displacements(
         self, flow: Flow, pair: int, passed: Counter[str]
     ) -> tuple[Int64[Tensor, " N"], Float32[Tensor, "N 3"]]:
         """Lifts the optical flow of one frame pair to 3-D displacements, at the dynamic pixels that pass every test.
@@ -187,7 +192,7 @@ class _FromFlow:
         kept = reduce(torch.logical_and, tests.values()).nonzero()[:, 0]
         return index.index_select(0, kept), displacements.index_select(0, kept)
 
-    def _validate(
+    def _mark_valid_and_fill_boundary(
         self,
         t: int,
         index: Int64[np.ndarray, " N"],
@@ -219,7 +224,9 @@ class _FromFlow:
         valid |= passed.view(bool)
 
 
-def _off_edges(z: Float32[np.ndarray, "H W"], mask: Bool[np.ndarray, "H W"], ratio: float) -> Bool[np.ndarray, "H W"]:
+def _exclude_depth_edges(
+    z: Float32[np.ndarray, "H W"], mask: Bool[np.ndarray, "H W"], ratio: float
+) -> Bool[np.ndarray, "H W"]:
     """Returns `mask` without the pixels whose 3x3 window spans a depth ratio of `ratio` or more.
 
     Only depths within the mask are compared, so its own boundary is no edge.

@@ -16,7 +16,7 @@ from ..cameras.flags import UNRELIABLE
 from ..depth.views import Map, PosedFrames
 from ..flow import warping
 from .cues import MAX_DIFFERENCE, WINDOW
-from .neighbors import Neighbors, Tracks, length
+from .neighbors import FlowTracker, NeighborFrames, length
 
 GAPS = (1, 3)
 """The distances in frames to the earlier and later frames with which a frame is compared."""
@@ -40,7 +40,7 @@ MIN_SHARE = 0.25
 """The share of an instance's area, summed over its frames, that must contradict a static instance for it to move."""
 
 
-def find_static(
+def find_static_instances(
     clip: AnnotatedClip,
     flow: Flow,
     frames: Sequence[int],
@@ -53,8 +53,8 @@ def find_static(
     `frames` are tested. `by_flow` marks the pixels that the motion network considers moving.
     """
     assert clip.cameras is not None
-    views = PosedFrames.of(clip).resize(ids.shape[1:])
-    tracks = Tracks(flow, clip.cameras, clip.shape[1:])
+    views = PosedFrames.from_clip(clip).resize(ids.shape[1:])
+    tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
     count = int(ids.max()) + 1
     has_cameras = UNRELIABLE.isdisjoint(clip.cameras.flags)
     total_area, moving_area = np.zeros((2, count))
@@ -68,7 +68,7 @@ def find_static(
 
         # A frame shows motion if any kind of evidence is positive in sum over the instance.
         flow_shows_motion = has_cameras & by_flow[t] & _rules_out_static(tracks, neighbors, t, contrast)
-        evidence = flow_shows_motion - 0.5, *_excess(views, tracks, neighbors, t, contrast)
+        evidence = flow_shows_motion - 0.5, *_excess_photometric_error(views, tracks, neighbors, t, contrast)
         areas = np.bincount(ids[t].ravel(), minlength=count)
         sums = [np.bincount(ids[t].ravel(), values.ravel(), count) for values in evidence]
         total_area += areas
@@ -76,7 +76,7 @@ def find_static(
     return [k for k in range(1, count) if moving_area[k] < MIN_SHARE * total_area[k]]
 
 
-def _rules_out_static(tracks: Tracks, neighbors: Neighbors, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
+def _rules_out_static(tracks: FlowTracker, neighbors: NeighborFrames, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
     """Marks the pixels whose optical flow is reliable, and fits no static point at any depth."""
     cycle_px = tracks.cycle_error([t], neighbors)[0].amax(0).numpy()
     miss_px = length(neighbors.ends - neighbors.project(neighbors.triangulated().clamp(min=0)))[0].amax((0, 1)).numpy()
@@ -84,8 +84,8 @@ def _rules_out_static(tracks: Tracks, neighbors: Neighbors, t: int, contrast: Ma
     return is_textured & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
 
 
-def _excess(
-    views: PosedFrames, tracks: Tracks, neighbors: Neighbors, t: int, contrast: Map
+def _excess_photometric_error(
+    views: PosedFrames, tracks: FlowTracker, neighbors: NeighborFrames, t: int, contrast: Map
 ) -> Float32[np.ndarray, "G h w"]:
     """Measures how much worse the best static depth explains frame t's colors than the optical flow does.
 

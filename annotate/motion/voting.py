@@ -33,7 +33,7 @@ Ids = Int32[np.ndarray, "T h w"]
 Maps = Float32[np.ndarray, "T h w"]
 
 
-class Vote:
+class InstanceMotionVote:
     """Decides in which frames each instance of a clip moves, by a vote of its pixels at the resolution of `flow`.
 
     `still_px` is the speed below which an instance is static, in pixels of `pairs` per `KEY_STRIDE` frames. `nearness`
@@ -57,9 +57,11 @@ class Vote:
             return np.zeros((len(ids), 1), bool)
 
         scene_depth = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
-        is_fast = warping.resized_mask(self._speed(scene_depth) > self._still_px, probability.shape[1:])
+        is_fast = warping.resized_mask(
+            self._measure_residual_speed(scene_depth) > self._still_px, probability.shape[1:]
+        )
         seems_to_move, travels = (
-            ndimage.convolve1d(_margins(ids, count, votes), np.ones(2 * WINDOW + 1), 0, mode="constant") > 0
+            ndimage.convolve1d(_vote_margins(ids, count, votes), np.ones(2 * WINDOW + 1), 0, mode="constant") > 0
             for votes in (probability, probability * is_fast)
         )
         moves = seems_to_move & travels.any(0)
@@ -97,7 +99,7 @@ class Vote:
         drift, travel = (np.linalg.norm(np.ptp(path, axis=0)) for path in (offsets, poses[:, :3, 3] / distance))
         return bool(travel > MAX_DRIFT and drift < MAX_DRIFT * min(travel, 1))
 
-    def _speed(self, scene_depth: float) -> Maps:
+    def _measure_residual_speed(self, scene_depth: float) -> Maps:
         """Measures how fast each pixel departs from the rigid flow, in pixels per `KEY_STRIDE` frames.
 
         Pixels are tracked over `WINDOW` frames. The result is the larger of the residuals at infinity and at
@@ -115,7 +117,7 @@ class Vote:
             at = grid
             other = int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
             for frame in range(t, other, sign):
-                at = warping.moved(flow, frame, sign, at)
+                at = warping.move_points(flow, frame, sign, at)
 
             other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)
             rotated = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t]) @ other_from_t[:3, :3].T
@@ -130,10 +132,10 @@ class Vote:
 
 def seem_to_move(ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, " N"]:
     """Returns, for each ID from 0 to `count`, whether enough pixels of its track seem to move, however little."""
-    return np.r_[False, _margins(ids, count, probability).sum(0)[1:] > 0]
+    return np.r_[False, _vote_margins(ids, count, probability).sum(0)[1:] > 0]
 
 
-def _margins(ids: Ids, count: int, votes: Maps) -> Float64[np.ndarray, "T N"]:
+def _vote_margins(ids: Ids, count: int, votes: Maps) -> Float64[np.ndarray, "T N"]:
     """Returns, by frame and ID, by how many pixels an instance's votes exceed `MOVING_SHARE` of its area."""
     return np.stack(
         [np.bincount(frame_ids.ravel(), vote.ravel() - MOVING_SHARE, count + 1) for frame_ids, vote in zip(ids, votes)]

@@ -58,9 +58,9 @@ class Detr(nn.Module):
         Raises InputError if keys or shapes do not match.
         """
         state, name = read_state_dict(weights)
-        model_keys = {_normalized_key(key): key for key in self.model.state_dict()}
+        model_keys = {_normalize_key(key): key for key in self.model.state_dict()}
         renamed_state = {
-            model_keys.get(_normalized_key(key), key): state[key]
+            model_keys.get(_normalize_key(key), key): state[key]
             for key in state
             if not key.endswith("num_batches_tracked")
         }
@@ -87,7 +87,7 @@ def _fold_normalization(layer: Any) -> None:
     layer.normalization = nn.Identity()
 
 
-def _normalized_key(key: str) -> str:
+def _normalize_key(key: str) -> str:
     for pattern, replacement in _RENAMED:
         key = re.sub(pattern, replacement, key)
     return key

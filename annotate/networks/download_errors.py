@@ -27,7 +27,7 @@ def retry(name: str, request: Callable[[], T]) -> T:
         try:
             return request()
         except Exception as error:
-            fault = _passing_fault(error)
+            fault = _describe_transient_error(error)
             if fault is None:
                 raise
             if not pauses:
@@ -40,8 +40,8 @@ def retry(name: str, request: Callable[[], T]) -> T:
 
 def is_denied(error: BaseException) -> bool:
     """Checks whether a download failed because the server does not offer the file, or the user may not store it."""
-    for cause in _causes(error):
-        if _status(cause) in _NOT_OFFERED:
+    for cause in _walk_causes(error):
+        if _http_status(cause) in _NOT_OFFERED:
             return True
         if isinstance(cause, OSError) and cause.errno in (errno.EACCES, errno.EROFS):
             return True
@@ -57,7 +57,7 @@ def explain(weights_name: str, error: BaseException) -> InputError:
     from huggingface_hub.errors import RevisionNotFoundError
 
     offline_advice = "or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
-    for cause in _causes(error):
+    for cause in _walk_causes(error):
         if isinstance(cause, RevisionNotFoundError):
             return InputError(
                 f"{weights_name}: the Hugging Face Hub has no such revision; update worldreel or your mirror, {offline_advice}"
@@ -67,20 +67,20 @@ def explain(weights_name: str, error: BaseException) -> InputError:
             return InputError(
                 f"{weights_name}: {fault}; set SSL_CERT_FILE to the file with your CA certificates, {offline_advice}"
             )
-        if status := _status(cause):
+        if status := _http_status(cause):
             return NotFound(f"the Hugging Face Hub refused the download (HTTP status {status})")
     return NotFound(f"the Hugging Face Hub cannot be reached ({' '.join(str(error).split())[:160]})")
 
 
-def _passing_fault(error: BaseException) -> str | None:
+def _describe_transient_error(error: BaseException) -> str | None:
     """Describes a download error that is worth a retry: a busy server, a timeout or a dropped connection.
 
     Returns None for other errors, such as a refusal or a machine that is offline.
     """
     from huggingface_hub.utils import httpx
 
-    for cause in _causes(error):
-        status = _status(cause)
+    for cause in _walk_causes(error):
+        status = _http_status(cause)
         if status in _BUSY or status >= 500:
             return f"answered with HTTP status {status}"
         if isinstance(cause, TimeoutError | httpx.TimeoutException):
@@ -90,7 +90,7 @@ def _passing_fault(error: BaseException) -> str | None:
     return None
 
 
-def _status(error: BaseException) -> int:
+def _http_status(error: BaseException) -> int:
     """The HTTP status of an error; 0 if it has none."""
     if isinstance(error, urllib.error.HTTPError):
         return error.code
@@ -98,7 +98,7 @@ def _status(error: BaseException) -> int:
     return getattr(response, "status_code", 0)
 
 
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
+def _walk_causes(error: BaseException | None) -> Iterator[BaseException]:
     """Yields the error and the chain of errors that caused it, because the hub's client wraps most of them."""
     while error is not None:
         yield error

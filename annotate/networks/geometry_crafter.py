@@ -80,10 +80,10 @@ def prior_maps(points: Float[Tensor, "T H W 3"], valid: Bool[Tensor, "T H W"]) -
     ray_z = torch.where(points[:, 2:] < -MIN_Z, points[:, 2:], z)
     xy = points[:, :2] / (ray_z + 1e-7)
     center, focal = _fit_grid(xy)
-    return PriorMaps(_scaled_disparity(z, mask), 2 * mask - 1, xy, (z + 1e-7).log() * mask, center, focal)
+    return PriorMaps(_normalize_disparity(z, mask), 2 * mask - 1, xy, (z + 1e-7).log() * mask, center, focal)
 
 
-def _scaled_disparity(z: Float[Tensor, "T 1 H W"], mask: Float[Tensor, "T 1 H W"]) -> Float[Tensor, "T 1 H W"]:
+def _normalize_disparity(z: Float[Tensor, "T 1 H W"], mask: Float[Tensor, "T 1 H W"]) -> Float[Tensor, "T 1 H W"]:
     """Converts depth to disparity in -1..1, with one range for all frames that ignores their extreme values."""
     disparity = mask / z.clamp(min=MIN_Z)
     pixels = disparity[0].numel()
@@ -199,11 +199,11 @@ def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int
         frames = F.interpolate(frames, size=size, mode="bicubic", antialias=True).clamp(0, 1)
     video = 2 * frames - 1
 
-    images = _run_in_parts(networks["clip"], frames_at_once, video).float()
+    images = _run_in_batches(networks["clip"], frames_at_once, video).float()
     disparity = maps[:, 2:3].expand(-1, 3, -1, -1)
-    latents = _run_in_parts(networks["svd_encoder"], frames_at_once, video)[:, :4]
-    disparity_latents = _run_in_parts(networks["svd_encoder"], frames_at_once, disparity)
-    prior = _run_in_parts(networks["pointmap_vae"].encode, frames_at_once, maps, disparity_latents)[:, :4]
+    latents = _run_in_batches(networks["svd_encoder"], frames_at_once, video)[:, :4]
+    disparity_latents = _run_in_batches(networks["svd_encoder"], frames_at_once, disparity)
+    prior = _run_in_batches(networks["pointmap_vae"].encode, frames_at_once, maps, disparity_latents)[:, :4]
     return Encoded(images, latents, prior * LATENT_SCALE)
 
 
@@ -347,6 +347,6 @@ def _mean_focal(focal: Float[Tensor, "T H W"], valid: Bool[Tensor, "T H W"], fix
     return mean.expand(len(focal), 1, 1)
 
 
-def _run_in_parts(function: Callable[..., Tensor], frames_at_once: int, *inputs: Tensor) -> Tensor:
+def _run_in_batches(function: Callable[..., Tensor], frames_at_once: int, *inputs: Tensor) -> Tensor:
     outputs = in_batches(lambda batch: function(*(tensor[batch] for tensor in inputs)), len(inputs[0]), frames_at_once)
     return torch.cat(outputs)

@@ -87,7 +87,7 @@ def _check_keys(net: nn.Module, state: Mapping[str, Tensor], name: str) -> None:
     net_state = net.state_dict()
     shared = [(key, state[key], net_state[key]) for key in sorted(net_state.keys() & state.keys())]
     wrong_shapes = [
-        f"{key} of shape {_shape(stored)} instead of {_shape(expected)}"
+        f"{key} of shape {_format_shape(stored)} instead of {_format_shape(expected)}"
         for key, stored, expected in shared
         if stored.shape != expected.shape
     ]
@@ -114,5 +114,5 @@ def _first_three(keys: list[str]) -> str:
     return ", ".join(keys[:3]) + more
 
 
-def _shape(tensor: Tensor) -> str:
+def _format_shape(tensor: Tensor) -> str:
     return "×".join(map(str, tensor.shape)) or "()"

@@ -26,7 +26,7 @@ VALID_THRESHOLD = 0.5
 SOLVER_SIDE = 64
 
 
-class Inferred(NamedTuple):
+class MoGePrediction(NamedTuple):
     """The point maps, depth and focal lengths that MoGe predicts for a batch of images, at the images' size.
 
     Outside `valid`, the values are meaningless and may be negative.
@@ -96,7 +96,7 @@ class MoGe(nn.Module):
         *,
         level: int = 9,
         focal: Float[np.ndarray, " B"] | float | None = None,
-    ) -> Inferred:
+    ) -> MoGePrediction:
         """Predicts each image's point map, depth and focal length, assuming a pinhole camera with a centered axis.
 
         Each image has its own unknown scale. `level`, from 0 to 9, sets the network's resolution. With a known `focal`,
@@ -132,7 +132,7 @@ def apply_camera(
     focals: Float[Tensor, " B"],
     shifts: Float[Tensor, " B"],
     size: tuple[int, int],
-) -> Inferred:
+) -> MoGePrediction:
     """Shifts MoGe's raw depth, unprojects it with the recovered focal lengths, and resizes the maps to `size`.
 
     An image whose camera could not be recovered (NaN) keeps its depth, and is unprojected with a focal length of 1.
@@ -141,7 +141,9 @@ def apply_camera(
     projected = pinhole(z, focals.nan_to_num(1.0), size[1] / size[0])
     stacked = torch.cat((projected.permute(0, 3, 1, 2), raw_valid[:, None]), dim=1)
     stacked = F.interpolate(stacked, size=size, mode="bilinear")
-    return Inferred(stacked[:, :3].permute(0, 2, 3, 1), stacked[:, 2], stacked[:, 3] > VALID_THRESHOLD, focals, shifts)
+    return MoGePrediction(
+        stacked[:, :3].permute(0, 2, 3, 1), stacked[:, 2], stacked[:, 3] > VALID_THRESHOLD, focals, shifts
+    )
 
 
 def focal_px(focal: float, height: int, width: int) -> float:
@@ -255,10 +257,10 @@ class Head(nn.Module):
         self.projects = nn.ModuleList(nn.Conv2d(width, projection, 1) for _ in range(last_blocks))
         widths = (projection, *upsampling)
         self.upsample_blocks = nn.ModuleList(
-            nn.Sequential(enlarge(before + 2, after), Residual(after, 2 * after), Residual(after, 2 * after))
+            nn.Sequential(upsampling_block(before + 2, after), Residual(after, 2 * after), Residual(after, 2 * after))
             for before, after in pairwise(widths)
         )
-        self.output_block = nn.ModuleList(_output(widths[-1] + 2, outputs) for outputs in (3, 1))
+        self.output_block = nn.ModuleList(_output_block(widths[-1] + 2, outputs) for outputs in (3, 1))
 
     def forward(
         self, features: list[Float[Tensor, "B C h w"]], size: tuple[int, int]
@@ -291,11 +293,11 @@ class Residual(nn.Module):
         return x + self.layers(x)
 
 
-def enlarge(inputs: int, outputs: int) -> nn.Sequential:
+def upsampling_block(inputs: int, outputs: int) -> nn.Sequential:
     return nn.Sequential(nn.ConvTranspose2d(inputs, outputs, 2, stride=2), convolution(outputs, outputs))
 
 
-def _output(inputs: int, outputs: int) -> nn.Sequential:
+def _output_block(inputs: int, outputs: int) -> nn.Sequential:
     return nn.Sequential(convolution(inputs, 32), nn.ReLU(), nn.Conv2d(32, outputs, 1))
 
 

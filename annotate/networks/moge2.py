@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from .cpu import winograd
 from .dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
 from .loading import Weights, load_strictly, read_state_dict
-from .moge import Residual, check_image, convolution, enlarge, uv_grid
+from .moge import Residual, check_image, convolution, upsampling_block, uv_grid
 
 Variant = Literal["S", "B", "L"]
 
@@ -173,7 +173,7 @@ class Pyramid(nn.Module):
             nn.Sequential(*(Residual(w, w, norms=False) for _ in range(repeats if 0 < level < 4 else 0)))
             for level, w in enumerate(widths)
         )
-        self.resamplers = nn.ModuleList(enlarge(coarse, fine) for coarse, fine in pairwise(widths[:-1]))
+        self.resamplers = nn.ModuleList(upsampling_block(coarse, fine) for coarse, fine in pairwise(widths[:-1]))
         self.resamplers.append(nn.Sequential(nn.Upsample(scale_factor=2, mode="bilinear"), convolution(*widths[-2:])))
         last = nn.Identity() if outputs is None else nn.Conv2d(widths[-1], outputs, 1)
         self.output_blocks = nn.ModuleList([*(nn.Identity() for _ in LEVELS), last])

@@ -98,7 +98,7 @@ class Decoder(TemporalDecoder):
     def __init__(self, widths: Any, layers: int) -> None:
         super().__init__(LATENT_CHANNELS, block_out_channels=widths, layers_per_block=layers)
         del self.conv_norm_out, self.conv_out, self.time_conv_out
-        self.out_blocks = nn.ModuleList(_head(widths[0]) for _ in range(3))
+        self.out_blocks = nn.ModuleList(_build_output_head(widths[0]) for _ in range(3))
         self.time_conv_outs = nn.ModuleList(nn.Conv3d(1, 1, (3, 1, 1), padding=(1, 0, 0)) for _ in range(3))
 
     def forward(self, latents: Float[Tensor, "T 4 h w"]) -> list[Float[Tensor, "T 1 H W"]]:
@@ -134,7 +134,7 @@ def _apply_in_place(layers: Any, frames: list[Tensor]) -> list[Tensor]:
     return frames
 
 
-def _head(channels: int) -> nn.ModuleList:
+def _build_output_head(channels: int) -> nn.ModuleList:
     """Builds a decoder head with one output channel. The order of its layers matches the official checkpoint."""
     half = channels // 2
     no_time: Any = None

@@ -53,7 +53,7 @@ class SeaRAFT(nn.Module):
         self.init_conv = nn.Conv2d(256, 256, 3, padding=1)
         self.upsample_weight = _two_convolutions(9 * 64, last_kernel=1)
         self.flow_head = _two_convolutions(6, last_kernel=3)
-        self.update_block = Update()
+        self.update_block = UpdateBlock()
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SeaRAFT":
@@ -66,7 +66,7 @@ class SeaRAFT(nn.Module):
         if is_deep != (self.variant != "S") and any(key.startswith("cnet.") for key in state):
             stored_variant = "M or L" if is_deep else "S"
             raise InputError(f"{name}: holds SEA-RAFT {stored_variant}, expected weights of {self.variant}")
-        return load_strictly(self, _with_aliases(state), name)
+        return load_strictly(self, _add_key_aliases(state), name)
 
     def forward(
         self, image1: Num[Tensor, "B 3 H W"], image2: Num[Tensor, "B 3 H W"], *, scale: int | None = None
@@ -228,7 +228,7 @@ class Correlation:
             rows = slice(start, start + self.rows)
             volumes = self.kept or self._volumes(rows)
             levels = [
-                _read_taps(volume, x[:, rows] / 2**level, y[:, rows] / 2**level, self.radius)
+                _sample_window(volume, x[:, rows] / 2**level, y[:, rows] / 2**level, self.radius)
                 for level, volume in enumerate(volumes)
             ]
             parts.append(torch.cat(levels, dim=2))
@@ -244,7 +244,9 @@ class Correlation:
         return [volume.unflatten(2, t.shape[2:]) for volume, t in zip(volumes, self.targets)]
 
 
-def _read_taps(volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"], radius: int) -> Float[Tensor, "B R N"]:
+def _sample_window(
+    volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"], radius: int
+) -> Float[Tensor, "B R N"]:
     """Bilinearly samples a correlation volume in a window of `radius` around each (x, y), with zeros outside.
 
     All samples of a window have the same fractional offset, so each cell is fetched once and interpolated along x, then
@@ -305,7 +307,7 @@ class ResidualBlock(nn.Module):
         return F.relu(self.downsample(x) + y)
 
 
-class Update(nn.Module):
+class UpdateBlock(nn.Module):
     """SEA-RAFT's recurrent update, in which two ConvNeXt blocks take the place of RAFT's GRU.
 
     It updates the hidden state from the context features, the correlation samples (`taps`) and the current flow.
@@ -314,7 +316,7 @@ class Update(nn.Module):
     def __init__(self) -> None:
         super().__init__()
         self.encoder = MotionEncoder()
-        self.refine = nn.ModuleList([Refine(128), Refine(128)])
+        self.refine = nn.ModuleList([ConvNeXtBlock(128), ConvNeXtBlock(128)])
 
     def forward(self, hidden: Tensor, context: Tensor, taps: Tensor, flow: Tensor) -> Tensor:
         motion = self.encoder(taps, flow)
@@ -340,7 +342,7 @@ class MotionEncoder(nn.Module):
         return torch.cat((F.relu(self.conv(torch.cat((from_taps, from_flow), dim=1))), flow), dim=1)
 
 
-class Refine(nn.Module):
+class ConvNeXtBlock(nn.Module):
     """A ConvNeXt block on `3 * channels` inputs, followed by a projection to `channels`."""
 
     def __init__(self, channels: int, hidden: int = 512) -> None:
@@ -375,7 +377,7 @@ def _padding(height: int, width: int) -> tuple[int, int, int, int]:
     return columns // 2, columns - columns // 2, rows // 2, rows - rows // 2
 
 
-def _with_aliases(state: dict[str, Tensor]) -> dict[str, Tensor]:
+def _add_key_aliases(state: dict[str, Tensor]) -> dict[str, Tensor]:
     """The state with both names of the shared BatchNorms: `.pth` files hold both, safetensors only one."""
     full = dict(state)
     for key, tensor in state.items():

@@ -88,14 +88,14 @@ class Request:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Function:
+class _FunctionHandle:
     """The answer in place of a callable, which stays in the host."""
 
     source: str
     """The method's name if the callable is a `FlowModel`, and otherwise empty."""
 
 
-class _Forgotten:
+class _UnknownFunction:
     """The answer if the host does not have the function that a request calls."""
 
 
@@ -114,13 +114,13 @@ class Host:
     def __call__(self, worker: int, request: Request) -> Any:
         """Returns the result of a request, or the exception that it raised. Raises only if the GPU is unusable."""
         try:
-            answer = self._answer(worker, request)
+            answer = self._run_request(worker, request)
         except Exception as error:
-            answer = _picklable(error)
+            answer = _make_picklable(error)
         _check_gpu()
         return answer
 
-    def _answer(self, worker: int, request: Request) -> Any:
+    def _run_request(self, worker: int, request: Request) -> Any:
         """Runs a worker's chain of calls on a shared model, and returns the last result, or None for an unknown model.
 
         A result that is a function stays in this process for later calls, and the worker gets a placeholder.
@@ -132,17 +132,17 @@ class Host:
         previous = self._functions.get(worker, {})
         functions = self._functions[worker] = {call: previous[call] for call in request.in_use & previous.keys()}
         if request.after is not None and request.after not in functions:
-            return _Forgotten()
+            return _UnknownFunction()
 
         result = self._models[request.model] if request.after is None else functions[request.after]
         for call, arguments in request.calls:
-            result = functions[call] if call in functions else _call(result, arguments)
+            result = functions[call] if call in functions else _call_model(result, arguments)
             if callable(result):
                 functions[call] = result
-        return _Function(source=getattr(result, "source", "")) if callable(result) else result
+        return _FunctionHandle(source=getattr(result, "source", "")) if callable(result) else result
 
 
-def _call(model: Any, arguments: tuple[Any, ...]) -> Any:
+def _call_model(model: Any, arguments: tuple[Any, ...]) -> Any:
     """Calls a shared model for a worker. If it labels a clip, only the changed fields are returned, as a dictionary."""
     match arguments:
         case (AnnotatedClip() as clip,):
@@ -165,7 +165,7 @@ class NoFlow:
         raise RuntimeError("a shareable annotator asked for flow; mark only the function that loads its network")
 
 
-def _picklable(error: BaseException, max_causes: int = 8) -> BaseException:
+def _make_picklable(error: BaseException, max_causes: int = 8) -> BaseException:
     """Copies an exception so that it can be sent to another process, with its causes and its traceback as a note.
 
     If its class does not survive pickling, the copy has the nearest base class that does.
@@ -177,7 +177,7 @@ def _picklable(error: BaseException, max_causes: int = 8) -> BaseException:
                 copy.add_note(f"In the network process:\n{''.join(traceback.format_exception(error))}")
                 cause = error.__cause__ or error.__context__
                 if max_causes and isinstance(cause, Exception):
-                    vars(copy)["remote_cause"] = _picklable(cause, max_causes - 1)  # pickle drops `__cause__`
+                    vars(copy)["remote_cause"] = _make_picklable(cause, max_causes - 1)  # pickle drops `__cause__`
                 return copy
     raise error
 
@@ -223,12 +223,12 @@ class Client:
             in_use = frozenset(call for remote in self._remotes for call, _ in remote.calls)
             after = calls[-2][0] if len(calls) > 1 else None
             answer = self._send(Request(model=model, calls=calls[-1:], after=after, in_use=in_use))
-            if isinstance(answer, _Forgotten):
+            if isinstance(answer, _UnknownFunction):
                 answer = self._send(Request(model=model, calls=calls, in_use=in_use))
 
             if isinstance(answer, Exception):
                 raise _restore_causes(answer)
-            if isinstance(answer, _Function):
+            if isinstance(answer, _FunctionHandle):
                 answer = Remote(client=self, model=model, calls=calls, source=answer.source)
                 self._remotes.add(answer)
             return answer

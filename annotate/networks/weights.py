@@ -179,10 +179,10 @@ def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network
 
 def find(network: Network) -> Path | None:
     """Returns the weights file if this machine has it. Needs no internet connection."""
-    network = _with_pin(network)
+    network = _apply_pinned_revision(network)
     commits = _cached_commits(network.source) if network.is_unpinned else []
     candidates = [network, *(replace(network, revision=commit) for commit in commits)]
-    return next(filter(None, map(_find_as_named, candidates)), None)
+    return next(filter(None, map(_find_local_revision, candidates)), None)
 
 
 def _cached_commits(source: str) -> list[str]:
@@ -196,7 +196,7 @@ def _cached_commits(source: str) -> list[str]:
     return [path.name for path in sorted(snapshots, key=lambda path: path.stat().st_mtime, reverse=True)]
 
 
-def _find_as_named(network: Network) -> Path | None:
+def _find_local_revision(network: Network) -> Path | None:
     """Looks for a network's weights at their expected local path, then under their revision in the hub's cache."""
     if network.is_pretrained:
         return _find_pretrained(network)
@@ -278,10 +278,10 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
     if network.is_file:
         raise InputError(f"{network.name}: the weights file {network.source} does not exist")
 
-    download = _from_url if network.is_url else _from_hub
+    download = _download_from_url if network.is_url else _download_from_hub
     try:
         with _reporting_progress():
-            return download_errors.retry(network.name, lambda: download(_with_pin(network)))
+            return download_errors.retry(network.name, lambda: download(_apply_pinned_revision(network)))
     except StorageError:
         raise
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
@@ -332,7 +332,7 @@ def _download_pretrained(network: Network) -> Path:
     raise InputError("the model's repository has no PyTorch weights")
 
 
-def _from_hub(network: Network) -> Path:
+def _download_from_hub(network: Network) -> Path:
     """Downloads a network's weights and accompanying files from the Hugging Face Hub, and returns the weights' path."""
     from huggingface_hub import hf_hub_download
 
@@ -344,7 +344,7 @@ def _from_hub(network: Network) -> Path:
     return Path(paths[0])
 
 
-def _from_url(network: Network) -> Path:
+def _download_from_url(network: Network) -> Path:
     """Downloads a weights file atomically, and returns its path. Rejects truncated downloads and HTML pages."""
     from huggingface_hub import constants
 
@@ -411,7 +411,7 @@ def pin(revisions: Mapping[str, str]) -> None:
     _pinned.update(revisions)
 
 
-def _with_pin(network: Network) -> Network:
+def _apply_pinned_revision(network: Network) -> Network:
     return replace(network, revision=_pinned.get(network.source)) if network.is_unpinned else network
 
 

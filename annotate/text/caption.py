@@ -39,7 +39,7 @@ class Captioner(Describer):
         answer = self.load_answer()
 
         def describe(frames: Frames) -> dict[str, Any]:
-            caption = _as_caption(*answer(frames))
+            caption = _clean_caption(*answer(frames))
             if not caption:
                 raise InputError(
                     f"{self.model_name()} answered with no text. Change caption.prompt, or raise caption.max_tokens."
@@ -49,7 +49,7 @@ class Captioner(Describer):
         return describe
 
 
-def _as_caption(answer: str, is_cut_off: bool) -> str:
+def _clean_caption(answer: str, is_cut_off: bool) -> str:
     """Turns a model's answer into one line of valid Unicode, without the reasoning that some models write first.
 
     An answer that was cut off ends after its last complete sentence, if it has one.

@@ -68,7 +68,7 @@ class Encoder:
         inputs = self._processor(images=[Image.fromarray(frame) for frame in frames], return_tensors="pt")
         return self._embed(self._net.get_image_features, inputs)
 
-    def of_text(self, text: str) -> Vector:
+    def embed_text(self, text: str) -> Vector:
         """Embeds a text. It is lower-cased and padded to full length, as in SigLIP's training; CLIP ignores both."""
         length = self._net.config.text_config.max_position_embeddings
         padded = {"padding": "max_length", "max_length": length, "truncation": True}

@@ -48,7 +48,7 @@ class ServerCaptioner(Captioner):
 
     @field_validator("url")
     @classmethod
-    def _is_plain_address(cls, url: str) -> str:
+    def _validate_url(cls, url: str) -> str:
         """Rejects a server URL that is not HTTP(S), or that may hold a secret in its credentials or its query."""
         parts = urllib.parse.urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
@@ -64,10 +64,10 @@ class ServerCaptioner(Captioner):
         return self.model
 
     def load_answer(self) -> Answer:
-        return _Client(self)
+        return _ChatClient(self)
 
 
-class _Unavailable(Exception):
+class _ServerUnavailable(Exception):
     """The server is busy, failing or unreachable, so the same request may succeed later."""
 
     def __init__(self, reason: str, retry_after: str = "") -> None:
@@ -83,7 +83,7 @@ class _BadRequest(InputError):
         self.answer = answer
 
 
-class _Client:
+class _ChatClient:
     """Requests captions from an OpenAI-compatible chat completions endpoint, with retries."""
 
     def __init__(self, config: ServerCaptioner) -> None:
@@ -103,7 +103,7 @@ class _Client:
         """Returns the server's caption, and whether it was cut off. Errors are InputErrors without the API key."""
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
-        data = self._complete({"model": self._config.model, "messages": [message]})
+        data = self._request_completion({"model": self._config.model, "messages": [message]})
 
         try:
             choice = json.loads(data)["choices"][0]
@@ -111,7 +111,7 @@ class _Client:
         except (ValueError, LookupError, TypeError, AttributeError):
             raise InputError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
 
-    def _complete(self, body: dict[str, Any]) -> bytes:
+    def _request_completion(self, body: dict[str, Any]) -> bytes:
         """Requests a chat completion, and returns the response body.
 
         If the server does not support `max_tokens` or `temperature`, this request and all later ones go without that
@@ -119,7 +119,7 @@ class _Client:
         """
         while True:
             try:
-                return self._post_patiently(json.dumps(body | self._sampling).encode())
+                return self._post_with_retries(json.dumps(body | self._sampling).encode())
             except _BadRequest as error:
                 refused = [
                     name for name in ("max_tokens", "temperature") if name in self._sampling and name in error.answer
@@ -131,7 +131,7 @@ class _Client:
                 if refused[0] == "max_tokens":
                     self._sampling["max_completion_tokens"] = self._config.max_tokens + REASONING_TOKENS
 
-    def _post_patiently(self, body: bytes) -> bytes:
+    def _post_with_retries(self, body: bytes) -> bytes:
         """Posts a request, and retries with exponential backoff for up to `patience_s` while the server is unavailable.
 
         Once that time has run out, later requests get only one attempt until the server is back.
@@ -141,7 +141,7 @@ class _Client:
         while True:
             try:
                 data = self._post(body)
-            except _Unavailable as error:
+            except _ServerUnavailable as error:
                 left_s = deadline - time.monotonic()
                 if left_s <= 0:
                     self._is_down = True
@@ -155,7 +155,7 @@ class _Client:
     def _post(self, body: bytes) -> bytes:
         """Sends one POST request to the caption server, and returns the response body.
 
-        Raises `_Unavailable` if a retry may succeed, `_BadRequest` for HTTP 400 and 422, and otherwise InputError.
+        Raises `_ServerUnavailable` if a retry may succeed, `_BadRequest` for HTTP 400 and 422, and otherwise InputError.
         """
         request = urllib.request.Request(self._url, body, {"Content-Type": "application/json"})
         if self._key:
@@ -167,7 +167,7 @@ class _Client:
         except urllib.error.HTTPError as error:
             with error:
                 if error.code in (408, 429) or error.code >= 500:
-                    raise _Unavailable(f"answered {error.code}", error.headers.get("Retry-After", "")) from None
+                    raise _ServerUnavailable(f"answered {error.code}", error.headers.get("Retry-After", "")) from None
                 data = error.read(MAX_ANSWER_BYTES)
 
             advice = KEY_VARIABLE if error.code in (401, 403) else "caption.url, caption.model and caption.frames"
@@ -176,7 +176,7 @@ class _Client:
                 raise _BadRequest(message, data.decode(errors="replace")) from None
             raise InputError(message) from None
         except (OSError, HTTPException) as error:
-            raise _Unavailable(f"does not answer ({getattr(error, 'reason', error)})") from None
+            raise _ServerUnavailable(f"does not answer ({getattr(error, 'reason', error)})") from None
 
     def _excerpt(self, data: bytes) -> str:
         """Quotes the beginning of a response for an error message, with the API key masked."""

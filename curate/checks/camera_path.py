@@ -11,7 +11,7 @@ import numpy as np
 from jaxtyping import Float64
 
 from ..check import GEOMETRY, Check, Thresholds, error_above
-from ..frame_ranges import worst_steps
+from ..frame_ranges import reduce_by_frame_range
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -82,7 +82,7 @@ class CameraPath(Check):
         poses = view.clip.cameras.world_from_cam
         sampled_poses = poses[:: max(1, int(0.2 * view.clip.fps))]
         scores = {
-            **worst_steps("pose_turn_deg", np.degrees(rotation_angles(poses))),
+            **reduce_by_frame_range("pose_turn_deg", np.degrees(rotation_angles(poses))),
             "rot_angle_rad": float(rotation_angles(sampled_poses).sum()),
             "traj_turns": float(count_turns(sampled_poses[:, :3, 3])),
         }

@@ -6,8 +6,8 @@ import numpy as np
 
 from ...shared.labels import pixel_filter
 from ..check import DEPTH, Check, Thresholds, error_above
-from .depth_reprojection import log_ratios
-from .rigid_flow import OFF_PX, is_outlier, residual
+from .depth_reprojection import log_depth_ratios
+from .rigid_flow import OFF_PX, is_outlier, rigid_flow_error
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -38,13 +38,13 @@ class DepthEdges(Check):
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
         """Measures the fraction of static pixels near depth edges whose ground-truth depth reprojects wrongly."""
-        error, has_flow_error = residual(view, 4)
+        error, has_flow_error = rigid_flow_error(view, 4)
         # On real clips, errors of the estimated flow at boundaries would put the score above 0.5.
         if view.is_depth_estimated or not has_flow_error.any():
             return {}
 
-        log_ratio, has_depth_ratio = log_ratios(view, 4, every=4)
-        judged = has_flow_error & _near_step(view) & _moves_apart(view)
+        log_ratio, has_depth_ratio = log_depth_ratios(view, 4, every=4)
+        judged = has_flow_error & _mark_near_depth_edges(view) & _mark_near_flow_edges(view)
         if int(judged.sum()) < 200:
             return {}
 
@@ -52,7 +52,7 @@ class DepthEdges(Check):
         return {"edge_outliers": float(wrong[judged].double().mean())}
 
 
-def _near_step(view: "View") -> "Tensor":
+def _mark_near_depth_edges(view: "View") -> "Tensor":
     """Marks the grid points within `REACH_PX` of a depth edge, in every latent frame but the last."""
     assert view.depth is not None
     z, valid = view.depth
@@ -60,7 +60,7 @@ def _near_step(view: "View") -> "Tensor":
     return view.grid(np.stack([pixel_filter.near_step(z[t], valid[t], _reach(view)) for t in frames]))
 
 
-def _moves_apart(view: "View") -> "Tensor":
+def _mark_near_flow_edges(view: "View") -> "Tensor":
     """Marks the grid points near a discontinuity of the optical flow, where a misplaced depth edge would show.
 
     The flow over four frames must vary by more than `MIN_FLOW_RANGE_PX` within `REACH_PX` of the point.

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import DEPTH, Check, Thresholds, error_above
-from ..frame_ranges import worst_steps
+from ..frame_ranges import reduce_by_frame_range
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -39,11 +39,11 @@ class DepthReprojection(Check):
 
         scores = {}
         for stride in (1, 4, 8):
-            log_ratio, usable = log_ratios(view, stride, every=max(1, stride // 2))
+            log_ratio, usable = log_depth_ratios(view, stride, every=max(1, stride // 2))
             error = log_ratio.abs().expm1()
             scores[f"depth_ratio_{stride}"] = median(error[usable])
             if stride == 1:
-                scores |= worst_steps("depth_ratio_worst", frame_medians(error, usable))
+                scores |= reduce_by_frame_range("depth_ratio_worst", frame_medians(error, usable))
         return scores
 
 
@@ -66,7 +66,7 @@ class ScaleDrift(Check):
             return {}
 
         stride = max(1, min(4, view.num_frames - 1))
-        log_ratio, usable = log_ratios(view, stride, every=stride)
+        log_ratio, usable = log_depth_ratios(view, stride, every=stride)
         if not len(usable) or int(usable.sum(dim=1).min()) < 50:
             return {}  # a link of the chain is missing, and with it the scale of the frames after it
 
@@ -75,7 +75,7 @@ class ScaleDrift(Check):
         return {"scale_drift": float(log_scale.std(correction=0))}
 
 
-def log_ratios(view: "View", stride: int, every: int = 1) -> "tuple[Tensor, Tensor]":
+def log_depth_ratios(view: "View", stride: int, every: int = 1) -> "tuple[Tensor, Tensor]":
     """Reprojects static points into the frame `stride` frames later, and compares them with that frame's depth map.
 
     `every` is the spacing of the source frames.

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import FLOW, Check, Thresholds
-from ..frame_ranges import worst_steps
+from ..frame_ranges import reduce_by_frame_range
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -43,4 +43,4 @@ class FlowCycle(Check):
 
         by_pair = (consistent.sum(1) / inside.sum(1)).numpy()
         scores = {"fb_ok": float(consistent.sum() / inside.sum()), "flow_px": float(length.mean())}
-        return {**scores, **worst_steps("fb_ok_worst", by_pair, min)}
+        return {**scores, **reduce_by_frame_range("fb_ok_worst", by_pair, min)}

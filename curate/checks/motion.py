@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from ..check import MASKS, Check, Thresholds
-from ..frame_ranges import worst_steps
+from ..frame_ranges import reduce_by_frame_range
 from ..upgrade import FormerMask
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Motion(Check):
     def measure(view: "View") -> dict[str, float | None]:
         if view.clip.motion is None:
             return {}
-        return {"dyn_ratio": float(view.clip.motion.dynamic.mean()), "motion_strength": _strength(view)}
+        return {"dyn_ratio": float(view.clip.motion.dynamic.mean()), "motion_strength": _measure_object_speed(view)}
 
 
 class Mask(FormerMask):
@@ -73,7 +73,7 @@ class Mask(FormerMask):
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return scores
 
-        gained, lost, union = _compare_with_next(view)
+        gained, lost, union = _measure_mask_changes(view)
         scores["mask_error"] = float((gained + lost).mean()) / (union + STRAY_SHARE)
         if not view.is_depth_estimated or motion.instances is None:
             return scores
@@ -81,7 +81,7 @@ class Mask(FormerMask):
         # Summing gains and losses gives the mask's area over time, without the effect of occlusion.
         gaps = _find_gaps(np.r_[0, (gained - lost).cumsum()])
         gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY_SHARE
-        return scores | worst_steps("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
+        return scores | reduce_by_frame_range("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
 
 
 def _compare_with_detector(view: "View") -> dict[str, float]:
@@ -95,7 +95,7 @@ def _compare_with_detector(view: "View") -> dict[str, float]:
     return {"mask_detected": float(1 - np.mean(detected != dynamic) / (np.mean(detected | dynamic) + STRAY_SHARE))}
 
 
-def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
+def _measure_mask_changes(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
     """Compares each frame's motion mask with that of the next frame, following the optical flow.
 
     Returns:
@@ -134,7 +134,7 @@ def _find_gaps(areas: np.ndarray) -> np.ndarray:
     return np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:]) - areas
 
 
-def _strength(view: "View") -> float | None:
+def _measure_object_speed(view: "View") -> float | None:
     """Returns the median flow of moving objects without the camera's motion, as a fraction of the longer image side.
 
     It is 0 if nothing moves, and None if the clip lacks depth, cameras, flow or motion masks.

@@ -39,7 +39,7 @@ _FIRST = (
 """The order of recipes and reasons: causes before their effects. Other checks follow."""
 
 
-def _found() -> dict[str, type[Config]]:
+def _discover_checks() -> dict[str, type[Config]]:
     """Imports this folder's modules, and returns their check classes by option name, in the order of `_FIRST`.
 
     A check is any class with a `measure` method. For example, `FlowCycle` gets the name `flow_cycle`.
@@ -54,10 +54,10 @@ def _found() -> dict[str, type[Config]]:
     return dict(sorted(classes.items(), key=lambda item: ranks.get(item[0], len(ranks))))
 
 
-_BUILT_IN = _found()
+_BUILT_IN = _discover_checks()
 
 
-def _yield_to_plug_ins(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
+def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
     """Switches off the default thresholds of the built-in scores that a plug-in check also measures.
 
     The plug-in's value replaces ours, so our defaults do not apply to it. Thresholds that `options` sets stay.
@@ -88,4 +88,4 @@ class Checks(Config):
         if not isinstance(options, dict):
             return options
         checks = {name: type(field.default) for name, field in cls.model_fields.items()}
-        return _yield_to_plug_ins(checks, rename_checks(options))
+        return _disable_replaced_thresholds(checks, rename_checks(options))

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import FAST_PX, GEOMETRY, Thresholds, error_above
-from ..frame_ranges import worst_steps
+from ..frame_ranges import reduce_by_frame_range
 from ..upgrade import FormerRigidFlow
 
 if TYPE_CHECKING:
@@ -55,24 +55,24 @@ class RigidFlow(FormerRigidFlow):
         """Measures the reprojection error of static pixels against the optical flow, over one and four frames."""
         from ..label_grid import frame_medians, median
 
-        error, usable = residual(view, 1)
+        error, usable = rigid_flow_error(view, 1)
         scores = {
             "rigid_flow_px": median(error[usable]),
-            **worst_steps("rigid_flow_worst_px", frame_medians(error, usable)),
+            **reduce_by_frame_range("rigid_flow_worst_px", frame_medians(error, usable)),
         }
 
-        error, usable = residual(view, 4)
+        error, usable = rigid_flow_error(view, 4)
         if view.is_depth_estimated:
             return scores | {"estimated_key_px": median(error[usable])}
         if usable.any():
             outliers = usable & is_outlier(view, error)
             scores["rigid_key_px"] = median(error[usable])
             scores["rigid_outliers"] = float(outliers[usable].double().mean())
-            scores["rigid_patches"] = float(_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
+            scores["rigid_patches"] = float(_find_solid_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
         return scores
 
 
-def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
+def rigid_flow_error(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
     """Compares the optical flow over `stride` frames with the flow that depth and cameras predict for static pixels.
 
     Returns:
@@ -99,7 +99,7 @@ def is_outlier(view: "View", error: "Tensor") -> "Tensor":
     return error > (OFF_SHARE * view.to_reference * view.cycle[4].forward.norm(dim=-1)).clamp(min=OFF_PX)
 
 
-def _patches(outliers: "Bool[Tensor, 'P h w']") -> "Bool[Tensor, 'P h w']":
+def _find_solid_patches(outliers: "Bool[Tensor, 'P h w']") -> "Bool[Tensor, 'P h w']":
     """True where all 3 x 3 points around are outliers; beyond the frame's edge there are none."""
     import torch.nn.functional as F
 

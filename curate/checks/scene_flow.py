@@ -95,7 +95,7 @@ class BodySize(FormerBodySize):
         if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
         pixels, in_depth, length, z = np.transpose(list(changes.values()))
-        return _by_instance("size_error", changes, pixels, in_depth / (length + SIZE_NOISE * z))
+        return _score_instances_and_clip("size_error", changes, pixels, in_depth / (length + SIZE_NOISE * z))
 
 
 class UnseenMotion(Check):
@@ -119,10 +119,14 @@ class UnseenMotion(Check):
         if gap <= 1 or not (sums := unsteady_motion(view.clip, gap)):
             return {}
         pixels, unsteady, length = np.transpose(list(sums.values()))
-        return _by_instance("unseen_share", sums, pixels, (1 - 1 / gap) * unsteady / length.clip(min=1e-12))
+        return _score_instances_and_clip(
+            "unseen_share", sums, pixels, (1 - 1 / gap) * unsteady / length.clip(min=1e-12)
+        )
 
 
-def _by_instance(score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray) -> dict[str, float]:
+def _score_instances_and_clip(
+    score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray
+) -> dict[str, float]:
     """Returns each instance's error as its score. The clip's score is their 25th percentile, weighted by pixels."""
     order = errors.argsort()
     clip_error = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]

@@ -20,7 +20,7 @@ from ..config import Best, CurateRecipe, Duplicates
 from ..verdicts.rules import JudgedTable, column
 from . import balance, facets, search, withheld
 from .duplicates import proposals, stored
-from .duplicates.finder import Finder
+from .duplicates.finder import DuplicateFinder
 from .duplicates.hashes import follow_to_roots, group_alike
 from .similar import Embeddings
 from .sorted_rows import Hashes, hash_texts
@@ -121,7 +121,7 @@ class Corpus:
             "quality": quality[needed_rows],
             "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
             "fps": table["fps"].to_numpy(),
-            "faults": _faults(table, level[needed_rows] > OUTCOMES.index(self._recipe.keep)),
+            "faults": _rank_labels_and_caption(table, level[needed_rows] > OUTCOMES.index(self._recipe.keep)),
             "pixels": table["height"].fill_null(0).to_numpy() * table["width"].fill_null(0).to_numpy(),
             "bitrate": np.nan_to_num(column(judged.table, "bitrate")[needed_rows]),
             "dataset": np.array(codes, np.int32)[indices],
@@ -181,7 +181,7 @@ class Corpus:
     def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
         """Yields the row and the reason for each of these clips that `decide` rejected."""
         for hashes, reason, originals in self._rejections:
-            rows, indices = _find(hashes, clip)
+            rows, indices = _search_sorted_hashes(hashes, clip)
             ids = [""] * len(rows) if originals is None else originals.take(pa.array(indices)).to_pylist()
             yield from ((row, reason + original) for row, original in zip(rows.tolist(), ids))
 
@@ -189,7 +189,7 @@ class Corpus:
         """Returns the factor by which balance and mixture scale each clip's weight, or 1 if neither applies."""
         names, codes = distinct_texts(datasets)
         factors = np.array([self._mixture_factors.get(name, 1.0) for name in names], np.float32)[codes]
-        rows, indices = _find(self._balanced[0], clip)
+        rows, indices = _search_sorted_hashes(self._balanced[0], clip)
         factors[rows] *= self._balanced[1][indices]
         return factors
 
@@ -213,13 +213,15 @@ class Corpus:
 
         self._stored.finish(is_candidate)
         order_by = partial(_rank_duplicates, columns, is_candidate)
-        finder = Finder(self._stored, order_by, source, columns["fps"], columns["withheld"], columns["barred_by"])
+        finder = DuplicateFinder(
+            self._stored, order_by, source, columns["fps"], columns["withheld"], columns["barred_by"]
+        )
 
         rows = finder.remaining(columns["has_phash"])
         group = group_alike(columns["phash"][rows], config.max_distance_bits)
         finder.examine_withheld(rows, group)
         is_free = finder.barred[rows] == 0
-        finder.examine(rows[is_free][proposals.with_leaders(group[is_free], 1)])
+        finder.examine(rows[is_free][proposals.pair_with_group_leaders(group[is_free], 1)])
 
         finder.search_sketches()
 
@@ -230,7 +232,7 @@ class Corpus:
             parent = np.where(alike >= 0, alike, np.arange(len(rows)))
             group = follow_to_roots(parent)
             finder.examine_withheld(rows, group, may_be_cropped=True)
-            leaders = proposals.with_leaders(group, _EMBEDDING_CANDIDATES)
+            leaders = proposals.pair_with_group_leaders(group, _EMBEDDING_CANDIDATES)
             finder.examine(np.r_[rows[leaders], np.c_[rows, rows[parent]]], may_be_cropped=True)
 
         if errors := self._stored.errors:
@@ -240,9 +242,9 @@ class Corpus:
             )
         # Two dropped clips relate no videos: they may be a title that a whole channel shares.
         self.duplicates = columns["source"][finder.overlaps[kept[finder.overlaps].any(axis=1)]]
-        self._reject_found(columns, kept, finder)
+        self._reject_and_report_matches(columns, kept, finder)
 
-    def _reject_found(self, columns: Columns, kept: np.ndarray, finder: Finder) -> None:
+    def _reject_and_report_matches(self, columns: Columns, kept: np.ndarray, finder: DuplicateFinder) -> None:
         """Rejects the clips that `finder` matched to dropped footage, held-out footage or a better clip.
 
         It warns about clips that share footage with one that the user dropped, whether they are rejected or kept.
@@ -257,7 +259,7 @@ class Corpus:
             self._reject(columns, kept, rows, reason, finder.original[rows])
 
         pairs = np.c_[shows_dropped, finder.original[shows_dropped]]
-        self._warn(
+        self._warn_about_matches(
             pairs,
             "Also dropped {} with the same footage as clips that you dropped",
             "To restore a clip, mark it as `keep` in the report.",
@@ -266,13 +268,13 @@ class Corpus:
         pairs = np.concatenate([finder.overlaps, finder.overlaps[:, ::-1]])
         is_withheld = columns["withheld"][pairs[:, 1]] & (withheld.DROPPED | withheld.UNLICENSED) > 0
         pairs = pairs[kept[pairs[:, 0]] & is_withheld]
-        self._warn(
+        self._warn_about_matches(
             pairs,
             "Kept {} with the same footage as clips that you or a licence filter dropped",
             "To drop such a clip too, add it to your `drop_list`.",
         )
 
-    def _warn(self, pairs: proposals.Pairs, template: str, advice: str) -> None:
+    def _warn_about_matches(self, pairs: proposals.Pairs, template: str, advice: str) -> None:
         """Logs a warning about clips that share footage with other clips, with the IDs of a few examples.
 
         Each pair has the row of a clip and that of its match. `template` has a placeholder for the number of clips.
@@ -312,7 +314,9 @@ def _rank_rows(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np
     return rows[np.lexsort([key[rows] for key in keys])]
 
 
-def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndarray, " M"], Int64[np.ndarray, " M"]]:
+def _search_sorted_hashes(
+    hashes: UInt64[np.ndarray, " K"], clip: Hashes
+) -> tuple[Int64[np.ndarray, " M"], Int64[np.ndarray, " M"]]:
     """The rows of `clip` that are among the sorted hashes, and their indices there."""
     indices = np.searchsorted(hashes, clip)
     rows = np.flatnonzero(np.searchsorted(hashes, clip, "right") > indices)
@@ -344,7 +348,7 @@ def _rank_duplicates(
     return _rank_rows(is_candidate, columns["clip"], columns["source"], *reversed(keys))
 
 
-def _faults(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:
+def _rank_labels_and_caption(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:
     """A sort key, smaller for the better duplicate. Worst first: unreliable labels, no caption, a model's caption."""
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]

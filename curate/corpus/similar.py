@@ -59,7 +59,7 @@ class Embeddings:
         if len(ranked) > 1:
             self._file.flush()
             vectors = np.memmap(self._file, np.float16, "r", shape=(self._count, self._size))
-            index = _index(vectors, ranked)
+            index = _build_faiss_index(vectors, ranked)
             for begin in range(0, len(ranked), _CHUNK):
                 queries = vectors[ranked[begin : begin + _CHUNK]].astype(np.float32)
                 distances, neighbors = index.search(queries, NEIGHBORS)
@@ -82,7 +82,7 @@ class Embeddings:
         self._file.close()
 
 
-def _index(vectors: Vectors, ranked: Rows) -> Any:
+def _build_faiss_index(vectors: Vectors, ranked: Rows) -> Any:
     """Builds a FAISS index of `vectors[ranked]`, which is exact for small datasets and approximate for large ones."""
     try:
         import faiss

@@ -59,7 +59,7 @@ class SortedRows:
         """Yields all rows sorted by hash, in chunks of hashes and their table. Call it once, after the last `add`."""
         if not self._writers:
             if self._held:
-                yield _sort(*self._take_held())
+                yield _sort_and_deduplicate(*self._take_held())
             return
 
         self._spill()
@@ -70,7 +70,7 @@ class SortedRows:
                 table = pa.ipc.open_stream(source).read_all()
             path.unlink()
             hashes = table["hash"].to_numpy()
-            yield _sort(hashes, table.drop_columns(["hash"]))
+            yield _sort_and_deduplicate(hashes, table.drop_columns(["hash"]))
 
     def _take_held(self) -> tuple[Hashes, pa.Table]:
         held = self._held
@@ -101,7 +101,7 @@ class SortedRows:
         return Path(self._folder.name) / f"{part:03d}.arrow"
 
 
-def _sort(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
+def _sort_and_deduplicate(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
     """Sorts rows by their clip's hash, and keeps one row per clip.
 
     If a clip is in several shards, the row with the best outcome stays, and among equals that of the first shard.

@@ -49,7 +49,7 @@ class Splitter:
     """
 
     def __init__(self, dataset_folder: str, config: Splits) -> None:
-        self._out_uri = dataset_folder
+        self._dataset_folder = dataset_folder
         self._config = config
         self._parts = list[np.ndarray]()
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
@@ -60,12 +60,12 @@ class Splitter:
         """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier releases."""
         keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
         clip = hash_texts(previous["clip_id"])
-        self._by_clip = _Lookup(clip, keys)
-        self._by_source = _Lookup(source, keys)
+        self._by_clip = _MinLookup(clip, keys)
+        self._by_source = _MinLookup(source, keys)
 
         splits = _to_indices(previous["split"])
         is_held_out = splits < TRAIN
-        self._held_out = _Lookup(np.r_[clip[is_held_out], source[is_held_out]], np.tile(splits[is_held_out], 2))
+        self._held_out = _MinLookup(np.r_[clip[is_held_out], source[is_held_out]], np.tile(splits[is_held_out], 2))
         """The held-out split that a clip or a source has in the present selection."""
         present = current.list_current(shards.folder_of(dataset_folder)) if is_held_out.any() else {}
         self._lone_tars = [f"{name}.tar" for name, shard in present.items() if not shard.has_index]
@@ -132,17 +132,17 @@ class Splitter:
         # A key determines the random split. Prefer the keys of the previous selection to the content hash.
         keys = np.full(len(source), _NONE)
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
-            keys = np.where(keys == _NONE, _Lookup(owner, key)(owner), keys)
-        self.keys = _Lookup(source, keys)
+            keys = np.where(keys == _NONE, _MinLookup(owner, key)(owner), keys)
+        self.keys = _MinLookup(source, keys)
 
         # A video that came as `train` may fill a missing held-out split, or stay in its previous one.
-        self._of_duplicates = _Lookup(source, _Lookup(related, given_splits)(related))
+        self._of_duplicates = _MinLookup(source, _MinLookup(related, given_splits)(related))
         sampled = self._random_split(keys)
-        may_be_random = ~np.isin(sampled, given_splits) | (sampled == _Lookup(related, previous)(related))
-        self._instead_of_train = _Lookup(source, np.where(may_be_random, sampled, TRAIN))
+        may_be_random = ~np.isin(sampled, given_splits) | (sampled == _MinLookup(related, previous)(related))
+        self._instead_of_train = _MinLookup(source, np.where(may_be_random, sampled, TRAIN))
 
         splits = self._choose(source, given_splits)
-        self._report_given(source, given_splits, splits)
+        self._report_predefined_splits(source, given_splits, splits)
         if moved := len(set(source[(by_clip != _NONE) & (self._random_split(by_clip) != sampled)])):
             log.warning(
                 f"Moved {number(moved, 'video')} to another split, so that videos grouped by `splits.group` stay together."
@@ -164,7 +164,7 @@ class Splitter:
         ends = np.cumsum([self._config.test, self._config.validation])
         return np.searchsorted(ends, keys * self._factor / 2.0**64, "right").astype(np.uint64)
 
-    def _report_given(self, source: Hashes, given_splits: Hashes, splits: Hashes) -> None:
+    def _report_predefined_splits(self, source: Hashes, given_splits: Hashes, splits: Hashes) -> None:
         """Tells the user how many videos keep the split that they came with, and how many are held out instead."""
         is_sampled = (given_splits == _TRAIN_UNLESS_SAMPLED) & (splits != TRAIN)
         if num_predefined := len(np.unique(source[(given_splits != NOT_GIVEN) & ~is_sampled])):
@@ -189,8 +189,8 @@ class Splitter:
         `related` is equal for videos that belong in one split. `is_given` marks those whose held-out split the user
         chose, which need different advice.
         """
-        winning = _Lookup(related, splits)(related)
-        other = _Lookup(related[splits == winning], source[splits == winning])(related)
+        winning = _MinLookup(related, splits)(related)
+        other = _MinLookup(related[splits == winning], source[splits == winning])(related)
         for applies, message in (
             (
                 is_given,
@@ -215,7 +215,7 @@ class Splitter:
     def _find_names(self, wanted: Hashes) -> dict[int, str]:
         """Looks up the paths of the videos with these hashes in the dataset's index, and returns them by hash."""
         names = {}
-        for table in shards.iter_index(self._out_uri, ["source"]):
+        for table in shards.iter_index(self._dataset_folder, ["source"]):
             source = self.hash_sources(table)
             rows = np.flatnonzero(np.isin(source, wanted))
             names.update(zip(source[rows].tolist(), table["source"].take(rows).to_pylist()))
@@ -233,7 +233,7 @@ def _is_published(table: pa.Table) -> Bool[np.ndarray, " N"]:
     return np.isin(np.arange(len(table)), parts.value_parent_indices().filter(is_mark).to_numpy())
 
 
-class _Lookup:
+class _MinLookup:
     """A vectorized mapping from hashes to 64-bit keys.
 
     A hash that occurs several times maps to its smallest key, and an unknown hash to `_NONE`.

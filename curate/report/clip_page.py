@@ -21,7 +21,7 @@ from ...shared.shards.row_types import SelectionRow
 from ..config import CurateRecipe
 from ..verdicts.explain import (
     ExplainedScore,
-    explained_checks,
+    explain_checks,
     name_instance,
     object_words,
     plain_reasons,
@@ -43,7 +43,7 @@ class PieceLink(NamedTuple):
     last_frame: int
 
 
-def _visible(value: Any) -> Any:
+def _strip_control_characters(value: Any) -> Any:
     """Removes control characters from text, such as those that reverse the writing direction. Line breaks stay."""
     return "\n".join(map(terminal.plain, value.split("\n"))) if type(value) is str else value
 
@@ -60,7 +60,7 @@ def camera_phrase(word: str) -> str:
 pages = jinja2.Environment(
     loader=jinja2.PackageLoader("curate", "report"),
     autoescape=True,
-    finalize=_visible,
+    finalize=_strip_control_characters,
     trim_blocks=True,
     lstrip_blocks=True,
 )
@@ -96,9 +96,9 @@ def page(
         {
             "title": check.name.replace("_", " "),
             "about": " ".join(check.about.split()),
-            "scores": [_score(score) for score in check.scores if score.value is not None],
+            "scores": [_format_score(score) for score in check.scores if score.value is not None],
         }
-        for check in explained_checks(row, recipe)
+        for check in explain_checks(row, recipe)
     ]
     label_rows = [*(usability_rows(selected) if selected else []), *_label_table(row, scale_source)]
     verdict = None
@@ -133,14 +133,14 @@ def labels(clip: AnnotatedClip) -> str:
         "width": clip.shape[2],
         "height": clip.shape[1],
         "panels": names,
-        "note": _note(clip, scene),
+        "note": _describe_missing_geometry(clip, scene),
         "video": base64.b64encode(codecs.encode_rgb(video, clip.fps, crf=24)).decode(),
-        "scene": _scene_data(clip, scene) if scene else None,
+        "scene": _serialize_scene(clip, scene) if scene else None,
     }
     return f"CLIPS.push({htmlsafe_json_dumps(data)});"
 
 
-def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
+def _serialize_scene(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
     """Converts a clip's 3-D scene and cameras into the JSON data that the HTML viewer draws."""
     assert clip.cameras is not None
     _, height, width = clip.shape
@@ -164,7 +164,7 @@ def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
 
 def _name_instance(clip: AnnotatedClip, instance_id: int) -> str:
     assert clip.motion is not None
-    return _visible(name_instance(instance_id, dict(enumerate(clip.motion.classes, 1))))
+    return _strip_control_characters(name_instance(instance_id, dict(enumerate(clip.motion.classes, 1))))
 
 
 def _pack(rows: np.ndarray) -> str:
@@ -174,12 +174,12 @@ def _pack(rows: np.ndarray) -> str:
     return base64.b64encode(zlib.compress(differences.tobytes(), 4)).decode()
 
 
-def _note(clip: AnnotatedClip, scene: Scene | None) -> str:
+def _describe_missing_geometry(clip: AnnotatedClip, scene: Scene | None) -> str:
     """Returns the viewer's note on why a clip has no 3-D view or has hatched objects, or else an empty string."""
     if scene is None:
         missing = "cameras" if clip.cameras is None else "pixel with depth"
         flags = clip.cameras.degenerate if clip.cameras else None
-        cause = f" ({_words(flags)})" if flags else ""
+        cause = f" ({_format_flags(flags)})" if flags else ""
         return f"No 3-D view: this clip has no {missing}{cause}. Only its videos are shown."
     if any(layer.name == "guess" for layer in scene.layers):
         return "Hatched objects have no depth. They are drawn on the ground below them, so their distance is a guess."
@@ -244,17 +244,17 @@ def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _label_table(row: Mapping[str, Any], scale_source: ScaleSource | None) -> list[tuple[str, str]]:
     rows = [(slot.replace("_", " "), source) for slot, source in dict(row["annotators"] or {}).items()]
     if row["degenerate"]:
-        rows.append(("camera flags", _words(row["degenerate"])))
+        rows.append(("camera flags", _format_flags(row["degenerate"])))
     if row["metric"] is not None:
         rows.append(("unit", describe_unit(scale_source or source_of_row(row))))
     return [*rows, ("licences", ", ".join(row["annotator_licences"] or ()) or "unknown")]
 
 
-def _words(flags: str) -> str:
+def _format_flags(flags: str) -> str:
     return flags.replace("_", " ").replace(",", ", ")
 
 
-def _score(score: ExplainedScore) -> dict[str, Any]:
+def _format_score(score: ExplainedScore) -> dict[str, Any]:
     units = {"px": " px", "deg": " °", "rad": " rad"}
     unit = units.get(score.name.rpartition("_")[2], "")
     return {**vars(score), "value": f"{score.value:.3g}{unit}", "outcome": score.outcome or ""}

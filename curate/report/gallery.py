@@ -17,7 +17,7 @@ from ...shared.shards.index import VERSION, WORDS
 from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
-from ..find import index_rows
+from ..find import read_index_rows
 from ..verdicts.explain import describe_usable_labels, object_words, plain_reasons, plain_verdict
 from . import clip_page
 
@@ -69,12 +69,12 @@ def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
 
     It writes or reuses their previews in report/clips, and deletes those of all other clips.
     """
-    rows = _sample(target.folder, recipe.report.clips)
+    rows = _sample_clips(target.folder, recipe.report.clips)
     names, damage = _write_pages(target, _choose_previews(rows, recipe.report.previews), recipe)
     shown = {_FOLDER + name for name in names.values()}
     target.keep_only([key for key in target.results if not key.startswith(_FOLDER) or key.rpartition(".")[0] in shown])
     ordered = sorted(rows, key=lambda row: -(row.get("quality") or 0))
-    return [_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
+    return [_build_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
 
 
 def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
@@ -83,7 +83,7 @@ def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
     return [key for key in target.results if key.rpartition("-")[0] in stems]
 
 
-def _card(row: SelectionRow, preview: str | None, damage: str) -> Card:
+def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
     """Builds a clip's card for the report's gallery. `damage` is the error that prevented its preview, if any."""
     instances = row["object_motion"] or ()
     has_exclusions = row.get("partial_weight") or (row["keep"] and exclusion_columns.decode(row))
@@ -108,7 +108,7 @@ def _card(row: SelectionRow, preview: str | None, damage: str) -> Card:
     )
 
 
-def _sample(dataset_folder: str, number: int) -> list[SelectionRow]:
+def _sample_clips(dataset_folder: str, number: int) -> list[SelectionRow]:
     """Samples `number` clips of the selection, half kept and half dropped. If one kind runs out, the other fills up."""
     rows: list[SelectionRow] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
@@ -140,10 +140,10 @@ def _choose_previews(rows: list[SelectionRow], number: int) -> list[SelectionRow
             kept.append(row)
         else:
             dropped_by_reason[row["reasons"][0].partition(":")[0]].append(row)
-    return _in_turn(kept, _in_turn(*dropped_by_reason.values()))[:number]
+    return _interleave(kept, _interleave(*dropped_by_reason.values()))[:number]
 
 
-def _in_turn(*groups: list[SelectionRow]) -> list[SelectionRow]:
+def _interleave(*groups: list[SelectionRow]) -> list[SelectionRow]:
     """Interleaves the groups: the first row of each, then the second of each, and so on."""
     return [row for row in chain.from_iterable(zip_longest(*groups)) if row]
 
@@ -173,7 +173,7 @@ def _write_pages(
     def has_labels(row: SelectionRow) -> bool:
         return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))
 
-    index = index_rows(target.folder, selected)
+    index = read_index_rows(target.folder, selected)
     names = {}
     with ThreadPoolExecutor(THREADS) as pool:
         list(pool.map(stage_labels, [row for row in selected if not has_labels(row)]))

@@ -65,12 +65,12 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
                     bounds = [factor * threshold for factor in THRESHOLD_FACTORS]
                     kept = [float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in bounds]
                     moves.append((f"{side} {threshold:g}", list(zip(bounds, kept))))
-            svg = _svg(measured, thresholds)
+            svg = _draw_histogram(measured, thresholds)
             histograms.append(Histogram(check=name, score=score, measured=len(measured), svg=svg, moves=moves))
     return histograms
 
 
-def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
+def _draw_histogram(values: np.ndarray, thresholds: Thresholds) -> str:
     """Draws a score's histogram as SVG, with its thresholds as lines and its bars colored by pass, flag or fail.
 
     The outermost bars also hold the outer half percent of the values.

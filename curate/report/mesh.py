@@ -65,7 +65,7 @@ class View:
     """The median depth of the whole clip."""
 
     @classmethod
-    def of(cls, clip: AnnotatedClip, t: int, median_depth: float, dynamic_ids: list[int]) -> "View":
+    def from_clip(cls, clip: AnnotatedClip, t: int, median_depth: float, dynamic_ids: list[int]) -> "View":
         """Extracts the colors, depth, rays, masks and camera of frame `t`, for meshing.
 
         The clip must have cameras, and depth or points. `dynamic_ids` are the instances that move in any frame.
@@ -134,8 +134,8 @@ def triangulate(view: View, shown: Bool[np.ndarray, "H W"], stride: int = 1) -> 
     surfaces = Mesh(
         p_world=view.to_world(rays[shown] * (view.median_depth / disparity[shown])[:, None]),
         color=rgb[shown],
-        triangles=_connect(index, disparity, threshold),
-        coarse=_connect(index[sparse], disparity[sparse], COARSE_STRIDE * threshold),
+        triangles=_triangulate_grid(index, disparity, threshold),
+        coarse=_triangulate_grid(index[sparse], disparity[sparse], COARSE_STRIDE * threshold),
     )
     return join([surfaces, _close_cracks(view, rays, rgb, disparity, threshold)])
 
@@ -171,7 +171,7 @@ def _corners(grid: np.ndarray) -> list[np.ndarray]:
     return [grid[:-1, :-1], grid[:-1, 1:], grid[1:, :-1], grid[1:, 1:]]
 
 
-def _connect(
+def _triangulate_grid(
     index: Int32[np.ndarray, "H W"], disparity: Float32[np.ndarray, "H W"], threshold: float
 ) -> Int32[np.ndarray, "M 3"]:
     """Connects each 2x2 block of pixels into up to two triangles, leaving out those that would cross a depth edge.

@@ -60,8 +60,8 @@ def page(
     """
     annotated = summary.status["annotated"]
     duration, unit = summary.kept_duration
-    dropped = ("Why clips are not kept", "A clip can count for several reasons.", _gates(summary, "fail"))
-    flagged = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
+    dropped = ("Why clips are not kept", "A clip can count for several reasons.", _build_reason_bars(summary, "fail"))
+    flagged = ("Why clips are flagged", _FLAGGED[recipe.keep], _build_reason_bars(summary, "flag"))
     return pages.get_template("report.html").render(
         out=out,
         facts=[
@@ -79,9 +79,11 @@ def page(
         sources=sorted({card.source for card in cards if card.source}),
         camera_words=sorted({word for card in cards for word in card.camera_motion}),
         classes=sorted({name for card in cards for name in card.classes}),
-        composition=[(_FACETS[facet], _shares(groups), facet) for facet, groups in summary.composition.items()],
+        composition=[
+            (_FACETS[facet], _add_percentages(groups), facet) for facet, groups in summary.composition.items()
+        ],
         marks=list(zip(MARKS, "kxdcm")),
-        statistics=[("From found to kept", "", _steps(summary)), dropped, flagged],
+        statistics=[("From found to kept", "", _build_funnel_bars(summary)), dropped, flagged],
         tables=[("Kept clips by dataset", summary.kept_of), ("Kept clips by split", summary.split)],
         units=[
             (scale.describe_unit(source), count)
@@ -97,7 +99,7 @@ def page(
     )
 
 
-def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _add_percentages(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Adds each category's percentage of the annotated clips (`before`) and of the training samples (`after`)."""
     annotated, weight = (sum(group[name] for group in groups) or 1 for name in ("annotated", "weight"))
     return [
@@ -106,7 +108,7 @@ def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-def _steps(summary: Summary) -> list[Bar]:
+def _build_funnel_bars(summary: Summary) -> list[Bar]:
     """Builds the bars of the chart that shows how many clips were found, skipped, failed, labeled and kept."""
     rows = [("found in the videos", summary.found, "pass")]
     rows += [
@@ -118,7 +120,7 @@ def _steps(summary: Summary) -> list[Bar]:
     return [_bar(name, "", number, summary.found, color) for name, number, color in rows]
 
 
-def _gates(summary: Summary, outcome: str) -> Iterator[Bar]:
+def _build_reason_bars(summary: Summary, outcome: str) -> Iterator[Bar]:
     """Yields a chart bar for each threshold or filter that gave clips this `outcome`, the most frequent first."""
     counts: Mapping[str, int] = summary.failed_by if outcome == "fail" else summary.flagged_by
     for gate, number in sorted(counts.items(), key=lambda item: (-item[1], item[0])):

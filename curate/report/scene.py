@@ -92,19 +92,19 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
     instances = dynamic_instances(clip)
     dynamic_ids = [instance.id for instance in instances]
     buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * depth)
-    views = [View.of(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
+    views = [View.from_clip(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
     sky = static_scene.sky(views, MAX_DEPTH_IN_MEDIANS * depth)
 
     layers = [
         _static_layer("world", "surfaces", static_scene.surfaces(views), num_frames, buffers),
         _static_layer("sky", "sky", replace(sky, p_world=sky.p_world + buffers.center), num_frames, buffers),
-        *_dynamic_layers(clip, depth, dynamic_ids, buffers),
-        *(_path(instance, num_frames, buffers) for instance in instances[:MAX_INSTANCES]),
-        *_camera_layers(clip, 0.035 * depth, buffers),
+        *_build_dynamic_layers(clip, depth, dynamic_ids, buffers),
+        *(_build_trajectory_layer(instance, num_frames, buffers) for instance in instances[:MAX_INSTANCES]),
+        *_build_camera_layers(clip, 0.035 * depth, buffers),
     ]
     tracks = clip.tracks or find_trails(clip)
     if tracks is not None and tracks.valid.any():
-        layers.append(_tracks(tracks, buffers))
+        layers.append(_build_track_layer(tracks, buffers))
 
     return Scene(
         vertices=np.concatenate(buffers.vertices),
@@ -173,7 +173,7 @@ def _static_layer(name: str, mode: Mode, mesh: Mesh, num_frames: int, buffers: _
     return Layer(name=name, mode=mode, ranges=[fine] * num_frames, coarse=coarse)
 
 
-def _dynamic_layers(
+def _build_dynamic_layers(
     clip: AnnotatedClip, median_depth: float, dynamic_ids: list[int], buffers: _Buffers
 ) -> Iterator[Layer]:
     """Yields the 3-D viewer's layers with a mesh of each moving object in every frame, and with scene flow lines.
@@ -189,14 +189,14 @@ def _dynamic_layers(
     flow: list[Range] = []
 
     for t in range(len(clip.rgb)):
-        view = View.of(clip, t, median_depth, dynamic_ids)
+        view = View.from_clip(clip, t, median_depth, dynamic_ids)
         ids = np.zeros(view.z.shape, np.int32) if motion.instances is None else motion.instances[t]
         ids = np.where(np.isin(ids, largest_ids), ids, 0)
         stride = max(1, int(np.ceil(np.sqrt(view.moves.sum() * len(clip.rgb) / DYNAMIC_VERTICES))))
         for instance in surfaces:
             mask = view.moves & (ids == instance)
             surfaces[instance].append(buffers.add_mesh(triangulate(view, mask, stride)))
-            cards[instance].append(buffers.add_mesh(_cards(view, mask, stride)))
+            cards[instance].append(buffers.add_mesh(_build_billboards(view, mask, stride)))
         flow.append(buffers.add_vertices(_flow_lines(clip, t, view), np.array(FLOW)))
 
     yield from (_instance_layer("dynamic", "surfaces", ranges, instance) for instance, ranges in surfaces.items())
@@ -209,14 +209,14 @@ def _instance_layer(name: str, mode: Mode, ranges: list[Range], instance: int) -
     return Layer(name=name, mode=mode, ranges=ranges, instance=instance, color=color)
 
 
-def _path(instance: Instance, num_frames: int, buffers: _Buffers) -> Layer:
+def _build_trajectory_layer(instance: Instance, num_frames: int, buffers: _Buffers) -> Layer:
     """The trajectory of an instance, as lines between its known centers."""
     centers = np.array([center for center in instance.path if center is not None]).reshape(-1, 3)
     lines = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], instance_color(instance.id))
     return _instance_layer("paths", "lines", [lines] * num_frames, instance.id)
 
 
-def _cards(view: View, mask: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
+def _build_billboards(view: View, mask: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
     """Builds flat stand-ins for the moving regions of `mask` that have no depth, so that the viewer can show them.
 
     Each is placed at the depth of the ground just below it, or else of the static scene around it.
@@ -263,7 +263,7 @@ def _flow_lines(clip: AnnotatedClip, t: int, view: View) -> Float32[np.ndarray, 
     return np.stack((p, p + FLOW_SECONDS * clip.fps * scene_flow[shown]), axis=1).reshape(-1, 3)
 
 
-def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Iterator[Layer]:
+def _build_camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Iterator[Layer]:
     """Yields the 3-D viewer's layers for the camera: its trajectory, and each frame's frustum and image plane."""
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
@@ -284,7 +284,7 @@ def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Itera
     yield Layer(name="camera", mode="image", ranges=images)
 
 
-def _tracks(tracks: Tracks, buffers: _Buffers) -> Layer:
+def _build_track_layer(tracks: Tracks, buffers: _Buffers) -> Layer:
     """Builds the 3-D viewer's layer that draws point tracks as colored trails over the last `TRACK_FRAMES` frames."""
     every = max(1, tracks.valid.shape[1] // TRACKS)
     p = tracks.p_world[:, ::every]

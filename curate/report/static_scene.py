@@ -38,10 +38,10 @@ def choose_frames(num_frames: int) -> list[int]:
 def surfaces(views: list[View]) -> Mesh:
     """Returns what the views show of the static scene, each part from the first view that sees it."""
     away_from_motion = [
-        replace(view, z=np.where(_grow(view.moves, MARGIN_PX), np.float32(0), view.z)) for view in views
+        replace(view, z=np.where(_dilate(view.moves, MARGIN_PX), np.float32(0), view.z)) for view in views
     ]
     static = replace(views[0], z=np.where(views[0].moves, np.float32(0), views[0].z))
-    return _merge([*away_from_motion, static], _stride(views[0]))
+    return _fuse_views([*away_from_motion, static], _stride(views[0]))
 
 
 def sky(views: list[View], radius: float) -> Mesh:
@@ -52,7 +52,7 @@ def sky(views: list[View], radius: float) -> Mesh:
         rotation[:3, 3] = 0
         z = np.where(view.sky, np.float32(radius) / np.linalg.norm(view.rays, axis=-1), np.float32(0))
         on_sphere.append(replace(view, z=z, world_from_cam=rotation, median_depth=radius))
-    return _merge(on_sphere, _stride(views[0]))
+    return _fuse_views(on_sphere, _stride(views[0]))
 
 
 def find_up(views: list[View]) -> Float32[np.ndarray, "3"] | None:
@@ -91,11 +91,11 @@ def _stride(view: View) -> int:
     return int(np.ceil(np.sqrt(view.z.size / VIEW_VERTICES)))
 
 
-def _grow(mask: Bool[np.ndarray, "H W"], pixels: int) -> Bool[np.ndarray, "H W"]:
+def _dilate(mask: Bool[np.ndarray, "H W"], pixels: int) -> Bool[np.ndarray, "H W"]:
     return cv2.dilate(mask.astype(np.uint8), np.ones((2 * pixels + 1, 2 * pixels + 1), np.uint8)) > 0
 
 
-def _merge(views: list[View], stride: int) -> Mesh:
+def _fuse_views(views: list[View], stride: int) -> Mesh:
     """Fuses depth maps into one mesh, in which each frame adds only the surfaces that no earlier one has seen.
 
     The added surfaces are rescaled in depth near their borders, so that they meet the existing ones.
@@ -113,13 +113,13 @@ def _merge(views: list[View], stride: int) -> Mesh:
             pixels = pixels[~is_seen]
             p_world = p_world[~is_seen]
 
-        placed.append(replace(view, z=view.z * _spread(ratio)))
-        is_new = _grow((view.z > 0) & (ratio == 0), 2 * stride)  # the parts overlap, to leave no seam
+        placed.append(replace(view, z=view.z * _smooth_depth_correction(ratio)))
+        is_new = _dilate((view.z > 0) & (ratio == 0), 2 * stride)  # the parts overlap, to leave no seam
         meshes.append(triangulate(placed[-1], is_new, stride))
     return join(meshes)
 
 
-def _spread(ratio: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
+def _smooth_depth_correction(ratio: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
     """Turns the depth ratios measured where two frames overlap into a smooth scale factor for the whole depth map.
 
     The factor fades to 1 away from the overlap. Ratios of 0, or too large for one surface, are ignored.

@@ -182,7 +182,7 @@ def _add_counts(counter: Counter[str], values: pa.ChunkedArray) -> None:
     counter.update({entry["values"]: entry["counts"] for entry in values.value_counts().to_pylist()})
 
 
-class Sample:
+class ScoreSample:
     """A random sample of the annotated clips' scores, for the report's histograms.
 
     It holds the `size` clips with the smallest hashes, so it does not depend on the order of the clips.
@@ -212,7 +212,7 @@ class Sample:
         self.rows = table.take(pa.array(order))
 
 
-class Evaluation:
+class EvaluationSets:
     """Chooses the paper's two evaluation sets from the kept validation clips, with up to `size` clips each.
 
     `general` is a random sample, and `complex` has the clips with the most motion.

@@ -64,7 +64,7 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
         )
 
     names = frozenset(_read_names(uri, option))
-    ids, unknown = _find(dataset_folder, uri, names)
+    ids, unknown = _resolve_clip_ids(dataset_folder, uri, names)
     example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
     advice = (
         f"List clip IDs or videos as `worldreel clips` prints them, or stop using the list with `--set {option}=null`."
@@ -86,7 +86,7 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
     return ClipList(option, frozenset(ids))
 
 
-def _find(dataset_folder: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
+def _resolve_clip_ids(dataset_folder: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
     """Resolves the entries of a user's list, which are clip IDs or video paths, to clip IDs.
 
     Returns:
@@ -125,25 +125,25 @@ def _find_videos(candidates: Iterable[str], uri: str, names: Collection[str]) ->
     A name is first tried as a path relative to the list's folder, and then as the end of a path.
     """
     folder = files.absolute(uri).rpartition("/")[0]
-    sources = {_composed(source): source for source in candidates}
+    sources = {_normalize_accents(source): source for source in candidates}
     by_file_name = defaultdict[str, list[str]](list)
     for path in sorted(sources):
         by_file_name[path.rpartition("/")[2]].append(path)
 
     videos = {}
     for name in names:
-        full_path = _composed(files.absolute(files.join(folder, name)))
+        full_path = _normalize_accents(files.absolute(files.join(folder, name)))
         if full_path in sources:
             matches = [full_path]
         else:
             namesakes = by_file_name.get(full_path.rpartition("/")[2], ())
-            matches = [path for path in namesakes if path.endswith(_composed(f"/{name}"))]
+            matches = [path for path in namesakes if path.endswith(_normalize_accents(f"/{name}"))]
         if matches:
             videos[name] = [sources[path] for path in matches]
     return videos
 
 
-def _composed(path: str) -> str:
+def _normalize_accents(path: str) -> str:
     """macOS writes an accent as a character of its own."""
     return unicodedata.normalize("NFC", path)
 
@@ -180,7 +180,7 @@ def _read_names(uri: str, option: str) -> Iterator[str]:
             num_overruled += is_listed and str(row.cells.get("keep")).strip().lower() in _TRUE
         if is_listed:
             yield str(row.cells[name_column]).strip()
-    _report_unread(table, option, num_overruled)
+    _warn_about_ignored_columns(table, option, num_overruled)
 
 
 def _is_used(row: tables.Row) -> bool:
@@ -197,7 +197,7 @@ def _is_true(row: tables.Row, column: str) -> bool:
     return value.lower() in _TRUE
 
 
-def _report_unread(table: tables.Table, option: str, num_overruled: int) -> None:
+def _warn_about_ignored_columns(table: tables.Table, option: str, num_overruled: int) -> None:
     """Tells the user about columns of a `keep_list` or `drop_list` table that may not have the expected effect.
 
     `num_overruled` is the number of rows that a `drop_list` drops although their column `keep` is true.

@@ -16,7 +16,7 @@ from ...shared.shards.index import SCORE
 from ...shared.shards.row_types import ColumnValues, SelectionRow
 from ...shared.shards.selection import find_selected, is_current
 from .. import frame_ranges
-from ..check import OUTCOMES, Check, Outcome, meaning, thresholds_of
+from ..check import OUTCOMES, Check, Outcome, describe_failure, thresholds_of
 from ..checks import Checks
 from ..config import CurateRecipe
 from ..find import find_row
@@ -74,7 +74,7 @@ def explain(dataset_folder: str, clip_id: str, recipe: CurateRecipe) -> str:
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
     lines += [f"{row['status']}{': ' if row['reason'] else ''}{row['reason']}"]
 
-    for check in explained_checks(row, recipe):
+    for check in explain_checks(row, recipe):
         is_measured = any(score.value is not None for score in check.scores)
         lines.append(f"{check.name}: {check.outcome or ('no thresholds' if is_measured else 'not measured')}")
         for score in check.scores:
@@ -95,7 +95,7 @@ def explain(dataset_folder: str, clip_id: str, recipe: CurateRecipe) -> str:
     return "\n".join(map(terminal.plain, lines))
 
 
-def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[ExplainedCheck]:
+def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[ExplainedCheck]:
     """Applies the recipe's thresholds to one clip's index row, and yields each check's scores and outcome.
 
     A last entry, `not judged`, holds the scores that have no threshold.
@@ -107,7 +107,7 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
         {name: pa.array([row[name]], pa.string()) for name in ("dataset", "source")}
         | {SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()}
     )
-    checks = next(checks for checks, rows in rules.checks_of_rows(table, recipe) if len(rows))
+    checks = next(checks for checks, rows in rules.group_rows_by_thresholds(table, recipe) if len(rows))
     judged = rules.JudgedTable(table)
     judged.apply_checks(checks, np.arange(1))
     outcomes: dict[str, Outcome] = {finding.gate: finding.outcome for finding in judged.findings}
@@ -238,7 +238,7 @@ def complaint(reason: str) -> str:
     if field is None:
         words = _COMPLAINTS.get(name, name)
     elif score := text.rpartition(" is ")[0]:
-        _, words = meaning(field.default, score, "below" if ", below " in text else "above")
+        _, words = describe_failure(field.default, score, "below" if ", below " in text else "above")
     else:
         words = field.default.complaint
     return words[:1].upper() + words[1:]

@@ -34,9 +34,9 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     grade = np.ones(len(judged.table), np.float32)
     allowance = _motion_allowance(judged.table)
     graded_checks = set[str]()
-    for checks, rows in rules.checks_of_rows(judged.table, recipe):
+    for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
         for name, check in checks:
-            if isinstance(check, Check) and check.is_confidence and (ratios := _ratios(judged.table, check)):
+            if isinstance(check, Check) and check.is_confidence and (ratios := _normalize_errors(judged.table, check)):
                 worst = np.fmax.reduce(ratios) / (allowance if "depth" in check.doubts else 1)
                 grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
                 graded_checks.add(name)
@@ -62,7 +62,7 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     return np.sqrt((flow_px / USUAL_FLOW_PX).clip(min=1)).astype(np.float32)
 
 
-def _ratios(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
+def _normalize_errors(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
     """Divides each error that a check measures by its failure threshold, so that clips above 1 fail.
 
     A score with a lower threshold is a fraction of good pixels, so its error is 1 minus the score.

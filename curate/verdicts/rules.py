@@ -29,8 +29,8 @@ from ..check import (
     Threshold,
     Thresholds,
     depth_region_of,
+    describe_failure,
     is_beyond,
-    meaning,
     thresholds_of,
 )
 from ..checks import Checks
@@ -108,14 +108,14 @@ class JudgedTable:
         values = column(self.table, score)
         has_reason = np.zeros(len(values), bool)
         for threshold in thresholds.active():
-            labels, _ = meaning(check, score, threshold.side)
+            labels, _ = describe_failure(check, score, threshold.side)
             beyond = rows[self._is_beyond(score, threshold)[rows]]
             effect = "fail" if self._keep == "pass" else threshold.effect
 
             if effect == "fail" and len(beyond):
                 self._fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
             if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
-                for exclusion, region_score in self._regions_of(check, score, labels):
+                for exclusion, region_score in self._list_excludable_regions(check, score, labels):
                     self.regions[exclusion][rows] |= self._is_beyond(region_score, threshold)[rows]
             self._is_flagged[beyond] |= effect == "flag"
 
@@ -130,7 +130,9 @@ class JudgedTable:
         self.is_chosen[rows] &= bool(labels) and "video" not in labels
         self._failed[rows] |= np.outer(where, np.isin(JUDGED, labels))
 
-    def _regions_of(self, check: Config, score: str, labels: tuple[str, ...]) -> list[tuple[Exclusion, str]]:
+    def _list_excludable_regions(
+        self, check: Config, score: str, labels: tuple[str, ...]
+    ) -> list[tuple[Exclusion, str]]:
         """Lists the parts of a clip's labels that a bad score can exclude from training while the clip is kept.
 
         A depth score can exclude a region of the depth. A motion score can exclude the scene flow of all objects or of
@@ -250,9 +252,9 @@ def judge(
             Finding("removed", rows, [DUPLICATE_OF_REMOVED + original for original in originals[rows].tolist()])
         )
 
-    for finding in _judge_facts(table, recipe, lists):
+    for finding in _apply_metadata_filters(table, recipe, lists):
         judged.reject(finding)
-    for checks, rows in checks_of_rows(table, recipe):
+    for checks, rows in group_rows_by_thresholds(table, recipe):
         judged.apply_checks(checks, rows[judged.marks[rows] != "keep"])
     return judged
 
@@ -297,7 +299,7 @@ def _stored_column(table: pa.Table, score: str) -> np.ndarray:
     return table[SCORE + score].to_numpy()
 
 
-def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Checks, Rows]]:
+def group_rows_by_thresholds(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Checks, Rows]]:
     """Groups clips by the thresholds that apply to them, and yields each group's checks and row indices.
 
     A clip gets the overrides of the first `per_source` entry that matches it, or else the recipe's own checks.
@@ -322,7 +324,7 @@ def annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
     return pc.map_lookup(table["annotators"], slot, "first")  # pyright: ignore[reportAttributeAccessIssue]
 
 
-def _judge_facts(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
+def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
     """Yields the clips that each metadata filter rejects, with the reasons.
 
     The filters look at the annotation status, the user's lists of clips, the length, frame rate, dataset and licence.

@@ -39,7 +39,7 @@ def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
     annotated = judged.annotated()
     defaults = dict(Checks())
     counts = Counter[str]()
-    for checks, rows in rules.checks_of_rows(judged.table, recipe):
+    for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
         for name, check in checks:
             for score, thresholds in thresholds_of(check).items():
                 is_default = thresholds in (thresholds_of(defaults[name]).get(score), FORMER_DEFAULTS.get(score))

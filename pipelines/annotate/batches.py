@@ -11,7 +11,7 @@ from .. import sources
 from ..engine.batch import video_key
 from ..engine.manifest import Manifest, VideoBatch
 from ..engine.progress import Progress
-from ..maintain.changes import Changes
+from ..maintain.changes import SourceChanges
 from ..maintain.stored import DatasetContents
 from ..sources.lists import Entry
 
@@ -25,7 +25,7 @@ class OpenBatches:
     """
 
     def __init__(
-        self, stored: DatasetContents, listing: sources.Listing, changed: Changes, *, size: int, limit: int | None
+        self, stored: DatasetContents, listing: sources.Listing, changed: SourceChanges, *, size: int, limit: int | None
     ) -> None:
         assert stored.run is not None
         self.run = stored.run

@@ -83,10 +83,13 @@ def add(
 
     counts = Counts()
     with shards.amend(dataset_folder) as target:
-        pool, options = _start(dataset_folder, label, overrides, address=address, inline=inline)
+        pool, options = _create_pool(dataset_folder, label, overrides, address=address, inline=inline)
         with closing(pool):
-            tasks = _tasks(dataset_folder, label, options.fleet, counts, redo=redo)
-            with closing(_Indexes(dataset_folder, target, options, label)) as indexes, messages.ProgressBar() as bar:
+            tasks = _create_tasks(dataset_folder, label, options.fleet, counts, redo=redo)
+            with (
+                closing(_IndexWriter(dataset_folder, target, options, label)) as indexes,
+                messages.ProgressBar() as bar,
+            ):
                 for task, outcome in map_tasks(pool, tasks):
                     if isinstance(outcome, Done):
                         counts.added += 1
@@ -113,7 +116,7 @@ def report_missing(dataset_folder: str, plan: Plan) -> None:
     for label, command_name in COMMANDS.items():
         if label not in provided_labels:
             continue
-        num_missing = sum(1 for _ in _tasks(dataset_folder, label, Fleet(), Counts(), redo=False))
+        num_missing = sum(1 for _ in _create_tasks(dataset_folder, label, Fleet(), Counts(), redo=False))
         if num_missing:
             messages.warning(
                 f"{number(num_missing, 'clip')} got no {label}, because the model failed.",
@@ -121,7 +124,7 @@ def report_missing(dataset_folder: str, plan: Plan) -> None:
             )
 
 
-def model_of_run(dataset_folder: str, label: Label) -> Describer | None:
+def read_saved_model(dataset_folder: str, label: Label) -> Describer | None:
     """Reads the options of the model that made a dataset's captions or embeddings. Returns None if none is saved."""
     for uri in (files.join(dataset_folder, "recipe.yaml"), files.join(dataset_folder, _EMBEDDING_FILE)):
         saved_options = config.read_yaml(uri) if files.exists(uri) else {}
@@ -133,7 +136,7 @@ def model_of_run(dataset_folder: str, label: Label) -> Describer | None:
     return None
 
 
-def _start(
+def _create_pool(
     dataset_folder: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
 ) -> tuple[WorkerPool, Options]:
     """Chooses the captioning or embedding model, and returns a pool of workers for it and the final options.
@@ -147,7 +150,7 @@ def _start(
     machines = cluster.machines() if cluster else [this_machine(with_gpus=True)]
     gpus = float(any(machine.get("GPU") for machine in machines))
 
-    saved_model = model_of_run(dataset_folder, label)
+    saved_model = read_saved_model(dataset_folder, label)
     default_model = TransformersCaptioner(gpus=gpus) if label == "caption" else Embedding(gpus=gpus)
     base_model = saved_model.changed(gpus=saved_model.gpus * gpus) if saved_model else default_model
     options = config.load(Options, Options.model_validate({label: base_model}), overrides)
@@ -162,7 +165,7 @@ def _start(
 
     if cluster is None and model.is_shareable and (model.gpus or not gpus):  # not for a server, or an idle GPU
         device.announce(is_large=True)
-    worker = _worker(options, label, shards.folder_of(dataset_folder))
+    worker = _specify_worker(options, label, shards.folder_of(dataset_folder))
     if inline:
         return InlinePool(worker), options
     workers = fit_describers(worker, model, machines, grows=cluster is not None)
@@ -172,7 +175,7 @@ def _start(
     return cluster, options
 
 
-def _worker(options: Options, label: Label, folder: str) -> Worker:
+def _specify_worker(options: Options, label: Label, folder: str) -> Worker:
     """Returns the specification of a worker process that loads its own copy of the captioning or embedding model."""
     model: Describer = getattr(options, label)
     return Worker(
@@ -206,7 +209,7 @@ def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *,
     return [replace(fitted_worker, at_first=None) for fitted_worker in fitted_workers if fitted_worker.kinds]
 
 
-def _tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
+def _create_tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
     """Yields a task for each labeled clip that needs a caption or an embedding, and counts the others as skipped."""
     for table in shards.iter_index(dataset_folder, ["clip_id", "status", "shard", "parts", "caption_source", label]):
         has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
@@ -220,7 +223,7 @@ def _tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Counts, *, r
             yield Task(kind="describe", key=row["clip_id"], batch=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
 
 
-class _Indexes:
+class _IndexWriter:
     """Buffers new captions or embeddings, and writes them to the shards' indexes periodically and when it is closed."""
 
     def __init__(self, dataset_folder: str, target: Output, options: Options, label: Label) -> None:
@@ -238,7 +241,7 @@ class _Indexes:
 
     def close(self) -> None:
         """Writes all buffered values to the indexes, and saves the embedding model's options if they are new."""
-        if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:
+        if self._unsaved and self._label == "embedding" and read_saved_model(self._out, "embedding") is None:
             recorded = {"embedding": self._model.model_dump(mode="json")}
             self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
 

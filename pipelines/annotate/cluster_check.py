@@ -39,7 +39,14 @@ def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None
         files.write_whole(marker_file, b"")
     try:
         answers = machines.ask(
-            address, find_problems, name, recipe.model_dump(mode="json"), _versions(), source, out, marker_file
+            address,
+            find_problems,
+            name,
+            recipe.model_dump(mode="json"),
+            _read_package_versions(),
+            source,
+            out,
+            marker_file,
         )
     finally:
         if marker_file is not None:
@@ -91,7 +98,7 @@ def find_problems(
     """
     ray_pool.forget_missing_folders()
     problems = []
-    for package, version in _versions().items():
+    for package, version in _read_package_versions().items():
         if version != versions[package]:
             problems.append(
                 f"{package} is {version or 'missing'} here, but {versions[package]} "
@@ -105,7 +112,7 @@ def find_problems(
     if source is not None:
         checks.append(lambda: _check_source(source))
     if out is not None and mark is not None:
-        checks.append(lambda: _check_out(out, mark))
+        checks.append(lambda: _check_shared_folder(out, mark))
     for run_check in checks:
         try:
             run_check()
@@ -132,7 +139,7 @@ def _check_source(source: str) -> None:
         )
 
 
-def _check_out(out: str, mark: str) -> None:
+def _check_shared_folder(out: str, mark: str) -> None:
     if not files.exists(mark):
         raise InputError(
             f"{out}: is not shared with the machine that runs this command; use a shared file system or a bucket"
@@ -140,7 +147,7 @@ def _check_out(out: str, mark: str) -> None:
     files.check_writable(out)
 
 
-def _versions() -> dict[str, str]:
+def _read_package_versions() -> dict[str, str]:
     """Returns the installed version of each package on which labels depend, or "" if it is missing."""
     return {name: next((package.version for package in distributions(name=name)), "") for name in _PACKAGES}
 

@@ -25,18 +25,22 @@ def show(
     The stages are printed at once, even if the source is unreadable. The forecast takes some seconds.
     """
     source = sources.canonical(source)
-    recipe = recipes.for_source(recipe, source)
-    source_labels = given_labels.predict(source, recipes.for_out(recipe, files.absolute(out)), video_folder)
+    recipe = recipes.with_source_defaults(recipe, source)
+    source_labels = given_labels.predict(
+        source, recipes.with_saved_cut_options(recipe, files.absolute(out)), video_folder
+    )
     skipped_stages = recipe.plan.replaced_by(source_labels)
     plan = recipe.plan.without(skipped_stages)
-    messages.result(*_list_stages(plan))
+    messages.result(*_format_stage_table(plan))
     if skipped_stages:
         messages.result(f"Skipped, unless a video lacks these labels: {', '.join(skipped_stages)}.")
     messages.result("")
 
-    missing_networks = [network for stage in plan.stages for network in _missing(stage)]
-    rows = [("Downloads", f"{_size(missing_networks)}, once on each machine" if missing_networks else "none")]
-    if gpu_bytes := gpu_memory.needed(recipe, skipped_stages):
+    missing_networks = [network for stage in plan.stages for network in _find_missing_networks(stage)]
+    rows = [
+        ("Downloads", f"{_format_total_size(missing_networks)}, once on each machine" if missing_networks else "none")
+    ]
+    if gpu_bytes := gpu_memory.estimate_bytes(recipe, skipped_stages):
         rows.append(("GPU memory", f"at least {size(sum(gpu_bytes.values()))}"))
         if messages.is_verbose():
             rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in gpu_bytes.items()]
@@ -54,33 +58,35 @@ def show(
         messages.result("Forecast:", *messages.table(rows))
 
 
-def _list_stages(plan: Plan) -> list[str]:
+def _format_stage_table(plan: Plan) -> list[str]:
     """Formats a table of the labeling stages in their order, with the labels, device and downloads of each."""
     rows = [("stage", "kind", "provides", "device", "downloads")]
     for stage in plan.stages:
         optional_labels = [f"[{label}]" for label in plan.outputs(stage) if label not in stage.provides]
         device = "GPU" if stage.gpus else "CPU"
-        rows.append((stage.name, stage.kind, ", ".join([*stage.provides, *optional_labels]), device, _downloads(stage)))
+        rows.append(
+            (stage.name, stage.kind, ", ".join([*stage.provides, *optional_labels]), device, _describe_downloads(stage))
+        )
     lines = [line.lstrip() for line in messages.table(rows)]
     if any("[" in row[2] for row in rows):
         lines.append("A label in brackets is optional: it is used if that stage's model returns it.")
     return lines
 
 
-def _downloads(stage: Stage) -> str:
+def _describe_downloads(stage: Stage) -> str:
     """Describes which networks a stage must download. Up to two are named; more are only counted."""
-    missing = _missing(stage)
+    missing = _find_missing_networks(stage)
     if not missing:
         return "already downloaded" if stage.networks else "none"
     names = " and ".join(network.name for network in missing) if len(missing) <= 2 else f"{len(missing)} networks"
-    return f"{names} ({_size(missing)})"
+    return f"{names} ({_format_total_size(missing)})"
 
 
-def _missing(stage: Stage) -> list[Network]:
+def _find_missing_networks(stage: Stage) -> list[Network]:
     return [network for network in stage.networks if weights.find(network) is None]
 
 
-def _size(networks: list[Network]) -> str:
+def _format_total_size(networks: list[Network]) -> str:
     sizes = [network.num_bytes for network in networks]
     if all(sizes):
         return size(sum(sizes))

@@ -23,7 +23,7 @@ from ..engine.progress import Progress
 from ..engine.task_arguments import AnnotateArguments, CutArguments
 from ..engine.tasks import Task
 from ..engine.workers import pool
-from ..recipes import AnnotateRecipe, for_out
+from ..recipes import AnnotateRecipe, with_saved_cut_options
 from ..sources import Entry
 from . import pools, redo
 from .overview import size
@@ -38,7 +38,7 @@ _ADVICE = "For a better forecast, label a few videos with `--limit 20`, then rep
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Cost:
+class _ClipCost:
     """The average time and disk space that labeling one clip takes."""
 
     seconds: float
@@ -65,28 +65,28 @@ def estimate(
     Returns the estimates as rows of a table, and sentences that explain how they were made. Raises InputError if the
     source has no usable videos.
     """
-    recipe = for_out(recipe, dataset_folder)
+    recipe = with_saved_cut_options(recipe, dataset_folder)
     import_labels = recipe.cut.import_labels is not False
     entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
     num_videos, sample = _count_and_sample(itertools.islice(entries, limit))
 
     # Measurements from earlier work on this dataset are preferred to a trial.
-    progress = _progress_of_recipe(dataset_folder, recipe)
+    progress = _read_matching_progress(dataset_folder, recipe)
     if progress.complete and progress.timed_clips:
         num_clips = num_videos * progress.annotated / progress.videos
-        cost = _cost_in_run(progress, dataset_folder)
+        cost = _average_earlier_cost(progress, dataset_folder)
         basis = f"The {number(progress.videos, 'video')} in {dataset_folder} gave {number(progress.annotated, 'clip')}."
     else:
-        lengths = {entry.key: _clip_lengths(entry, recipe) for entry in sample}
+        lengths = {entry.key: _predict_clip_lengths(entry, recipe) for entry in sample}
         frames = [length for clip_lengths in lengths.values() for length in clip_lengths]
         usable_videos = [entry for entry in sample if lengths[entry.key]]
         if not usable_videos:
             raise InputError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
         num_clips = num_videos * len(frames) / len(sample)
         cost = (
-            _cost_in_run(progress, dataset_folder)
+            _average_earlier_cost(progress, dataset_folder)
             if progress.timed_clips
-            else _cost_of_trial(usable_videos, recipe, fmean(frames))
+            else _measure_trial_cost(usable_videos, recipe, fmean(frames))
         )
         basis = (
             f"The number of clips is estimated from the length of {number(len(sample), 'video')}, ignoring scene cuts."
@@ -121,15 +121,15 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
     return len(np.unique(hashes)), list(sample.values())
 
 
-def _progress_of_recipe(dataset_folder: str, recipe: AnnotateRecipe) -> Progress:
+def _read_matching_progress(dataset_folder: str, recipe: AnnotateRecipe) -> Progress:
     """Reads the dataset's progress if it was labeled with this recipe. Otherwise, returns an empty progress."""
-    if [redo.conflicts(run.recipe, recipe) for run in manifest.runs(dataset_folder).values()] == [{}]:
+    if [redo.find_conflicts(run.recipe, recipe) for run in manifest.runs(dataset_folder).values()] == [{}]:
         with contextlib.suppress(ValueError):
             return Progress.read(dataset_folder)
     return Progress()
 
 
-def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
+def _predict_clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
     """Predicts the number of frames of each clip of a video, ignoring scene cuts. An unreadable video has no clips."""
     cut = recipe.cut
     try:
@@ -137,7 +137,9 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
             from ...annotate.datasets.importing import clips as importing  # it imports torch
 
             return [
-                len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason
+                len(span.frames)
+                for span in importing.cut_scene(recipe.source.open(entry.uri), cut, {})
+                if not span.reason
             ]
 
         probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe))
@@ -153,11 +155,11 @@ def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
 
     if not used_frames:
         return []
-    return [len(frames) for frames in sampling.windows(seconds, used_frames.start, used_frames.stop, cut).frames]
+    return [len(frames) for frames in sampling.choose_clips(seconds, used_frames.start, used_frames.stop, cut).frames]
 
 
-def _cost_in_run(progress: Progress, dataset_folder: str) -> _Cost:
-    return _Cost(
+def _average_earlier_cost(progress: Progress, dataset_folder: str) -> _ClipCost:
+    return _ClipCost(
         seconds=sum(progress.stage_seconds.values()) / progress.timed_clips,
         network_seconds=sum(progress.network_seconds.values()) / progress.timed_clips,
         num_bytes=progress.timed_bytes / progress.timed_clips,
@@ -165,14 +167,14 @@ def _cost_in_run(progress: Progress, dataset_folder: str) -> _Cost:
     )
 
 
-def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _Cost:
+def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _ClipCost:
     """Labels one trial clip to measure time and disk space, and scales both to a clip of `mean_frames` frames.
 
     A dry run loads no published network and calls no server, so a recipe that has any is timed with the methods of the
     recipe `embedded` instead.
     """
     embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
-    is_complete = _methods(recipe) == _methods(embedded)
+    is_complete = _list_methods(recipe) == _list_methods(embedded)
     cut = recipe.cut
     max_frames = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
     trial_recipe = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, max_frames)))
@@ -184,11 +186,11 @@ def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: fl
             basis = f"Time and disk space are scaled from one clip of {frames} frames that was labeled on this machine"
             basis += "." if is_complete else " without the recipe's networks."
             scale = mean_frames / frames
-            return _Cost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
+            return _ClipCost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
     raise InputError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
 
 
-def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
+def _list_methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
     return [(stage.kind, stage.gpus) for stage in recipe.plan.stages]
 
 

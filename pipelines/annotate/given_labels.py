@@ -29,7 +29,7 @@ def choose_skipped_stages(listing: sources.Listing, recipe: recipes.AnnotateReci
 def predict(source: str, recipe: recipes.AnnotateRecipe, video_folder: str | None) -> frozenset[str]:
     """Returns those of `cameras`, `raw_depth` and `instances` that the videos of a source are expected to bring."""
     source = sources.canonical(source)
-    recipe = recipes.for_source(recipe, source)
+    recipe = recipes.with_source_defaults(recipe, source)
     import_labels = recipe.cut.import_labels is not False
     listing = sources.Listing(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
     return _predict(listing, recipe)
@@ -49,7 +49,7 @@ def predict_for_overview(
     """Predicts the labels for the printed list of networks. If the recipe has no networks, the source is not read."""
     if not any(stage.networks for stage in recipe.plan.stages):
         return frozenset()
-    return predict(source, recipes.for_out(recipe, files.absolute(out)), video_folder)
+    return predict(source, recipes.with_saved_cut_options(recipe, files.absolute(out)), video_folder)
 
 
 def _predict(listing: sources.Listing, recipe: recipes.AnnotateRecipe) -> frozenset[str]:

@@ -8,7 +8,7 @@ from ...shared.process import device
 from ..recipes import AnnotateRecipe
 
 
-def needed(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> dict[str, int]:
+def estimate_bytes(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> dict[str, int]:
     """Estimates the least GPU memory that a labeling recipe needs, in bytes by purpose.
 
     It counts the weights of all networks of known size, and the working memory of the most demanding stage.
@@ -22,7 +22,7 @@ def needed(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> dict
             one_at_a_time = getattr(getattr(recipe, stage.name, None), "low_memory", False)
             bytes_by_purpose[f"the weights of {stage.name}"] = max(sizes) if one_at_a_time else sum(sizes)
 
-    working_bytes, stage_name = _largest_work(recipe, skipped_stages)
+    working_bytes, stage_name = _find_peak_working_memory(recipe, skipped_stages)
     return bytes_by_purpose | ({f"the work of {stage_name}": working_bytes} if working_bytes else {})
 
 
@@ -30,7 +30,7 @@ def check(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> None:
     """Raises InputError if the recipe cannot fit into this process's GPU, even with the smallest batches."""
     import torch
 
-    bytes_by_purpose = needed(recipe, skipped_stages)
+    bytes_by_purpose = estimate_bytes(recipe, skipped_stages)
     if not bytes_by_purpose:
         return
     gpu = device.default()
@@ -41,7 +41,7 @@ def check(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> None:
     needed_bytes = sum(bytes_by_purpose.values())
     if needed_bytes > total:
         terms = ", ".join(f"{num_bytes / 2**30:.1f} GiB for {name}" for name, num_bytes in bytes_by_purpose.items())
-        working_bytes, stage_name = _largest_work(recipe, skipped_stages)
+        working_bytes, stage_name = _find_peak_working_memory(recipe, skipped_stages)
         advice = getattr(recipe, stage_name).saves_memory if working_bytes else "choose smaller networks"
         raise InputError(
             f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {needed_bytes / 2**30:.1f} GiB ({terms}); "
@@ -49,7 +49,7 @@ def check(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> None:
         )
 
 
-def _largest_work(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> tuple[int, str]:
+def _find_peak_working_memory(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> tuple[int, str]:
     """Returns the most GPU bytes that any annotator needs besides its weights, and its key in the recipe."""
     size = recipe.cut.frames, recipe.cut.height, recipe.cut.width
     on_gpu = [

@@ -45,7 +45,7 @@ class Labeler:
         # a stage that a self-test has loaded is not loaded again
         plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))
         if not verdicts.is_switched_off():
-            for subject in verdicts.subjects(plan.without(self._skipped), recipe.motion):
+            for subject in verdicts.list_testable_networks(plan.without(self._skipped), recipe.motion):
                 verdicts.require(subject)
         self._recipe = recipe
         self._runner = Runner(plan, self._skipped)
@@ -79,9 +79,9 @@ class Labeler:
         given_labels = {label for stage in skipped for label in stage.provides}
         if "instances" in self._skipped:  # a recipe without a detector has no stage of this name
             given_labels.add("instances")
-        clip = _add_stand_ins(trial_clip(), given_labels)
+        clip = _add_placeholder_labels(trial_clip(), given_labels)
         if not self._recipe.cameras.supports_smoke_test:
-            clip = clip.with_(cameras=_still_cameras(clip))
+            clip = clip.with_(cameras=_make_static_cameras(clip))
         try:
             self(clip, Clock())
         except Exception as error:
@@ -97,11 +97,11 @@ def _needs_no_setup(annotator: Annotator | None) -> bool:
     return annotator is not None and annotator.skip_smoke_test and not annotator.gpus
 
 
-def _add_stand_ins(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
+def _add_placeholder_labels(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
     """Adds constant cameras, depth or masks to the smoke test's clip, in place of the output of skipped stages."""
     if not labels:
         return clip
-    clip = clip.with_(cameras=_still_cameras(clip), scores={IMPORTED: 1.0})
+    clip = clip.with_(cameras=_make_static_cameras(clip), scores={IMPORTED: 1.0})
     if "raw_depth" in labels:
         z = np.ones(clip.shape, np.float32)
         clip = clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, metric=False, source="trial"))
@@ -119,7 +119,7 @@ def trial_clip() -> AnnotatedClip:
     return AnnotatedClip.of(Clip(id="0", rgb=rgb, fps=8.0, source="trial", frames=np.arange(frames)))
 
 
-def _still_cameras(clip: AnnotatedClip) -> Cameras:
+def _make_static_cameras(clip: AnnotatedClip) -> Cameras:
     """Creates placeholder cameras for a clip, with identity poses and a focal length of one image width."""
     frames, height, width = clip.shape
     intrinsics = np.array([width, width, width / 2, height / 2], np.float64)

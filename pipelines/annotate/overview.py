@@ -43,7 +43,7 @@ def announce(
 
     device = "GPU" if any(stage.gpus for stage in plan.stages) else "CPU"
     place = f"the cluster's {device}s" if on_cluster else f"the {device}"
-    rows = [(_PURPOSES.get(option, option.capitalize()), _list(used)) for option, used in networks.items()]
+    rows = [(_PURPOSES.get(option, option.capitalize()), _describe_networks(used)) for option, used in networks.items()]
     for line in (f"Recipe: {name}, on {place}", *messages.table(rows)):
         log.info(terminal.plain(line))
 
@@ -60,12 +60,12 @@ def size(num_bytes: int | float) -> str:
     return f"{num_bytes / scale:.{decimals}f} {unit}"
 
 
-def _list(networks: list[Network]) -> str:
+def _describe_networks(networks: list[Network]) -> str:
     if len(networks) > _MAX_LISTED_NETWORKS:
         return f"{len(networks)} networks (see `worldreel tools weights list`)"
-    return ", ".join(map(_describe, networks))
+    return ", ".join(map(_describe_network, networks))
 
 
-def _describe(network: Network) -> str:
+def _describe_network(network: Network) -> str:
     facts = f"{size(network.num_bytes)}, {network.licence}" if network.num_bytes else f"licence: {network.licence}"
     return f"{network.name} ({facts})"

@@ -33,7 +33,7 @@ _WORKER = "worldreel.pipelines.annotate.worker:TaskRunner"
 _NETWORKS = "worldreel.pipelines.annotate.worker:load_networks"
 
 
-def starter(
+def make_pool_factory(
     recipe: "AnnotateRecipe",
     source: str,
     folders: Folders,
@@ -88,13 +88,15 @@ def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments
     """
     needs_gpus = any(annotator.gpus for annotator in recipe.annotators)
     machines = [this_machine(with_gpus=needs_gpus)] if cluster is None else cluster
-    fitted = _fit(recipe, machines, grows=cluster is not None, **arguments)
+    fitted = _fit_to_machines(recipe, machines, grows=cluster is not None, **arguments)
     if count_gpus(fitted):
         _warn_of_unused_gpus(recipe, fitted, machines)
     return fitted
 
 
-def _fit(recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any) -> list[Worker]:
+def _fit_to_machines(
+    recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any
+) -> list[Worker]:
     """Returns the specifications of as many workers for the recipe as fit on these machines."""
     annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
 
@@ -119,7 +121,7 @@ def _warn_of_unused_gpus(recipe: "AnnotateRecipe", fitted: list[Worker], machine
     # Compare with the workers that would start without the user's options.
     available_gpus = int(sum(machine.get("GPU", 0) for machine in machines))
     default_recipe = recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(user_options)))
-    default_workers = _fit(default_recipe, machines if available_gpus else [_TYPICAL_MACHINE], grows=True)
+    default_workers = _fit_to_machines(default_recipe, machines if available_gpus else [_TYPICAL_MACHINE], grows=True)
     used_gpus = count_gpus(fitted)
     per_gpu = _count_annotators(fitted) / used_gpus
     needed_per_gpu = min(_count_annotators(default_workers) / count_gpus(default_workers), _WORKERS_TO_FILL_A_GPU)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
 
 
-def conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
+def find_conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
     """Finds the options in which a recipe differs from a dataset's saved one, so that labeling cannot resume.
 
     Returns the saved and the new value of each option. Tuning options and the share of a GPU may differ.
@@ -84,9 +84,9 @@ def text_licences(clip: AnnotatedClip, dataset_folder: str) -> set[str]:
 
     The current recipe need not contain those models.
     """
-    from .captions import model_of_run  # not at the top: it imports the recipes
+    from .captions import read_saved_model  # not at the top: it imports the recipes
 
     licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
-    if clip.embedding is not None and (model := model_of_run(dataset_folder, "embedding")):
+    if clip.embedding is not None and (model := read_saved_model(dataset_folder, "embedding")):
         licences.add(model.terms())
     return licences

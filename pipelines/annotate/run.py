@@ -33,7 +33,7 @@ from ..sources import left_out
 from . import given_labels, pools, preflight
 from .batches import OpenBatches
 from .formats import FormatReport
-from .redo import conflicts, label_keys
+from .redo import find_conflicts, label_keys
 from .summary import RETRY_ADVICE, Summary, describe_leftover
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def annotate(
         InputError: If annotation cannot start or continue, has labeled no clip, or could not replace a finished one.
         StorageError: If storage stays unavailable.
     """
-    from ..recipes import for_out, for_source
+    from ..recipes import with_saved_cut_options, with_source_defaults
 
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
@@ -82,9 +82,9 @@ def annotate(
     started_at = time.monotonic()
     out_as_given = out
     out = files.absolute(out)
-    recipe = for_source(recipe, source)
+    recipe = with_source_defaults(recipe, source)
     output.check(out, kinds.ANNOTATION)
-    recipe = for_out(recipe, out)
+    recipe = with_saved_cut_options(recipe, out)
     import_labels = recipe.cut.import_labels is not False
     listing = sources.Listing(
         source, recipe.source, lambda: manifest.recorded_keys(out), video_folder, import_labels=import_labels
@@ -98,16 +98,16 @@ def annotate(
     if not redo:
         _refuse_other_recipe(out, recipe)
 
-    with manifest.remembered(out), folder.write(out) as target:
+    with manifest.remembered(out), folder.open_for_writing(out) as target:
         files.check_writable(out)
-        setup, previous_setup = _choose_run(target, source, recipe, redo=redo)
+        setup, previous_setup = _choose_setup(target, source, recipe, redo=redo)
         if previous_setup is not None and not redo and not manifest.saved_recipe(out):
             advice = "restore it, repeat the options of the first command, or add --redo to relabel the folder"
             raise InputError(
                 f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
             )
 
-        changed = changes.follow(listing, target)
+        changed = changes.sync_with_source(listing, target)
         if previous_setup is not None:
             replacement.refuse_losing_clips(target, setup)
         replacement.begin_run(target, setup)
@@ -118,7 +118,7 @@ def annotate(
         artifacts = artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         folders = Folders(out=out, artifacts=artifacts)
         revisions = _pin_revisions(target, recipe, skipped_stages, on_cluster=address is not None, redo=redo)
-        start_pool = start_pool or pools.starter(
+        start_pool = start_pool or pools.make_pool_factory(
             recipe,
             source,
             folders,
@@ -185,14 +185,14 @@ def _refuse_other_recipe(dataset_folder: str, recipe: "AnnotateRecipe") -> None:
     options = config.load(type(recipe), saved).model_dump(mode="json")
     options["cut"] |= upgrade.cut_options(saved)
 
-    changed_options = conflicts(options, recipe)
+    changed_options = find_conflicts(options, recipe)
     if changed_options:
         path, (old, new) = next(iter(changed_options.items()))
         advice = "choose another folder, or add --redo to relabel it"
         raise InputError(f"{dataset_folder}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
 
-def _choose_run(
+def _choose_setup(
     target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool
 ) -> tuple[LabelingSetup, LabelingSetup | None]:
     """Decides whether labeling resumes under the dataset's existing recipe and stage versions, or starts anew.
@@ -211,7 +211,7 @@ def _choose_run(
     existing = [setup for setup in (tars.run, current) if setup is not None]
     resumable = [setup for setup in existing if stored_options(setup.recipe) == options and setup.versions == versions]
     if not resumable and not redo:
-        resumable = [setup for setup in existing if not conflicts(setup.recipe, recipe)]
+        resumable = [setup for setup in existing if not find_conflicts(setup.recipe, recipe)]
     setup = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
 
     changed_stages = ", ".join(name for name, version in versions.items() if setup.versions.get(name) != version)

@@ -72,14 +72,14 @@ def show(dataset_folder: str, *, as_json: bool = False) -> None:
         return
 
     rows = [
-        *_count_rows(progress),
+        *_format_counts(progress),
         *formats.rows(),
         *messages.titled_rows("Footage", _describe_footage(time)),
         *messages.titled_rows("Speed", describe_speed(progress)),
     ]
     messages.result(_describe_state(progress, is_running), *messages.table(rows))
     messages.result(*_list_problems(progress), *unread_paths, *filter(None, [absent_shards]))
-    _advise(dataset_folder, progress, time, formats, is_running)
+    _print_advice(dataset_folder, progress, time, formats, is_running)
 
 
 def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatReport]:
@@ -95,7 +95,7 @@ def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatRepo
     formats = ClipFormats()
     if files.exists(files.join(dataset_folder, "shards")):
         for table in shards.iter_index(dataset_folder, shard_statistics.COLUMNS):
-            shard_sums = shard_statistics.of_rows(table.to_pylist())
+            shard_sums = shard_statistics.summarize_rows(table.to_pylist())
             time.add(shard_sums["time"])
             formats.merge(shard_sums["formats"])
     return time, FormatReport(formats=formats, is_sample=False, cut=_read_cut_options(dataset_folder))
@@ -118,7 +118,7 @@ def _describe_state(progress: Progress, is_running: bool) -> str:
     return "Labeling is complete." if progress.complete else "Labeling stopped before it was complete."
 
 
-def _count_rows(progress: Progress) -> list[tuple[str, str]]:
+def _format_counts(progress: Progress) -> list[tuple[str, str]]:
     """Returns table rows with the numbers of videos and clips in each state, and the reasons for skipping clips."""
     at_least = "" if progress.is_listed else "at least "
     videos = f"{at_least}{progress.videos} found, {progress.videos_cut} cut into clips, {progress.videos_failed} failed"
@@ -182,7 +182,7 @@ def _list_problems(progress: Progress) -> Iterator[str]:
         yield f"  For the other {num_unlisted}, see the column `unused` in shards/*.parquet."
 
 
-def _advise(
+def _print_advice(
     dataset_folder: str, progress: Progress, time: source_time.SourceTime, formats: FormatReport, is_running: bool
 ) -> None:
     """Prints the end of `worldreel status`: how to fix failed or missing footage, and which command to run next."""

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 def list_rows(*recipes: Config) -> list[dict[str, Any]]:
     """Describes each network that these recipes need. Its `path` is None if it is not on this machine."""
-    return [_row(option, network, weights.find(network)) for option, _, network in _needed(recipes)]
+    return [_describe_network(option, network, weights.find(network)) for option, _, network in _list_networks(recipes)]
 
 
 def fetch(*recipes: Config) -> list[dict[str, Any]]:
@@ -28,7 +28,7 @@ def fetch(*recipes: Config) -> list[dict[str, Any]]:
 
     Raises InputError if a recipe does not accept a licence (then nothing is downloaded), or if a download fails.
     """
-    needed = _needed(recipes)
+    needed = _list_networks(recipes)
     for option, annotator, network in needed:
         if network.notice and not getattr(annotator, "accept_licence", False):
             raise InputError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
@@ -38,7 +38,7 @@ def fetch(*recipes: Config) -> list[dict[str, Any]]:
         if weights.find(network) is None:
             download = size(network.num_bytes) if network.num_bytes else "size unknown"
             log.info(f"Downloading {network.name} ({download})")
-        rows.append(_row(option, network, weights.get(network)))
+        rows.append(_describe_network(option, network, weights.get(network)))
     return rows
 
 
@@ -56,7 +56,7 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
         if path is None:
             missing.append(network.name)
             continue
-        rows.append(_row(option, network, path))
+        rows.append(_describe_network(option, network, path))
         try:
             weights.check(network, path)
         except InputError as error:
@@ -76,7 +76,7 @@ def run_self_tests(recipe: AnnotateRecipe) -> None:
     """Runs the self-test of each network anew, and prints its result. Raises InputError for the first that fails."""
     if verdicts.is_switched_off():
         return
-    for subject in verdicts.subjects(recipe.plan, recipe.motion):
+    for subject in verdicts.list_testable_networks(recipe.plan, recipe.motion):
         if subject.gpus and not this_machine(with_gpus=True)["GPU"]:
             messages.result(f"{subject.name}: not tested, because it needs a GPU and this machine has none")
         else:
@@ -98,7 +98,7 @@ def show(rows: list[dict[str, Any]]) -> None:
         messages.result("This recipe needs no weights.")
 
 
-def _needed(recipes: Iterable[Config]) -> list[tuple[str, HasStages, Network]]:
+def _list_networks(recipes: Iterable[Config]) -> list[tuple[str, HasStages, Network]]:
     """Lists the option, annotator and network of every network in these recipes, without duplicates."""
     networks = {}
     for recipe in recipes:
@@ -107,7 +107,7 @@ def _needed(recipes: Iterable[Config]) -> list[tuple[str, HasStages, Network]]:
     return list(networks.values())
 
 
-def _row(option: str, network: Network, path: Path | None) -> dict[str, Any]:
+def _describe_network(option: str, network: Network, path: Path | None) -> dict[str, Any]:
     """Describes a network's weights for `worldreel tools weights`. `path` is None if they are not downloaded."""
     return {
         "option": option,

@@ -29,7 +29,7 @@ from ..engine.batch import read_source_hash, write_source_hash
 from ..engine.tasks import Task
 from ..engine.workers import calls
 from ..maintain.label_changes import HASH_SEPARATOR
-from ..maintain.removed import Removed
+from ..maintain.removed import Blocklist
 from ..sources import Entry, datasets
 from ..sources.imports.options import ImportOptions, NpzFolder
 from . import redo
@@ -86,7 +86,7 @@ class VideoClips:
         source_video = video.probe(
             entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
         )
-        clips = cut_list.Writer(to, entry.dataset)
+        clips = cut_list.ClipListWriter(to, entry.dataset)
 
         def add_wanted_clips(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
@@ -145,7 +145,7 @@ class SceneClips:
 
         self._dataset.refuse_excluded(entry.uri, entry.place or entry.uri)
         scene = self._open(entry.uri)
-        spans = importing.spans(scene, self._cut, selfcheck.check(scene), entry.known_as)
+        spans = importing.cut_scene(scene, self._cut, selfcheck.check_scene(scene), entry.known_as)
         cut_list.write(
             to, entry.dataset, importing.as_video(scene.facts, self._cut.fps), list(filter(is_wanted, spans))
         )
@@ -158,7 +158,7 @@ class SceneClips:
         return importing.load(self._open(span.video.uri), span, self._cut, self._dataset.kind)
 
 
-def clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneClips:
+def create_clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneClips:
     """Creates the object that cuts and loads the clips of the named dataset. `video` stands for plain video files."""
     if dataset == "video":
         return VideoClips(recipe)
@@ -211,8 +211,8 @@ class TaskRunner:
         self._recipe = AnnotateRecipe.model_validate(recipe)
         self._source = url_secrets.remember(source)
         self._previous_cache_keys = previous_cache_keys or {}
-        self._read_removed = functools.cache(Removed)
-        self._clip_source = functools.cache(functools.partial(clip_source, recipe=self._recipe))
+        self._read_removed = functools.cache(Blocklist)
+        self._clip_source = functools.cache(functools.partial(create_clip_source, recipe=self._recipe))
         self._importer = LabelImporter(self._recipe.source)
         self._labeler = self._load(threads, skipped_stages) if annotates else None
 

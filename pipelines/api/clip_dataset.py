@@ -7,7 +7,7 @@ import pyarrow as pa
 from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
-from .items import Item, Items, Split
+from .items import Item, ItemReader, Split
 
 
 class ClipDataset(Dataset[Item]):
@@ -45,7 +45,7 @@ class ClipDataset(Dataset[Item]):
         labels: Collection[str] | None = None,
         weights: bool = False,
     ) -> None:
-        self._items = Items(os.fspath(out), split, frames, size, labels, weights)
+        self._items = ItemReader(os.fspath(out), split, frames, size, labels, weights)
         batches = list(self._items.rows())
         self._rows = pa.Table.from_batches(batches)
         self.frames: int = self._items.frames

@@ -21,7 +21,7 @@ from ...shared.errors import InputError
 from ...shared.process import system
 from ...shared.process.clock import Clock
 from ...shared.shards.kept import read_kept
-from ..common.clip_filter import ClipFilter, why_none
+from ..common.clip_filter import ClipFilter, describe_left_out
 
 if TYPE_CHECKING:
     from ...annotate.ingest.cut import Span
@@ -57,7 +57,7 @@ def read_clips(
     left_out = Counter[str]()
     rows = ClipFilter(kept=kept).rows(out, left_out)
     if (first_row := next(rows, None)) is None:
-        raise InputError(f"{out}: no clip can be read ({why_none(left_out)})")
+        raise InputError(f"{out}: no clip can be read ({describe_left_out(left_out)})")
     return (read_kept(shards_folder, row, labels) for row in itertools.chain([first_row], rows))
 
 
@@ -92,12 +92,12 @@ def label(
         raise InputError(f"options is the text {options!r}, expected a list such as [{options!r}]")
     if fps is not None and not fps > 0:
         raise InputError(f"fps is {fps}, expected a frame rate above 0")
-    array_clips = [_clip_of_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
+    array_clips = [_clip_from_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
 
     threads = cv2.getNumThreads()
     try:
-        config = _recipe(recipe, options)
-        clips = array_clips if isinstance(source, np.ndarray) else _clips_of_video(os.fspath(source), fps, config)
+        config = _load_recipe(recipe, options)
+        clips = array_clips if isinstance(source, np.ndarray) else _cut_video(os.fspath(source), fps, config)
         return [_with_scale_source(_load_labeler(config.model_dump_json())(clip, Clock())) for clip in clips]
     finally:
         cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
@@ -109,14 +109,16 @@ def _with_scale_source(clip: AnnotatedClip) -> AnnotatedClip:
     return clip.with_scale_source(scale.source_of_meters(annotators, clip.scores, from_network=True))
 
 
-def _recipe(name: str, options: Sequence[str]) -> "AnnotateRecipe":
+def _load_recipe(name: str, options: Sequence[str]) -> "AnnotateRecipe":
     from .. import recipes
 
-    return recipes.annotate_recipe(_automatic() if name == "auto" else name, [*recipes.without_gpu(name), *options])
+    return recipes.annotate_recipe(
+        _choose_auto_recipe() if name == "auto" else name, [*recipes.cpu_fallback_overrides(name), *options]
+    )
 
 
 @functools.cache
-def _automatic() -> "AnnotateRecipe | dict":
+def _choose_auto_recipe() -> "AnnotateRecipe | dict":
     """Chooses the labeling methods for `recipe="auto"` and downloads their weights, once per process."""
     from .. import recipes
 
@@ -141,7 +143,7 @@ def _load_labeler(recipe_json: str) -> "Labeler":
     return Labeler(recipe, torch.get_num_threads())
 
 
-def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
+def _clip_from_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
     """Validates an array of RGB frames, and copies it into an unlabeled clip whose ID is a hash of the pixels."""
     is_rgb = rgb.dtype == np.uint8 and rgb.ndim == 4 and rgb.shape[3] == 3
     if not is_rgb or len(rgb) < MIN_FRAMES or min(rgb.shape[1:3]) < MIN_SIDE_PX:
@@ -155,7 +157,7 @@ def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
     return AnnotatedClip(id=clip_id, rgb=rgb, fps=fps, source="array", frames=np.arange(len(rgb)))
 
 
-def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterator[AnnotatedClip]:
+def _cut_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterator[AnnotatedClip]:
     """Cuts a video into unlabeled clips, which are decoded one at a time during iteration.
 
     Warns about frames that end up in no clip, and raises InputError if the video gives no usable clip.

@@ -46,7 +46,9 @@ def generate(
     if isinstance(inputs, str | os.PathLike):
         items = test_sets.read(os.fspath(inputs), test_set)
     else:
-        items = [lists.Item(read_image=partial(_read, image), prompt=prompt) for image, prompt in inputs]
+        items = [
+            lists.GenerationInput(read_image=partial(_read_image, image), prompt=prompt) for image, prompt in inputs
+        ]
 
     # The keywords that remain after these are the sampler's.
     condition_values = {name: options.pop(name, None) for name in registered_conditions()}
@@ -74,7 +76,7 @@ def generate(
     return command.read(out, clip_ids)
 
 
-def _read(image: PathLike | np.ndarray) -> np.ndarray:
+def _read_image(image: PathLike | np.ndarray) -> np.ndarray:
     """Returns an image as a uint8 RGB array, by reading a file or by validating an array."""
     if not isinstance(image, np.ndarray):
         return photo.read(os.fspath(image))

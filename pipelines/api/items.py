@@ -16,7 +16,7 @@ from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights
-from ...shared.shards.enlarged import Enlarged
+from ...shared.shards.enlarged import UpscalingCounter
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
     NAMED_CLIPS,
@@ -46,7 +46,7 @@ _REQUIRED = ("cameras", "depth", "flow")
 _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *EXCLUSION_COLUMNS, *WEIGHTING)
 
 
-class Items:
+class ItemReader:
     """Finds the curated clips that can be training samples of one shape, and reads each as a dictionary of tensors.
 
     It holds no rows of the selection, so it is cheap to send to a loader's workers. A partly usable clip is included if
@@ -66,7 +66,7 @@ class Items:
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
 
-        self._labels = _chosen_labels(labels)
+        self._labels = _parse_label_names(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
         self._missing_shards = check_current(out)
         self._dataset_folder = out
@@ -76,13 +76,13 @@ class Items:
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))
 
-        self.frames: int = frames or self._shortest()
+        self.frames: int = frames or self._find_shortest_length()
         self.counts: list[int] = []
         """The number of items in each row group of the selection."""
-        longest, sizes = self._survey()
+        longest, sizes = self._count_usable_clips()
         self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
 
-        enlarged = Enlarged()
+        enlarged = UpscalingCounter()
         for stored_size, count in sizes.items():
             enlarged.add(stored_size, self.size, count)
         if sentence := enlarged.describe("size"):
@@ -101,7 +101,7 @@ class Items:
                 f"{self._dataset_folder}: was curated again after this dataset object was created. Create the object again."
             )
         for kept in self._kept_rows(groups):
-            yield kept.filter((kept_lengths(kept) >= self.frames) & self._is_labeled(kept))
+            yield kept.filter((kept_lengths(kept) >= self.frames) & self._has_required_labels(kept))
 
     def read(self, row: ClipRow) -> Item:
         """Loads the clip that `row` describes as a training sample: a dictionary of tensors and metadata.
@@ -126,24 +126,24 @@ class Items:
             item["metric"] = scaled_label.metric
             item["scale_source"] = scaled_label.scale_source
 
-        arrays = dict(self._arrays(clip))
+        arrays = dict(self._resize_labels(clip))
         if weights is not None:
-            arrays.update(self._weight_arrays(weights))
+            arrays.update(self._resize_loss_weights(weights))
         return item | {name: torch.tensor(array) for name, array in arrays.items()}
 
-    def _shortest(self) -> int:
+    def _find_shortest_length(self) -> int:
         """Returns the default number of frames per sample: the length of the shortest clip that `curate` kept whole.
 
         If all clips are only partly usable, it is the length of the shortest usable frame range.
         """
         lengths = {True: set[int](), False: set[int]()}
         for kept in self._kept_rows():
-            rows = kept.filter((kept_lengths(kept) >= 2) & self._is_labeled(kept))
+            rows = kept.filter((kept_lengths(kept) >= 2) & self._has_required_labels(kept))
             for is_whole, length in zip(rows["keep"].to_pylist(), kept_lengths(rows).tolist()):
                 lengths[is_whole].add(length)
         return min(lengths[True] or lengths[False], default=2)
 
-    def _survey(self) -> tuple[int, Counter[tuple[int, int]]]:
+    def _count_usable_clips(self) -> tuple[int, Counter[tuple[int, int]]]:
         """Counts the usable clips of each row group into `counts`, and warns about clips that are left out.
 
         A clip is left out if it is too short or lacks a required label. Raises InputError if none remains.
@@ -156,7 +156,7 @@ class Items:
         longest = num_kept = num_short = num_unlabeled = 0
         for kept in self._kept_rows():
             is_long = kept_lengths(kept) >= self.frames
-            is_labeled = self._is_labeled(kept)
+            is_labeled = self._has_required_labels(kept)
             num_kept += len(kept)
             num_short += np.sum(~is_long)
             num_unlabeled += np.sum(~is_labeled)
@@ -188,7 +188,7 @@ class Items:
             rows = rows.filter((sampling_weights(rows) > 0) & ~in_shards(rows, self._missing_shards))
             yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
 
-    def _is_labeled(self, rows: pa.RecordBatch) -> np.ndarray:
+    def _has_required_labels(self, rows: pa.RecordBatch) -> np.ndarray:
         """Returns a boolean for each clip in `rows`: whether its shard stores all the required labels."""
         parts = rows["parts"]
         names = parts.flatten().field("name")
@@ -200,7 +200,7 @@ class Items:
             is_labeled &= np.isin(np.arange(len(rows)), row_of_part[np.asarray(is_of_label, bool)])
         return is_labeled
 
-    def _arrays(self, clip: AnnotatedClip) -> Iterator[tuple[str, np.ndarray]]:
+    def _resize_labels(self, clip: AnnotatedClip) -> Iterator[tuple[str, np.ndarray]]:
         """Yields (name, array) for the clip's frames and each requested label, resized and cropped to `size`."""
         view = Resize.covering(clip.shape[1:], self.size)
 
@@ -229,7 +229,7 @@ class Items:
             yield "scene_flow", resize_frames(view.nearest, motion.scene_flow)
             yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)
 
-    def _weight_arrays(self, weights: LabelWeights) -> Iterator[tuple[str, np.ndarray]]:
+    def _resize_loss_weights(self, weights: LabelWeights) -> Iterator[tuple[str, np.ndarray]]:
         """Yields (name, array) for the loss weights of each requested label, at the sample's length and size."""
         resize = Resize.covering(weights.clip.shape[1:], self.size).nearest_frames
         frames = slice(self.frames)
@@ -251,7 +251,7 @@ class Items:
             yield "along_weight", resize(scene_flow.along[frame_pairs])
 
 
-def _chosen_labels(labels: Collection[str] | None) -> set[str]:
+def _parse_label_names(labels: Collection[str] | None) -> set[str]:
     """Validates the names of the labels to read. None means all, and `motion` means `dynamic` and `scene_flow`."""
     chosen = set(_MEMBERS if labels is None else labels)
     if "motion" in chosen:

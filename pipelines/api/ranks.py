@@ -11,7 +11,7 @@ from webdataset.utils import pytorch_worker_info
 
 
 @dataclass(frozen=True, kw_only=True)
-class Prepared:
+class AccelerateLoaderInfo:
     """Describes a data loader from `Accelerator.prepare`, which reads all items and splits them among the ranks."""
 
     items_per_step: int
@@ -22,23 +22,23 @@ class Prepared:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Role:
+class RankInfo:
     """The rank of a process in distributed training, and the Accelerate loader that it reads through, if any."""
 
     rank: int
     num_ranks: int
     is_in_group: bool
     """Whether the ranks have a process group, so that one which takes more steps would wait for the others forever."""
-    prepared: Prepared | None
+    prepared: AccelerateLoaderInfo | None
 
 
-def find_role() -> Role:
+def detect_rank() -> RankInfo:
     """Detects this process's rank. A forked loader worker inherits it, but a spawned worker cannot detect it."""
     rank, num_ranks, _, _ = pytorch_worker_info()
     is_in_group = torch.distributed.is_available() and torch.distributed.is_initialized()
     loader = _find_prepared_loader()
-    prepared = None if loader is None else _describe(loader)
-    return Role(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared)
+    prepared = None if loader is None else _inspect_accelerate_loader(loader)
+    return RankInfo(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared)
 
 
 def _find_prepared_loader() -> Any:
@@ -57,7 +57,7 @@ def _find_prepared_loader() -> Any:
     return None
 
 
-def _describe(loader: Any) -> Prepared:
+def _inspect_accelerate_loader(loader: Any) -> AccelerateLoaderInfo:
     """Finds out how many items an Accelerate data loader reads per step, and whether it can only handle tensors."""
     from accelerate.data_loader import DataLoaderDispatcher, IterableDatasetShard
 
@@ -68,4 +68,4 @@ def _describe(loader: Any) -> Prepared:
 
     is_unchanged = isinstance(dataset, DataPipeline) and loader.collate_fn is default_collate
     needs_tensors = is_unchanged and isinstance(loader, DataLoaderDispatcher)
-    return Prepared(items_per_step=items_per_step, needs_tensors=needs_tensors)
+    return AccelerateLoaderInfo(items_per_step=items_per_step, needs_tensors=needs_tensors)

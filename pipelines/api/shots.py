@@ -17,7 +17,7 @@ from ...shared.errors import InputError
 from ...shared.scale import ScaleSource
 from ...shared.shards.kept import read_kept
 from ...shared.short_repr import ShortRepr
-from ..common.clip_filter import ClipFilter, why_none
+from ..common.clip_filter import ClipFilter, describe_left_out
 from ..export import shots
 from .clips import check_label_names
 
@@ -131,7 +131,7 @@ def read_shots(dataset: str | os.PathLike[str], *, kept: bool = False) -> Iterat
     groups = shots.choose_groups(dataset, ClipFilter(kept=kept), left_out)
     first_group = next(groups, None)
     if first_group is None:
-        raise InputError(f"{dataset}: no shot can be read ({why_none(left_out)})")
+        raise InputError(f"{dataset}: no shot can be read ({describe_left_out(left_out)})")
     return _solve_groups(shards.folder_of(dataset), itertools.chain([first_group], groups))
 
 

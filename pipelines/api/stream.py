@@ -19,8 +19,8 @@ from webdataset.compat import FluidWrapper
 from webdataset.utils import pytorch_worker_info
 
 from ...shared.errors import InputError
-from .items import Items, Split
-from .ranks import Role, find_role
+from .items import ItemReader, Split
+from .ranks import RankInfo, detect_rank
 
 log = logging.getLogger(__name__)
 
@@ -56,11 +56,11 @@ def stream_clips(
     ranks, a few are repeated, so that every rank takes the same number of steps. To resume training at epoch `n`,
     call `set_epoch(n)` on the stream, or on the loader that Accelerate prepared.
     """
-    items = Items(os.fspath(out), split, frames, size, labels, weights)
-    return _Pipeline(_Share(items, shuffle, seed)).map(items.read)
+    items = ItemReader(os.fspath(out), split, frames, size, labels, weights)
+    return _ClipPipeline(_DistributedRowSource(items, shuffle, seed)).map(items.read)
 
 
-class _Pipeline(FluidWrapper):
+class _ClipPipeline(FluidWrapper):
     """A `webdataset` pipeline of clips that can resume at any epoch, and that works with Accelerate.
 
     It passes the epoch length of `with_epoch` to its first stage, seeds shuffle stages reproducibly, and raises a clear
@@ -72,7 +72,7 @@ class _Pipeline(FluidWrapper):
         self.pipeline[0].set_epoch(epoch, has_epochs=self.nsamples > 0)
 
     def invoke(self, f: Any, *args: Any, **kwargs: Any) -> Any:
-        if isinstance(f, _Share):
+        if isinstance(f, _DistributedRowSource):
             return f(self._count_epoch_rows())
         if _is_filter(f, filters.shuffle) and f.kw.get("rng") is None and f.kw.get("seed") is None:
             return self._shuffle(f, *args)
@@ -125,7 +125,7 @@ def _refuse_text(item: Any) -> Any:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Reader:
+class _RoundRobinSlice:
     """The items that one loader worker gets when all workers of all ranks take turns.
 
     The worker is number `number` of `num_readers`, and takes `block` consecutive items in each turn.
@@ -145,13 +145,13 @@ class _Reader:
         return rounds * self.block + min(max(rest - self.number * self.block, 0), self.block)
 
 
-class _Share:
+class _DistributedRowSource:
     """The first stage of the stream, which yields the selection's rows for the calling rank and loader worker.
 
     It divides clips, not shards, so that all ranks get equally many.
     """
 
-    def __init__(self, items: Items, shuffle: bool, seed: int | None) -> None:
+    def __init__(self, items: ItemReader, shuffle: bool, seed: int | None) -> None:
         self._items = items
         self._first_items = np.cumsum([0, *items.counts])
         self._num_items = sum(items.counts)
@@ -167,20 +167,20 @@ class _Share:
         """The epoch that was last set."""
         self.start = ""
         """Identifies the seed, the reader and the position at which the last iteration of this process began."""
-        self._senders: dict[int, Role] = {}
+        self._senders: dict[int, RankInfo] = {}
         """The role of the process that pickled this object, by the ID of the process that unpickled it."""
 
-    def __getstate__(self) -> tuple[dict[str, Any], Role]:
-        return vars(self), find_role()
+    def __getstate__(self) -> tuple[dict[str, Any], RankInfo]:
+        return vars(self), detect_rank()
 
-    def __setstate__(self, state: tuple[dict[str, Any], Role]) -> None:
+    def __setstate__(self, state: tuple[dict[str, Any], RankInfo]) -> None:
         attributes, role = state
         vars(self).update(attributes, _senders={os.getpid(): role})
 
-    def role(self) -> Role:
+    def role(self) -> RankInfo:
         """Returns the rank of the calling process. A spawned worker has that of the process which started it."""
         is_spawned_worker = get_worker_info() is not None and os.getpid() in self._senders
-        return self._senders[os.getpid()] if is_spawned_worker else find_role()
+        return self._senders[os.getpid()] if is_spawned_worker else detect_rank()
 
     def set_epoch(self, epoch: int, *, has_epochs: bool) -> None:
         """Makes this rank's loader workers seek to the start of `epoch` when they next iterate.
@@ -188,7 +188,7 @@ class _Share:
         Where seeking could repeat clips that were just read, the workers continue from their position instead.
         `has_epochs` says whether `with_epoch` has set the length of an epoch.
         """
-        role = find_role()
+        role = detect_rank()
         is_next = has_epochs and self._epoch == epoch - 1  # a filter may have read further than the epoch's length
         is_after_break = role.prepared is not None and self._epoch == epoch  # accelerate counts only whole epochs
         is_pending = bool(self._pending_epoch[role.rank % MAX_LOCAL_RANKS, 0] >= 0)
@@ -205,7 +205,7 @@ class _Share:
         has_epochs = epoch_rows is not None
         role = self.role()
         _, _, worker, num_workers = pytorch_worker_info()
-        reader = self._reader(role, worker, num_workers, has_epochs)
+        reader = self._assign_slice(role, worker, num_workers, has_epochs)
         num_repeated = 0 if has_epochs or role.prepared else self._count_repeated(role)
         length = reader.count(self._num_items + num_repeated)
         if not length:
@@ -230,20 +230,20 @@ class _Share:
 
         # A worker that starts in the middle of a pass continues into the next one.
         pass_number, skipped = divmod(int(num_read), length)
-        rows = chain.from_iterable(self._pass(role, reader, pass_number + later, length) for later in (0, 1))
+        rows = chain.from_iterable(self._iterate_pass(role, reader, pass_number + later, length) for later in (0, 1))
         for row in islice(rows, skipped, skipped + length):
             num_read += 1
             yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
 
-    def _reader(self, role: Role, worker: int, num_workers: int, has_epochs: bool) -> _Reader:
+    def _assign_slice(self, role: RankInfo, worker: int, num_workers: int, has_epochs: bool) -> _RoundRobinSlice:
         rank, num_ranks = (0, 1) if role.prepared else (role.rank, role.num_ranks)
         block = role.prepared.items_per_step if role.prepared else 1
         number = worker * num_ranks + rank
         if has_epochs:  # a reader without a clip repeats that of another, or the other ranks would wait for its steps
             number %= math.ceil(self._num_items / block)
-        return _Reader(number=number, num_readers=num_workers * num_ranks, block=block)
+        return _RoundRobinSlice(number=number, num_readers=num_workers * num_ranks, block=block)
 
-    def _count_repeated(self, role: Role) -> int:
+    def _count_repeated(self, role: RankInfo) -> int:
         """Returns how many clips must be repeated per pass over the dataset, so that all ranks take equally many steps.
 
         Ranks without a process group do not wait for each other, so they repeat nothing.
@@ -258,13 +258,15 @@ class _Share:
             )
         return 0
 
-    def _seed_of(self, role: Role) -> int:
+    def _seed_of(self, role: RankInfo) -> int:
         if self._seed is not None:
             return self._seed
         # accelerate needs the same order on all ranks, and the seeds of torch often differ between them
         return 0 if role.prepared else self._torch_seed
 
-    def _pass(self, role: Role, reader: _Reader, pass_number: int, length: int) -> Iterator[dict[str, Any]]:
+    def _iterate_pass(
+        self, role: RankInfo, reader: _RoundRobinSlice, pass_number: int, length: int
+    ) -> Iterator[dict[str, Any]]:
         """Yields the metadata rows of one loader worker's clips, for one pass over the dataset.
 
         Each `pass_number` has its own shuffled order. A worker with fewer than `length` clips repeats one clip.
@@ -281,9 +283,9 @@ class _Share:
         yield from filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(worker_rows) if self._shuffle else worker_rows
 
         if length > reader.count(self._num_items):
-            yield self._row((pass_number + role.rank) % self._num_items)  # another clip in each pass
+            yield self._read_row((pass_number + role.rank) % self._num_items)  # another clip in each pass
 
-    def _row(self, item: int) -> dict[str, Any]:
+    def _read_row(self, item: int) -> dict[str, Any]:
         group = int(np.searchsorted(self._first_items, item, "right")) - 1
         (rows,) = self._items.rows([group])
         return rows.slice(item - self._first_items[group], 1).to_pylist()[0]

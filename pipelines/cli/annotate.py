@@ -83,7 +83,7 @@ def annotate(
             source_labels = given_labels.predict_for_auto(source, out, set_, video_folder)
             base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=source_labels)
         with messages.warnings_last():
-            cpu_options = recipes.without_gpu(recipe, out, on_cluster=address is not None)
+            cpu_options = recipes.cpu_fallback_overrides(recipe, out, on_cluster=address is not None)
             config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)
             if not redo:
                 config = recipes.with_saved_options(config, out)

@@ -28,24 +28,24 @@ class Commands(typer.Typer):
         register = super().command(*args, cls=Command, **options)
 
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
-            register(_with_checks(function))
+            register(_with_validated_arguments(function))
             return function
 
         return add
 
 
-def _with_checks(function: Callable[..., Any]) -> Callable[..., Any]:
+def _with_validated_arguments(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps a command's function, so that each argument is validated and its path expanded before the call."""
     parameters = inspect.signature(function).parameters
 
     @functools.wraps(function)
     def checked(**arguments: Any) -> Any:
-        return function(**{name: _check(value, parameters[name]) for name, value in arguments.items()})
+        return function(**{name: _validate_argument(value, parameters[name]) for name, value in arguments.items()})
 
     return checked
 
 
-def _check(value: Any, parameter: inspect.Parameter) -> Any:
+def _validate_argument(value: Any, parameter: inspect.Parameter) -> Any:
     """Validates a command-line argument, and returns it with `file://` and `~` expanded.
 
     Raises InputError if it is empty, or if it is a URL where the command needs a local path.
@@ -53,7 +53,7 @@ def _check(value: Any, parameter: inspect.Parameter) -> Any:
     from ...shared.files import paths
 
     if isinstance(value, list):
-        return [_check(element, parameter) for element in value]
+        return [_validate_argument(element, parameter) for element in value]
     if not isinstance(value, str):
         return value
 

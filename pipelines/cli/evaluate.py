@@ -186,7 +186,7 @@ def evaluate_model(
     from .. import recipes
     from ..evaluate.model import judge, run
 
-    options = judge.Networks(
+    options = judge.MetricNetworkPaths(
         subject=subject,
         background=background,
         image_background=image_background,

@@ -32,7 +32,7 @@ def ablate(
     """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to resume."""
     from .. import recipes
     from ..evaluate.experiments import ablation
-    from ..evaluate.model.judge import Networks
+    from ..evaluate.model.judge import MetricNetworkPaths
 
     ablation.ablate(
         out,
@@ -44,7 +44,7 @@ def ablate(
         clips=clips,
         steps=steps,
         at_once=at_once,
-        options=Networks(fid=fid, fvd=fvd),
+        options=MetricNetworkPaths(fid=fid, fvd=fvd),
     )
 
 

@@ -147,7 +147,7 @@ def generate(
         items = test_sets.read(table, test_set)
     elif image is not None and table is None and test_set is None:
         first_frame = photo.read(image)
-        items = [lists.Item(read_image=lambda: first_frame, prompt=prompt)]
+        items = [lists.GenerationInput(read_image=lambda: first_frame, prompt=prompt)]
     else:
         raise typer.BadParameter("expected either --image with its --prompt, or --list")
     conditions = {} if camera is None else {"camera": camera}

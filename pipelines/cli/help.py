@@ -16,17 +16,17 @@ class Command(TyperCommand):
         self.help = re.sub(r"(?<=\S)\n(?=\S)", " ", self.help or "")
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _name_values(super().get_params(ctx), ctx)
+        return _set_metavars(super().get_params(ctx), ctx)
 
 
 class Group(TyperGroup):
     """A group of commands whose help shows no Python types."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _name_values(super().get_params(ctx), ctx)
+        return _set_metavars(super().get_params(ctx), ctx)
 
 
-def _name_values(parameters: list[Any], context: Any) -> list[Any]:
+def _set_metavars(parameters: list[Any], context: Any) -> list[Any]:
     """Gives each parameter a readable placeholder for `--help`, such as `INTEGER` for `<int>`, unless it has one."""
     for parameter in parameters:
         if parameter.metavar is not None:

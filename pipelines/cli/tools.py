@@ -202,6 +202,6 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
         weights.show(base_weights.check(recipes.train_recipe(recipe, set_)))
         return
 
-    config = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), *set_])
+    config = recipes.annotate_recipe(recipe, [*recipes.cpu_fallback_overrides(recipe), *set_])
     weights.show(weights.check(config, recipe))
     weights.run_self_tests(config)

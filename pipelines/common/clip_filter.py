@@ -40,7 +40,7 @@ class ClipFilter:
         dataset was not curated.
         """
         if not self.kept:
-            return clips_of(dataset_folder, None, left_out, commercial=self.commercial)
+            return filter_index_rows(dataset_folder, None, left_out, commercial=self.commercial)
 
         check_current(dataset_folder)
         pixel_filter = PixelFilter.of(read_schema(dataset_folder).metadata)
@@ -54,10 +54,12 @@ class ClipFilter:
             id_hashes.append(hash_texts(used["clip_id"]))
             ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
-        rows = clips_of(dataset_folder, np.concatenate(id_hashes), left_out, commercial=self.commercial)
+        rows = filter_index_rows(dataset_folder, np.concatenate(id_hashes), left_out, commercial=self.commercial)
 
         def make_kept_row(row: IndexRow) -> IndexRow:
-            return _kept_row(folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixel_filter)
+            return _add_exclusions(
+                folder, row, ranges.get(row["clip_id"]), excluded.get(row["clip_id"], {}), pixel_filter
+            )
 
         return map_ahead(make_kept_row, rows, folder, depth=_ROWS_AHEAD)
 
@@ -70,7 +72,7 @@ def _exclusions_of(selected: SelectionRow) -> ColumnValues:
     return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
 
 
-def _kept_row(
+def _add_exclusions(
     folder: str, row: IndexRow, frames: Frames | None, exclusions: ColumnValues, pixels: PixelFilter
 ) -> IndexRow:
     """Returns a clip's index row with the frame range and the pixel exclusions that `curate` chose for it.
@@ -104,7 +106,7 @@ def _kept_row(
     )
 
 
-def clips_of(
+def filter_index_rows(
     dataset_folder: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool
 ) -> Iterator[IndexRow]:
     """Yields the index row of each labeled clip that passes the curation and licence filters, without duplicates.
@@ -128,6 +130,6 @@ def clips_of(
                 yield row
 
 
-def why_none(left_out: Counter[str]) -> str:
+def describe_left_out(left_out: Counter[str]) -> str:
     """Lists the most frequent reasons why clips were left out, for the error that no clip remains."""
     return "; ".join(f"{count} {reason}" for reason, count in left_out.most_common(3)) or "it has none"

@@ -20,7 +20,7 @@ CARD = "README.md"
 _SEAL = "\n<!-- worldreel replaces this card only while it has the checksum "
 
 
-def repository(dest: str, kind: Kind) -> str | None:
+def parse_repository(dest: str, kind: Kind) -> str | None:
     """Extracts USER/NAME from an `hf://` address, or returns None if `dest` is a folder.
 
     Raises InputError if the address is not valid for this kind of repository.

@@ -65,7 +65,7 @@ def resolve(
 
     if saved is not None and recipe_name is None:
         recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
-        if options := _name_changes(CurateRecipe(), recipe, only_from=saved):
+        if options := _format_changed_options(CurateRecipe(), recipe, only_from=saved):
             notes.append(
                 f"Using the options of the previous run ({options}). To return to the defaults, add `--recipe default`."
             )
@@ -73,17 +73,17 @@ def resolve(
         recipe = _with_absolute_files(recipes.curate_recipe(recipe_name or "default", overrides))
         if saved is not None and saved.splits.given is True:  # else videos that were trained on would be held out
             recipe = precedence.fill(recipe, {"splits": {"given": True}})
-        if saved is not None and (dropped := _name_changes(recipe, saved)):
+        if saved is not None and (dropped := _format_changed_options(recipe, saved)):
             notes.append(f"`--recipe` replaces the options of the previous run ({dropped}).")
 
-    _check_addresses(recipe)
+    _check_list_urls(recipe)
     notes += _describe_implied_exclusions(recipe)
 
     # Reviews are stored with the dataset, so the file that they came from may be gone by now.
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
-    earlier_marks = {} if fresh or revokes_all else _read_marks(dataset_folder, saved, notes)
+    earlier_marks = {} if fresh or revokes_all else _read_previous_reviews(dataset_folder, saved, notes)
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
-    is_gone = not reviews_file and saved is not None and file and file == saved.reviews and _is_gone(file)
+    is_gone = not reviews_file and saved is not None and file and file == saved.reviews and _is_unavailable(file)
     marks = reviews.update(earlier_marks, None if is_gone else file)
     if num_reused := sum(marks.get(clip) == mark for clip, mark in earlier_marks.items()):
         clips = "1 clip" if num_reused == 1 else f"{num_reused} clips"
@@ -105,18 +105,18 @@ def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
                 )
 
 
-def _check_addresses(recipe: CurateRecipe) -> None:
+def _check_list_urls(recipe: CurateRecipe) -> None:
     """Raises InputError if the recipe's `keep_list` or `drop_list` is a URL that cannot be downloaded."""
     for option in clip_lists.OPTIONS:
         uri = getattr(recipe, option)
-        if uri and files.is_web(uri) and _is_gone(uri):
+        if uri and files.is_web(uri) and _is_unavailable(uri):
             raise InputError(
                 f"{uri}: this list of clips cannot be downloaded. If the URL was signed, pass it again with "
                 f"`--set {option}=URL`, because signatures are never stored. To stop using the list, add `--set {option}=null`."
             )
 
 
-def _is_gone(file: str) -> bool:
+def _is_unavailable(file: str) -> bool:
     """Returns whether a file is missing, or is a URL that cannot be read, such as one without its signature."""
     try:
         return not files.exists(file)
@@ -154,7 +154,7 @@ def read_options(dataset_folder: str) -> CurateRecipe | None:
         ) from None
 
 
-def _read_marks(dataset_folder: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
+def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
     """Reads the manual reviews of the previous `curate` run, by clip ID.
 
     Earlier releases stored only the path of the reviews file. If that file is missing, only the rejections can be
@@ -165,7 +165,7 @@ def _read_marks(dataset_folder: str, saved: CurateRecipe | None, notes: list[str
     if saved is None or not saved.reviews:
         return {}
 
-    marks = upgrade.marks_in_selection(dataset_folder)
+    marks = upgrade.recover_reviews(dataset_folder)
     if files.exists(saved.reviews):
         return reviews.update(marks, saved.reviews)
     notes.append(
@@ -180,7 +180,7 @@ def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[An
     return differences(before, now)
 
 
-def _name_changes(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRecipe | None = None) -> str:
+def _format_changed_options(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRecipe | None = None) -> str:
     """Lists the options in which `recipe` differs from `base`, as `--set` takes them. Thresholds come last.
 
     With `only_from`, it lists only the values that this other recipe has too.

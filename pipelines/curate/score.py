@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict, cast
 
 from ...curate import measure
-from ...curate.missing_scores import InstalledChecks, Missing
+from ...curate.missing_scores import InstalledChecks, MissingScores
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
@@ -167,7 +167,7 @@ class _Indexes:
         results = {}
         for update in updates:
             # The shard's new version must not depend on the order in which its clips finished.
-            result = current.corrected(self._result(update.name), dict(sorted(update.values.items())))
+            result = current.with_corrections(self._result(update.name), dict(sorted(update.values.items())))
             facts = {name: fact for name, fact in result.facts.items() if name != _ATTEMPTS}
             if update.attempts:
                 facts[_ATTEMPTS] = " ".join(sorted(update.attempts))
@@ -275,7 +275,7 @@ class _Scoring:
         if missing.checks:
             update.attempts.add(self._hash_attempt(row, missing))
 
-    def _hash_attempt(self, row: IndexRow, missing: Missing) -> str:
+    def _hash_attempt(self, row: IndexRow, missing: MissingScores) -> str:
         """Hashes what decides whether the missing scores can be measured. Captions and embeddings may come later."""
         versions = [self._checks.versions[check] for check in missing.checks]
         return digest([row["clip_id"], row["caption"], bool(row["embedding"]), missing.names, versions], size=6)

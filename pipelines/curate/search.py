@@ -30,24 +30,27 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
         if as_json:
             print(json.dumps(clip, ensure_ascii=False))
         elif sys.stdout.isatty():
-            messages.result(*_lines_for_people(clip))
+            messages.result(*_format_for_terminal(clip))
         else:
             verdict = "in part" if clip["verdict"] == "dropped" and clip.get("kept_frames") else clip["verdict"]
-            reasons = "; ".join(_in_words(clip["reasons"], as_stored=True))
+            reasons = "; ".join(_format_reasons(clip["reasons"], as_stored=True))
             messages.result("  ".join((clip["clip_id"], f"{verdict:<9}", clip["source"] or "-", reasons)))
 
 
-def _lines_for_people(clip: dict[str, Any]) -> list[str]:
+def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
     """Formats a clip as a line with its ID, verdict and source, and an indented line for each reason against it."""
     state = {"annotated": "labeled", "screened": "skipped"}.get(clip["verdict"], clip["verdict"])
     if state in ("kept", "dropped"):
         outcome = "flag" if clip["reasons"] else "pass"
         state = plain_verdict(clip | {"keep": state == "kept", "outcome": outcome}).lower()
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
-    return [f"{clip['clip_id']}  {state:<13}  {source}", *(f"  {reason}" for reason in _in_words(clip["reasons"]))]
+    return [
+        f"{clip['clip_id']}  {state:<13}  {source}",
+        *(f"  {reason}" for reason in _format_reasons(clip["reasons"])),
+    ]
 
 
-def _in_words(reasons: list[str], *, as_stored: bool = False) -> list[str]:
+def _format_reasons(reasons: list[str], *, as_stored: bool = False) -> list[str]:
     """Returns each complaint, followed by the scores that cause it."""
     complaints = plain_reasons(reasons, as_stored=as_stored)
     return [f"{words} ({scores})" if scores else words for words, scores in complaints.items()]
@@ -79,7 +82,7 @@ def show_similar(
         hashes = hash_texts(ids)
         return is_other & (np.searchsorted(wanted, hashes, "right") > np.searchsorted(wanted, hashes))
 
-    matches = nearest(dataset_folder, _query(dataset_folder, text, like), top, is_wanted)
+    matches = nearest(dataset_folder, _embed_query(dataset_folder, text, like), top, is_wanted)
     for clip in matches.rows.to_pylist():
         fields = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
         print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(fields)))
@@ -89,11 +92,11 @@ def show_similar(
         )
 
 
-def _query(dataset_folder: str, text: str | None, like: str | None) -> np.ndarray:
+def _embed_query(dataset_folder: str, text: str | None, like: str | None) -> np.ndarray:
     """Returns the embedding to search for: that of the clip `like`, or else `text` encoded by the dataset's model."""
     from ...annotate.text.embedding import Embedding, Encoder
     from ...curate.find import find_row
-    from ..annotate.captions import model_of_run
+    from ..annotate.captions import read_saved_model
 
     if like is not None:
         if not (embedding := find_row(dataset_folder, like)["embedding"]):
@@ -101,14 +104,14 @@ def _query(dataset_folder: str, text: str | None, like: str | None) -> np.ndarra
         return np.array(embedding, np.float32)
 
     shards.folder_of(dataset_folder)  # refuses a folder that does not exist
-    if not isinstance(model := model_of_run(dataset_folder, "embedding"), Embedding):
+    if not isinstance(model := read_saved_model(dataset_folder, "embedding"), Embedding):
         raise InputError(f"{dataset_folder}: has no embeddings to search; {_how_to_embed(dataset_folder)}")
 
     from transformers import logging
 
     logging.set_verbosity_error()
     logging.disable_progress_bar()
-    return Encoder(model.changed(gpus=0)).of_text(text or "")
+    return Encoder(model.changed(gpus=0)).embed_text(text or "")
 
 
 def _how_to_embed(dataset_folder: str) -> str:
@@ -134,12 +137,12 @@ def _has_reason(reasons: list[str], text: str) -> bool:
 
     It may match their stored wording, their printed wording, or that of an earlier release.
     """
-    piped_wording = "; ".join(_in_words(reasons, as_stored=True))
+    piped_wording = "; ".join(_format_reasons(reasons, as_stored=True))
     former_wording = piped_wording
     for complaint, former_complaint in FORMER_COMPLAINTS.items():
         former_wording = former_wording.replace(complaint, former_complaint)
 
-    wordings = ("; ".join(reasons), "; ".join(_in_words(reasons)), piped_wording, former_wording)
+    wordings = ("; ".join(reasons), "; ".join(_format_reasons(reasons)), piped_wording, former_wording)
     return any(text in wording for wording in wordings)
 
 

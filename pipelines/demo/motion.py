@@ -11,14 +11,14 @@ from ...train.config.model import SHIPPED
 from ...train.models import world_model
 from ...train.run.monitoring import motion, predictions, sheet
 from ...train.step import stages
-from .page import MOTION, Motion
+from .page import MOTION, MotionErrors
 
 NUM_SHOWN = 2
 """The number of windows that are drawn, evenly spread over the clip."""
 
 
 @torch.no_grad()
-def read_motion(demo_folder: Path, clip_id: str) -> Motion | None:
+def evaluate_included_decoder(demo_folder: Path, clip_id: str) -> MotionErrors | None:
     """Runs the included geometry decoder on a labeled clip, and saves an image of its predictions below the labels.
 
     Returns the relative errors of camera rotation and scene flow, or None if the clip lacks a label.
@@ -41,4 +41,4 @@ def read_motion(demo_folder: Path, clip_id: str) -> Motion | None:
     sheet.write(demo_folder / MOTION, rows)
 
     errors = motion.measure_motion(predicted, windows).relative()
-    return Motion(rotation=errors.get("rotation"), scene_flow=errors.get("scene_flow"))
+    return MotionErrors(rotation=errors.get("rotation"), scene_flow=errors.get("scene_flow"))

@@ -28,7 +28,7 @@ _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))
 
 
 @dataclass(frozen=True, kw_only=True)
-class Training:
+class TrainingSummary:
     """The results of the demo's training run, as its web page shows them."""
 
     num_steps: int
@@ -38,7 +38,7 @@ class Training:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Motion:
+class MotionErrors:
     """The errors of the included decoder on a real clip, measured against the clip's labels."""
 
     rotation: float | None
@@ -61,8 +61,8 @@ class Page:
     root: Path
     has_depth_network: bool
     cards: Sequence[Card] = ()
-    training: Training | None = None
-    motion: Motion | None = None
+    training: TrainingSummary | None = None
+    motion: MotionErrors | None = None
     is_finished: bool = False
 
     @property

@@ -27,7 +27,7 @@ def generate_room(demo_folder: Path) -> None:
     pairs = []
     for number, path in enumerate(FREE_PATHS, 1):
         ground_truth = rooms.clip(HELD_OUT[0], **size.model_dump(), path=path)
-        conditions = {"camera": paths.fit(paths.CameraPath.of(ground_truth), *ground_truth.shape)}
+        conditions = {"camera": paths.fit(paths.CameraPath.from_clip(ground_truth), *ground_truth.shape)}
         clip = generate_clip(ground_truth.rgb[0], ground_truth.caption, conditions)
         pairs.append((clip, ground_truth))
         columns = [

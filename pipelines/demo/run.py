@@ -22,7 +22,7 @@ from ..common import viewer
 from ..curate.run import report
 from ..export import look
 from . import footage, training
-from .page import INDEX, MOTION, PATHS, UPDATE, Page, Training, describe_clip
+from .page import INDEX, MOTION, PATHS, UPDATE, Page, TrainingSummary, describe_clip
 
 POLL_S = 1.0
 """How often the demo looks for its first labeled clip."""
@@ -41,7 +41,7 @@ def run_demo(folder: str) -> None:
         output.write(
             folder, kinds.DEMO, working=(footage.LIST, footage.DUPLICATE, log.name, INDEX, MOTION, PATHS, UPDATE)
         ),
-        training.prepared(demo_folder / "data", run_folder, log) as trainer,
+        training.start_process(demo_folder / "data", run_folder, log) as trainer,
     ):
         page = _annotate(demo_folder, log)
         page.cards = _curate(demo_folder, log, when_selected=trainer.begin)
@@ -69,7 +69,7 @@ def _annotate(demo_folder: Path, log: Path) -> Page:
     dataset_folder = str(demo_folder / "data")
     video_list = demo_folder / footage.LIST
     messages.result("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos")
-    footage.write_list(video_list)
+    footage.write_video_list(video_list)
 
     auto_recipe, warning = recipes.choose_and_fetch(dataset_folder)
     recipe = recipes.annotate_recipe(auto_recipe, ["cut.keep_rest=false"])  # one clip of each shot keeps the demo short
@@ -84,16 +84,16 @@ def _annotate(demo_folder: Path, log: Path) -> Page:
         page.write()
         messages.result(f"You can open {page.path} now. It shows the first clip in 3-D, and updates as the demo runs.")
 
-    with _as_soon_as_possible(show_first_clip):
+    with _retry_in_background(show_first_clip):
         summary = annotate(str(video_list), dataset_folder, recipe)
     messages.result(str(summary))
-    with _logged_to(log):
+    with _redirect_output_to(log):
         summary.report()
     return page
 
 
 @contextlib.contextmanager
-def _as_soon_as_possible(action: Callable[[], None]) -> Iterator[None]:
+def _retry_in_background(action: Callable[[], None]) -> Iterator[None]:
     """Retries `action` in a background thread while the `with` block runs, until it no longer raises InputError.
 
     If the action has not succeeded by the end of the block, it is called once more in the calling thread.
@@ -149,7 +149,7 @@ def _showing_order(card: gallery.Card) -> tuple[bool, bool, int]:
 def _show_motion(page: Page) -> None:
     from . import motion  # a slow import, which must not delay the first clip
 
-    page.motion = motion.read_motion(page.root, page.cards[0].clip_id)
+    page.motion = motion.evaluate_included_decoder(page.root, page.cards[0].clip_id)
     page.write()
 
 
@@ -160,7 +160,7 @@ def _generate_room(demo_folder: Path, log: Path) -> None:
         room.generate_room(demo_folder)
 
 
-def _describe_training(run_folder: Path) -> Training:
+def _describe_training(run_folder: Path) -> TrainingSummary:
     """Prints how well the demo's finished training run did, and returns a summary for the results page."""
     # These imports are slow, and must not delay the first clip.
     from ...train.run.checkpoint import record
@@ -169,7 +169,7 @@ def _describe_training(run_folder: Path) -> Training:
     history = record.of_model(run_folder / "model")
     outputs = history.outputs if history else []
     messages.result(*outputs)
-    return Training(
+    return TrainingSummary(
         num_steps=sum(phase.steps for phase in training.recipe().phases),
         outputs=outputs,
         has_predictions=(run_folder / predictions.FILE_NAME).exists(),
@@ -180,13 +180,13 @@ def _describe_training(run_folder: Path) -> Training:
 def _step(title: str, log: Path) -> Iterator[None]:
     """Prints the title, and appends what the step itself prints to the log."""
     messages.result(title)
-    with _logged_to(log):
+    with _redirect_output_to(log):
         messages.result("", title)
         yield
 
 
 @contextlib.contextmanager
-def _logged_to(log: Path) -> Iterator[None]:
+def _redirect_output_to(log: Path) -> Iterator[None]:
     """Appends standard output and standard error to the file `log` within the `with` block."""
     with (
         log.open("a", encoding="utf-8", buffering=1) as file,

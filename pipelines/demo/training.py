@@ -26,7 +26,7 @@ def recipe() -> TrainRecipe:
     return recipes.train_recipe("decoder", OPTIONS)
 
 
-class Trainer:
+class TrainingProcess:
     """A handle to the demo's training subprocess, which waits until `begin` is called."""
 
     def __init__(self, process: "subprocess.Popen[bytes]", log: Path) -> None:
@@ -46,7 +46,7 @@ class Trainer:
 
 
 @contextlib.contextmanager
-def prepared(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator[Trainer]:
+def start_process(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator[TrainingProcess]:
     """Starts the demo's training subprocess, which loads its libraries and then waits for the handle's `begin`.
 
     If the `with` block ends early, the training saves a checkpoint and stops.
@@ -58,7 +58,7 @@ def prepared(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator[Trai
 
     with process:
         try:
-            yield Trainer(process, log)
+            yield TrainingProcess(process, log)
         finally:
             process.terminate()
 

@@ -29,7 +29,7 @@ from .manifest import VideoBatch, estimate_bytes, saved_recipe
 from .progress import Progress
 from .tars import NAME
 from .task_arguments import AnnotateArguments, CutArguments, DraftRow, PackArguments, VideoToPack
-from .tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
+from .tasks import TIME_LIMITS, Failure, PendingTask, Task, TaskKind, is_given_up
 
 FindRows = Callable[[VideoBatch, Entry], Sequence[ColumnValues]]
 """Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.DatasetContents.rows`."""
@@ -78,11 +78,11 @@ def find_waiting(dataset_folder: str, clip_id: str | None) -> str | None:
     """Returns the URI of a labeled clip that is not yet in a shard: the one with this ID, or without an ID any."""
     folders = filter(files.exists, artifacts_folders(dataset_folder))
     waiting = (uri for folder in folders for uri in files.list_files(folder, (".clip",)))
-    return next((uri for uri in waiting if clip_id is None or _name(uri) == f"{clip_id}.clip"), None)
+    return next((uri for uri in waiting if clip_id is None or _file_name(uri) == f"{clip_id}.clip"), None)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Leftovers:
+class SavedBatchState:
     """The work that earlier commands did on a batch of videos, as read from storage so that `annotate` can resume."""
 
     sizes: dict[str, int]
@@ -90,7 +90,7 @@ class Leftovers:
     failures: dict[str, list[Failure]]
     rows: dict[str, Sequence[ColumnValues]]
     """The index rows that existing shards have of each video."""
-    lists: dict[str, list[cut_list.Listed]]
+    lists: dict[str, list[cut_list.ListedClip]]
     """The clips that were found in each video."""
     cut: set[str]
     """The keys of the videos that were cut to their end."""
@@ -100,7 +100,7 @@ class FirstClips(NamedTuple):
     """Clips of a video that is still being cut."""
 
     key: str
-    clips: list[cut_list.Listed]
+    clips: list[cut_list.ListedClip]
     share: float
     """The share of the video's duration that is cut."""
 
@@ -157,14 +157,14 @@ class OpenBatch:
         self._failures: dict[str, list[Failure]] = {}
         """The failures from before `annotate` resumed, by key."""
 
-    def read_leftovers(self, find_rows: FindRows) -> Leftovers:
+    def read_leftovers(self, find_rows: FindRows) -> SavedBatchState:
         """Reads the clip lists, labeled clips and failures that earlier commands saved for this batch of videos."""
         files.sweep(self.folder)
         sizes = files.sizes(self.folder)
         failures = self._read_failures()
 
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
-        complete = {key: uri for key, uri in uris.items() if _name(uri) in sizes}
+        complete = {key: uri for key, uri in uris.items() if _file_name(uri) in sizes}
         lists = dict(zip(complete, files.for_each(cut_list.read, complete.values())))
         given_up = {key for key in uris if is_given_up(failures.get(key, []), self._fleet)}
         lists |= {key: list(cut_list.read_unfinished(uris[key])) for key in given_up}
@@ -176,17 +176,17 @@ class OpenBatch:
                 files.remove(files.join(self.folder, name))
 
         rows = {key: find_rows(self._batch, entry) for key, entry in self.entries.items()}
-        return Leftovers(sizes=sizes, failures=failures, rows=rows, lists=lists, cut=complete.keys() - given_up)
+        return SavedBatchState(sizes=sizes, failures=failures, rows=rows, lists=lists, cut=complete.keys() - given_up)
 
-    def open(self, saved_state: Leftovers) -> list[Pending]:
+    def open(self, saved_state: SavedBatchState) -> list[PendingTask]:
         """Restores the batch's progress from earlier commands, and returns the tasks that remain."""
         self._sizes = saved_state.sizes
         self._failures = saved_state.failures
-        shard_statistics.add_batch(self._progress, [shard_statistics.of_rows(self._batch.finished_rows)])
+        shard_statistics.add_batch(self._progress, [shard_statistics.summarize_rows(self._batch.finished_rows)])
 
-        tasks: list[Pending] = []
+        tasks: list[PendingTask] = []
         for key in self.entries:
-            self._add_found(key, saved_state.rows[key])
+            self._add_stored_rows(key, saved_state.rows[key])
             tasks += self._add_clips(key, saved_state.lists.get(key, []))
             if key in self._packed or key in saved_state.cut:
                 self._finish_cut(key, has_failed=key in self._packed)
@@ -197,7 +197,7 @@ class OpenBatch:
                 tasks += self._add_task("cut", key, key, arguments)
         return tasks
 
-    def _add_found(self, key: str, rows: Sequence[ColumnValues]) -> None:
+    def _add_stored_rows(self, key: str, rows: Sequence[ColumnValues]) -> None:
         """Counts a video's clips that are already in shards as done, and remembers those that must be relabeled."""
         for row in rows:
             if not row["is_replaced"]:
@@ -224,22 +224,22 @@ class OpenBatch:
             if cut_list.has_started(uri, num_known, names) and (
                 clips := list(cut_list.read_unfinished(uri, num_known))
             ):
-                new_clips.append(FirstClips(key, clips, _share_cut(self.entries[key], clips[-1])))
+                new_clips.append(FirstClips(key, clips, _estimate_cut_fraction(self.entries[key], clips[-1])))
         return new_clips
 
-    def add_first_clips(self, first_clips: list[FirstClips]) -> list[Pending]:
+    def add_first_clips(self, first_clips: list[FirstClips]) -> list[PendingTask]:
         """Returns labeling tasks for the clips found so far in videos that are still being cut.
 
         It also extrapolates each video's total number of clips for the progress bar.
         """
-        tasks: list[Pending] = []
+        tasks: list[PendingTask] = []
         for key, clips, share in first_clips:
             if key in self.missing:
                 tasks += self._add_clips(key, clips)
-                self._expect(key, round(self._num_clips[key] / share))
+                self._set_expected_clips(key, round(self._num_clips[key] / share))
         return tasks
 
-    def add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
+    def add_clips(self, key: str, clips: list[cut_list.ListedClip]) -> list[PendingTask]:
         """Marks a video as completely cut, and returns labeling tasks for its new clips."""
         tasks = self._add_clips(key, clips)
         self._finish_cut(key)
@@ -249,16 +249,16 @@ class OpenBatch:
         self.missing.discard(key)
         self._progress.videos_cut += not has_failed
         self._progress.videos_failed += has_failed
-        self._expect(key, self._num_clips[key])
+        self._set_expected_clips(key, self._num_clips[key])
 
-    def _expect(self, key: str, num_clips: int) -> None:
+    def _set_expected_clips(self, key: str, num_clips: int) -> None:
         """Records the expected number of a video's clips, which replaces the estimate from its file size."""
         if key not in self._num_expected:
             self._progress.cut_bytes += estimate_bytes(self.entries[key])
         self._progress.cut_clips += num_clips - self._num_expected[key]
         self._num_expected[key] = num_clips
 
-    def _add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
+    def _add_clips(self, key: str, clips: list[cut_list.ListedClip]) -> list[PendingTask]:
         """Registers the new clips of the video `key`, and returns tasks for those that still need labeling.
 
         A clip needs no task if it is unsuitable, or if its labels are already in a shard or a temporary file.
@@ -267,7 +267,7 @@ class OpenBatch:
         self._num_clips[key] += len(clips)
         self._progress.listed_clips += len(clips)
 
-        tasks: list[Pending] = []
+        tasks: list[PendingTask] = []
         for clip in clips:
             self._clips[clip.clip_id] = (key, clip.uri, clip.number)
             self._unused[key] = clip.row.get("unused")
@@ -285,10 +285,10 @@ class OpenBatch:
             elif size := self._sizes.get(f"{clip.clip_id}.clip", 0):
                 self.finish_clip(clip.clip_id, size, clip.row["num_frames"] / clip.row["fps"])
             else:
-                tasks += self._add_clip(clip.clip_id)
+                tasks += self._add_labeling_task(clip.clip_id)
         return tasks
 
-    def _add_clip(self, clip_id: str) -> list[Pending]:
+    def _add_labeling_task(self, clip_id: str) -> list[PendingTask]:
         """Returns a list with the task that labels a clip, or an empty list if the clip has failed too often."""
         key, uri, number = self._clips[clip_id]
         arguments = AnnotateArguments(
@@ -300,16 +300,16 @@ class OpenBatch:
 
     def _add_task(
         self, kind: TaskKind, key: str, video: str, arguments: CutArguments | AnnotateArguments
-    ) -> list[Pending]:
+    ) -> list[PendingTask]:
         """Creates a cutting or labeling task and returns it in a list, which is empty if it has failed too often."""
-        task = self._task(kind, key, arguments)
-        pending = Pending(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
+        task = self._make_task(kind, key, arguments)
+        pending = PendingTask(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
         if self.give_up(pending):
             return []
         self.missing.add(key)
         return [pending]
 
-    def _task(self, kind: TaskKind, key: str, arguments: Mapping[str, Any]) -> Task:
+    def _make_task(self, kind: TaskKind, key: str, arguments: Mapping[str, Any]) -> Task:
         timeout_s = getattr(self._fleet, TIME_LIMITS[kind])
         num_bytes = {"cut": _CUT_BYTES, "annotate": self._clip_bytes, "pack": _PACK_BYTES}[kind]
         return Task(kind=kind, key=key, batch=self.name, arguments=arguments, timeout_s=timeout_s, num_bytes=num_bytes)
@@ -329,20 +329,20 @@ class OpenBatch:
         """Whether all rows are in committed tars."""
         return not (self.missing or self._packing or any(self._rows.values()))
 
-    def pack_tasks(self, is_taken: Callable[[str], bool]) -> list[Pending]:
+    def pack_tasks(self, is_taken: Callable[[str], bool]) -> list[PendingTask]:
         """Returns a list with the task that packs the batch's next shard, if all clips of that shard are finished.
 
         A batch packs one shard at a time. `is_taken` says whether a shard name is already in use.
         """
         if self._packing:
             return []
-        for name, video_keys, max_clips in self._next_tars(is_taken):
-            rows = self._next_rows(video_keys, max_clips)
+        for name, video_keys, max_clips in self._list_next_shards(is_taken):
+            rows = self._collect_shard_rows(video_keys, max_clips)
             if rows:
                 return [self._begin_packing(name, rows)]
         return []
 
-    def _begin_packing(self, name: str, rows: list[tuple[str, DraftRow]]) -> Pending:
+    def _begin_packing(self, name: str, rows: list[tuple[str, DraftRow]]) -> PendingTask:
         """Creates the task that writes the shard `name`. `rows` has the video key and the index row of each clip."""
         videos: list[VideoToPack] = [
             {
@@ -355,10 +355,10 @@ class OpenBatch:
         arguments = PackArguments(
             name=name, folder=self.folder, shards_uri=self._folders.shards, videos=videos, spent=self._spent
         )
-        self._packing = self._task("pack", name, arguments)
-        return Pending(task=self._packing, uri=name)
+        self._packing = self._make_task("pack", name, arguments)
+        return PendingTask(task=self._packing, uri=name)
 
-    def finish_pack(self, damaged: list[str]) -> list[Pending]:
+    def finish_pack(self, damaged: list[str]) -> list[PendingTask]:
         """Marks the clips of the shard that was just written as packed.
 
         If the temporary files of the clips `damaged` were unreadable, no shard was written. It then returns the tasks
@@ -369,7 +369,7 @@ class OpenBatch:
         self._packing = None
         if damaged:
             self._progress.annotated -= len(damaged)
-            return [pending for clip_id in damaged for pending in self._add_clip(clip_id)]
+            return [pending for clip_id in damaged for pending in self._add_labeling_task(clip_id)]
 
         self._spent = []
         for video in task.arguments["videos"]:
@@ -381,7 +381,7 @@ class OpenBatch:
                     self._spent.append(row["clip_id"])
         return []
 
-    def _next_tars(self, is_taken: Callable[[str], bool]) -> Iterator[tuple[str, list[str], int]]:
+    def _list_next_shards(self, is_taken: Callable[[str], bool]) -> Iterator[tuple[str, list[str], int]]:
         """Yields the shards that could be packed next, each as its name, its videos' keys and its most clips.
 
         All short videos share one series of shards, and each long video has a series of its own.
@@ -402,7 +402,7 @@ class OpenBatch:
             self._next_number[series] += 1
         return name, self._next_number[series]
 
-    def _next_rows(self, keys: list[str], size: int) -> list[tuple[str, DraftRow]]:
+    def _collect_shard_rows(self, keys: list[str], size: int) -> list[tuple[str, DraftRow]]:
         """Collects the video key and index row of each clip for the next shard, or none if a clip is still unfinished.
 
         The shard takes up to `size` clips of the videos `keys`, in order. Skipped clips do not count against that.
@@ -435,7 +435,7 @@ class OpenBatch:
 
     # Failures
 
-    def record_failures(self, pending: Pending) -> list[FirstClips]:
+    def record_failures(self, pending: PendingTask) -> list[FirstClips]:
         """Writes the failed attempts of a task. For a video, it returns the clips that were listed before it failed."""
         uri = files.join(self._folders.failures, self.name, f"{pending.task.key}.json")
         attempts = [
@@ -445,7 +445,7 @@ class OpenBatch:
         files.write_whole(uri, json.dumps(content, indent=1).encode())
         return self._read_first_clips([pending.task.key]) if pending.task.kind == "cut" else []
 
-    def give_up(self, pending: Pending) -> bool:
+    def give_up(self, pending: PendingTask) -> bool:
         """Marks a video or clip as failed if it has no attempt left. Returns False if it may be tried again."""
         failures = pending.failures
         key = pending.task.key
@@ -457,15 +457,15 @@ class OpenBatch:
         self._progress.add_reason("failed", files.printable(pending.uri), self.failed[key])
         if pending.task.kind == "cut":
             self._finish_cut(key, has_failed=True)
-            self._rows[key][key] = _failed_row(self.entries[key], self.failed[key])
+            self._rows[key][key] = _make_failed_row(self.entries[key], self.failed[key])
         return True
 
     def _read_failures(self) -> dict[str, list[Failure]]:
         folder = files.join(self._folders.failures, self.name)
-        return {_name(uri).removesuffix(".json"): read_failures(uri) for uri in failure_files(folder)}
+        return {_file_name(uri).removesuffix(".json"): read_failures(uri) for uri in failure_files(folder)}
 
 
-def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
+def _estimate_cut_fraction(entry: Entry, last: cut_list.ListedClip) -> float:
     """Returns the fraction of a video's duration up to the clip `last`, or 1 if its frame rate is too uneven."""
     video = cut_list.read_span(last.uri, last.number).video
     reached = (last.row["last_frame"] + 1) / video.fps
@@ -473,7 +473,7 @@ def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
     return (reached - entry.start) / (end - entry.start) if entry.start < reached < end else 1.0
 
 
-def _failed_row(entry: Entry, reason: str) -> DraftRow:
+def _make_failed_row(entry: Entry, reason: str) -> DraftRow:
     """Creates the index row of a video that could not be cut."""
     stated = {"dataset": entry.dataset, "caption": entry.caption, "licence": entry.licence, "reason": reason}
     scores = {SCORE + name: score for name, score in entry.scores.items()}
@@ -490,7 +490,7 @@ def read_failures(uri: str) -> list[Failure]:
     return [Failure(**attempt) for attempt in json.loads(files.read_bytes(uri))["attempts"]]
 
 
-def _name(uri: str) -> str:
+def _file_name(uri: str) -> str:
     return uri.rpartition("/")[2]
 
 

@@ -99,7 +99,7 @@ class Manifest:
         self.open_bytes = 0
         """The size of the videos in unfinished batches."""
         for uri in self._files:
-            self._count(list(read(uri)))
+            self._register_videos(list(read(uri)))
 
     @property
     def num_videos(self) -> int:
@@ -136,7 +136,7 @@ class Manifest:
         uri = f"{first_file.rpartition('-')[0]}-{len(self._files):06d}.jsonl"
 
         try:
-            new_videos = enumerate(with_stamps(self._next_videos(count).values()))
+            new_videos = enumerate(with_stamps(self._take_new_videos(count).values()))
             videos = [(self._next_batch + number // self._videos_per_batch, entry) for number, entry in new_videos]
             self.is_listed = len(videos) < FILE_VIDEOS
             if not videos:
@@ -146,11 +146,11 @@ class Manifest:
             self._entries = None  # whoever tries again needs the same videos: list from the start
             raise
 
-        self._count(videos)
+        self._register_videos(videos)
         self._files.append(uri)
         return True
 
-    def _next_videos(self, count: int) -> dict[int, Entry]:
+    def _take_new_videos(self, count: int) -> dict[int, Entry]:
         """Takes up to `count` videos from the source that the manifest lacks, and returns them by their keys' hashes.
 
         Of several videos with the same key, the first is taken.
@@ -164,7 +164,7 @@ class Manifest:
                 new_videos.setdefault(key, entry)
         return new_videos
 
-    def _count(self, videos: list[tuple[int, Entry]]) -> None:
+    def _register_videos(self, videos: list[tuple[int, Entry]]) -> None:
         """Adds pairs of batch number and video to the known videos, the batch count and the unfinished bytes."""
         batch_numbers = {batch for batch, _ in videos}
         self.num_batches += len(batch_numbers)

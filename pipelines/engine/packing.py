@@ -7,7 +7,7 @@ from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards import lone_tars
-from ...shared.shards.members import restate
+from ...shared.shards.members import update_metadata
 from ...shared.shards.row_types import ColumnValues
 from ..sources import Entry
 from . import shard_statistics
@@ -29,13 +29,13 @@ def pack(*, name: str, folder: str, shards_uri: str, videos: list[VideoToPack], 
     if not files.exists(files.join(shards_uri, f"{name}.parquet")):
         try:
             shards.write_shard(shards_uri, name, (clip for video in videos for clip in _read_video(folder, video)))
-        except _Damaged as damaged:
+        except _DamagedClipError as damaged:
             return {"missing": list(damaged.args)}
     statistics = shard_statistics.read(files.join(shards_uri, f"{name}.tar"))
     return {"missing": [], "sha256": shards.tar_sha256(shards_uri, name), "sums": statistics}
 
 
-class _Damaged(Exception):
+class _DamagedClipError(Exception):
     """Raised with the ID of a clip that has no readable artifact."""
 
 
@@ -45,10 +45,10 @@ def _read_video(folder: str, video: VideoToPack) -> Iterator[Item]:
     sha256 = read_source_hash(folder, entry)
     for row in video["rows"]:
         heartbeat.move_on()
-        yield _restate(_read_row(folder, row | {"source_sha256": sha256}), entry.stated)
+        yield _update_metadata(_read_labeled_clip(folder, row | {"source_sha256": sha256}), entry.stated)
 
 
-def _read_row(folder: str, row: DraftRow) -> Item:
+def _read_labeled_clip(folder: str, row: DraftRow) -> Item:
     """Reads a labeled clip from its temporary file, and returns its ID, its tar members and its complete index row.
 
     A clip has no members if it was skipped or failed, or if its labels stay in an earlier tar (`is_stored`).
@@ -60,11 +60,11 @@ def _read_row(folder: str, row: DraftRow) -> Item:
         _, members, complete_row = shards.read_artifact(clip_uri(folder, clip_id))
     except InputError:
         files.remove(clip_uri(folder, clip_id))
-        raise _Damaged(clip_id) from None
+        raise _DamagedClipError(clip_id) from None
     return clip_id, members, complete_row | {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
 
 
-def _restate(clip: Item, metadata: DraftRow) -> Item:
+def _update_metadata(clip: Item, metadata: DraftRow) -> Item:
     """Writes a video's current caption, licence and other metadata into a clip's index row and JSON member."""
     clip_id, members, row = clip
     if "caption" in metadata and row.get(
@@ -77,4 +77,4 @@ def _restate(clip: Item, metadata: DraftRow) -> Item:
     corrected = {name: metadata[name] for name in ("caption", "licence") if metadata.get(name, row[name]) != row[name]}
     row = {**row, **metadata}
     facts = {name: row.get(name) for name in ("source", *lone_tars.PACKED)}  # the video may have been moved since
-    return clip_id, {**members, "json": restate(members["json"], **corrected, **facts)}, row
+    return clip_id, {**members, "json": update_metadata(members["json"], **corrected, **facts)}, row

@@ -10,7 +10,7 @@ from itertools import islice
 from queue import SimpleQueue
 
 from ...shared.errors import InputError, StorageError
-from .tasks import RULES, Done, Failure, Outcome, Pending, Task, is_given_up
+from .tasks import RULES, Done, Failure, Outcome, PendingTask, Task, is_given_up
 from .workers.pool import WorkerPool
 
 
@@ -49,7 +49,7 @@ class _Dispatcher:
         """The name of the machine on which each worker was started last."""
         self._waiting_alone = deque[Task]()
         self._running_alone: set[int] = set()
-        self._retried: dict[str, Pending] = {}
+        self._retried: dict[str, PendingTask] = {}
         """The unfinished tasks that have failed before, by their keys."""
         self._failed_starts = Counter[int]()
         """How often in a row each worker has failed to start. A lost machine fails many workers, but each only once."""
@@ -136,7 +136,7 @@ class _Dispatcher:
 
     def _retry(self, task: Task, failure: Failure) -> bool:
         """Queues a failed task again, unless it has no attempt left. Returns whether it was queued."""
-        pending = self._retried.setdefault(task.key, Pending(task=task, uri=""))
+        pending = self._retried.setdefault(task.key, PendingTask(task=task, uri=""))
         if not failure.starting and not self._use_attempt(pending, failure):
             return False
 
@@ -144,7 +144,7 @@ class _Dispatcher:
         queue.appendleft(task)
         return True
 
-    def _use_attempt(self, pending: Pending, failure: Failure) -> bool:
+    def _use_attempt(self, pending: PendingTask, failure: Failure) -> bool:
         """Counts a failed attempt of a task, and returns whether another one is left."""
         if failure.kind == "exception":  # it would only recur
             return False

@@ -151,7 +151,7 @@ class Progress:
         """Writes `progress.json` for `worldreel status`, and `metrics.prom` for a Prometheus node exporter."""
         with suppress(files.StorageError):
             files.write_whole(files.join(dataset_folder, "progress.json"), json.dumps(vars(self), indent=1).encode())
-            files.write_whole(files.join(dataset_folder, "metrics.prom"), self._prometheus().encode())
+            files.write_whole(files.join(dataset_folder, "metrics.prom"), self._format_for_prometheus().encode())
 
     @classmethod
     def read(cls, dataset_folder: str) -> "Progress":
@@ -167,7 +167,7 @@ class Progress:
             values = json.loads(files.read_bytes(uri))
         return cls(**values | {name: Counter(values[name]) for name in ("screened", "failed")})
 
-    def _prometheus(self) -> str:
+    def _format_for_prometheus(self) -> str:
         """Formats all numeric fields as gauges in the text format of Prometheus."""
         lines: list[str] = []
         for name, value in vars(self).items():

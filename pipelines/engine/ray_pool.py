@@ -100,18 +100,18 @@ class RayPool:
     def start(self, number: int) -> Future[Outcome]:
         """Starts or restarts a worker in its Ray actor, after reconnecting to the cluster if necessary."""
         if not self._ray.is_initialized():
-            self._connect_again()
+            self._reconnect()
         try:
-            actor = self._actors[number] = self._actor_of_group(number)
+            actor = self._actors[number] = self._get_or_create_actor(number)
         except Exception as error:  # the head is gone
-            return completed_future(_vanished(error))
+            return completed_future(_describe_lost_worker(error))
         return self._call(actor, "start", number)
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
         actor = self._actors.get(number)
         if actor is None or actor.is_lost:
             # the task is not tried, so that idle workers of a lost machine cost it nothing
-            return completed_future(replace(_vanished("it was idle"), starting=True))
+            return completed_future(replace(_describe_lost_worker("it was idle"), starting=True))
         return self._call(actor, "run", number, task)
 
     def close(self) -> None:
@@ -125,7 +125,7 @@ class RayPool:
     def _groups(self) -> dict[int, list[int]]:
         return {number: group for group in groups(self.workers) for number in group}
 
-    def _actor_of_group(self, number: int) -> _Actor:
+    def _get_or_create_actor(self, number: int) -> _Actor:
         """Returns the Ray actor that hosts this worker, and creates it if it does not exist or has died.
 
         A live actor is never replaced, because other workers of the same group may be busy in it.
@@ -138,7 +138,7 @@ class RayPool:
         for actor in actors:
             self._ray.kill(actor.handle)
         reserved = self.workers[number].networks or self.workers[number]
-        remote = self._ray.remote(_Group).options(
+        remote = self._ray.remote(_WorkerGroupActor).options(
             num_cpus=reserved.cpus,
             num_gpus=reserved.gpus,
             max_concurrency=len(numbers),
@@ -147,7 +147,7 @@ class RayPool:
         )
         return _Actor(remote.remote([self.workers[other] for other in numbers]), numbers)
 
-    def _connect_again(self) -> None:
+    def _reconnect(self) -> None:
         """Reconnects to the Ray cluster once its head node is back. Raises InputError if that takes too long."""
         self._actors.clear()
         log.warning(f"--address {self._address}: the head of the cluster is unreachable; waiting for it")
@@ -176,7 +176,7 @@ class RayPool:
                 message = f"its machine had no memory left, and Ray ended its worker ({one_line(error)})"
                 outcome.set_result(Failure(kind="no memory left", message=message))
             else:
-                outcome.set_result(_vanished(error))
+                outcome.set_result(_describe_lost_worker(error))
 
         def forward_result(done: Future[Outcome]) -> None:
             try:
@@ -198,14 +198,14 @@ def list_machines(address: str) -> list[Machine]:
         return pool.machines()
 
 
-def _vanished(error: Exception | str) -> Failure:
+def _describe_lost_worker(error: Exception | str) -> Failure:
     why = one_line(error)
     if "WrongClusterID" in why:  # only a remote client can connect to a new cluster
         why = "the head of the cluster was restarted: run the same command again to resume"
     return Failure(kind="vanished", message=f"its worker was lost together with its machine or Ray actor ({why})")
 
 
-class _Group:
+class _WorkerGroupActor:
     """The Ray actor that runs a group of worker processes on one machine of the cluster."""
 
     def __init__(self, workers: Sequence[Worker]) -> None:

@@ -27,7 +27,7 @@ COLUMNS = ("clip_id", "source", "num_frames", "height", "width", "fps", "unused"
 _MAX_INDEXES_FOR_FORMATS = 100
 
 
-def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
+def summarize_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
     """Summarizes a shard's index rows for progress reports: clip counts, failures, videos, durations and formats."""
     clips = Progress()
     videos = set[str]()
@@ -50,7 +50,7 @@ def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
         kind: examples if kind in clips.failed else examples[:1] for kind, examples in clips.examples.items()
     }
     sums |= {"videos": " ".join(sorted(videos)), "uncut": " ".join(sorted(failed_videos)), "unused": unused}
-    sums["time"] = vars(source_time.of_rows(rows))
+    sums["time"] = vars(source_time.sum_durations(rows))
     sums["formats"] = vars(formats)
     return {name: value for name, value in sums.items() if value}
 
@@ -58,10 +58,10 @@ def of_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
 def read(tar: str) -> Sums:
     """Sums the index of the tar at this URI."""
     (table,) = shards.iter_index(tar, COLUMNS)
-    return of_rows(table.to_pylist())
+    return summarize_rows(table.to_pylist())
 
 
-def of_tars(dataset_folder: str, results: Sequence[RecordEntry]) -> list[Sums]:
+def load_for_tars(dataset_folder: str, results: Sequence[RecordEntry]) -> list[Sums]:
     """Returns the statistics of each tar. Those that the dataset's record lacks are computed from the tar's index."""
     uris = [files.join(dataset_folder, result.files[1]) for result in results if FACT not in result.facts]
     missing = iter(files.for_each(read, uris))
@@ -71,7 +71,7 @@ def of_tars(dataset_folder: str, results: Sequence[RecordEntry]) -> list[Sums]:
 def count_source_time(dataset_folder: str, results: Mapping[str, RecordEntry]) -> source_time.SourceTime:
     """Adds up how much of the videos' duration became clips, over all current shards of a dataset."""
     time = source_time.SourceTime()
-    for statistics in of_tars(dataset_folder, _current_tars(results)):
+    for statistics in load_for_tars(dataset_folder, _current_tars(results)):
         time.add(statistics["time"])
     return time
 

@@ -44,7 +44,7 @@ class SourceTime:
         return self.lost[_CAUSES[LEFTOVER]]
 
 
-def of_rows(rows: Iterable[Mapping[str, Any]]) -> SourceTime:
+def sum_durations(rows: Iterable[Mapping[str, Any]]) -> SourceTime:
     """Adds up, from index rows, how many seconds of video became labeled clips, and why the rest did not."""
     time = SourceTime()
     for row in rows:

@@ -33,7 +33,7 @@ FailureKind = Literal[
 
 
 @dataclass(frozen=True, kw_only=True)
-class Rule:
+class RetryRule:
     """The retry policy for one kind of task failure, such as a crash or a timeout."""
 
     blames: bool = False
@@ -50,16 +50,16 @@ class Rule:
     """A worker that fails to start this often in a row is left out of a cluster, or stops a local command."""
 
 
-RULES: dict[FailureKind, Rule] = {
-    "refused": Rule(blames=True, attempts=1, starts=1),
-    "exception": Rule(blames=True, starts=3),
-    "crash": Rule(blames=True, starts=3),
-    "timeout": Rule(blames=True, starts=3),
-    "out of memory": Rule(blames=True, alone=True, starts=3),
-    "killed": Rule(attempts=10, then="crash"),
-    "no memory left": Rule(attempts=10, wait_s=1.0, alone=True),
-    "vanished": Rule(attempts=10),
-    "storage": Rule(wait_s=1.0),
+RULES: dict[FailureKind, RetryRule] = {
+    "refused": RetryRule(blames=True, attempts=1, starts=1),
+    "exception": RetryRule(blames=True, starts=3),
+    "crash": RetryRule(blames=True, starts=3),
+    "timeout": RetryRule(blames=True, starts=3),
+    "out of memory": RetryRule(blames=True, alone=True, starts=3),
+    "killed": RetryRule(attempts=10, then="crash"),
+    "no memory left": RetryRule(attempts=10, wait_s=1.0, alone=True),
+    "vanished": RetryRule(attempts=10),
+    "storage": RetryRule(wait_s=1.0),
 }
 MAX_WAIT_S = 30.0
 
@@ -146,7 +146,7 @@ class Device(NamedTuple):
 
 
 @dataclass(kw_only=True, eq=False)
-class Pending:
+class PendingTask:
     """An unfinished task with the history of its failed attempts, which decides whether and where it is retried."""
 
     task: Task

@@ -32,7 +32,7 @@ from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..engine.batch import find_waiting
 from . import shots
 from .formats import ply as ply_files
-from .shots.overview import overview
+from .shots.overview import make_overview
 
 log = logging.getLogger(__name__)
 
@@ -95,14 +95,14 @@ def look(
     pages = {}
     for piece, link in zip(pieces, links):
         if piece is not main_piece:
-            pages[link.file] = _render_piece(dataset_folder, piece, {"": _as_clip(piece)}, links)
+            pages[link.file] = _render_shot_page(dataset_folder, piece, {"": _as_clip(piece)}, links)
 
     clip = _as_clip(main_piece)
     clips = {"": clip}
     if beside is not None:
         counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
         clips = {Path(dataset_folder).name: clip, Path(beside).name: _as_clip(counterpart)}
-    pages[MAIN_PAGE] = _render_piece(dataset_folder, main_piece, clips, links)
+    pages[MAIN_PAGE] = _render_shot_page(dataset_folder, main_piece, clips, links)
     page = write_pages(pages, to)
 
     if ply is not None:
@@ -126,7 +126,7 @@ def find_clip(dataset_folder: str, clip_id: str | None) -> tuple[IndexRow, Annot
     running, finished clips are found even if their shard is not complete yet.
     """
     try:
-        row = find_row(dataset_folder, clip_id or _default_id(dataset_folder))
+        row = find_row(dataset_folder, clip_id or _choose_default_clip(dataset_folder))
     except InputError:
         if (unpacked_clip := find_waiting(files.absolute(dataset_folder), clip_id)) is None:
             raise
@@ -183,14 +183,14 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
 
 
 def _as_clip(shot: shots.Shot) -> AnnotatedClip:
-    return overview(shot, MAX_SHOT_FRAMES) if len(shot.rows) > 1 else next(shot.clips())
+    return make_overview(shot, MAX_SHOT_FRAMES) if len(shot.rows) > 1 else next(shot.clips())
 
 
 def _link_to(piece: shots.Shot, file: str) -> clip_page.PieceLink:
     return clip_page.PieceLink(piece.name, file, piece.rows[0]["first_frame"], piece.rows[-1]["last_frame"])
 
 
-def _render_piece(
+def _render_shot_page(
     dataset_folder: str, shot: shots.Shot, clips: Mapping[str, AnnotatedClip], links: Sequence[clip_page.PieceLink]
 ) -> str:
     """Renders the HTML page of a shot, which is one clip or several joined clips.
@@ -218,12 +218,12 @@ def _render_piece(
 def _default_id_for_shot(dataset_folder: str) -> str | None:
     """Returns a clip of a video that has several clips. None means that the usual default clip is as good as any."""
     long_videos = find_long_videos(dataset_folder)
-    if not long_videos or find_row(dataset_folder, _default_id(dataset_folder))["source"] in long_videos:
+    if not long_videos or find_row(dataset_folder, _choose_default_clip(dataset_folder))["source"] in long_videos:
         return None
     return next(iter(long_videos.values()))
 
 
-def _default_id(dataset_folder: str) -> str:
+def _choose_default_clip(dataset_folder: str) -> str:
     """Returns the ID of the kept clip with the fewest warnings or, if none is kept, of the first labeled clip."""
     if (selection := read_selection(dataset_folder, ["clip_id", "keep", "reasons", "shard"])) is not None:
         kept = selection.filter(selection["keep"])
@@ -241,7 +241,7 @@ def _default_id(dataset_folder: str) -> str:
     )
 
 
-def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
+def sample_point_cloud(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
     """Samples about `MAX_POINTS` pixels of a clip, and returns their world positions and colors.
 
     Static pixels come from all frames, and moving pixels only from the first.
@@ -263,7 +263,7 @@ def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.nd
 
 def as_ply(clip: AnnotatedClip) -> bytes:
     file = io.BytesIO()
-    ply_files.write(file, [points(clip)])
+    ply_files.write(file, [sample_point_cloud(clip)])
     return file.getvalue()
 
 

@@ -21,7 +21,7 @@ def has_index(row: ColumnValues) -> bool:
     return lone_tars.UNKNOWN_LICENCE not in (row.get("annotator_licences") or ())
 
 
-class Origin:
+class SourceDataset:
     """The dataset from which clips are exported or published. Its splits, licences and hashes are read on demand."""
 
     def __init__(self, out: str) -> None:

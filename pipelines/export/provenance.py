@@ -10,7 +10,7 @@ from typing import Any
 
 from ...shared.output import PackedFacts
 from ...shared.shards.row_types import IndexRow
-from .origin import Origin, has_index
+from .origin import SourceDataset, has_index
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,7 +21,7 @@ class Provenance:
     """
 
     dataset: list[str]
-    """The `Origin.identity` of the dataset."""
+    """The `SourceDataset.identity` of the dataset."""
     licences: dict[str, str | None]
     """The licence of each clip, by its ID."""
     label_hashes: dict[str, str] = field(default_factory=dict)
@@ -42,7 +42,9 @@ class Provenance:
     has_motion: bool = False
 
     @classmethod
-    def of_rows(cls, origin: Origin, rows: list[IndexRow], label_hashes: dict[str, str] | None = None) -> "Provenance":
+    def from_rows(
+        cls, origin: SourceDataset, rows: list[IndexRow], label_hashes: dict[str, str] | None = None
+    ) -> "Provenance":
         """Builds the provenance for an export of these clips. By default, label hashes are read from the shards."""
         if label_hashes is None:
             label_hashes = origin.hash_labels_by_id(rows)
@@ -85,7 +87,7 @@ ABSENT_SHARD = "a shard or its index is missing from the dataset; restore it"
 ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore it or run `worldreel curate`"
 
 
-def find_obstacle(origin: Origin, existing: Provenance, new: Provenance) -> str | None:
+def find_obstacle(origin: SourceDataset, existing: Provenance, new: Provenance) -> str | None:
     """Checks whether exporting a clip again would lose data that its existing export has.
 
     For example, the existing files may come from another dataset, or from a source video that is now missing. Returns a

@@ -18,7 +18,7 @@ _MAX_SHOWN = 10
 
 
 @dataclass(kw_only=True)
-class Report:
+class ExportReport:
     """Counts the clips that an export has written, reused, left out or failed on, and prints the summary."""
 
     filtered: Counter[str]
@@ -86,9 +86,9 @@ class Report:
             messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
         self.show_deletions()
 
-        self._warn(to)
+        self._show_warnings(to)
         if self.method_notes:
-            messages.note(*_name(self.method_notes))
+            messages.note(*_format_reasons(self.method_notes))
         show_units(self.scale_sources)
         if self.held_out:
             messages.note(
@@ -128,7 +128,7 @@ class Report:
         if not self.new + self.old:
             raise InputError(f"{to}: no clip could be exported, because all lack labels that this format needs")
 
-    def _warn(self, to: str) -> None:
+    def _show_warnings(self, to: str) -> None:
         """Prints the warnings of the exported clips, and lists the outdated, unselected, skipped and failed clips."""
         for note in self.notes[:_MAX_SHOWN]:
             messages.warning(note)
@@ -138,17 +138,19 @@ class Report:
             )
 
         if self.outdated:
-            messages.warning("The frames and labels of these clips were not updated:", *_name(self.outdated))
+            messages.warning("The frames and labels of these clips were not updated:", *_format_reasons(self.outdated))
         if self.unselected:
             messages.warning(
                 "This command does not select these clips, but their files stay. To delete them, add --redo.",
-                *_name(self.unselected),
+                *_format_reasons(self.unselected),
             )
         if self.unsuitable:
             count = number(len(self.unsuitable), "clip")
-            messages.warning(f"Left out {count} without the labels that this format needs:", *_name(self.unsuitable))
+            messages.warning(
+                f"Left out {count} without the labels that this format needs:", *_format_reasons(self.unsuitable)
+            )
         if self.failures:
-            messages.warning("These clips failed:", *_name(self.failures))
+            messages.warning("These clips failed:", *_format_reasons(self.failures))
 
 
 def show_filtered(reasons: Counter[str]) -> None:
@@ -163,7 +165,7 @@ def show_units(counts: Mapping[scale.ScaleSource, int]) -> None:
         say(f"Lengths in {number(counts[source], 'clip')} are in {scale.describe_unit(source)}.")
 
 
-def _name(reasons: Mapping[str, str]) -> list[str]:
+def _format_reasons(reasons: Mapping[str, str]) -> list[str]:
     lines = [f"{clip_id}: {reason}" for clip_id, reason in reasons.items()]
     if len(lines) <= _MAX_SHOWN or messages.is_verbose():
         return lines

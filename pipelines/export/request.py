@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ...curate.find import find_row
 from ...shared import config
 from ...shared.errors import InputError
-from ..common.clip_filter import ClipFilter, why_none
+from ..common.clip_filter import ClipFilter, describe_left_out
 from . import shots
 
 
@@ -17,7 +17,7 @@ class NoClipPasses(InputError):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Request:
+class ExportRequest:
     """The options of one `worldreel export` command that choose which clips to export.
 
     Unlike the format and the frame size, they may differ between commands that write to the same folder.
@@ -54,7 +54,7 @@ class Request:
         if self.clip_id is None:
             first_group = next(groups, None)
             if first_group is None:
-                raise NoClipPasses(f"{dataset_folder}: no clip can be exported ({why_none(left_out)})")
+                raise NoClipPasses(f"{dataset_folder}: no clip can be exported ({describe_left_out(left_out)})")
             return itertools.chain([first_group], groups)
 
         reason = find_row(dataset_folder, self.clip_id)["reason"] or "by --kept or --commercial"

@@ -22,10 +22,10 @@ from ..engine.cpu_workers import CpuWorkers
 from . import look, upgrade
 from .folder import ExportFolder, splits_file
 from .formats import single
-from .origin import Origin
+from .origin import SourceDataset
 from .provenance import Provenance, find_obstacle
-from .report import REDO_ADVICE, Report, show_units
-from .request import NoClipPasses, Request
+from .report import REDO_ADVICE, ExportReport, show_units
+from .request import ExportRequest, NoClipPasses
 from .sequence import ExportSequence
 from .source import SourceReader
 from .update import ExportUpdate
@@ -45,7 +45,7 @@ def export(
     if files.is_remote(to):
         raise InputError(f"{to}: is not a local folder. To export to a bucket, add --format.")
 
-    origin = Origin(dataset_folder)
+    origin = SourceDataset(dataset_folder)
     options_hash = config.digest([size, shot])
     with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target, _withdraw_removed(target, origin):
         joined = look.find_shot(dataset_folder, clip_id, join=shot)
@@ -58,7 +58,7 @@ def export(
         journal.record(files.absolute(dataset_folder), "exported", to=files.absolute(to), format=None)
         key = rows[0]["clip_id"]
         has_source_frames = size == "stored" or sequence.has_source_frames
-        provenance = replace(Provenance.of_rows(origin, rows), has_source_frames=has_source_frames)
+        provenance = replace(Provenance.from_rows(origin, rows), has_source_frames=has_source_frames)
         if not redo:
             _check_replacement(target, origin, options_hash, provenance)
         result = output.RecordEntry(fingerprint=options_hash, files=sorted(contents), facts=vars(provenance))
@@ -72,7 +72,7 @@ def export(
 
 
 @contextmanager
-def _withdraw_removed(target: Output, origin: Origin) -> Iterator[None]:
+def _withdraw_removed(target: Output, origin: SourceDataset) -> Iterator[None]:
     """Deletes a single-clip or single-shot export whose clips have all been removed from the dataset.
 
     If only some of its clips were removed, the `with` block is expected to overwrite the export. If the block raises
@@ -95,7 +95,7 @@ def _withdraw_removed(target: Output, origin: Origin) -> Iterator[None]:
         raise
 
 
-def _check_replacement(target: Output, origin: Origin, options_hash: str, new: Provenance) -> None:
+def _check_replacement(target: Output, origin: SourceDataset, options_hash: str, new: Provenance) -> None:
     """Raises InputError if a single-clip export would overwrite files of another clip or of other options.
 
     It also raises if the new files would lose data that the existing ones have. `--redo` skips this check.
@@ -153,16 +153,16 @@ def export_all(
     if format_.has_video and not isinstance(pixels, str) and (pixels[0] % 2 or pixels[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
 
-    origin = Origin(dataset_folder)
+    origin = SourceDataset(dataset_folder)
     settings = {"format": format_name, "size": size, "shot": shot}
-    request = Request(
+    request = ExportRequest(
         clip_id=clip_id and resolve_id(dataset_folder, clip_id),
         shard=current.split_uri(dataset_folder)[1],
         filters=ClipFilter(kept=kept, commercial=commercial),
         has_motion=format_name == "npz" and motion,
         redo=redo,
     )
-    report = Report(filtered=Counter())
+    report = ExportReport(filtered=Counter())
     try:
         groups = request.choose_groups(dataset_folder, report.filtered, shot=shot)
     except InputError as error:

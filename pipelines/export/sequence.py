@@ -131,7 +131,7 @@ class ExportSequence:
         try:
             full_size = self._sources.frames(first_clip.cut(0, 0), None).shape[1:3] if self._sources else stored_size
         except InputError as error:
-            self._without_source(error)
+            self._fall_back_to_stored_frames(error)
         if isinstance(size, str):
             self.view = Resize(
                 stored_size, full_size, (full_size[0] // 2 * 2, full_size[1] // 2 * 2) if even else full_size
@@ -162,12 +162,12 @@ class ExportSequence:
         """Yields the frames of all clips in order, at the size of the export, with the labels in `parts`."""
         start = 0
         for clip in self.clips(parts):
-            for t, image in enumerate(self._rgb(clip)):
+            for t, image in enumerate(self._read_rgb(clip)):
                 heartbeat.move_on()
                 yield Frame(start + t, self.view.rgb(image), clip, t, self.view)
             start += len(clip.rgb)
 
-    def _rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
+    def _read_rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads a clip's frames from its source video. Returns the stored frames if that is not wanted, or fails."""
         if self._sources is None:
             return clip.rgb
@@ -175,10 +175,10 @@ class ExportSequence:
             undistortion = self.shot.world.undistortion if self._undistort else None
             return self._sources.frames(clip, self.view.resized, undistortion)
         except InputError as error:
-            self._without_source(error)
+            self._fall_back_to_stored_frames(error)
             return clip.rgb
 
-    def _without_source(self, error: InputError) -> None:
+    def _fall_back_to_stored_frames(self, error: InputError) -> None:
         self._sources = None
         self.notes.append(
             f"the frames come from the shards, which may have a lower resolution, because its source cannot be read again "

@@ -8,7 +8,7 @@ from ...shared.clip import AnnotatedClip, Tracks
 from ...shared.geometry.resize import Resize
 from ...shared.labels.tracks import resting
 from ...shared.labels.tracks.queries import MOVING_QUERIES, SCENE_QUERIES, Queries, choose_queries
-from ...shared.labels.tracks.surfaces import Surfaces, find_missing
+from ...shared.labels.tracks.surfaces import Surfaces, find_missing_label
 from ...shared.labels.tracks.tracker import track
 from .sequence import ExportSequence
 from .shots.overview import join_tracks
@@ -31,7 +31,7 @@ def track_sequence(sequence: ExportSequence) -> tuple[Queries, Tracks]:
     colors = []
     start = 0
     for clip in sequence.clips(_PARTS):
-        if missing := find_missing(clip):
+        if missing := find_missing_label(clip):
             sequence.notes.append(
                 f"clip {clip.id} has no tracks, because it has no {missing} to compute point tracks from"
             )
@@ -61,7 +61,7 @@ def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.nda
     earlier = None
     for clip in sequence.clips(_PARTS):
         frames = slice(frames.stop, frames.stop + len(clip.rgb))
-        if find_missing(clip):
+        if find_missing_label(clip):
             earlier = None
             continue
 
@@ -75,7 +75,9 @@ def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.nda
         # Moving points are tracked on from the last frame of the previous clip.
         if earlier is not None:
             points = np.flatnonzero(~is_static & tracks.visible[frames.start - 1])
-            queries, has_crossed = _cross_seam(sequence, earlier, clip, tracks.p_world[frames.start - 1, points])
+            queries, has_crossed = _carry_to_next_clip(
+                sequence, earlier, clip, tracks.p_world[frames.start - 1, points]
+            )
             points = points[has_crossed]
             continued = track(clip, queries[has_crossed])
             tracks.valid[frames, points] = continued.valid
@@ -84,7 +86,7 @@ def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.nda
         earlier = clip
 
 
-def _cross_seam(
+def _carry_to_next_clip(
     sequence: ExportSequence, earlier: AnnotatedClip, later: AnnotatedClip, p_world: np.ndarray
 ) -> tuple[Queries, np.ndarray]:
     """Moves points from one clip's last frame to the next clip's first frame by optical flow.

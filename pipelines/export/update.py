@@ -21,10 +21,10 @@ from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade
 from .descriptions import Description, key_of
 from .folder import ExportFolder
-from .origin import Origin
+from .origin import SourceDataset
 from .provenance import ABSENT_SHARD, Provenance, find_obstacle
-from .report import Report
-from .request import Request
+from .report import ExportReport
+from .request import ExportRequest
 from .source import SourceReader
 from .worker import CorrectionArguments, ExportArguments
 
@@ -36,7 +36,7 @@ _COMPARING_THREADS = 32
 
 
 @dataclass(kw_only=True)
-class _Plan:
+class _ExportPlan:
     """A clip or shot that is to be exported, and whether the files of an earlier export can be reused for it."""
 
     group: shots.ClipGroup
@@ -60,7 +60,9 @@ class ExportUpdate:
     A *result* is the files of one clip or, with `--shot`, of the chosen clips of a shot. Its key names its first clip.
     """
 
-    def __init__(self, origin: Origin, folder: ExportFolder, request: Request, report: Report) -> None:
+    def __init__(
+        self, origin: SourceDataset, folder: ExportFolder, request: ExportRequest, report: ExportReport
+    ) -> None:
         self._origin = origin
         self._folder = folder
         self._request = request
@@ -74,7 +76,7 @@ class ExportUpdate:
             for clip_id in self._existing[key].clip_ids:
                 self._keys_by_clip[clip_id].append(key)
 
-        self._planned: dict[str, _Plan] = {}
+        self._planned: dict[str, _ExportPlan] = {}
         self._requested_ids: set[str] = set()
         self._current_keys: set[str] = set()
 
@@ -85,7 +87,7 @@ class ExportUpdate:
             if commit_queue.is_move(task):
                 queue.finish_move(outcome)
             elif isinstance(outcome, Done):
-                self._accept(self._planned.pop(task.key), outcome.value, task.arguments["staging"])
+                self._handle_worker_result(self._planned.pop(task.key), outcome.value, task.arguments["staging"])
             else:
                 self._fail(self._planned.pop(task.key), outcome.message)
             for move in queue.commit_batch():
@@ -106,7 +108,7 @@ class ExportUpdate:
         for key in sorted(self._existing.keys - self._current_keys):
             existing = self._existing[key]
             unwanted_ids = existing.clip_ids & self._origin.removed_ids
-            if knows_clips and self._is_responsible_for(existing):
+            if knows_clips and self._may_delete_unrequested(existing):
                 if self._origin.lacks_shard_of(existing.clip_ids) and not self._request.redo:
                     report.outdated |= dict.fromkeys(sorted(existing.clip_ids - unwanted_ids), ABSENT_SHARD)
                 else:
@@ -120,7 +122,7 @@ class ExportUpdate:
                 if not self._requested_ids:
                     report.unlist(existing.splits)
             else:
-                self._keep(key, unwanted_ids, has_failed=has_failed)
+                self._update_leftover(key, unwanted_ids, has_failed=has_failed)
         self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
 
     def _make_tasks(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> Iterator[Task]:
@@ -129,25 +131,25 @@ class ExportUpdate:
         plans = map(self._begin_plan, groups)
         while batch := list(islice(plans, _GROUPS_PER_BATCH)):
             with ThreadPoolExecutor(_COMPARING_THREADS if is_remote else 1) as threads:
-                list(threads.map(self._compare, filter(self._overlaps_existing, batch)))
+                list(threads.map(self._compare_with_existing, filter(self._overlaps_existing, batch)))
             for plan in batch:
                 if task := self._make_task(plan):
                     yield task
                 else:
                     cpu_workers.advance(len(plan.group.rows))
 
-    def _begin_plan(self, group: shots.ClipGroup) -> _Plan:
+    def _begin_plan(self, group: shots.ClipGroup) -> _ExportPlan:
         rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group.rows]
         solved_rows = [_without_ignored(row, needed=scale.COLUMNS) for row in group.solved_rows]
         self._requested_ids.update(row["clip_id"] for row in rows)
         group = shots.ClipGroup(rows=rows, solved_rows=solved_rows)
-        return _Plan(group=group, fingerprint=self._fingerprint(group), provenance=self._describe(group))
+        return _ExportPlan(group=group, fingerprint=self._fingerprint(group), provenance=self._build_provenance(group))
 
-    def _overlaps_existing(self, plan: _Plan) -> bool:
+    def _overlaps_existing(self, plan: _ExportPlan) -> bool:
         has_exported_clip = any(clip_id in self._keys_by_clip for clip_id in plan.provenance.clip_ids)
         return has_exported_clip or key_of(plan.first_id) in self._existing.keys
 
-    def _compare(self, plan: _Plan) -> None:
+    def _compare_with_existing(self, plan: _ExportPlan) -> None:
         """Finds out whether a clip's previously exported files can be reused, and stores the answer in `plan`.
 
         It reads from storage, so several threads run it at once. An unreadable shard is reported in `plan.error`.
@@ -162,14 +164,14 @@ class ExportUpdate:
 
         try:
             if key in self._existing.keys:
-                plan.provenance, plan.is_reusable = self._compare_with_result(key, plan)
+                plan.provenance, plan.is_reusable = self._check_reusability(key, plan)
             else:
                 label_hashes = self._origin.hash_labels_by_id(plan.group.solved_rows)
                 plan.provenance = replace(plan.provenance, label_hashes=label_hashes)
         except InputError as error:
             plan.error = str(error)
 
-    def _compare_with_result(self, key: str, plan: _Plan) -> tuple[Provenance, bool]:
+    def _check_reusability(self, key: str, plan: _ExportPlan) -> tuple[Provenance, bool]:
         """Checks whether the frames and labels exported under `key` are complete and still match the dataset.
 
         Returns the provenance that a new export would have, and whether the existing files can be reused.
@@ -198,7 +200,7 @@ class ExportUpdate:
             return new, False  # the video may be back
         return new, descriptions.has_scale_sources(description, group.solved_rows)
 
-    def _make_task(self, plan: _Plan) -> Task | None:
+    def _make_task(self, plan: _ExportPlan) -> Task | None:
         """Creates the worker task that exports a clip or shot, or that only updates its metadata.
 
         Returns None if the files are up to date, if they must not be replaced, or if the clip cannot be read.
@@ -227,7 +229,7 @@ class ExportUpdate:
         self._planned[plan.first_id] = plan
         return make_task(plan.first_id, arguments, num_clips=len(rows))
 
-    def _accept(self, plan: _Plan, answer: dict[str, Any], staging: str) -> None:
+    def _handle_worker_result(self, plan: _ExportPlan, answer: dict[str, Any], staging: str) -> None:
         """Queues the files that a worker has exported for their commit.
 
         They are discarded instead if the worker's machine does not see the source video, or if they would lose data
@@ -250,7 +252,7 @@ class ExportUpdate:
         else:
             self._queue_result(plan, description, answer["staged_files"])
 
-    def _queue_result(self, plan: _Plan, description: Description, staged_files: dict[str, StagedFile]) -> None:
+    def _queue_result(self, plan: _ExportPlan, description: Description, staged_files: dict[str, StagedFile]) -> None:
         """Counts an exported clip or shot in the report, and queues its files for the next commit."""
         self._report.add(description, is_new=bool(staged_files))
         if not description["sequences"]:
@@ -267,18 +269,18 @@ class ExportUpdate:
             keeps_other_files=plan.is_reusable,
         )
 
-    def _fail(self, plan: _Plan, reason: str) -> None:
+    def _fail(self, plan: _ExportPlan, reason: str) -> None:
         """Reports the clips of a group as failed. Their existing files stay."""
         self._report.failures |= {row["clip_id"]: reason for row in plan.group.rows}
 
-    def _describe(self, group: shots.ClipGroup) -> Provenance:
+    def _build_provenance(self, group: shots.ClipGroup) -> Provenance:
         """Describes the dataset, options and filters of a new export of these clips. Label hashes are added later."""
         rows = group.rows
 
         # `--kept` states its exclusions in columns that the index does not have.
         exclusions = [{name: row[name] for name in _without_ignored(row).keys() - _INDEX_COLUMNS} for row in rows]
         return replace(
-            Provenance.of_rows(self._origin, rows, label_hashes={}),
+            Provenance.from_rows(self._origin, rows, label_hashes={}),
             options_hash=config.digest([*self._list_options(group), exclusions], 8),
             request=self._request.hash_filters(),
             has_motion=self._request.has_motion,
@@ -320,7 +322,7 @@ class ExportUpdate:
             return True
         return False
 
-    def _is_responsible_for(self, existing: Provenance) -> bool:
+    def _may_delete_unrequested(self, existing: Provenance) -> bool:
         """Returns whether this command may delete previously exported clips that it no longer selects.
 
         It may if they were exported from the same dataset with the same filters, or if `--redo` replaces them.
@@ -333,7 +335,7 @@ class ExportUpdate:
             replaces_filters or existing.request == request.hash_filters()
         )
 
-    def _keep(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
+    def _update_leftover(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
         """Updates a previously exported clip or shot that this command has neither rewritten nor dropped.
 
         Its licences are refreshed. A sequence that consists only of `unwanted_ids` is deleted if its files are known.

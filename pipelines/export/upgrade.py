@@ -13,9 +13,9 @@ from ...shared.output import Output, RecordEntry
 from ..common.clip_filter import ClipFilter
 from ..engine import journal
 from . import descriptions
-from .origin import Origin, has_index
+from .origin import SourceDataset, has_index
 from .provenance import Provenance, Provenances
-from .request import Request
+from .request import ExportRequest
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
@@ -29,7 +29,7 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
         target.commit({key: RecordEntry(files=sorted({*entry.files, *names}), facts=entry.facts)})
 
 
-def read_provenances(target: Output, keys: set[str], origin: Origin, request: Request) -> Provenances:
+def read_provenances(target: Output, keys: set[str], origin: SourceDataset, request: ExportRequest) -> Provenances:
     """Reads from which dataset and with which options each clip or shot in an export folder was exported.
 
     Earlier releases did not store this, so it is reconstructed from the JSON metadata of their clips.
@@ -60,7 +60,7 @@ def read_provenances(target: Output, keys: set[str], origin: Origin, request: Re
         if any(_is_foreign(sequence, origin) for sequence in description["sequences"]):
             foreign_choices.add(choice)
 
-    requests = _recognize_choices(clips_by_choice, foreign_choices, target.folder, origin, request)
+    requests = _recover_filter_hashes(clips_by_choice, foreign_choices, target.folder, origin, request)
     for key in old_keys:
         choice = facts[key].get("choice")
         if choice in requests:
@@ -68,7 +68,7 @@ def read_provenances(target: Output, keys: set[str], origin: Origin, request: Re
     return provenances
 
 
-def _is_foreign(sequence: dict[str, Any], origin: Origin) -> bool:
+def _is_foreign(sequence: dict[str, Any], origin: SourceDataset) -> bool:
     """Returns whether the dataset knows neither the video nor the first clip of an exported sequence."""
     clip_id = sequence["clips"][0]["clip_id"]
     if clip_id in origin.clip_ids or clip_id in origin.removed_ids or origin.lacks_shard_of([clip_id]):
@@ -76,12 +76,12 @@ def _is_foreign(sequence: dict[str, Any], origin: Origin) -> bool:
     return sequence["source"] not in origin.sources
 
 
-def _recognize_choices(
+def _recover_filter_hashes(
     clips_by_choice: dict[str | None, set[str]],
     foreign_choices: set[str | None],
     export_folder: str,
-    origin: Origin,
-    request: Request,
+    origin: SourceDataset,
+    request: ExportRequest,
 ) -> dict[str | None, str]:
     """Works out which exports of an earlier release came from this dataset, and which clip filters they used.
 
@@ -113,7 +113,7 @@ def _recognize_choices(
     return filter_hashes
 
 
-def read_single_provenance(clip_id: str, result: RecordEntry, origin: Origin) -> Provenance:
+def read_single_provenance(clip_id: str, result: RecordEntry, origin: SourceDataset) -> Provenance:
     """Reads which dataset and inputs a single-clip export was made from.
 
     Earlier releases did not record the dataset, so it is assumed to be `origin`.

@@ -8,12 +8,12 @@ from ...shared.errors import InputError
 from ...shared.output.kinds import Kind
 from ...shared.process import messages
 from ...shared.shards import current
-from .origin import Origin
+from .origin import SourceDataset
 from .request import NoClipPasses
 
 
 @contextlib.contextmanager
-def withdraw_on_refusal(origin: Origin, copy_folder: str, kind: Kind) -> Iterator[None]:
+def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> Iterator[None]:
     """Checks a copy of a dataset, such as a publication, for removed or relicensed clips if updating it fails.
 
     If the `with` block raises InputError, a warning lists the tars that still hold such clips. If none of the copy's
@@ -28,7 +28,7 @@ def withdraw_on_refusal(origin: Origin, copy_folder: str, kind: Kind) -> Iterato
         raise
 
 
-def _withdraw(origin: Origin, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
+def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
     """Warns about removed or relicensed clips in a copy of a dataset, or empties the copy if no clip may stay."""
     # Another dataset may state other licences for the same clips, which is no reason to delete them.
     deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)
@@ -57,7 +57,7 @@ def _withdraw(origin: Origin, copy_folder: str, kind: Kind, *, no_clip_passes: b
     messages.result(f"Deleted all clips in {copy_folder}, because they were removed or their licences have changed.")
 
 
-def _is_copy_of(origin: Origin, copy_folder: str) -> bool:
+def _is_copy_of(origin: SourceDataset, copy_folder: str) -> bool:
     record = output.read(copy_folder)
     if record is None:
         return False

@@ -17,7 +17,7 @@ from ...shared.shards.row_types import IndexRow
 from ..engine.tasks import Task
 from . import commit_queue, descriptions, shots
 from .descriptions import Description
-from .origin import Origin
+from .origin import SourceDataset
 from .sequence import ExportSequence, Format, MissingLabels, SizeChoice
 from .source import SourceReader
 
@@ -65,7 +65,7 @@ class Exporter:
     """Stages the files of one clip, or of consecutive clips, for the command to commit."""
 
     def __init__(self, *, out: str, to: str, format_name: str, size: str, motion: bool) -> None:
-        self._origin = Origin(out)
+        self._origin = SourceDataset(out)
         self._export_folder = to
         self._read = functools.partial(read_kept, self._origin.shards)
         self._format = load_format(format_name, motion=motion)
@@ -115,7 +115,7 @@ class Exporter:
                 shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
             )
             try:
-                description["sequences"].append(self._write(sequence, stager))
+                description["sequences"].append(self._write_sequence(sequence, stager))
             except MissingLabels as error:
                 description.setdefault("left_out", {}).update({row["clip_id"]: str(error) for row in shot.rows})
             if self._size != "stored" and not sequence.has_source_frames:
@@ -129,7 +129,7 @@ class Exporter:
             for name, caption in descriptions.captions(description).items():
                 self._format.recaption(name, caption, self._export_folder, scratch)
 
-    def _write(self, sequence: ExportSequence, stager: _Stager) -> dict[str, Any]:
+    def _write_sequence(self, sequence: ExportSequence, stager: _Stager) -> dict[str, Any]:
         """Writes one sequence in the export format, and returns its metadata, such as its size and its licences.
 
         Raises MissingLabels if the sequence lacks a label that the format needs.

@@ -122,7 +122,7 @@ class ClipGenerator:
         Raises InputError for a condition that the model cannot follow.
         """
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
-        overlap, count = self._windows(size)
+        overlap, count = self._plan_windows(size)
         frames = self._frames or overlap + count * (size.frames - overlap)
 
         texts = {**self._default_texts, **texts}
@@ -135,7 +135,7 @@ class ClipGenerator:
     def measure_path(self, image: Image, values: np.ndarray) -> camera_range.Extent:
         """Measures how far a camera path goes within one window, which is all that the model sees at a time."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
-        overlap, count = self._windows(size)
+        overlap, count = self._plan_windows(size)
         pieces = (windows.cut_values(values, index, size.frames, overlap) for index in range(count))
         return camera_range.cover([camera_range.measure_path(torch.from_numpy(piece)) for piece in pieces])
 
@@ -149,14 +149,14 @@ class ClipGenerator:
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         return sampling.clip_id_of(image, prompt, str(size), self.settings, more, conditions=conditions)
 
-    def _windows(self, size: Size) -> tuple[int, int]:
+    def _plan_windows(self, size: Size) -> tuple[int, int]:
         """Returns the overlap in frames and the number of the sliding windows in which a video is generated."""
         num_prompts = 1 + len(self._then)
         overlap = self._overlap
         if overlap is None:  # a single step starts from noise alone: it sees one frame, not how objects moved before
             overlap = 1 if self._sampler.steps == 1 else min(9, size.frames - 4)
 
-        count = num_prompts if self._frames is None else windows.count(self._frames, size.frames, overlap)
+        count = num_prompts if self._frames is None else windows.count_windows(self._frames, size.frames, overlap)
         if count < num_prompts:
             raise InputError(
                 f"{self._frames} frames are too few for {num_prompts} prompts: each prompt needs its own window of "
@@ -174,7 +174,7 @@ class ClipGenerator:
         """Generates a labeled clip that starts with `image`. `more` holds further entries of its provenance."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         prompts = [prompt, *self._then]
-        overlap, count = self._windows(size)
+        overlap, count = self._plan_windows(size)
         with parallel.precision(self._parallel, self._device):
             clip, drifts = windows.generate_long(
                 self._models,
@@ -221,13 +221,13 @@ class ClipGenerator:
 
         for name, prompt in (*prompts, *((None, later) for later in self._then)):
             text, *negative = sampling.texts(self._models, prompt, self._sampler)
-            notes += self._describe_unread(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
-            notes += self._describe_unread("the negative prompt", "".join(negative))
+            notes += self._check_prompt(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
+            notes += self._check_prompt("the negative prompt", "".join(negative))
 
         for note in dict.fromkeys(notes):
             log.warning(note)
 
-    def _describe_unread(self, subject: str, text: str) -> list[str]:
+    def _check_prompt(self, subject: str, text: str) -> list[str]:
         """Returns warnings if a prompt has words that the text encoder does not know, or exceeds its token limit.
 
         `subject` names the prompt in these warnings.

@@ -31,7 +31,7 @@ _FILE_SUFFIX = re.compile(r"\w\.[a-z][a-z0-9]{1,6}$", re.IGNORECASE)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Item:
+class GenerationInput:
     """The inputs for generating one clip: a first frame, a prompt, and optional conditions such as a camera path."""
 
     read_image: Callable[[], UInt8[np.ndarray, "H W 3"]]
@@ -59,9 +59,9 @@ class ImageList:
 
     def __init__(self, uri: str) -> None:
         self._uri = uri
-        self._known = (*_BASIC_COLUMNS, *registered_conditions(), CAMERA_SCALE)
-        self._rows = list(tables.rows(uri, self._known))
-        self._names = list(map(_name_row, self._rows))
+        self._known_columns = (*_BASIC_COLUMNS, *registered_conditions(), CAMERA_SCALE)
+        self._rows = list(tables.rows(uri, self._known_columns))
+        self._names = list(map(_choose_video_name, self._rows))
         if not self._rows:
             raise InputError(f"{uri}: has no rows. Expected one row with an image and a prompt for each video.")
 
@@ -70,14 +70,14 @@ class ImageList:
         """Whether the column `camera` holds paths, rather than the user's own notes."""
         return requests.has_camera_paths(self._rows, self._uri)
 
-    def items(self, unusable_columns: Collection[str] = ()) -> list[Item]:
+    def items(self, unusable_columns: Collection[str] = ()) -> list[GenerationInput]:
         """Returns the image, prompt and conditions of each row of the table, and skips duplicate rows.
 
         Rows that would share a video name get a hash appended to it. `unusable_columns` are ignored, although their
         names are known; see `resuming.read_items`.
         """
         unread = self._find_unread_columns(unusable_columns)
-        by_cells: dict[tuple[str, ...], Item] = {}
+        by_cells: dict[tuple[str, ...], GenerationInput] = {}
         for row, name in zip(self._rows, self._names):
             item = self._read_row(row, name, unread)
             optional_columns = [*item.conditions, *([] if item.camera_scale is None else [CAMERA_SCALE])]
@@ -107,7 +107,7 @@ class ImageList:
         name.
         """
         present = {column for row in self._rows for column in row.cells if _text(row, column)}
-        unknown = present - set(self._known)
+        unknown = present - set(self._known_columns)
         if unknown:
             log.warning(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
 
@@ -128,7 +128,7 @@ class ImageList:
             log.warning(f"{self._uri}: the column `{column}` is not read, because {reason}.")
         return tuple(sorted({*unknown, *reasons}))
 
-    def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> Item:
+    def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> GenerationInput:
         """Parses a table row into the inputs for generating one clip, ignoring the columns in `unread`."""
         refusal = self._explain_lost_condition(row, unread)
         row = replace(row, cells={column: cell for column, cell in row.cells.items() if column not in unread})
@@ -140,7 +140,7 @@ class ImageList:
             requests.check_camera_scale(scale, f"{row.where}: {CAMERA_SCALE}")
 
         path = os.path.join(os.path.dirname(self._uri), os.path.expanduser(_text(row, "image")))
-        return Item(
+        return GenerationInput(
             read_image=partial(_read_image, path, row.where),
             prompt=_text(row, "prompt"),
             name=name,
@@ -177,7 +177,7 @@ def without_hash(name: str) -> str:
     return re.sub(r"-[0-9a-f]{8}$", "", name)
 
 
-def _name_row(row: tables.Row) -> str:
+def _choose_video_name(row: tables.Row) -> str:
     """Returns the name of a row's output video: its `name` cell, or else the stem of its image file.
 
     Raises InputError if the row has no image, or if the name is not a valid file name.

@@ -22,14 +22,14 @@ from ...train.config.inputs import registered_conditions
 from ...train.data import sample
 from ...train.generate import requests, sampling
 from .generator import SCALE_OPTION, ClipGenerator, Image
-from .lists import CAMERA_SCALE, ImageList, Item, without_hash
+from .lists import CAMERA_SCALE, GenerationInput, ImageList, without_hash
 
 
 @dataclass(frozen=True, kw_only=True)
 class PlannedClip:
     """A clip to generate, with the hashes by which a resumed command sees whether it already exists or has changed."""
 
-    item: Item
+    item: GenerationInput
     id: str
     """A hash of everything that decides the clip's bytes."""
     row: str
@@ -48,7 +48,7 @@ class PlannedClip:
         return {**self.options, "row": self.row, **columns}
 
 
-def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip:
+def plan_clip(generator: ClipGenerator, item: GenerationInput, image: Image) -> PlannedClip:
     """Hashes the inputs and options of a clip before it is generated, so that an existing clip can be recognized.
 
     Raises InputError if the model cannot follow one of the clip's conditions.
@@ -63,7 +63,7 @@ def plan_clip(generator: ClipGenerator, item: Item, image: Image) -> PlannedClip
     )
 
 
-def read_items(table: ImageList, output_folder: str, generator: ClipGenerator) -> list[Item]:
+def read_items(table: ImageList, output_folder: str, generator: ClipGenerator) -> list[GenerationInput]:
     """Reads a table of images and prompts, consistently with the clips that `output_folder` already has.
 
     A table may have a column of the user's, such as `camera`, whose name got a meaning only in a later release. If the
@@ -153,7 +153,7 @@ def _describe_other_options(
 
 
 def _compare_unrecorded_conditions(
-    target: Output, earlier: RecordEntry, item: Item, generator: ClipGenerator
+    target: Output, earlier: RecordEntry, item: GenerationInput, generator: ClipGenerator
 ) -> str | None:
     """Checks whether a clip of an earlier release was generated with other conditions, such as another `--camera`.
 

@@ -22,7 +22,7 @@ from ...train.generate.sampling import Sampler
 from ...train.step import parallel
 from . import resuming, steering
 from .generator import ClipGenerator, locate, read_recipe
-from .lists import ImageList, Item
+from .lists import GenerationInput, ImageList
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 def generate(
     run: str | None,
     output_folder: str,
-    inputs: ImageList | Sequence[Item],
+    inputs: ImageList | Sequence[GenerationInput],
     sampler: Sampler,
     *,
     step: int | None = None,
@@ -70,7 +70,7 @@ def generate(
 
         with world.together():
             if world.is_first:
-                planned = _inspect(clip_generator, items)
+                planned = _plan_clips(clip_generator, items)
                 target = stack.enter_context(output.write(output_folder, kinds.GENERATION))
                 missing = resuming.find_missing(target, planned, clip_generator, redo=redo)
         ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
@@ -86,7 +86,7 @@ def generate(
             encoded_clip = None
             with world.together():
                 if world.rank < len(batch):
-                    encoded_clip = _encode(_make(clip_generator, items[batch[world.rank]]))
+                    encoded_clip = _encode(_generate_clip(clip_generator, items[batch[world.rank]]))
             clips = world.gather(encoded_clip)
             with world.together():
                 for index, clip in zip(batch, clips):
@@ -109,7 +109,7 @@ def is_first_rank() -> bool:
     return os.environ.get("RANK", "0") == "0"
 
 
-def _inspect(clip_generator: ClipGenerator, items: Sequence[Item]) -> list[resuming.PlannedClip]:
+def _plan_clips(clip_generator: ClipGenerator, items: Sequence[GenerationInput]) -> list[resuming.PlannedClip]:
     """Reads all inputs before generation starts, and returns a plan with the ID of each clip.
 
     It warns about heavy cropping, camera paths beyond the training range, and prompts that the model cannot read.
@@ -149,7 +149,7 @@ def _show_progress(bar: messages.ProgressBar, done: int, total: int, seconds: fl
     bar.update(f"Generating: {done} of {number(total, 'clip')} done{remaining}", done, total)
 
 
-def _make(clip_generator: ClipGenerator, item: Item) -> AnnotatedClip:
+def _generate_clip(clip_generator: ClipGenerator, item: GenerationInput) -> AnnotatedClip:
     """Generates a clip, and reports how well it follows its conditions."""
     image = item.read_image()
     conditions = clip_generator.request(image, item.conditions, item.camera_scale)

@@ -8,7 +8,7 @@ from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...train.models.camera_range import Extent
 from .generator import ClipGenerator, Image
-from .lists import Item
+from .lists import GenerationInput
 
 _TOLERANCE = 1.05
 """A model's range is stored with two significant digits, so a path may exceed it by this factor."""
@@ -29,7 +29,7 @@ class RequestedPath:
     """Whether the row sets the scale, so that `--camera-scale` does not apply."""
 
 
-def measure_request(generator: ClipGenerator, item: Item, image: Image) -> RequestedPath | None:
+def measure_request(generator: ClipGenerator, item: GenerationInput, image: Image) -> RequestedPath | None:
     """Measures how far the camera path requested for a clip moves and turns. Returns None if there is no path."""
     values = generator.request(image, item.conditions, item.camera_scale).get("camera")
     if values is None or not generator.takes_camera_paths:

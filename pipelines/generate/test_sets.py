@@ -12,10 +12,10 @@ from ...shared.process import terminal
 from ...shared.shards.kept import read_kept
 from ...shared.shards.row_types import ClipRow, SelectionRow
 from ...shared.shards.selection import CURATED, check_current, has_selection, iter_selection
-from .lists import ImageList, Item
+from .lists import GenerationInput, ImageList
 
 
-def read(source: str, test_set: str | None = None) -> ImageList | list[Item]:
+def read(source: str, test_set: str | None = None) -> ImageList | list[GenerationInput]:
     """Reads the images and prompts to generate videos from, either from a table or from a curated dataset folder.
 
     For a dataset, they are the first frames and the captions of `test_set`, which is `general` by default.
@@ -23,7 +23,7 @@ def read(source: str, test_set: str | None = None) -> ImageList | list[Item]:
     if files.is_folder(source):
         name = test_set or "general"
         return [
-            Item(
+            GenerationInput(
                 read_image=partial(_first_frame, source, row),
                 prompt=row["caption"] or "",
                 name=row["clip_id"],

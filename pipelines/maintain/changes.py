@@ -25,9 +25,9 @@ from ..engine.batch import video_key
 from ..sources import Entry, Listing, place, sidecars, splits
 from ..sources.lists import with_stamps
 from . import incomplete, label_changes, moves
-from .edit import Edit
-from .hashes import READERS, Hashes
-from .removed import Removed
+from .edit import DatasetEdit
+from .hashes import READERS, VideoHashCache
+from .removed import Blocklist
 from .stored import DatasetContents, StoredVideo
 
 MISSING = "missing.txt"
@@ -39,7 +39,7 @@ _MAX_PAIRS = 100
 
 
 @dataclass(kw_only=True)
-class Changes:
+class SourceChanges:
     """The videos that were added, changed, moved or lost since the last `annotate`. Lists of strings hold URIs."""
 
     num_new: int = 0
@@ -66,7 +66,7 @@ class Changes:
     other_cameras: list[str] = field(default_factory=list)
     duplicates: list[Entry] = field(default_factory=list)
     removed: list[Entry] = field(default_factory=list)
-    unproven: moves.Move | None = None
+    unproven: moves.FolderMove | None = None
 
     def without_left_out(self, entries: Iterator[Entry]) -> Iterator[Entry]:
         """Filters out duplicates of labeled videos, and videos that the user has removed."""
@@ -81,14 +81,14 @@ class Changes:
         sentences = []
         if self.with_bad_rows:
             sentences.append(
-                f"{source}: {_count(self.with_bad_rows, 'could not be updated')} because of an error in a row. The "
+                f"{source}: {_describe_videos(self.with_bad_rows, 'could not be updated')} because of an error in a row. The "
                 "clips keep their earlier captions and licences. Correct the row, and repeat the command."
             )
         if self.with_unread_metadata:
             sentences.append(_describe_unread_metadata(self.with_unread_metadata))
         if self.lost_label_files:
             sentences.append(
-                f"{source}: {_count(self.lost_label_files, 'could not be updated, because a label file is missing')}. "
+                f"{source}: {_describe_videos(self.lost_label_files, 'could not be updated, because a label file is missing')}. "
                 "The clips keep their imported labels. Restore the files, or annotate into a new folder."
             )
         return sentences
@@ -100,11 +100,11 @@ class Changes:
         if self.missing:
             remove = messages.command("remove", dataset_folder, "--list", files.join(dataset_folder, MISSING))
             messages.warning(
-                f"{source}: {_count(self.missing, 'missing')}; the clips are kept. To delete them, run {remove}."
+                f"{source}: {_describe_videos(self.missing, 'missing')}; the clips are kept. To delete them, run {remove}."
             )
         if self.unreachable:
             messages.warning(
-                f"{source}: {_count(self.unreachable, 'could not be reached')}, so changes were not checked. "
+                f"{source}: {_describe_videos(self.unreachable, 'could not be reached')}, so changes were not checked. "
                 "The clips are kept. Check your permissions, or renew expired URLs."
             )
         if self.unproven is not None:
@@ -136,7 +136,7 @@ class Changes:
             (removed, "skipped", "A video stays out of the dataset after `worldreel remove`."),
         ):
             if uris:
-                messages.note(f"{source}: {_count(uris, what)}. {effect}")
+                messages.note(f"{source}: {_describe_videos(uris, what)}. {effect}")
 
         for (old_folder, new_folder), count in self.moved.most_common(_MAX_NAMED):
             messages.note(f"{new_folder}: {number(count, 'video')} moved here from {old_folder}; their clips are kept")
@@ -148,7 +148,7 @@ class Changes:
             messages.note(f"{source}: updated the captions, licences, datasets, splits or scores of {count}")
 
 
-def follow(listing: Listing, target: Output) -> Changes:
+def sync_with_source(listing: Listing, target: Output) -> SourceChanges:
     """Updates a dataset after its source videos were moved, changed or deleted, and reports the differences.
 
     Changed videos are marked for relabeling. Missing ones keep their clips, and are listed in `missing.txt`.
@@ -156,15 +156,15 @@ def follow(listing: Listing, target: Output) -> Changes:
     stored = DatasetContents(target)
     dataset_folder = target.folder
     if stored.current_run is None:
-        return Changes()
+        return SourceChanges()
     try:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
-        return _Comparison(stored, listing).apply_without_source()
+        return _SourceComparison(stored, listing).apply_without_source()
 
-    changes = _Comparison(stored, listing).apply(with_stamps(entries))
+    changes = _SourceComparison(stored, listing).apply(with_stamps(entries))
     if changes.has_moved_with_other_labels:
-        second_pass = _Comparison(DatasetContents(target), listing).apply(with_stamps(listing))
+        second_pass = _SourceComparison(DatasetContents(target), listing).apply(with_stamps(listing))
         changes = replace(second_pass, moved=changes.moved, corrected=changes.corrected)
 
     if changes.missing:
@@ -176,7 +176,7 @@ def follow(listing: Listing, target: Output) -> Changes:
     return changes
 
 
-class _Comparison:
+class _SourceComparison:
     """Compares the videos in a dataset's manifest with a fresh listing of the source, and updates the dataset.
 
     To save memory, it holds only two hashes for each video, and full entries only for those that differ.
@@ -186,10 +186,10 @@ class _Comparison:
         self._left_out = listing.left_out
         self._source_root = place(listing.source)
         self._stored = stored
-        self._edit = Edit(stored)
-        self._changes = Changes()
-        self._hashes = Hashes(stored.out)
-        self._removed = Removed(stored.out)
+        self._edit = DatasetEdit(stored)
+        self._changes = SourceChanges()
+        self._hashes = VideoHashCache(stored.out)
+        self._removed = Blocklist(stored.out)
         self._sizes: set[tuple[int | None, str]] = set()
         """The size and the tag of each recorded video."""
         self._is_finished = True
@@ -199,7 +199,7 @@ class _Comparison:
         self._unknown: list[Entry] = []
         """The entries at new places that may be known videos."""
 
-    def apply(self, entries: Iterator[Entry]) -> Changes:
+    def apply(self, entries: Iterator[Entry]) -> SourceChanges:
         """Classifies the dataset's videos as unchanged, moved, changed or missing, and commits the updates.
 
         `entries` is the current listing of the source. Returns a summary of the differences.
@@ -218,7 +218,9 @@ class _Comparison:
         replaced = [video for video, is_same in zip(present, verdicts) if is_same is False]
 
         # A video that was deleted or overwritten may exist under another path.
-        moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
+        moved = self._find_moved_videos(
+            [*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced
+        )
         has_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
         moved = {
             video: new_entry
@@ -231,30 +233,32 @@ class _Comparison:
         complete = {
             video.entry.key for video, new_entry in located.items() if not self._find_lost_labels(video, new_entry)
         }
-        waiting = incomplete.label_again(self._stored, self._edit, complete)
-        self._follow_labels({video: located[video] for video in same if video.batch not in waiting})
+        waiting = incomplete.schedule_relabeling(self._stored, self._edit, complete)
+        self._sync_imported_labels({video: located[video] for video in same if video.batch not in waiting})
         for video in unreachable:
             new_entry = self._listed[video.entry.key]
             self._changes.unreachable.append(new_entry.uri)
-            self._keep(video, label_changes.with_labels_of(replace(new_entry, stamp=video.entry.stamp), video.entry))
-        self._follow_labels(moved)
+            self._update_metadata(
+                video, label_changes.with_labels_of(replace(new_entry, stamp=video.entry.stamp), video.entry)
+            )
+        self._sync_imported_labels(moved)
 
         matched_keys = {entry.key for entry in moved.values()}
         self._changes.removed = self._find_removed(replaced, matched_keys)
         matched_keys |= {entry.key for entry in self._changes.removed}
         for video in replaced:
             if video not in moved:
-                self._replace(video, is_taken=video.entry.key in matched_keys)
+                self._mark_for_relabeling(video, is_taken=video.entry.key in matched_keys)
         for video in gone:
             if video not in moved:
-                self._keep_missing(video)
+                self._handle_missing_video(video)
 
         self._commit()
         self._count_new(replaced, moved, matched_keys)
         return self._changes
 
-    def apply_without_source(self) -> Changes:
-        incomplete.label_again(self._stored, self._edit, located=())
+    def apply_without_source(self) -> SourceChanges:
+        incomplete.schedule_relabeling(self._stored, self._edit, located=())
         self._commit()
         return self._changes
 
@@ -276,7 +280,7 @@ class _Comparison:
         batches: set[int] = set()
         for video in self._stored.videos():
             fingerprints[hash(video.entry.key)] = _fingerprint(video.entry)
-            self._sizes.add(_size(video.entry))
+            self._sizes.add(_size_and_range(video.entry))
             batches.add(video.batch)
         self._is_finished = all(map(self._stored.is_committed, batches))
 
@@ -289,7 +293,7 @@ class _Comparison:
             is_same[key] = fingerprints.get(key) == _fingerprint(entry)
             if key not in fingerprints:
                 self._changes.num_new += 1
-                if has_no_sizes or _size(entry) in self._sizes or self._may_be_removed(entry):
+                if has_no_sizes or _size_and_range(entry) in self._sizes or self._may_be_removed(entry):
                     self._unknown.append(entry)
             elif not is_same[key]:
                 self._listed[entry.key] = entry
@@ -330,7 +334,7 @@ class _Comparison:
 
     def _split_from_file(self, entry: Entry) -> str:
         """Returns the split of an entry, or "" if it merely follows from the name of a folder."""
-        return "" if entry.split == splits.of_folders(self._source_root, entry.uri) else entry.split
+        return "" if entry.split == splits.infer_from_path(self._source_root, entry.uri) else entry.split
 
     def _is_gone(self, video: StoredVideo) -> bool:
         new_entry = self._listed.get(video.entry.key)
@@ -345,7 +349,7 @@ class _Comparison:
         if not without_stamp or not self._unknown:
             return
 
-        move = moves.find([entry.uri for entry in self._unknown], without_stamp, self._stored)
+        move = moves.detect_folder_move([entry.uri for entry in self._unknown], without_stamp, self._stored)
         if move is None or not move.is_proven:
             self._changes.unproven = move
             return
@@ -380,10 +384,14 @@ class _Comparison:
             return None if sha256 is None else sha256 == stored_sha256
 
         # Without a stored hash, the clip IDs are the next best evidence.
-        if old_entry.dataset != "video" and old_entry.stamp and _size(new_entry) != _size(old_entry):
+        if (
+            old_entry.dataset != "video"
+            and old_entry.stamp
+            and _size_and_range(new_entry) != _size_and_range(old_entry)
+        ):
             return False  # an earlier release stored no hash, and its IDs depend on little of a scene
         if clip := self._stored.find_clip(video):
-            return moves.is_from(clip, old_entry, new_entry.uri, self._stored.recipes)
+            return moves.is_clip_from(clip, old_entry, new_entry.uri, self._stored.recipes)
         if self._stored.find_incomplete(video.batch):
             return True  # its hash is missing, and it will be labeled from the bytes that it has then
         return not old_entry.stamp or self._stored.is_untouched(video)  # no clip depends on it
@@ -392,7 +400,7 @@ class _Comparison:
     def _started(self) -> float:
         return upgrade.start_time(self._stored.out)
 
-    def _match(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
+    def _find_moved_videos(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
         """Maps videos that are gone from their paths to new files with the same content, cheapest test first."""
         moved: dict[StoredVideo, Entry] = {}
         for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
@@ -404,13 +412,13 @@ class _Comparison:
     def _pair_by_hash(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
         """Matches moved videos to their new files by SHA-256. Only files of a matching size are hashed."""
         by_hash: dict[tuple[str | None, str], list[StoredVideo]] = defaultdict(list)
-        sizes = set(map(_size, new_files))
+        sizes = set(map(_size_and_range, new_files))
         for video in lost_videos:
-            if _size(video.entry) in sizes and (sha256 := self._stored.sha256(video)):
+            if _size_and_range(video.entry) in sizes and (sha256 := self._stored.sha256(video)):
                 by_hash[sha256, video.entry.tag].append(video)
 
-        sizes = {_size(video.entry) for videos in by_hash.values() for video in videos}
-        candidates = [entry for entry in new_files if _size(entry) in sizes]
+        sizes = {_size_and_range(video.entry) for videos in by_hash.values() for video in videos}
+        candidates = [entry for entry in new_files if _size_and_range(entry) in sizes]
         hashed = zip(candidates, self._hashes.read_all(candidates))
         return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
 
@@ -421,14 +429,14 @@ class _Comparison:
         """
         by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
         for entry in new_files:
-            by_size[_size(entry)].append(entry)
+            by_size[_size_and_range(entry)].append(entry)
         are_few = len(new_files) * sum(not video.entry.stamp for video in lost_videos) <= _MAX_PAIRS
 
         moved: dict[StoredVideo, Entry] = {}
         matched_keys: set[str] = set()
         for video in lost_videos:
             old_entry = video.entry
-            candidates = new_files if are_few and not old_entry.stamp else by_size[_size(old_entry)]
+            candidates = new_files if are_few and not old_entry.stamp else by_size[_size_and_range(old_entry)]
             if not candidates or not old_entry.followed or self._stored.sha256(video):
                 continue
             clip = self._stored.find_clip(video)
@@ -436,7 +444,7 @@ class _Comparison:
                 continue
             for entry in candidates:
                 is_eligible = entry.tag == old_entry.tag and entry.key not in matched_keys
-                if is_eligible and moves.is_from(clip, old_entry, entry.uri, self._stored.recipes):
+                if is_eligible and moves.is_clip_from(clip, old_entry, entry.uri, self._stored.recipes):
                     moved[video] = entry
                     matched_keys.add(entry.key)
                     break
@@ -449,7 +457,7 @@ class _Comparison:
         """
 
         def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
-            return entry.uri.rpartition("/")[2], _size(entry)
+            return entry.uri.rpartition("/")[2], _size_and_range(entry)
 
         stored = self._stored
         without_hash = (
@@ -482,26 +490,26 @@ class _Comparison:
         them.
         """
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
-        sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}
+        sizes = {_size_and_range(entry) for entry in entries if stamps.size(entry.stamp)}
         if not sizes:
             return []
 
         stored = DatasetContents(self._stored.target)  # as it is after the edit
-        same_size_videos = [video for video in stored.videos() if _size(video.entry) in sizes]
+        same_size_videos = [video for video in stored.videos() if _size_and_range(video.entry) in sizes]
         labeled = {
-            (stored.sha256(video) or self._hashes.read(video.entry), _how_to_read(video.entry))
+            (stored.sha256(video) or self._hashes.read(video.entry), _read_options(video.entry))
             for video in same_size_videos
         }
 
-        sizes = {_size(video.entry) for video in same_size_videos}
-        candidates = [entry for entry in entries if _size(entry) in sizes]
+        sizes = {_size_and_range(video.entry) for video in same_size_videos}
+        candidates = [entry for entry in entries if _size_and_range(entry) in sizes]
         hashed = zip(candidates, self._hashes.read_all(candidates))
-        return [entry for entry, sha256 in hashed if sha256 and (sha256, _how_to_read(entry)) in labeled]
+        return [entry for entry, sha256 in hashed if sha256 and (sha256, _read_options(entry)) in labeled]
 
     def _may_be_removed(self, entry: Entry) -> bool:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
-    def _follow_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
+    def _sync_imported_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
         """Marks unchanged videos for relabeling if their imported pose or depth files have changed.
 
         All other videos keep their clips, and so do those whose label files are merely missing.
@@ -518,25 +526,25 @@ class _Comparison:
         for video, new_entry in entry_by_video.items():
             old_entry = video.entry
             if has_same_labels.get(video, True):
-                self._keep(video, new_entry)
+                self._update_metadata(video, new_entry)
             elif (lost_file := self._find_lost_labels(video, new_entry)) and self._stored.clips(video):
                 self._changes.lost_label_files.append(lost_file)
-                self._keep(video, label_changes.with_labels_of(new_entry, old_entry))
+                self._update_metadata(video, label_changes.with_labels_of(new_entry, old_entry))
             elif new_entry.uri != old_entry.uri:
                 self._changes.has_moved_with_other_labels = True
-                self._keep(video, label_changes.with_labels_of(new_entry, old_entry))
+                self._update_metadata(video, label_changes.with_labels_of(new_entry, old_entry))
             else:
                 self._listed[old_entry.key] = replace(
                     new_entry, known_as=old_entry.known_as
                 )  # its clips keep their IDs
-                self._replace(video, is_taken=False)
+                self._mark_for_relabeling(video, is_taken=False)
 
     def _find_lost_labels(self, video: StoredVideo, new_entry: Entry) -> str | None:
         if video.entry.label_file and not new_entry.label_file and new_entry.uri in self._left_out.unread_metadata:
             return self._left_out.unread_metadata[new_entry.uri]
         return label_changes.find_lost_file(video.entry, new_entry)
 
-    def _keep(self, video: StoredVideo, new_entry: Entry) -> None:
+    def _update_metadata(self, video: StoredVideo, new_entry: Entry) -> None:
         """Updates the stored path and metadata of a video that keeps its clips, and notes changes for the report.
 
         New intrinsics or a new frame rate are only reported, because the clips were labeled with the old values.
@@ -544,7 +552,7 @@ class _Comparison:
         old_entry = video.entry
         new_entry = self._restore_unread_values(old_entry, new_entry)
         if new_entry.uri != old_entry.uri:
-            self._changes.moved[moves.folders(old_entry.uri, new_entry.uri)] += 1
+            self._changes.moved[moves.strip_common_suffix(old_entry.uri, new_entry.uri)] += 1
         if new_entry.stated != old_entry.stated:
             self._changes.corrected.append(new_entry.uri)
         if (new_entry.camera, new_entry.fps) != (old_entry.camera, old_entry.fps):
@@ -561,7 +569,7 @@ class _Comparison:
         if new_entry != old_entry or _version(new_entry) != _version(old_entry):
             self._edit.update(video, new_entry)
 
-    def _replace(self, video: StoredVideo, *, is_taken: bool) -> None:
+    def _mark_for_relabeling(self, video: StoredVideo, *, is_taken: bool) -> None:
         """Marks a video whose file or imported labels have changed, so that its clips are replaced.
 
         The video is dropped from the manifest instead if it has no clips to preserve, or if its path now holds another
@@ -577,7 +585,7 @@ class _Comparison:
         if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != _version(new_entry):
             self._edit.begin_change(video, _version(new_entry))
 
-    def _keep_missing(self, video: StoredVideo) -> None:
+    def _handle_missing_video(self, video: StoredVideo) -> None:
         """Reports a video that has disappeared from the source, and keeps its clips.
 
         If a list still names the video, its row still updates the metadata. A video that was deleted before it gave a
@@ -594,7 +602,9 @@ class _Comparison:
         is_void = old_entry.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
 
         if listed is not None:
-            self._keep(video, label_changes.with_labels_of(replace(listed, stamp=old_entry.stamp), old_entry))
+            self._update_metadata(
+                video, label_changes.with_labels_of(replace(listed, stamp=old_entry.stamp), old_entry)
+            )
         elif (
             self._stored.is_untouched(video)
             and old_entry.dataset == "video"
@@ -622,14 +632,14 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
     first_file, *other_files = dict.fromkeys(file_by_video.values())
     others = f" and {number(len(other_files), 'other file')}" if other_files else ""
     return (
-        f"{first_file}{others}: cannot be read, so {_count(list(file_by_video), 'could not be updated')}. The clips "
+        f"{first_file}{others}: cannot be read, so {_describe_videos(list(file_by_video), 'could not be updated')}. The clips "
         "keep their earlier captions, licences and splits. Correct or delete each such file, and repeat the command."
     )
 
 
 def _fingerprint(entry: Entry) -> int:
     """Hashes a video's size, modification time and metadata, to find the videos that need a closer look."""
-    return hash((_version(entry), entry.signed, entry.signed_label_file, repr(entry.stated), _how_to_read(entry)))
+    return hash((_version(entry), entry.signed, entry.signed_label_file, repr(entry.stated), _read_options(entry)))
 
 
 def _version(entry: Entry) -> str:
@@ -640,12 +650,12 @@ def _version(entry: Entry) -> str:
     return f"{entry.stamp} {labels!a}"
 
 
-def _how_to_read(entry: Entry) -> tuple[str, str, float | None, str]:
+def _read_options(entry: Entry) -> tuple[str, str, float | None, str]:
     separate_label_file = "" if entry.label_file == entry.uri else entry.label_file
     return entry.tag, repr(entry.camera), entry.fps, separate_label_file
 
 
-def _size(entry: Entry) -> tuple[int | None, str]:
+def _size_and_range(entry: Entry) -> tuple[int | None, str]:
     """The size and time range of an entry. Only entries that agree in both can be the same video."""
     return stamps.size(entry.stamp), entry.tag
 
@@ -664,7 +674,7 @@ def _pair_by_stamp(new_files: list[Entry], lost_videos: list[StoredVideo]) -> di
     return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
 
 
-def _count(uris: list[str], what: str) -> str:
+def _describe_videos(uris: list[str], what: str) -> str:
     """Counts videos and gives examples, as in `2 videos missing (a.mp4, b.mp4)`."""
     distinct = list(dict.fromkeys(uris))
     more = f" and {len(distinct) - _MAX_NAMED} more" if len(distinct) > _MAX_NAMED else ""

@@ -23,7 +23,7 @@ from . import rewriting
 from .stored import CHANGED, EVERY_ROW, DatasetContents, StoredVideo
 
 
-class Edit:
+class DatasetEdit:
     """A transaction on a dataset: it collects changes to the manifest and the shards, and `apply` commits them."""
 
     def __init__(self, stored: DatasetContents, *, is_resumable: bool = False) -> None:
@@ -165,7 +165,7 @@ class Edit:
         Raises InputError, and changes nothing, if an affected shard has lost its tar or its index.
         """
         self._check_complete()
-        self._edit_artifacts()
+        self._update_intermediate_files()
         self.prepare()
         if self.entries or self.batches or self.run:
             self._edit_manifest()
@@ -184,7 +184,7 @@ class Edit:
     def _cut_again(self, video: StoredVideo) -> None:
         self._unwanted[video.batch] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
-    def _edit_artifacts(self) -> None:
+    def _update_intermediate_files(self) -> None:
         """Deletes the intermediate files and failure records of videos and clips that are dropped or cut again.
 
         It also writes the new path of a moved video into those of its clips that are not yet packed into a shard.

@@ -21,14 +21,14 @@ _WORKING = (
 
 
 @contextlib.contextmanager
-def write(dataset_folder: str, *, keep_drafts: bool = False) -> Iterator[Output]:
+def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Iterator[Output]:
     """Locks a dataset folder for writing, and upgrades it if an earlier release wrote it.
 
     Outdated shard files that have reappeared, for example from a backup, are renamed. The uncommitted tars of an
     interrupted `worldreel remove` are deleted, unless `keep_drafts` is set.
     """
     with output.write(dataset_folder, kinds.ANNOTATION, working=_WORKING) as target:
-        upgrade.upgrade_run(target)
+        upgrade.upgrade_dataset(target)
         _check_manifest(target)
         if not keep_drafts:
             target.commit(dict.fromkeys(rewriting.list_drafts(target)))

@@ -13,7 +13,7 @@ READERS = 8
 """The number of videos that are read at once."""
 
 
-class Hashes:
+class VideoHashCache:
     """Caches the SHA-256 of source videos for as long as their size and modification time stay the same.
 
     The hashes of skipped videos (duplicates and removed ones) are saved in the dataset folder, because no shard index
@@ -24,20 +24,20 @@ class Hashes:
         self._uri = files.join(dataset_folder, "manifest", "left_out.json")
         self._saved: dict[str, list] = json.loads(files.read_bytes(self._uri)) if files.exists(self._uri) else {}
         """Stamp and hash by URI."""
-        self._known = dict(self._saved)
+        self._cache = dict(self._saved)
 
     def read(self, entry: Entry) -> str | None:
         """Returns a video's SHA-256, from the cache if the file's size and modification time are unchanged.
 
         The result is None for an unreadable file, and for a dataset scene without files of its own.
         """
-        stamp, sha256 = self._known.get(entry.uri, (None, None))
+        stamp, sha256 = self._cache.get(entry.uri, (None, None))
         if stamp == entry.stamp:
             return sha256
         if entry.followed:
             with contextlib.suppress(InputError):
                 sha256 = entry.hash_content()
-                self._known[entry.uri] = [entry.stamp, sha256]
+                self._cache[entry.uri] = [entry.stamp, sha256]
                 return sha256
         return None
 
@@ -49,6 +49,6 @@ class Hashes:
         return entry.uri in self._saved
 
     def save(self, left_out: Iterable[Entry]) -> None:
-        to_save = {entry.uri: self._known[entry.uri] for entry in left_out if entry.uri in self._known}
+        to_save = {entry.uri: self._cache[entry.uri] for entry in left_out if entry.uri in self._cache}
         if to_save != self._saved:
             files.write_whole(self._uri, json.dumps(to_save).encode())

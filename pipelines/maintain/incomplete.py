@@ -16,7 +16,7 @@ from ...shared.process.terminal import number
 from ...shared.shards.row_types import IndexRow
 from ..engine.tars import batch_key
 from ..sources.imports import stamping
-from .edit import Edit, with_replaced
+from .edit import DatasetEdit, with_replaced
 from .stored import EVERY_ROW, DatasetContents, StoredRow, StoredVideo
 
 log = logging.getLogger(__name__)
@@ -43,7 +43,7 @@ def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
     return unreadable_by_batch
 
 
-def label_again(stored: DatasetContents, edit: Edit, located: Collection[str]) -> list[int]:
+def schedule_relabeling(stored: DatasetContents, edit: DatasetEdit, located: Collection[str]) -> list[int]:
     """Schedules the videos of shards that have lost their tar or index to be labeled again.
 
     This needs all videos of the shard's batch. `located` has the keys of those that were found under a new path.
@@ -81,7 +81,7 @@ def is_blocked_by(stored: DatasetContents, videos: Collection[StoredVideo]) -> b
     return bool(blockers) and all(uris and uris <= places for uris in blockers)
 
 
-def drop_videos(stored: DatasetContents, edit: Edit, videos: Collection[StoredVideo]) -> list[IndexRow]:
+def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[StoredVideo]) -> list[IndexRow]:
     """Drops these videos' clips from the shards that have lost their tar or index, and returns the dropped rows.
 
     The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index
@@ -118,7 +118,7 @@ def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
     return table.to_pylist()
 
 
-def drop_replaced(stored: DatasetContents, edit: Edit, batch: int, new_rows: list[StoredRow]) -> None:
+def drop_replaced(stored: DatasetContents, edit: DatasetEdit, batch: int, new_rows: list[StoredRow]) -> None:
     """Drops the shards that had lost their tar or index, after their videos were labeled again into `new_rows`.
 
     Raises InputError if failures have left fewer new clips than the old tars still hold.
@@ -141,7 +141,7 @@ def _count_clips(stored: DatasetContents, key: str) -> int:
     return 0
 
 
-def _reopen(stored: DatasetContents, edit: Edit, batch: int) -> None:
+def _reopen(stored: DatasetContents, edit: DatasetEdit, batch: int) -> None:
     edit.results |= dict.fromkeys(map(batch_key, stored.names(batch)))
 
 

@@ -27,7 +27,7 @@ _MAX_SAME_NAME = 10_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class Move:
+class FolderMove:
     """A suspected move of source videos from the folder `before` to the folder `now`, inferred from file names."""
 
     before: str
@@ -40,38 +40,46 @@ class Move:
         return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
 
 
-def find(new_uris: list[str], missing_videos: Iterable[StoredVideo], stored: DatasetContents) -> Move | None:
+def detect_folder_move(
+    new_uris: list[str], missing_videos: Iterable[StoredVideo], stored: DatasetContents
+) -> FolderMove | None:
     """Detects whether missing videos were moved to another folder, by matching their names with those of new files.
 
     Returns the most common pair of old and new folder, or None if no names match or the old file still exists. The move
     is verified against the stored clips of a few videos.
     """
-    by_name = _by_name(new_uris)
+    by_name = _index_by_name(new_uris)
     depth = next(iter(by_name)).count("/")
-    named_videos = ((missing, _end(missing.entry.uri, depth)) for missing in missing_videos)
+    named_videos = ((missing, _path_tail(missing.entry.uri, depth)) for missing in missing_videos)
     pairs = ((missing, by_name[name]) for missing, name in named_videos if name in by_name)
     same_name = list(itertools.islice(pairs, _MAX_SAME_NAME))
     if not same_name:
         return None
 
-    (before, now), _ = Counter(folders(missing.entry.uri, uri) for missing, uri in same_name).most_common(1)[0]
-    moved = [(missing, uri) for missing, uri in same_name if folders(missing.entry.uri, uri) == (before, now)]
+    (before, now), _ = Counter(strip_common_suffix(missing.entry.uri, uri) for missing, uri in same_name).most_common(
+        1
+    )[0]
+    moved = [
+        (missing, uri) for missing, uri in same_name if strip_common_suffix(missing.entry.uri, uri) == (before, now)
+    ]
     if files.exists(moved[0][0].entry.uri):
         return None
 
     clips = ((stored.find_clip(missing), missing.entry, uri) for missing, uri in moved)
     compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _NUM_COMPARED)
-    matches = [is_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
-    return Move(before=before, now=now, is_proven=bool(matches) and all(matches))
+    matches = [is_clip_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
+    return FolderMove(before=before, now=now, is_proven=bool(matches) and all(matches))
 
 
-def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:
+def is_clip_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:
     """Checks whether a stored clip was cut from the video or scene at `uri`, with one of these recipes."""
     names = {entry.known_as or entry.uri, clip["source"]}
-    return any(_has_id(clip, replace(entry, known_as=name), uri, recipe) for recipe in recipes for name in names)
+    return any(
+        _reproduces_clip_id(clip, replace(entry, known_as=name), uri, recipe) for recipe in recipes for name in names
+    )
 
 
-def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
+def _reproduces_clip_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
     """Checks whether a stored clip came from the video at `uri`, by computing the clip's ID again.
 
     The ID is a hash of the source video, the clip's frames and the recipe's cutting options.
@@ -92,17 +100,17 @@ def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]
         return False
 
 
-def _by_name(uris: list[str]) -> dict[str, str]:
+def _index_by_name(uris: list[str]) -> dict[str, str]:
     """Maps file names to URIs. If names repeat, they include up to two parent folders to tell them apart."""
-    return max(({_end(uri, depth): uri for uri in uris} for depth in range(3)), key=len)
+    return max(({_path_tail(uri, depth): uri for uri in uris} for depth in range(3)), key=len)
 
 
-def _end(uri: str, folders: int) -> str:
+def _path_tail(uri: str, folders: int) -> str:
     """Returns the file name of a URI together with this number of parent folders."""
     return "/".join(uri.split("/")[-1 - folders :])
 
 
-def folders(old_uri: str, new_uri: str) -> tuple[str, str]:
+def strip_common_suffix(old_uri: str, new_uri: str) -> tuple[str, str]:
     """Removes the trailing components that two paths share: `/a/x/1.mp4` and `/b/x/1.mp4` give `/a` and `/b`."""
     old_parts = old_uri.split("/")
     new_parts = new_uri.split("/")

@@ -20,9 +20,9 @@ from ..engine.progress import Progress
 from ..sources import Entry
 from ..sources.lists import with_stamps
 from . import folder, incomplete, publications, removed
-from .edit import Edit
-from .hashes import Hashes
-from .removed import Removal, Removed
+from .edit import DatasetEdit
+from .hashes import VideoHashCache
+from .removed import Blocklist, Removal
 from .stored import DatasetContents, StoredRow, StoredVideo
 
 _MAX_SHOWN = 20
@@ -30,7 +30,7 @@ _MAX_SHOWN = 20
 
 
 @dataclass(kw_only=True)
-class _Found:
+class _Matches:
     """The videos and clips of a dataset that match the paths and clip IDs passed to `worldreel remove`."""
 
     videos: list[StoredVideo] = field(default_factory=list)
@@ -56,28 +56,28 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate, so no clips can be removed from it")
 
-    with folder.write(out, keep_drafts=True) as target:
+    with folder.open_for_writing(out, keep_drafts=True) as target:
         stored = DatasetContents(target)
-        matches = _find(stored, names)
+        matches = _find_matches(stored, names)
         full_ids = _expand_prefixes(stored, typed_names - matches.names)
         if full_ids:
             names = [full_ids.get(name, name) for name in names]
-            matches = _find(stored, names)
+            matches = _find_matches(stored, names)
 
-        edit = Edit(stored, is_resumable=True)
+        edit = DatasetEdit(stored, is_resumable=True)
         rows = [*(row for video in matches.videos for row in stored.rows(video)), *(row for _, row in matches.clips)]
         has_incomplete_tars = incomplete.is_blocked_by(stored, matches.videos)
         if has_incomplete_tars:
             rows += incomplete.drop_videos(stored, edit, matches.videos)
         else:
             absent.check_whole(current.list_shards(stored.folder))
-        num_already_removed = _removed_earlier(out, [name for name in names if name not in matches.names])
+        num_already_removed = _count_already_removed(out, [name for name in names if name not in matches.names])
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in matches.videos))
 
         if not dry_run:
-            _plan(edit, stored, matches)
-            with _leaving_selection(out, {row["clip_id"] for row in rows}):
+            _prepare_removal(edit, stored, matches)
+            with _updating_selection(out, {row["clip_id"] for row in rows}):
                 publications.clear_hub_copies(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
@@ -110,9 +110,9 @@ def _read_names(uri: str) -> list[str]:
     return [os.fsdecode(line) for line in lines if line]
 
 
-def _find(stored: DatasetContents, names: list[str]) -> _Found:
+def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
     """Looks up video paths and clip IDs in the dataset. Byte-identical duplicates of a named video match too."""
-    matches = _Found()
+    matches = _Matches()
     name_by_uri = {files.absolute(name): name for name in names}
     clip_ids = set(names)
     for video in stored.videos():
@@ -142,7 +142,7 @@ def _find(stored: DatasetContents, names: list[str]) -> _Found:
 
 def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]:
     """Maps each abbreviated clip ID among `names` to the full ID. The name of a file is never an abbreviation."""
-    earlier = Removed(stored.out)
+    earlier = Blocklist(stored.out)
     prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in earlier.places]
     if not prefixes:
         return {}
@@ -154,12 +154,12 @@ def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]
     return {prefix: clip_id for prefix, clip_id in expanded.items() if clip_id != prefix}
 
 
-def _removed_earlier(dataset_folder: str, names: list[str]) -> int:
+def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
     """Checks that each of these video paths or clip IDs was removed by an earlier command, and counts them.
 
     Raises InputError for a name that the dataset never had.
     """
-    earlier = Removed(dataset_folder)
+    earlier = Blocklist(dataset_folder)
     clip_ids = {clip_id for removal in earlier.all for clip_id in (removal.clip, *removal.clips)}
     uris = set(map(files.absolute, earlier.places))
     for name in names:
@@ -171,12 +171,12 @@ def _removed_earlier(dataset_folder: str, names: list[str]) -> int:
     return len(names)
 
 
-def _plan(edit: Edit, stored: DatasetContents, matches: _Found) -> None:
+def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches) -> None:
     """Adds the deletion of the matched videos and clips to `edit`, and lists them in `removed.jsonl`.
 
     That file is written before the edit is committed, so that a removed clip is never labeled again.
     """
-    hashes = Hashes(stored.out)
+    hashes = VideoHashCache(stored.out)
     removals = list[Removal]()
     for video in (*matches.videos, *(video for video, _ in matches.clips)):
         url_secrets.remember(video.entry.signed)
@@ -218,7 +218,7 @@ def _plan(edit: Edit, stored: DatasetContents, matches: _Found) -> None:
 
 
 @contextlib.contextmanager
-def _leaving_selection(dataset_folder: str, clip_ids: set[str]) -> Iterator[None]:
+def _updating_selection(dataset_folder: str, clip_ids: set[str]) -> Iterator[None]:
     """Keeps the curated training selection consistent while clips are deleted from the shards.
 
     On entry, it drops the clips from the selection and the report, so that no training run samples them. On exit, it
@@ -236,7 +236,7 @@ def _leaving_selection(dataset_folder: str, clip_ids: set[str]) -> Iterator[None
         target.commit(dict.fromkeys(stale_report_keys))
         selection.drop_clips(dataset_folder, clip_ids)
         yield
-        selection.follow_clips(dataset_folder)
+        selection.update_clip_locations(dataset_folder)
 
 
 def _warn_of_copies(dataset_folder: str) -> None:

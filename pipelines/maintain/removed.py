@@ -49,7 +49,7 @@ class Removal:
         return span.id == self.clip or (span.id not in self.spared and self.overlaps(*span.frames[[0, -1]].tolist()))
 
 
-class Removed:
+class Blocklist:
     """The videos and clips that `worldreel remove` has taken out of a dataset, which `annotate` must skip.
 
     It is read from `removed.jsonl`, and is empty if `dataset_folder` is None. An invalid line raises InputError.
@@ -85,7 +85,7 @@ class Removed:
 
 def add(dataset_folder: str, removals: Iterable[Removal]) -> None:
     """Adds the removals that the file does not have yet."""
-    all_removals = dict.fromkeys([*Removed(dataset_folder).all, *removals])
+    all_removals = dict.fromkeys([*Blocklist(dataset_folder).all, *removals])
     lines = (
         json.dumps({name: value for name, value in vars(removal).items() if value not in (None, ())})
         for removal in all_removals

@@ -21,7 +21,7 @@ from ..engine.manifest import LabelingSetup, batch_name
 from ..sources import Entry
 from ..sources.imports import stamping
 from . import incomplete
-from .edit import Edit, with_replaced
+from .edit import DatasetEdit, with_replaced
 from .stored import DatasetContents, StoredRow, StoredVideo
 
 log = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ def begin_retry(target: Output, retry: str) -> None:
     Only `retry="failed"` also includes videos that were rejected as invalid input, or were only partly readable.
     """
     stored = DatasetContents(target)
-    edit = Edit(stored)
+    edit = DatasetEdit(stored)
 
     def is_retried(reason: str) -> bool:
         return bool(reason) and (retry == "failed" or not reason.startswith("refused"))
@@ -45,7 +45,7 @@ def begin_retry(target: Output, retry: str) -> None:
             failed = rows
         if not failed:
             continue
-        if unreadable_uri := _find_irreplaceable(stored, [video]):
+        if unreadable_uri := _find_unreadable_input(stored, [video]):
             problem = "cannot be read, so it is not retried; restore it, or delete its clips with `worldreel remove`"
             log.warning(terminal.plain(f"{unreadable_uri}: {problem}"))
         else:
@@ -85,7 +85,7 @@ def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
             raise InputError(stored.describe_incomplete(batch))
 
     to_cut = (video for video in stored.videos() if not stored.is_finished(batch_name(run.name, video.batch)))
-    if unreadable_uri := _find_irreplaceable(stored, to_cut):
+    if unreadable_uri := _find_unreadable_input(stored, to_cut):
         raise InputError(
             f"{files.printable(unreadable_uri)}: cannot be read, so --redo would lose its clips; restore it, "
             "or delete its clips with `worldreel remove`"
@@ -100,7 +100,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     """
     stored = DatasetContents(target)
     errors = []
-    edit = Edit(stored)
+    edit = DatasetEdit(stored)
     for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
         if not stored.is_replacing(batch):
             continue
@@ -111,7 +111,9 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             old_rows = [row for row in rows if row["is_replaced"]]
             new_rows = [row for row in rows if not row["is_replaced"]]
             staged += (row for row in new_rows if not row["is_current"])
-            if video_key(video.entry) in stored.changed and (problem := _why_unsound(old_rows, new_rows)):
+            if video_key(video.entry) in stored.changed and (
+                problem := _find_reason_to_keep_old_clips(old_rows, new_rows)
+            ):
                 edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
                 edit.correct(_annotated(old_rows) if stored.is_redo else (), {"reason": f"refused: {problem}"})
                 advice = "so its old clips are kept; restore the earlier file, or give the new file another name"
@@ -136,7 +138,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     return errors
 
 
-def _replace_rows(edit: Edit, old_rows: list[StoredRow], new_rows: list[StoredRow]) -> None:
+def _replace_rows(edit: DatasetEdit, old_rows: list[StoredRow], new_rows: list[StoredRow]) -> None:
     """Decides for each old clip of a relabeled video whether it is dropped in favor of the new clips.
 
     An old clip is kept if its labels are still valid, or if its relabeling failed. In the latter case, its index row
@@ -163,7 +165,7 @@ def _replace_rows(edit: Edit, old_rows: list[StoredRow], new_rows: list[StoredRo
             edit.drop_rows([row])
 
 
-def _why_unsound(old_rows: list[StoredRow], new_rows: list[StoredRow]) -> str:
+def _find_reason_to_keep_old_clips(old_rows: list[StoredRow], new_rows: list[StoredRow]) -> str:
     """Returns why the clips of a changed video file must not replace its old clips, or "" if they may.
 
     The new file is rejected if it gives no clip, or if it is more damaged than the old one.
@@ -188,7 +190,7 @@ def _overlap(clip: StoredRow, other: StoredRow) -> bool:
     return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])
 
 
-def _find_irreplaceable(stored: DatasetContents, videos: Iterable[StoredVideo]) -> str | None:
+def _find_unreadable_input(stored: DatasetContents, videos: Iterable[StoredVideo]) -> str | None:
     """Returns the URI of the first source video or label file that has clips in the dataset but is now unreadable."""
     videos = (video for video in videos if video.entry.dataset == "video")
     reader = stamps.Reader()

@@ -112,7 +112,7 @@ class ShardRewriter:
             return None
 
         facts = {fact: value for fact, value in change.result.facts.items() if fact != shard_statistics.FACT}
-        result = current.corrected(replace(change.result, facts=facts), change.columns)
+        result = current.with_corrections(replace(change.result, facts=facts), change.columns)
         loses_members = any(row["parts"] for row in rows if row["clip_id"] in change.dropped)
         if not loses_members or not files.exists(self._target.uri(tar_file)):
             index = shards.edit_index(self._folder, name, change.columns, change.dropped)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, cast
 
 from ...annotate.ingest.video_options import tag_of
-from ...curate.find import index_rows
+from ...curate.find import read_index_rows
 from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
@@ -173,7 +173,7 @@ class DatasetContents(Tars):
             with contextlib.suppress(InputError):  # another one may be intact
                 if "artifact" in row:
                     return json.loads(shards.read_artifact(row["artifact"])[1]["json"])
-                (full_row,) = index_rows(self.folder, [row]).values()
+                (full_row,) = read_index_rows(self.folder, [row]).values()
                 return json.loads(shards.read_members(self.folder, full_row, ())["json"])
         return None
 
@@ -190,12 +190,14 @@ class DatasetContents(Tars):
             if key.startswith(prefix) and not result.facts
         ]
 
-        self._add_missing_sums()
+        self._add_missing_statistics()
         for batch in sorted(finished):
             results = [self.target.results[key] for key in self.by_batch.get(batch, ())]
             if any(result.facts.get("replaced") for result in results):
                 statistics = [
-                    shard_statistics.of_rows([row for row in self._read_tars(batch) if not row["is_replaced"]])
+                    shard_statistics.summarize_rows(
+                        [row for row in self._read_shard_rows(batch) if not row["is_replaced"]]
+                    )
                 ]
             else:
                 statistics = [
@@ -210,13 +212,13 @@ class DatasetContents(Tars):
             progress.keep_timing(self.out)
         return progress
 
-    def _add_missing_sums(self) -> None:
+    def _add_missing_statistics(self) -> None:
         """Computes and saves the summary statistics of every shard that has none yet."""
         keys = [key for batch_keys in self.by_batch.values() for key in batch_keys]
         results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
         lacking = {key: result for key, result in results.items() if shard_statistics.FACT not in result.facts}
         for (key, result), statistics in zip(
-            lacking.items(), shard_statistics.of_tars(self.out, list(lacking.values()))
+            lacking.items(), shard_statistics.load_for_tars(self.out, list(lacking.values()))
         ):
             lacking[key] = replace(result, facts={**result.facts, shard_statistics.FACT: statistics})
         self.target.commit(lacking)
@@ -230,7 +232,7 @@ class DatasetContents(Tars):
         progress.write(self.out)
         return progress
 
-    def _read_tars(self, batch: int) -> list[StoredRow]:
+    def _read_shard_rows(self, batch: int) -> list[StoredRow]:
         """Reads the index rows of all intact shards of a batch of videos, those that readers see first.
 
         Each row also gets the key of its shard, and flags that say whether the clip is being replaced.
@@ -260,7 +262,7 @@ class DatasetContents(Tars):
 
         `with_waiting` includes the clips that are labeled but not yet packed into a shard.
         """
-        rows = self._read_tars(batch)
+        rows = self._read_shard_rows(batch)
         if with_waiting:
             for folder in self.artifact_folders(batch):
                 uris = [files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")]

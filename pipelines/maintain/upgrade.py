@@ -14,19 +14,19 @@ from ..engine.manifest import LabelingSetup
 from ..sources.lists import Entry
 from ..upgrade import finished_batches, plan_files
 from . import removed
-from .edit import Edit
+from .edit import DatasetEdit
 from .stored import DatasetContents
 
 _UNUSED = "unused"
 """The key under which files that only earlier releases needed are taken over, to be deleted."""
 
 
-def upgrade_run(target: Output) -> None:
+def upgrade_dataset(target: Output) -> None:
     """Migrates a dataset folder from an earlier release to today's layout, and finishes its interrupted edits."""
     if tars.RUN not in target.results:
         if files.exists(target.uri("recipe.yaml")):
-            _write_manifest(target.folder)
-        _record_tars(target)
+            _migrate_first_release(target.folder)
+        _register_legacy_shards(target)
     target.commit({_UNUSED: None})
 
     plan = target.uri("shards", EDIT_PLAN)
@@ -35,7 +35,7 @@ def upgrade_run(target: Output) -> None:
         files.remove_folder(plan.rpartition("/")[0])
 
 
-def _record_tars(target: Output) -> None:
+def _register_legacy_shards(target: Output) -> None:
     """Registers the shards and finished batches of a dataset from an earlier release in the folder's record.
 
     Those releases kept two manifests during a `--redo`, and two entries for a changed video. One of each is kept.
@@ -96,7 +96,7 @@ def _drop_successors(target: Output, keys: set[str]) -> None:
     The video keeps its old clips, so the next comparison with the source detects the change again.
     """
     stored = DatasetContents(target)
-    edit = Edit(stored)
+    edit = DatasetEdit(stored)
     for video in stored.videos():
         if video.entry.key in keys and not video.entry.stamp.endswith(" outdated"):
             edit.drop_video(video)
@@ -109,7 +109,7 @@ def _finish_edit(target: Output, content: dict[str, Any]) -> None:
         removed.add(target.folder, map(removed.Removal.from_json, content["removals"]))
 
     stored = DatasetContents(target)
-    edit = Edit(stored)
+    edit = DatasetEdit(stored)
     plans = {int(number): plan for number, plan in content["shards"].items()}
     for batch, videos in itertools.groupby(stored.videos(), key=lambda video: video.batch):
         plan = plans.get(batch)
@@ -124,7 +124,7 @@ def _finish_edit(target: Output, content: dict[str, Any]) -> None:
     edit.apply()
 
 
-def _write_manifest(dataset_folder: str) -> None:
+def _migrate_first_release(dataset_folder: str) -> None:
     """Migrates a dataset from the first release: its list of videos (`plan/`) and its unpacked clips (`spool/`)."""
     for uri in plan_files(dataset_folder):
         header, *videos = map(json.loads, files.read_bytes(uri).splitlines())

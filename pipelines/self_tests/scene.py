@@ -64,7 +64,7 @@ def render() -> Scene:
     )
 
 
-def _shade(hits: raycast.Hits) -> UInt8[np.ndarray, "H W 3"]:
+def _shade(hits: raycast.RayHits) -> UInt8[np.ndarray, "H W 3"]:
     """Computes the RGB image from the ray hits: tiled walls, and a glossy red ball that casts a soft shadow."""
     x, y, z = hits.local
     along_wall = np.stack((np.where(hits.face < 2, y, x), np.where(hits.face < 4, z, y)))
@@ -84,7 +84,7 @@ def _noise(position: np.ndarray) -> np.ndarray:
     return np.random.default_rng(0).random((61, 61))[row, column]
 
 
-def with_person(rgb: UInt8[np.ndarray, "H W 3"]) -> tuple[UInt8[np.ndarray, "H W 3"], Float32[np.ndarray, " 4"]]:
+def draw_person(rgb: UInt8[np.ndarray, "H W 3"]) -> tuple[UInt8[np.ndarray, "H W 3"], Float32[np.ndarray, " 4"]]:
     """Draws a walking person into a copy of the image, to test object detectors.
 
     Returns the new image, and the person's box (x0, y0, x1, y1) as fractions of the width and height.

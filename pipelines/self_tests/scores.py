@@ -47,7 +47,7 @@ def _flow_error(model: FlowModel) -> float:
     return float(np.median(np.linalg.norm(flow - truth.flow, axis=-1)))
 
 
-def _depth_order(annotate: Annotate) -> float:
+def _depth_rank_correlation(annotate: Annotate) -> float:
     """Runs a depth network on the test scene, and returns Kendall's rank correlation with the true depth.
 
     It is computed on random pairs of pixels, of which one is at least 1.5 times as far as the other. The result is 0 if
@@ -77,7 +77,7 @@ def _mask_iou(segment: Segment) -> float:
 
 def _box_iou(detect: Detect) -> float:
     """Runs a detector on a drawing of a person, and returns the IoU of its most confident person box, or 0."""
-    rgb, true_box = scene.with_person(scene.render().rgb[0])
+    rgb, true_box = scene.draw_person(scene.render().rgb[0])
     box = next((detection.box for detection in detect(rgb[None])[0] if detection.name == "person"), None)
     if box is None:
         return 0.0
@@ -86,6 +86,8 @@ def _box_iou(detect: Detect) -> float:
 
 
 FLOW = SelfTest(score=_flow_error, name="the median error of its flow in pixels", at_most=1.0)
-DEPTH = SelfTest(score=_depth_order, name="the rank correlation of its depth with the true depth", at_least=0.5)
+DEPTH = SelfTest(
+    score=_depth_rank_correlation, name="the rank correlation of its depth with the true depth", at_least=0.5
+)
 MASK = SelfTest(score=_mask_iou, name="the IoU of its mask of a ball", at_least=0.5)
 BOX = SelfTest(score=_box_iou, name="the IoU of its box of a person", at_least=0.5)

@@ -31,7 +31,9 @@ class Trial:
         if weight_paths and all(_is_self_contained(value) for _, value in recipe if isinstance(value, Annotator)):
             options = recipe.model_dump(mode="json", exclude={"source", "cut", "screen", "store", "fleet"})
             on_gpu = any(stage.gpus for stage in plan.stages)
-            self._path = verdicts.path_for("trial", [options, plan.versions(), version()], weight_paths, on_gpu=on_gpu)
+            self._path = verdicts.cache_path(
+                "trial", [options, plan.versions(), version()], weight_paths, on_gpu=on_gpu
+            )
 
     def has_passed(self) -> bool:
         return self._path is not None and os.path.exists(self._path)

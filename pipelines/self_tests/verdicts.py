@@ -35,7 +35,7 @@ SKIP_VARIABLE = "WORLDREEL_SKIP_PROOFS"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Subject:
+class NetworkUnderTest:
     """A pretrained network to be checked on a synthetic scene: what it predicts, and how to load it."""
 
     name: str
@@ -60,13 +60,13 @@ def is_switched_off() -> bool:
     return os.environ.get(SKIP_VARIABLE, "") not in ("", "0")
 
 
-def subjects(plan: Plan, motion: Motion) -> list[Subject]:
+def list_testable_networks(plan: Plan, motion: Motion) -> list[NetworkUnderTest]:
     """Lists the networks of a labeling plan that can be checked on a synthetic scene before their first use.
 
     These are the networks for flow, monocular depth, segmentation and detection. Plug-ins without published weights
     have no self-test.
     """
-    testable = [subject for stage in plan.stages if (subject := _of_stage(stage))]
+    testable = [subject for stage in plan.stages if (subject := _find_testable_network(stage))]
     networks_by_source = {network.source: network for stage in plan.stages for network in stage.networks}
 
     def add(label: Literal["mask", "box"], source: str, load: Callable[[Any], Any]) -> None:
@@ -75,16 +75,20 @@ def subjects(plan: Plan, motion: Motion) -> list[Subject]:
 
         if network := networks_by_source.get(source):
             testable.append(
-                Subject(name=network.name, label=label, load=on_device, gpus=motion.gpus, networks=(network,))
+                NetworkUnderTest(name=network.name, label=label, load=on_device, gpus=motion.gpus, networks=(network,))
             )
 
-    add("mask", segmenter.weights_of(motion.variant).source, lambda device: segmenter.load(motion.variant, device))
+    add(
+        "mask",
+        segmenter.published_weights(motion.variant).source,
+        lambda device: segmenter.load(motion.variant, device),
+    )
     # another detector may not take a drawing for a person
     add("box", detector.DEFAULT, lambda device: detector.load(detector.DEFAULT, device))
     return testable
 
 
-def _of_stage(stage: Stage) -> Subject | None:
+def _find_testable_network(stage: Stage) -> NetworkUnderTest | None:
     """Returns the optical flow or monocular depth network that a labeling stage runs, or None if it has neither."""
     is_depth = "raw_depth" in stage.provides and not stage.requires
     if not is_depth and "flow" not in stage.provides:
@@ -94,7 +98,7 @@ def _of_stage(stage: Stage) -> Subject | None:
         return None
 
     folder = Path(stage.options["model"]) if has_user_weights else None
-    return Subject(
+    return NetworkUnderTest(
         name=stage.networks[0].name if stage.networks else str(folder),
         label="depth" if is_depth else "flow",
         load=stage.load,
@@ -105,7 +109,7 @@ def _of_stage(stage: Stage) -> Subject | None:
     )
 
 
-def require(subject: Subject, *, again: bool = False) -> Verdict:
+def require(subject: NetworkUnderTest, *, again: bool = False) -> Verdict:
     """Checks a network on a synthetic scene, and raises InputError if its output is wrong.
 
     A cached pass is reused unless `again` is set. A network that failed earlier is always tested again.
@@ -119,7 +123,7 @@ def require(subject: Subject, *, again: bool = False) -> Verdict:
     return verdict
 
 
-def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
+def why_unusable(subject: NetworkUnderTest, *, dry_run: bool) -> str | None:
     """Checks a network on a synthetic scene, and returns why `--recipe auto` must not use it, or None if it may.
 
     A cached result is reused. With `dry_run`, the network is never run, and counts as usable if nothing is cached.
@@ -127,7 +131,7 @@ def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
     if is_switched_off():
         return None
 
-    verdict = _recall(subject)
+    verdict = _load_cached_verdict(subject)
     if verdict is None and not dry_run:
         log.info(f"Testing {subject.name} on a synthetic scene before its first use")
         try:
@@ -159,11 +163,11 @@ def _quiet_transformers() -> Iterator[None]:
             logging.enable_progress_bar()
 
 
-def _describe_failure(subject: Subject, verdict: Verdict) -> str:
+def _describe_failure(subject: NetworkUnderTest, verdict: Verdict) -> str:
     return f"gives wrong answers about a synthetic scene on the {'GPU' if subject.gpus else 'CPU'} ({verdict.finding})"
 
 
-def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = lambda cached: True) -> Verdict:
+def run_self_test(subject: NetworkUnderTest, *, can_reuse: Callable[[Verdict], bool] = lambda cached: True) -> Verdict:
     """Runs a network on a synthetic scene, compares its output with the ground truth, and caches the verdict on disk.
 
     A cached verdict is returned instead if `can_reuse` accepts it. Raises InputError if the network cannot be loaded or
@@ -173,8 +177,8 @@ def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = la
     if not all(map(weights.find, subject.networks)):
         model = subject.load()  # it downloads the files by which the verdict is remembered
 
-    with _open_record(subject) as cache_file:
-        if (cached := _read(cache_file)) and can_reuse(cached):
+    with _open_verdict_cache(subject) as cache_file:
+        if (cached := _read_verdict(cache_file)) and can_reuse(cached):
             return cached
 
         self_test = _self_test_of(subject)
@@ -193,21 +197,21 @@ def run_self_test(subject: Subject, *, can_reuse: Callable[[Verdict], bool] = la
         return verdict
 
 
-def _recall(subject: Subject) -> Verdict | None:
+def _load_cached_verdict(subject: NetworkUnderTest) -> Verdict | None:
     """Returns the cached result of a network's self-test, or None, without running anything."""
-    with contextlib.suppress(OSError), open(_record_path(subject)) as record:
-        return _read(record)
+    with contextlib.suppress(OSError), open(_verdict_cache_path(subject)) as record:
+        return _read_verdict(record)
     return None
 
 
-def _self_test_of(subject: Subject) -> "SelfTest":
+def _self_test_of(subject: NetworkUnderTest) -> "SelfTest":
     from . import scores  # not at the top: a remembered verdict needs none of its imports
 
     return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]
 
 
 @contextlib.contextmanager
-def _open_record(subject: Subject) -> Iterator[TextIO | None]:
+def _open_verdict_cache(subject: NetworkUnderTest) -> Iterator[TextIO | None]:
     """Opens the file that caches a network's self-test result, or yields None if it cannot be written.
 
     The file is locked, so that only one worker runs the test.
@@ -215,14 +219,14 @@ def _open_record(subject: Subject) -> Iterator[TextIO | None]:
     with contextlib.ExitStack() as stack:
         cache_file = None
         with contextlib.suppress(OSError):
-            path = _record_path(subject)
+            path = _verdict_cache_path(subject)
             path.parent.mkdir(parents=True, exist_ok=True)
             cache_file = stack.enter_context(open(path, "a+"))
             fcntl.flock(cache_file, fcntl.LOCK_EX)
         yield cache_file
 
 
-def _read(cache_file: TextIO | None) -> Verdict | None:
+def _read_verdict(cache_file: TextIO | None) -> Verdict | None:
     """Parses a cached self-test result. Returns None if the file holds no valid result.
 
     A failure counts only for the version of worldreel that found it, because the bug may have been ours.
@@ -237,21 +241,21 @@ def _read(cache_file: TextIO | None) -> Verdict | None:
     return None
 
 
-def _record_path(subject: Subject) -> Path:
+def _verdict_cache_path(subject: NetworkUnderTest) -> Path:
     weight_paths = filter(None, [*map(weights.find, subject.networks), subject.folder])
-    return path_for(subject.name, subject.settings, weight_paths, on_gpu=subject.gpus > 0)
+    return cache_path(subject.name, subject.settings, weight_paths, on_gpu=subject.gpus > 0)
 
 
-def path_for(name: str, settings: Any, weight_paths: Iterable[Path], *, on_gpu: bool) -> Path:
+def cache_path(name: str, settings: Any, weight_paths: Iterable[Path], *, on_gpu: bool) -> Path:
     """Returns the cache file for a test result. Its name hashes the settings, weights, libraries and hardware."""
     paths = [path for entry in weight_paths for path in (sorted(entry.glob("*")) if entry.is_dir() else [entry])]
     stamps = [(str(path.resolve()), path.stat().st_size, path.stat().st_mtime_ns) for path in paths]
     libraries = [metadata.version(library) for library in ("torch", "transformers")]
-    key = config.digest([name, settings, stamps, libraries, _device(on_gpu=on_gpu)])
+    key = config.digest([name, settings, stamps, libraries, _describe_hardware(on_gpu=on_gpu)])
     return Path.home() / ".cache" / "worldreel" / "proofs" / f"{key}.json"
 
 
 @functools.cache
-def _device(*, on_gpu: bool) -> list[str]:
+def _describe_hardware(*, on_gpu: bool) -> list[str]:
     """Describes this machine's processors and GPU driver, without torch, which would start CUDA in every worker."""
     return ["GPU" if on_gpu else "CPU", *system.describe_processors(gpus=on_gpu)]

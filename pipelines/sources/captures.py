@@ -52,7 +52,7 @@ def is_footage(folder: str, names: list[str]) -> bool:
     """
     try:
         sampled_names = dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES))
-        images = [np.atleast_3d(reading.pixels(files.join(folder, name)))[..., :3] for name in sampled_names]
+        images = [np.atleast_3d(reading.read_pixels(files.join(folder, name)))[..., :3] for name in sampled_names]
     except InputError:
         return True
 
@@ -76,12 +76,12 @@ def _is_depth(image: np.ndarray) -> bool:
 
 def _may_be_labels(image: np.ndarray) -> bool:
     """Whether an image is gray, colored by a palette, or without texture, as compressed renderings of labels are."""
-    return _is_gray(image) or len(_colors(image)) <= _MAX_PALETTE or _smooth_share(image, 2) > _MIN_SMOOTH_SHARE
+    return _is_gray(image) or len(_sample_colors(image)) <= _MAX_PALETTE or _smooth_share(image, 2) > _MIN_SMOOTH_SHARE
 
 
 def _are_masks(images: list[np.ndarray]) -> bool:
     """Whether the images consist of flat regions in a few colors, which are gray or include a black background."""
-    colors = [_colors(image) for image in images]
+    colors = [_sample_colors(image) for image in images]
     is_flat = all(_smooth_share(image, 0) > _MIN_SMOOTH_SHARE for image in images)
     is_gray_or_on_black = all(_is_gray(image) or 0 in image_colors for image, image_colors in zip(images, colors))
     return is_flat and is_gray_or_on_black and 1 < max(map(len, colors)) <= _MAX_LABELS
@@ -91,7 +91,7 @@ def _is_gray(image: np.ndarray) -> bool:
     return bool((image == image[..., :1]).all())
 
 
-def _colors(image: np.ndarray) -> set[int]:
+def _sample_colors(image: np.ndarray) -> set[int]:
     """Returns the distinct colors on a coarse grid of the image, each packed into one integer."""
     step = max(image.shape[0] // 128, 1)
     grid = image[::step, ::step].astype(np.int64)

@@ -56,7 +56,7 @@ _MIN_FOCAL_PX = 16.0
 
 
 @functools.lru_cache(maxsize=1024)
-def _look_up(column: str) -> tuple[str, int]:
+def _look_up_column(column: str) -> tuple[str, int]:
     """Maps a table's column name to its standard name, such as `video_path` to `uri`, or to "" if it is unknown.
 
     The second value is the rank of this spelling. If a row has several spellings of one column, the lowest rank wins.
@@ -73,7 +73,7 @@ def _look_up(column: str) -> tuple[str, int]:
 
 def meaning_of(column: str) -> str:
     """Returns the kind of value in a column, such as `uri` or `score.NAME`. It is empty if the column is not read."""
-    return _look_up(column)[0]
+    return _look_up_column(column)[0]
 
 
 def columns_of(row: tables.Row) -> Mapping[str, str]:
@@ -83,10 +83,10 @@ def columns_of(row: tables.Row) -> Mapping[str, str]:
 
 @functools.lru_cache(maxsize=1024)
 def _choose_columns(names: tuple[str, ...]) -> dict[str, str]:
-    return {meaning_of(name): name for name in sorted(names, key=_look_up, reverse=True) if meaning_of(name)}
+    return {meaning_of(name): name for name in sorted(names, key=_look_up_column, reverse=True) if meaning_of(name)}
 
 
-def scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
+def read_scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
     """Reads precomputed scores, such as `aesthetic`, from a row of a video list. Only finite values are returned."""
     numbers = {
         meaning: row.number(name)
@@ -96,7 +96,7 @@ def scores(row: tables.Row, columns: Mapping[str, str]) -> dict[str, float]:
     return {meaning.removeprefix(SCORE): score for meaning, score in numbers.items() if math.isfinite(score)}
 
 
-def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
+def read_fps(row: tables.Row, columns: Mapping[str, str]) -> float | None:
     """Reads the frame rate from a row of a video list, if it has one. It may be a fraction such as 30000/1001."""
     if "fps" not in columns:
         return None
@@ -107,7 +107,7 @@ def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
     return fps
 
 
-def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
+def read_camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
     """Reads and validates the camera intrinsics and the lens distortion in a row of a video list.
 
     `columns` maps standard names to the row's own column names. The result holds keyword arguments of `KnownCamera`,
@@ -124,9 +124,9 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
             )
         return {}
 
-    model = _model(row, columns)
+    model = _read_distortion_model(row, columns)
     named_coefficients = {name: values.pop(name) for name in _COEFFICIENTS if name in values}
-    coefficients = _coefficients(row, columns, model, named_coefficients)
+    coefficients = _read_distortion(row, columns, model, named_coefficients)
 
     # The lower limits catch values in the wrong unit, such as radians or millimeters.
     max_fov = 360 if model == "fisheye" else 180
@@ -145,14 +145,14 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
     return values
 
 
-def _model(row: tables.Row, columns: Mapping[str, str]) -> Model:
+def _read_distortion_model(row: tables.Row, columns: Mapping[str, str]) -> Model:
     name = str(row.cells[columns["model"]]) if "model" in columns else "opencv"
     if (model := _MODELS.get(tables.column_name(name))) is None:
         raise InputError(f"{row.where}: column {columns['model']} holds {name!r}, expected pinhole, opencv or fisheye")
     return model
 
 
-def _coefficients(
+def _read_distortion(
     row: tables.Row, columns: Mapping[str, str], model: Model, named_coefficients: dict[str, float]
 ) -> list[float]:
     """Reads the lens distortion coefficients of a table row, in OpenCV's order and without trailing zeros.

@@ -97,16 +97,16 @@ def show(name: str | None = None) -> None:
         kind = kind_of(name.partition(":")[0])
         if kind is None:
             raise InputError(f"there is no dataset {name!r}; `worldreel tools datasets` lists them")
-        _show(DATASETS[kind])
-        _show_options(DATASETS[kind])
+        _print_description(DATASETS[kind])
+        _print_options(DATASETS[kind])
         return
 
     for dataset in DATASETS.values():
-        _show(dataset)
+        _print_description(dataset)
     messages.result("To see the options of a dataset, run `worldreel tools datasets NAME`.")
 
 
-def _show(dataset: NamedSource) -> None:
+def _print_description(dataset: NamedSource) -> None:
     """Prints the command that reads a dataset, where to download it, and its licence, size, labels and layout."""
     about = dataset.about
     messages.result(f"{dataset.kind}: {about.title}")
@@ -122,7 +122,7 @@ def _show(dataset: NamedSource) -> None:
         messages.result(f"  {title:8} {value}")
 
 
-def _show_options(dataset: NamedSource) -> None:
+def _print_options(dataset: NamedSource) -> None:
     """Prints each option of a dataset as a `--set` argument, with its default value and its description."""
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")

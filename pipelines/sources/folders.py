@@ -14,7 +14,7 @@ from . import captures, lists, sidecars
 from .entry import Entry
 from .left_out import LeftOut
 from .sidecars import WithSidecars
-from .stills import Stills, have_caption_files
+from .stills import StillImageDetector, have_caption_files
 
 _EXAMINED_AT_ONCE = 16
 """The number of folders of images that are examined in parallel."""
@@ -91,7 +91,7 @@ def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOu
     ]
     by_uri: dict[str, WithSidecars] = {}
     examine = functools.partial(
-        _examine_images, root=root, stills=Stills(with_videos), captioned=left_out.captioned_frames
+        _classify_image_folder, root=root, stills=StillImageDetector(with_videos), captioned=left_out.captioned_frames
     )
     with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
         for entry, unused in readers.map(examine, has_frames, may_be_video):
@@ -105,7 +105,7 @@ def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOu
     yield from by_uri.values()
 
 
-def add_lost_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None:
+def report_incomplete_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None:
     """Reports signs of an incomplete dataset download to `left_out`.
 
     These are folders that lie beside the recognized `scenes` but hold no scene, and broken links in the folders between
@@ -134,8 +134,8 @@ def _holds_sequence(folder: str) -> bool:
     return any(len(images) > 2 for images in frame_folder.find_sequences(files.list_folder(folder)).values())
 
 
-def _examine_images(
-    folder: str, may_be_video: bool, root: str, stills: Stills, captioned: set[str]
+def _classify_image_folder(
+    folder: str, may_be_video: bool, root: str, stills: StillImageDetector, captioned: set[str]
 ) -> tuple[WithSidecars | None, list[tuple[str, str]]]:
     """Decides whether a folder of images is a video, belongs to a COLMAP or nerfstudio capture, or is skipped.
 
@@ -156,12 +156,12 @@ def _examine_images(
     try:
         frames = frame_folder.choose_frames(folder, images)
     except InputError:  # the error is reported when the video is cut into clips
-        reason = stills.reason(folder, images, names)
+        reason = stills.find_skip_reason(folder, images, names)
         return (None, [(folder, reason)]) if reason else (video, [])
 
     if not captures.is_footage(folder, frames):
         return None, [(folder, _LABELS)]
-    if reason := stills.reason(folder, frames, names):
+    if reason := stills.find_skip_reason(folder, frames, names):
         return None, [(folder, reason)]
 
     with contextlib.suppress(InputError):  # a text that cannot be read is no caption

@@ -43,7 +43,9 @@ def shows_labels(uri: str, original_uri: str | None) -> bool:
     if original_uri is None or not all(_is_gray(thumbnails[index]) for index in indices):
         return False
     originals = _read_thumbnails(original_uri)
-    matches = [_is_derived(thumbnails[index], originals[index]) for index in indices if index < len(originals)]
+    matches = [
+        _has_edges_of_original(thumbnails[index], originals[index]) for index in indices if index < len(originals)
+    ]
     return 2 * sum(matches) > len(matches)
 
 
@@ -117,7 +119,7 @@ def _is_vivid(colors: Float32[np.ndarray, "N 3"]) -> bool:
     return bool(np.mean(is_saturated | (brightness > 255 - _ENCODING_NOISE)) > 0.6)
 
 
-def _is_derived(gray: Thumbnail, original: Thumbnail) -> bool:
+def _has_edges_of_original(gray: Thumbnail, original: Thumbnail) -> bool:
     """Checks whether a gray frame was computed from the colored frame `original`, by correlating their edges."""
     import cv2
 

@@ -41,14 +41,14 @@ _SAMPLES = 16
 _REASON = "by its name and its frames, this video shows depth, flow or masks; if it is footage, name it in a list"
 
 
-class _Name(NamedTuple):
+class _ParsedName(NamedTuple):
     """The label words in a video's path, and a hash of the other words, which say what the video shows."""
 
     label_words: tuple[str, ...]
     subject: int
 
 
-class _Suspect(NamedTuple):
+class _SuspectedLabelVideo(NamedTuple):
     """A video whose name suggests depth or masks (`walk_depth.mp4`), and its original (`walk.mp4`) if that exists."""
 
     entry: Entry
@@ -65,8 +65,8 @@ def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_reco
     after all other videos. A video that is already in the dataset is kept with a warning, so that its clips are not
     reported as missing.
     """
-    uri_by_name: dict[_Name, str] = {}
-    named_like_labels: list[tuple[_Name, Entry]] = []
+    uri_by_name: dict[_ParsedName, str] = {}
+    named_like_labels: list[tuple[_ParsedName, Entry]] = []
     for entry in entries:
         name = _parse_name(entry.uri, root)
         uri_by_name[name] = entry.uri
@@ -75,14 +75,14 @@ def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_reco
         else:
             yield entry
 
-    groups: dict[tuple[tuple[str, ...], bool], list[_Suspect]] = defaultdict(list)
+    groups: dict[tuple[tuple[str, ...], bool], list[_SuspectedLabelVideo]] = defaultdict(list)
     for name, entry in named_like_labels:
         original_uri = _find_original(name, uri_by_name)
-        groups[name.label_words, original_uri is not None].append(_Suspect(entry, original_uri))
+        groups[name.label_words, original_uri is not None].append(_SuspectedLabelVideo(entry, original_uri))
 
     uncertain = []
     for (_, has_original), group in groups.items():
-        for (entry, _), looks_like_labels in zip(group, _judge(group)):
+        for (entry, _), looks_like_labels in zip(group, _detect_label_videos(group)):
             if looks_like_labels and has_original and not is_recorded(entry.key):
                 left_out.add(entry.uri, _REASON)
                 continue
@@ -100,7 +100,7 @@ def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_reco
         )
 
 
-def _parse_name(uri: str, root: str) -> _Name:
+def _parse_name(uri: str, root: str) -> _ParsedName:
     """Separates the words in a video's path that suggest labels from those that name its subject.
 
     For example, `walk_depth.mp4` has the label word `depth`, and the same subject as `walk_rgb.mp4`. Only the path
@@ -111,27 +111,27 @@ def _parse_name(uri: str, root: str) -> _Name:
     words = re.findall(r"[^\W\d_]+|\d+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", stem).lower())
     label_words = [word for word in words if word in _MORE_LABEL_WORDS or is_label_name(word)]
     subject = hash(tuple(word for word in words if word not in label_words and word not in _NEUTRAL_WORDS))
-    return _Name(tuple(label_words) if suffix.lower() in SUFFIXES else (), subject)
+    return _ParsedName(tuple(label_words) if suffix.lower() in SUFFIXES else (), subject)
 
 
-def _find_original(name: _Name, uri_by_name: dict[_Name, str]) -> str | None:
+def _find_original(name: _ParsedName, uri_by_name: dict[_ParsedName, str]) -> str | None:
     """Finds the video that has the same name with fewer label words, such as `river_flow` for `river_flow_depth`."""
     for remaining_words in ((), name.label_words[:-1], name.label_words[1:]):
-        if uri := uri_by_name.get(_Name(remaining_words, name.subject)):
+        if uri := uri_by_name.get(_ParsedName(remaining_words, name.subject)):
             return uri
     return None
 
 
-def _judge(group: list[_Suspect]) -> list[bool]:
+def _detect_label_videos(group: list[_SuspectedLabelVideo]) -> list[bool]:
     """Decides for each of several similarly named videos whether it visualizes labels, such as depth or masks.
 
     If a sample of the videos all get the same answer, the others get it without being decoded.
     """
     sample = group[:: max(len(group) // _SAMPLES, 1)]
     with ThreadPoolExecutor(_SAMPLES) as readers:
-        verdicts = list(readers.map(_Suspect.shows_labels, sample))
+        verdicts = list(readers.map(_SuspectedLabelVideo.shows_labels, sample))
         if len(sample) == len(group):
             return verdicts
         if len(set(verdicts)) == 1:
             return verdicts[:1] * len(group)
-        return list(readers.map(_Suspect.shows_labels, group))
+        return list(readers.map(_SuspectedLabelVideo.shows_labels, group))

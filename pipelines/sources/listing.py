@@ -77,7 +77,9 @@ def entries(
     left_out = left_out or LeftOut()
     kind_and_root = parse_dataset(source)
     video_folder = video_folder and files.absolute(video_folder)
-    video_list = None if kind_and_root else lists.find(files.absolute(source), video_folder, is_recorded, left_out)
+    video_list = (
+        None if kind_and_root else lists.find_video_list(files.absolute(source), video_folder, is_recorded, left_out)
+    )
     if video_folder and video_list is None:
         reason = next(iter(left_out.better_reasons.values()), "it names no existing list")
         raise InputError(f"{source}: --video-folder needs a list of videos as the source, but {reason}")
@@ -85,19 +87,24 @@ def entries(
     dataset = kind_and_root and (config or datasets.DATASETS[kind_and_root[0]])
     if kind_and_root and isinstance(dataset, LabelFolder):
         videos = label_folders.list_videos(dataset, _absolute_root(*kind_and_root), left_out)
-        listing = map(lists.with_signature, imported_entries.complete(_with_splits(videos, source)))
+        listing = map(
+            lists.with_signature, imported_entries.add_label_file_metadata(_assign_folder_splits(videos, source))
+        )
         expected_content = f"{dataset.about.title}, expected {dataset.about.layout}"
     elif kind_and_root and dataset and not isinstance(dataset, ImportOptions):
-        listing = _with_splits(_scenes(dataset, _absolute_root(*kind_and_root), left_out), source)
+        listing = _assign_folder_splits(_list_scenes(dataset, _absolute_root(*kind_and_root), left_out), source)
         only = getattr(dataset, "only", ())
         restriction = f" that `only` names ({', '.join(only)})" if only else ""
         expected_content = f"scene of {dataset.about.title}{restriction}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
-        videos = _videos_or_tars(source, video_list, left_out, is_recorded, import_labels)
+        videos = _list_footage(source, video_list, left_out, is_recorded, import_labels)
         if not import_labels:
             videos = imported_entries.ignore_label_files(videos, source)
-        listing = map(lists.with_signature, imported_entries.complete(_with_splits(videos, video_folder or source)))
+        listing = map(
+            lists.with_signature,
+            imported_entries.add_label_file_metadata(_assign_folder_splits(videos, video_folder or source)),
+        )
         expected_content = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
         if video_list:
             expected_content = "video, expected a row that names one"
@@ -106,12 +113,12 @@ def entries(
     if first is None and left_out.main_problem:
         raise InputError(left_out.main_problem)
     if first is None:
-        _report(source, left_out)
+        _warn_about_left_out(source, left_out)
         raise InputError(f"{source}: holds no {expected_content}")
     return _then_report(itertools.chain((first,), listing), source, left_out)
 
 
-def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
+def _assign_folder_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
     """Assigns a split to each video that has none but lies in a folder such as `train/` or `test/`.
 
     Only folders below the source count or, if the source is a list of videos, below that list's folder.
@@ -120,23 +127,23 @@ def _with_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
     if root.lower().endswith(lists.SUFFIXES):
         root = root.rpartition("/")[0]
     for entry in listing:
-        split = "" if entry.split else splits.of_folders(root, entry.uri)
+        split = "" if entry.split else splits.infer_from_path(root, entry.uri)
         yield replace(entry, split=split) if split else entry
 
 
 def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> Iterator[Entry]:
     yield from listing
-    _report(source, left_out)
+    _warn_about_left_out(source, left_out)
 
 
-def _report(source: str, left_out: LeftOut) -> None:
+def _warn_about_left_out(source: str, left_out: LeftOut) -> None:
     if not left_out.is_reported:
         return
     for line in describe(left_out):
         log.warning(terminal.plain(line if line.startswith(source) else f"{source}: {line}"))
 
 
-def _videos_or_tars(
+def _list_footage(
     source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded, import_labels: bool
 ) -> Iterator[Entry]:
     """Yields the videos of a source that is not a named dataset.
@@ -167,7 +174,7 @@ def _videos_or_tars(
         label_videos.keep_footage, root=place(source), left_out=left_out, is_recorded=is_recorded
     )
     unread_table = list_uri if left_out.num_bad_rows else next(iter(left_out.better_reasons), None)
-    for entry in keep_footage(_videos(source, left_out)):
+    for entry in keep_footage(_find_videos(source, left_out)):
         has_videos |= entry.stamp != files.NO_TARGET
         if entry.uri in listed_uris or entry.uri in left_out.videos_of_bad_rows:
             continue
@@ -247,11 +254,11 @@ class Listing:
         self.config = config
         self._video_folder = video_folder
         self._import_labels = import_labels
-        self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
+        self._cache_file = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
-        weakref.finalize(self, self._known.close)
-        self._num_known = 0
-        self._rest: Iterator[Entry] | None = None
+        weakref.finalize(self, self._cache_file.close)
+        self._num_cached = 0
+        self._unlisted_entries: Iterator[Entry] | None = None
         self.left_out = LeftOut()
         self._is_complete = False
 
@@ -270,19 +277,19 @@ class Listing:
             return getattr(options, "given_labels", frozenset())
 
         try:
-            listed = self._list(LeftOut(is_reported=False)) if self._rest is None else self
+            listed = self._start_listing(LeftOut(is_reported=False)) if self._unlisted_entries is None else self
             return imported_entries.predict_given_labels(listed, with_depth=options.depth)
         except InputError:  # `check` reports it
             return frozenset()
 
     def __iter__(self) -> Iterator[Entry]:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
-        if self._rest is None:
+        if self._unlisted_entries is None:
             self.left_out = LeftOut()
-            self._rest = itertools.islice(self._list(self.left_out), self._num_known, None)
-        return self._read()
+            self._unlisted_entries = itertools.islice(self._start_listing(self.left_out), self._num_cached, None)
+        return self._iterate_entries()
 
-    def _list(self, left_out: LeftOut) -> Iterator[Entry]:
+    def _start_listing(self, left_out: LeftOut) -> Iterator[Entry]:
         """Starts a new search of the source for videos, without the cache, and reports skipped paths to `left_out`."""
         recorded = self._recorded
         return entries(
@@ -294,34 +301,34 @@ class Listing:
             import_labels=self._import_labels,
         )
 
-    def _read(self) -> Iterator[Entry]:
+    def _iterate_entries(self) -> Iterator[Entry]:
         """Yields all videos of the source, first from the cache file and then by continuing the listing."""
         offset = 0
         for num_read in itertools.count():
-            if num_read < self._num_known:
-                self._known.seek(offset)
-                entry = Entry(**json.loads(self._known.readline()))
+            if num_read < self._num_cached:
+                self._cache_file.seek(offset)
+                entry = Entry(**json.loads(self._cache_file.readline()))
             else:
-                entry = self._next()
+                entry = self._list_next_entry()
                 if entry is None:
                     return
-            offset = self._known.tell()  # other iterators move the file's position too
+            offset = self._cache_file.tell()  # other iterators move the file's position too
             yield entry
 
-    def _next(self) -> Entry | None:
+    def _list_next_entry(self) -> Entry | None:
         """Lists the next video of the source and appends it to the cache file. Returns None after the last one."""
-        assert self._rest is not None
+        assert self._unlisted_entries is not None
         try:
-            entry = next(self._rest, None)
+            entry = next(self._unlisted_entries, None)
         except BaseException:
-            self._rest = None  # whoever tries again lists from the start
+            self._unlisted_entries = None  # whoever tries again lists from the start
             raise
 
         self._is_complete = entry is None
         if entry is not None:
-            self._known.seek(0, os.SEEK_END)
-            self._known.write(json.dumps(entry.to_json()).encode() + b"\n")
-            self._num_known += 1
+            self._cache_file.seek(0, os.SEEK_END)
+            self._cache_file.write(json.dumps(entry.to_json()).encode() + b"\n")
+            self._num_cached += 1
         return entry
 
 
@@ -363,7 +370,7 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
 
     if list_uri:
         _report_unread_columns(list_uri, listing.left_out.unread_columns)
-        if repeated := _repeated_rows(listing.__iter__):
+        if repeated := _describe_duplicate_rows(listing.__iter__):
             log.warning(terminal.plain(f"{list_uri}: {repeated}"))
 
 
@@ -396,7 +403,7 @@ def _describe_sampling(dataset: Dataset) -> str:
     return f"{notice}; each clip keeps at most {max_tracks} point tracks (source.max_tracks)" if max_tracks else notice
 
 
-def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
+def _describe_duplicate_rows(rows: Callable[[], Iterator[Entry]]) -> str:
     """Returns a warning if rows of a video list repeat an earlier video and time range, and otherwise ""."""
     hashes, counts = np.unique(array.array("q", (hash(entry.key) for entry in rows())), return_counts=True)
     repeated = set(hashes[counts > 1].tolist())
@@ -410,7 +417,7 @@ def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
     )
 
 
-def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
+def _find_videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
     """Finds the videos at a URL, file, folder or glob pattern, and adds the metadata from their sidecar files."""
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
@@ -466,7 +473,7 @@ def _absolute_root(kind: str, root: str) -> str:
     return root if datasets.is_generated(kind) else files.absolute(root)
 
 
-def _scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> Iterator[Entry]:
+def _list_scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> Iterator[Entry]:
     """Yields the scenes of a dataset that its options select, and then reports folders that look partly downloaded."""
     scene_by_folder: dict[str, str] = {}
     is_footage = isinstance(dataset, Footage)
@@ -478,4 +485,4 @@ def _scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> Iterato
             yield Entry(uri=uri, licence=dataset.licence, dataset=dataset.kind, place=place_below(root, uri))
 
     if scene_by_folder:
-        folders.add_lost_scenes(root, scene_by_folder.values(), left_out)
+        folders.report_incomplete_scenes(root, scene_by_folder.values(), left_out)

@@ -24,7 +24,7 @@ from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
 from .imports.entries import warn_not_imported
 from .left_out import LeftOut
-from .presence import Presence
+from .presence import MissingFileFinder
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Suffixes of lists. Those of spreadsheet programs are included, so that they are refused with advice."""
@@ -53,7 +53,7 @@ class VideoList:
         self.prompts_uri = _find_prompts(folder) if name == "videos.txt" else None
         self._video_folder = video_folder or _folder_of(uri)
         self._is_recorded = is_recorded
-        self._presence = Presence()
+        self._presence = MissingFileFinder()
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
         self._was_ignored = False
@@ -192,7 +192,7 @@ class VideoList:
         entries = []
         errors = []
         try:
-            parts = row_parts.split(row)
+            parts = row_parts.split_by_range(row)
         except InputError as error:
             errors.append(error)
         for part in parts:
@@ -231,7 +231,9 @@ class VideoList:
         return entry if upgrade.is_in_dataset(entry, self._is_recorded) else None
 
 
-def find(source: str, video_folder: str | None, is_recorded: IsRecorded, left_out: LeftOut) -> VideoList | None:
+def find_video_list(
+    source: str, video_folder: str | None, is_recorded: IsRecorded, left_out: LeftOut
+) -> VideoList | None:
     """Opens the list of videos that belongs to a source, or returns None if there is none.
 
     The source may be the list itself, or a folder that holds `videos.txt` with prompts, or a table such as

@@ -14,7 +14,7 @@ _WORTH_A_LISTING = 100
 _LISTINGS_KEPT = 128
 
 
-class Presence:
+class MissingFileFinder:
     """Checks many files for existence with few requests, by caching the listings of bucket folders."""
 
     def __init__(self) -> None:

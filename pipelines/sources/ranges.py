@@ -95,7 +95,7 @@ def _is_pair(pair: Any) -> bool:
     return not has_word and not any(isinstance(time, list | tuple | dict) for time in pair)
 
 
-def read(row: tables.Row) -> Range:
+def read_range(row: tables.Row) -> Range:
     """Reads the start and end of a video segment from a table row, in seconds or in frames.
 
     Raises InputError if the range is malformed or empty.

@@ -11,7 +11,7 @@ from .columns import TIMES, columns_of, meaning_of
 _PAIR_COLUMNS = {"time_pairs": ("start", "end"), "frame_pairs": ("start_frame", "end_frame")}
 
 
-def split(row: tables.Row) -> list[tables.Row]:
+def split_by_range(row: tables.Row) -> list[tables.Row]:
     """Splits a table row that lists several time ranges of a video, as in Panda-70M, into one row for each range.
 
     A cell with one value for each range, such as a list of captions, is distributed among the new rows. A row that
@@ -23,7 +23,7 @@ def split(row: tables.Row) -> list[tables.Row]:
     shared_cells = _cells_without_range(row)
     lists = _read_lists(shared_cells)
     if len(part_ranges) == 1:
-        return [_with_cells(row, {**whole(row).cells, **part_ranges[0]})]
+        return [_with_cells(row, {**without_ranges(row).cells, **part_ranges[0]})]
 
     parts = [shared_cells | range_cells for range_cells in part_ranges]
     for column, values in lists.items():
@@ -43,7 +43,7 @@ def split(row: tables.Row) -> list[tables.Row]:
     return [_with_cells(row, cells) for cells in parts]
 
 
-def whole(row: tables.Row) -> tables.Row:
+def without_ranges(row: tables.Row) -> tables.Row:
     """Returns the row for the whole video. It has the licences of all parts, and otherwise the first part's values."""
     cells = _cells_without_range(row)
     for column, values in _read_lists(cells).items():

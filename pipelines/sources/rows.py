@@ -36,18 +36,18 @@ def read_entry(origin: str, row: tables.Row, video: str) -> Entry:
     has_rate = may_be_folder and not files.split_member(video)
     return Entry(
         uri=video,
-        **ranges.read(row),
-        fps=columns.rate(row, names) if has_rate else None,
-        camera=columns.camera(row, names),
+        **ranges.read_range(row),
+        fps=columns.read_fps(row, names) if has_rate else None,
+        camera=columns.read_camera(row, names),
         caption=check_caption(row.where, read_text(origin, row, "caption")),
         licence=read_text(origin, row, "licence"),
         dataset_name=read_text(origin, row, "dataset").strip(),
-        split=splits.of_cell(origin, read_text(origin, row, "split")),
-        scores=columns.scores(row, names),
+        split=splits.parse_cell(origin, read_text(origin, row, "split")),
+        scores=columns.read_scores(row, names),
     )
 
 
-def of_metadata(where: str, metadata: Mapping[str, Any]) -> tables.Row:
+def metadata_to_row(where: str, metadata: Mapping[str, Any]) -> tables.Row:
     """Converts a video's JSON metadata to a table row with the fields that worldreel knows.
 
     Start and end times are dropped, because they refer to the longer video from which this one was cut.
@@ -97,7 +97,7 @@ def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
 
     `meaning` is the column's standard name, such as `caption`. A value that is not text, such as `True`, gives None.
     """
-    value = _parse_written_value(cell) if isinstance(cell, str) else cell
+    value = _parse_literal(cell) if isinstance(cell, str) else cell
     if not tables.has_value(value):
         return []
     if isinstance(value, list | tuple):
@@ -115,7 +115,7 @@ def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
     return [None if is_number_as_caption or _PLACEHOLDER.fullmatch(str(value)) else str(value)]
 
 
-def _parse_written_value(text: str) -> Any:
+def _parse_literal(text: str) -> Any:
     """Parses a table cell that holds a serialized list, dictionary or bytes, such as `['a', 'b']`.
 
     Any other text is returned unchanged, and so is a structured JSON prompt.

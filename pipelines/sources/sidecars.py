@@ -82,7 +82,10 @@ def apply(
     with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
         while group := list(itertools.islice(videos, 16 * _READ_AT_ONCE)):
             readings = [
-                {uri: readers.submit(_read, uri, entry.uri) for uri in beside + find_in_caption_folders(entry.uri)}
+                {
+                    uri: readers.submit(_read_sidecar, uri, entry.uri)
+                    for uri in beside + find_in_caption_folders(entry.uri)
+                }
                 for entry, beside in group
             ]
             for (entry, beside), reading in zip(group, readings):
@@ -108,7 +111,7 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
     return indexes
 
 
-def _read(uri: str, video: str) -> Entry | None:
+def _read_sidecar(uri: str, video: str) -> Entry | None:
     """Reads a video's caption file or JSON metadata file into an entry.
 
     After a warning, an unreadable file gives None, and a file with unrelated content gives an entry without metadata.
@@ -123,7 +126,7 @@ def _read(uri: str, video: str) -> Entry | None:
         return Entry(uri=video) if isinstance(error, _OtherContentError) else None
 
 
-def sort_text(text: str, uri: str) -> tuple[str, str]:
+def classify_text(text: str, uri: str) -> tuple[str, str]:
     """Decides whether the text file beside a video holds a caption or camera poses.
 
     Returns `(text, "")` for a caption, and `("", uri)` for RealEstate10K poses. Poses in another format give a warning
@@ -150,7 +153,7 @@ def _read_text_file(uri: str, video: str) -> Entry:
             return Entry(uri=video, label_file=uri)
         raise
 
-    text, label_file = sort_text(content, uri)
+    text, label_file = classify_text(content, uri)
     if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
         raise _OtherContentError(f"{uri}: this text file lists images, expected a caption for the video")
     return Entry(uri=video, caption=rows.check_caption(uri, text), label_file=label_file)
@@ -169,7 +172,7 @@ def _read_metadata(uri: str, video: str) -> Entry:
     If one of its numbers is invalid, only the caption, licence and split are used, with a warning.
     """
     metadata = tables.read_json(uri)
-    row = rows.of_metadata(uri, metadata if isinstance(metadata, dict) else {})
+    row = rows.metadata_to_row(uri, metadata if isinstance(metadata, dict) else {})
     if not row.cells:
         raise _OtherContentError(
             f"{uri}: has no field that is read, expected a JSON object with a caption, licence or split"

@@ -12,14 +12,14 @@ log = logging.getLogger(__name__)
 _CELLS = SPLIT_FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
 
 
-def of_folders(root: str, uri: str) -> str:
+def infer_from_path(root: str, uri: str) -> str:
     """Returns the split of the outermost folder below `root` that is named like one, such as `val/`, or else ""."""
     prefix = root.rstrip("/") + "/"
     folders = uri.removeprefix(prefix).lower().split("/")[:-1] if uri.startswith(prefix) else ()
     return next((SPLIT_FOLDERS[name] for name in folders if name in SPLIT_FOLDERS), "")
 
 
-def of_cell(uri: str, cell: str) -> str:
+def parse_cell(uri: str, cell: str) -> str:
     """Parses a cell of the column `split`.
 
     Other values only give a warning, since the column may mean something else.

@@ -31,7 +31,7 @@ class _Preview(NamedTuple):
     gray: np.ndarray
 
 
-class Stills:
+class StillImageDetector:
     """Detects folders whose numbered images are separate photos or thumbnails, and not the frames of a video."""
 
     def __init__(self, folders_with_videos: set[str]) -> None:
@@ -42,7 +42,7 @@ class Stills:
                 self._beside.setdefault(place, []).append(folder)
         self._video_stems = functools.lru_cache(maxsize=1024)(_list_video_stems)
 
-    def reason(self, folder: str, images: list[str], names: list[str]) -> str:
+    def find_skip_reason(self, folder: str, images: list[str], names: list[str]) -> str:
         """Returns a message that says why a folder's images are separate photos, or "" if they may be video frames.
 
         `images` are the file names of the images, and `names` those of all files in the folder.

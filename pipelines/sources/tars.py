@@ -36,10 +36,10 @@ def read(uri: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry
         groups = by_key[os.path.normpath(key)]
         videos = {
             files.member(uri, f"{key}.{member['name']}", member["offset"], member["size"]): member
-            for member in _videos(sample["parts"])
+            for member in _filter_videos(sample["parts"])
         }
         if not videos:
-            if not any(map(_videos, groups)):
+            if not any(map(_filter_videos, groups)):
                 left_out.add(f"{uri}#{key}", _NO_VIDEO)
             continue
 
@@ -59,7 +59,7 @@ def read(uri: str, left_out: LeftOut, is_recorded: IsRecorded) -> Iterator[Entry
             left_out.add_bad_row(video_uri, str(error), [video_uri])
 
 
-def _videos(members: list[Member]) -> list[Member]:
+def _filter_videos(members: list[Member]) -> list[Member]:
     return [member for member in members if f".{member['name'].lower()}".endswith(VIDEO_SUFFIXES)]
 
 
@@ -86,9 +86,9 @@ def _read_entry(uri: str, key: str, video_uri: str, video_name: str, members: li
     caption = label_file = ""
     if text_member := by_suffix.get(".txt") or by_suffix.get(f"{stem}.txt"):
         text_uri = files.member(uri, f"{key}.{text_member['name']}", text_member["offset"], text_member["size"])
-        caption, label_file = sidecars.sort_text(read_text(".txt"), text_uri)
+        caption, label_file = sidecars.classify_text(read_text(".txt"), text_uri)
     if caption := caption or read_text(".caption"):
         metadata["caption"] = caption
 
-    entry = rows.read_entry(uri, rows.of_metadata(video_uri, metadata), video_uri)
+    entry = rows.read_entry(uri, rows.metadata_to_row(video_uri, metadata), video_uri)
     return replace(entry, label_file=label_file)

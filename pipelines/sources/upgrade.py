@@ -25,7 +25,7 @@ def read_as_before(origin: str, row: tables.Row, video: str, *, ignores_range: b
     They knew no other time range than a single `start` and `end`, and `ignores_range` drops that too. Returns None if
     the row is malformed.
     """
-    cells = dict(row_parts.whole(row).cells)
+    cells = dict(row_parts.without_ranges(row).cells)
     for meaning, name in columns_of(row).items():
         if meaning in ("start", "end") and not ignores_range and tables.parse_list(row.cells[name]) is None:
             cells[name] = row.cells[name]

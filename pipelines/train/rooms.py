@@ -72,7 +72,7 @@ def prepare_data(dataset: str, run_folder: AnyPath, size: Size, *, held_out: int
     return render(dataset.partition(":")[2], run_folder / source.folder, size, held_out=held_out, source=source)
 
 
-def planned(dataset: str, run_folder: AnyPath, size: Size) -> pa.Table | None:
+def predict_selection(dataset: str, run_folder: AnyPath, size: Size) -> pa.Table | None:
     """Predicts the table of clips of a synthetic dataset such as `rooms:4000`, for a dry run of training.
 
     Only the first clip is rendered, and its row is repeated. Returns None if the dataset is a folder, or is already
@@ -83,7 +83,7 @@ def planned(dataset: str, run_folder: AnyPath, size: Size) -> pa.Table | None:
         return None
 
     numbers = source.numbers(dataset.partition(":")[2])
-    row = {**_item(source, size, numbers[0])[2], **_KEPT, "split": "train"}
+    row = {**_render_clip(source, size, numbers[0])[2], **_KEPT, "split": "train"}
     return pa.Table.from_pylist([{**row, "clip_id": source.clip_id(number)} for number in numbers], schema=SELECTION)
 
 
@@ -100,7 +100,7 @@ def render(
         try:
             with output.write(str(dataset_folder), kinds.ROOMS, working=[FILE_NAME]) as target:
                 if not has_selection(str(dataset_folder)):
-                    _render(source, for_training, target, size, held_out)
+                    _write_dataset(source, for_training, target, size, held_out)
         except InputError:
             if not output.is_busy(str(dataset_folder), kinds.ROOMS) and not has_selection(str(dataset_folder)):
                 raise
@@ -118,19 +118,19 @@ def render(
     return str(dataset_folder)
 
 
-def _render(source: Source, for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
+def _write_dataset(source: Source, for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
     """Renders the missing shards of a synthetic dataset, and writes a selection that keeps all its clips."""
     dataset_folder = paths.of(target.folder)
     for_test = HELD_OUT[:held_out]
     keys = []
-    for numbers in (*_parts(for_training), *_parts(for_test)):
+    for numbers in (*_split_into_shards(for_training), *_split_into_shards(for_test)):
         name = f"{source.name}-{numbers[0]:08d}"
         fingerprint = f"{size}, {len(numbers)} {source.name} to {numbers[-1]}"
         key = f"shards/{name}"
         keys.append(key)
         if not target.is_up_to_date(key, fingerprint):
             staging = target.staging()
-            shards.write_shard(f"{staging}/shards", name, (_item(source, size, number) for number in numbers))
+            shards.write_shard(f"{staging}/shards", name, (_render_clip(source, size, number) for number in numbers))
             target.put(key, fingerprint, output.staged_files(staging))
     target.keep_only(keys)
 
@@ -143,10 +143,10 @@ def _render(source: Source, for_training: Sequence[int], target: Output, size: S
     write_selection(str(dataset_folder), [table], compression="snappy")
 
 
-def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
+def _split_into_shards(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
     return (numbers[first : first + PER_SHARD] for first in range(0, len(numbers), PER_SHARD))
 
 
-def _item(source: Source, size: Size, number: int) -> tuple[str, dict[str, bytes], ColumnValues]:
+def _render_clip(source: Source, size: Size, number: int) -> tuple[str, dict[str, bytes], ColumnValues]:
     clip = source.clip(number, **size.model_dump())
     return clip.id, shards.encode(clip, _STORE), shards.index_row(clip, dataset=source.name, work_key=clip.id)

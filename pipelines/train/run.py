@@ -110,7 +110,7 @@ def show_forecast(
     checks.check_folders(
         [dataset for dataset in datasets if rooms.source_of(dataset) is None], run_folder, unlabeled=recipe.unlabeled
     )
-    table = rooms.planned(datasets[0], paths.of(run_folder), recipe.sizes[0]) if len(datasets) == 1 else None
+    table = rooms.predict_selection(datasets[0], paths.of(run_folder), recipe.sizes[0]) if len(datasets) == 1 else None
     if table is None:
         datasets = [rooms.prepare_data(dataset, paths.of(run_folder), recipe.sizes[0]) for dataset in datasets]
 

@@ -16,7 +16,7 @@ from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...train.config import Generator, Joint, TrainRecipe
 from ...train.run.checkpoint import record
-from ...train.run.checkpoint.checkpoints import committed, kept, release_command
+from ...train.run.checkpoint.checkpoints import list_committed, list_kept_steps, release_command
 from ...train.run.monitoring import baseline, log, waiting
 
 _ORDINARY = ("start", "stopped", "finished")
@@ -43,9 +43,9 @@ def show(run_folder: str, *, as_json: bool = False) -> None:
         return
 
     messages.result(
-        _describe_state(status), *messages.table(_rows(folder, status)), *describe_decoder(status["outputs"])
+        _describe_state(status), *messages.table(_make_table_rows(folder, status)), *describe_decoder(status["outputs"])
     )
-    _warn(folder, status)
+    _warn_about_problems(folder, status)
     if status["complete"]:
         suggest_generating(run_folder, load(TrainRecipe, folder / "recipe.yaml"))
     elif not status["at_work"] and not status["failure"]:
@@ -76,7 +76,7 @@ def facts(run_folder: AnyPath) -> dict[str, Any]:
     metrics = [line for line in log.read(run_folder / "metrics.jsonl") if "samples_per_second" in line]
     latest = metrics[-1] if metrics else {}
 
-    checkpoint_folders = committed(run_folder / "checkpoints")
+    checkpoint_folders = list_committed(run_folder / "checkpoints")
     model = record.of_model(run_folder / "model")
     checkpoints = [int(path.name) for path in checkpoint_folders]
     history = model
@@ -110,7 +110,7 @@ def facts(run_folder: AnyPath) -> dict[str, Any]:
             (lifecycle_events and lifecycle_events[-1].get("diverged")) or (history and history.health.num_diverged)
         ),
         "checkpoints": checkpoints,
-        "kept": kept(run_folder / "checkpoints"),
+        "kept": list_kept_steps(run_folder / "checkpoints"),
         "record": history.describe() if history else [],
         "outputs": history.outputs if history else [],
         "events": {kind: times for kind, times in events.items() if kind not in (*_ORDINARY, *_OF_CACHE)},
@@ -135,7 +135,7 @@ def _describe_state(status: dict[str, Any]) -> str:
     return f"Training stopped after {progress}."
 
 
-def _rows(run_folder: AnyPath, status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _make_table_rows(run_folder: AnyPath, status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yields the (title, text) rows of a training run's status table, such as its loss, speed and checkpoints."""
     if status["loss"] is not None:
         yield "Loss", f"{status['loss']:.4g} in the {status['phase']} phase"
@@ -180,7 +180,7 @@ def _warn_if_waiting(run_folder: AnyPath) -> None:
         messages.warning(f"{problem} {advice}")
 
 
-def _warn(run_folder: AnyPath, status: dict[str, Any]) -> None:
+def _warn_about_problems(run_folder: AnyPath, status: dict[str, Any]) -> None:
     """Warns about the problems of a training run, such as slow data loading, divergence and unreadable clips."""
     if status["steps"] and not status["complete"]:
         _warn_if_waiting(run_folder)

@@ -46,17 +46,17 @@ def load(
             before = _validate(model, name, tree, set_paths, advise)
             tree = before.model_dump(mode="json")  # so that `depth.window=8` finds the default kind of `depth`
             for override in overrides:
-                for implied in _find_implied(before, override):
-                    _set_option(tree, implied)
+                for implied in _find_implied_overrides(before, override):
+                    _apply_override(tree, implied)
 
     for number, override in enumerate(overrides):
-        _set_option(tree, override)
+        _apply_override(tree, override)
         path, value = _parse_override(override)
-        set_paths = _also_chosen(set_paths, path, value)
+        set_paths = _with_path_set(set_paths, path, value)
         if path.endswith(".kind"):  # that removed the options of the old kind: set again those that came before
             for earlier in overrides[:number]:
                 if earlier.startswith(path.removesuffix("kind")) and not earlier.startswith(path):
-                    _set_option(tree, earlier)
+                    _apply_override(tree, earlier)
 
     try:
         return precedence.with_chosen(_validate(model, name, tree, set_paths, advise), set_paths)
@@ -79,13 +79,13 @@ def _validate(model: type[R], name: str, tree: dict[str, Any], set_paths: set[st
             raise
 
     for path, (_, value) in differences(original_tree, tree).items():
-        set_paths.update(_also_chosen(set(), path, value))
+        set_paths.update(_with_path_set(set(), path, value))
     if advise:
         log.warning("%s: this recipe has options of an earlier release: %s", name, advice)
     return model.model_validate(tree)
 
 
-def _also_chosen(set_paths: set[str], path: str, value: Any) -> set[str]:
+def _with_path_set(set_paths: set[str], path: str, value: Any) -> set[str]:
     """Returns the paths of all explicitly set options after the assignment `path=value`."""
     parts = path.split(".")
     ancestors = {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
@@ -93,7 +93,7 @@ def _also_chosen(set_paths: set[str], path: str, value: Any) -> set[str]:
     return unaffected | ancestors | precedence.chosen(value, f"{path}.")
 
 
-def _find_implied(recipe: Config, override: str) -> Iterator[str]:
+def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:
     """Yields the further `path=value` overrides that follow from one override.
 
     Each config group along the override's path may change dependent options in its `implied_by` method.
@@ -134,13 +134,13 @@ def _parse_override(override: str) -> tuple[str, Any]:
     return path, parse_yaml(text, f"--set {override[:100]}")
 
 
-def _set_option(tree: dict[str, Any], override: str) -> None:
+def _apply_override(tree: dict[str, Any], override: str) -> None:
     """Applies one `path.to.option=value` override to nested options in place, and creates missing groups."""
     path, value = _parse_override(override)
     *parents, last = path.split(".")
     node: dict[str, Any] | list[Any] = tree
     for depth, name in enumerate(parents, 1):
-        key = _key(node, name, override)
+        key = _parse_key(node, name, override)
         child = node.setdefault(key, None) if isinstance(node, dict) else node[key]
         if child is None:
             child = node[key] = {}
@@ -153,10 +153,10 @@ def _set_option(tree: dict[str, Any], override: str) -> None:
         node.clear()
     if isinstance(node, list) and last == str(len(node)):
         node.append(None)
-    node[_key(node, last, override)] = value
+    node[_parse_key(node, last, override)] = value
 
 
-def _key(node: dict[str, Any] | list[Any], name: str, override: str) -> Any:
+def _parse_key(node: dict[str, Any] | list[Any], name: str, override: str) -> Any:
     """Converts one part of an override's dotted path to a dictionary key, or to a valid list index."""
     if isinstance(node, dict):
         return name

@@ -34,7 +34,7 @@ def chosen(options: Any, prefix: str = "") -> set[str]:
 
 def with_chosen(recipe: R, paths: Collection[str]) -> R:
     """Returns a copy of a recipe in which exactly the options at `paths` count as explicitly set."""
-    return _mark(recipe, paths, "")
+    return _mark_as_set(recipe, paths, "")
 
 
 def as_defaults(recipe: R) -> R:
@@ -78,13 +78,13 @@ def _entries(options: Any) -> Iterable[tuple[Any, Any]]:
     return enumerate(options) if isinstance(options, list | tuple) else ()
 
 
-def _mark(options: Any, paths: Collection[str], prefix: str) -> Any:
+def _mark_as_set(options: Any, paths: Collection[str], prefix: str) -> Any:
     """Copies a nested config so that, at every level, only the options in `paths` are in `model_fields_set`."""
     if type(options) is tuple:
-        return tuple(_mark(entry, paths, f"{prefix}{index}.") for index, entry in enumerate(options))
+        return tuple(_mark_as_set(entry, paths, f"{prefix}{index}.") for index, entry in enumerate(options))
     if not isinstance(options, Config):
         return options
-    copy = options.model_copy(update={name: _mark(value, paths, f"{prefix}{name}.") for name, value in options})
+    copy = options.model_copy(update={name: _mark_as_set(value, paths, f"{prefix}{name}.") for name, value in options})
     copy.model_fields_set.intersection_update(name for name, _ in options if prefix + name in paths)
     return copy
 
@@ -96,13 +96,13 @@ def _fill_group(group: Config, values: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(filled[name], Config) and isinstance(values[name], dict):
             filled[name] = _fill_group(filled[name], values[name])
         elif name in group.model_fields_set:
-            filled[name] = _fill_below(filled[name], values[name])
+            filled[name] = _fill_nested(filled[name], values[name])
         else:
             filled[name] = values[name]
     return filled
 
 
-def _fill_below(value: Any, fallback: Any) -> Any:
+def _fill_nested(value: Any, fallback: Any) -> Any:
     """Fills the unset options inside a config group, or a list of groups, with the values from `fallback`.
 
     Any other value, and a group whose type differs from that of `fallback`, is returned unchanged.
@@ -113,7 +113,7 @@ def _fill_below(value: Any, fallback: Any) -> Any:
         entries = list(value)
         for index, (entry, counterpart) in enumerate(zip(value, fallback)):
             if list(_kinds(entry)) == list(_kinds(counterpart)):  # a phase takes nothing from that of another stage
-                entries[index] = _fill_below(entry, counterpart)
+                entries[index] = _fill_nested(entry, counterpart)
         return entries
     return value
 

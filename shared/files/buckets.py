@@ -286,7 +286,7 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
                     cast(_S3, resolve(uri)[0]).find_region(path.partition("/")[0])
 
                 waited = time.monotonic() - began
-                patience = _patience(server, error)
+                patience = _retry_seconds(server, error)
                 if waited >= patience or (waited >= BRIEF_SECONDS and _is_hurried()):
                     raise
                 if waited > BRIEF_SECONDS and not has_warned:
@@ -352,7 +352,7 @@ def _sleep(seconds: float) -> None:
         seconds = 0.0 if _is_hurried() else seconds - nap
 
 
-def _patience(server: Settings, error: OSError) -> float:
+def _retry_seconds(server: Settings, error: OSError) -> float:
     """Returns for how many seconds an operation that fails with this error is retried."""
     if isinstance(error, FileNotFoundError):
         return 0.0
@@ -393,7 +393,7 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """
     name = url_secrets.public(os.fspath(uri))
     text = " ".join(url_secrets.redact(str(error)).split())
-    if split(uri)[0] == "s3" and (fault := _find_fault_of_key(name, text)):
+    if split(uri)[0] == "s3" and (fault := _diagnose_access_key(name, text)):
         key = "the key in AWS_ACCESS_KEY_ID" if os.environ.get("AWS_ACCESS_KEY_ID") else "this machine's AWS key"
         return StorageError(f"{name}: cannot {verb} it, because {key} {fault}; get a new key")
 
@@ -413,7 +413,7 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     return StorageError(f"{name}: cannot {verb} it: {reason}")
 
 
-def _find_fault_of_key(uri: str, error_text: str) -> str | None:
+def _diagnose_access_key(uri: str, error_text: str) -> str | None:
     """Returns a phrase such as "has expired" if an S3 error blames the access key itself, and otherwise None.
 
     The response to a HEAD request has no body, so a listing is requested to learn the reason.

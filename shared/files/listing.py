@@ -58,7 +58,7 @@ def list_stamped(
     path = split(uri)[1]
     text = path if os.fspath(uri).startswith(("file://", "~")) else os.fspath(uri).rstrip("/") or "/"
     if _WILDCARDS.search(text) and not exists(text):
-        yield from _match(text, suffixes, choose, on_skip)
+        yield from _glob(text, suffixes, choose, on_skip)
         return
 
     info = stat(text)
@@ -196,9 +196,7 @@ def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
         yield info.path[len(path) + 1 :], "" if info.type == fs.FileType.Directory else stamp_of_object(info)
 
 
-def _match(
-    pattern: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip
-) -> Iterator[tuple[str, str]]:
+def _glob(pattern: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip) -> Iterator[tuple[str, str]]:
     """Yields the URI and the stamp (size and time, if known) of each file that matches a glob pattern."""
     # The walk starts at the deepest folder whose path has no wildcard.
     parts = pattern.split("/")

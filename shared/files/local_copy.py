@@ -45,30 +45,30 @@ def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
     """
     copy = place(folder)
     if isinstance(folder, BucketPath):
-        names = set(_list(folder, patterns))
-        for name in set(_list(copy, patterns)) - names:
+        names = set(_list_matching(folder, patterns))
+        for name in set(_list_matching(copy, patterns)) - names:
             files.remove(copy / name)
             files.remove_empty((copy / name).parent, up_to=copy)
-        files.for_each(functools.partial(_update, _download), [str(folder / name) for name in names])
+        files.for_each(functools.partial(_transfer_if_changed, _download), [str(folder / name) for name in names])
     return copy
 
 
 def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
     """Uploads the cached files of a bucket's folder that match `patterns` and differ from those in the bucket."""
     if isinstance(folder, BucketPath):
-        for name in _list(place(folder), patterns):
-            _update(_upload, str(folder / name))
+        for name in _list_matching(place(folder), patterns):
+            _transfer_if_changed(_upload, str(folder / name))
 
 
 @contextlib.contextmanager
 def alone(folder: AnyPath) -> Iterator[None]:
     """Lets one process of this machine at a time derive files in the copy of a bucket's folder."""
-    with _open_stamps(place(folder)) if isinstance(folder, BucketPath) else contextlib.nullcontext():
+    with _open_transfer_state(place(folder)) if isinstance(folder, BucketPath) else contextlib.nullcontext():
         yield
 
 
 @contextlib.contextmanager
-def _open_stamps(copy: Path) -> Iterator[TextIO]:
+def _open_transfer_state(copy: Path) -> Iterator[TextIO]:
     """Opens and locks the small file that records the state of a cached file after its last download or upload."""
     path = cache_folder() / "buckets" / "stamps" / _hash(str(copy))
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -77,7 +77,7 @@ def _open_stamps(copy: Path) -> Iterator[TextIO]:
         yield stamps
 
 
-def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
+def _list_matching(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
     """Yields the relative paths of the files that match a glob pattern, skipping subfolders that cannot match."""
 
     def choose(parent: str, names: Collection[str]) -> Collection[str]:
@@ -92,13 +92,13 @@ def _list(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
                 yield name
 
 
-def _update(transfer: Callable[[str, Path], str], uri: str) -> None:
+def _transfer_if_changed(transfer: Callable[[str, Path], str], uri: str) -> None:
     """Downloads or uploads a file with `transfer`, unless it and its local copy are unchanged since the last time.
 
     A file lock makes the ranks of one machine take turns.
     """
     copy = place(BucketPath(uri))
-    with files.explain_errors(copy, "write"), _open_stamps(copy) as stamps:
+    with files.explain_errors(copy, "write"), _open_transfer_state(copy) as stamps:
         with contextlib.suppress(NotFound, FileNotFoundError):
             if stamps.read() == f"{_stamp(copy)} {files.identity(uri)}":
                 return

@@ -81,7 +81,7 @@ def _is_alive(uri: str) -> bool:
 
     For another machine this compares two clocks, so it must never decide that a lock can be taken over.
     """
-    holder = _read(uri)
+    holder = _read_heartbeat(uri)
     if holder is None:
         return False
     is_running = _is_running(holder)
@@ -90,7 +90,7 @@ def _is_alive(uri: str) -> bool:
     return not stamps.is_older(stamps.read(uri), time.time() - 2 * STALE_SECONDS)
 
 
-def _refusal(folder: str, holder: dict[str, Any]) -> InputError:
+def _make_locked_error(folder: str, holder: dict[str, Any]) -> InputError:
     where = "" if holder.get("host") == socket.gethostname() else f" on {holder.get('host')}"
     return InputError(
         f"{folder}: another command is at work here (process {holder.get('pid')}{where}); wait for it, or end it"
@@ -118,7 +118,7 @@ class _DiskLock:
             except BlockingIOError:
                 holder = os.read(self._file, 1000)
                 self._close()
-                raise _refusal(self._folder, json.loads(holder or b"{}")) from None
+                raise _make_locked_error(self._folder, json.loads(holder or b"{}")) from None
             except OSError:
                 self.release()
                 return False
@@ -190,7 +190,7 @@ class _HeartbeatLock:
                     self._send_heartbeat()
                     return
                 if last_try or rival["holds"]:
-                    raise _refusal(self._folder, rival)
+                    raise _make_locked_error(self._folder, rival)
 
                 with self._writing:
                     files.remove(self._uri)
@@ -219,7 +219,7 @@ class _HeartbeatLock:
 
         Returns the file's latest content if it is. Otherwise, it removes the stale file and returns None.
         """
-        first_seen = holder = _read(uri)
+        first_seen = holder = _read_heartbeat(uri)
         since = time.monotonic()
         while holder is not None:
             is_running = _is_running(holder)
@@ -229,7 +229,7 @@ class _HeartbeatLock:
                 files.remove(uri)
                 return None
             time.sleep(_POLL_SECONDS)
-            holder = _read(uri)
+            holder = _read_heartbeat(uri)
         return None
 
     def _send_heartbeats(self) -> None:
@@ -250,7 +250,7 @@ def _list_locks(folder: files.Uri) -> list[str]:
     return [files.join(folder, name) for name in sorted(files.sizes(folder)) if name.startswith("lock.")]
 
 
-def _read(uri: str) -> dict[str, Any] | None:
+def _read_heartbeat(uri: str) -> dict[str, Any] | None:
     try:
         return json.loads(files.read_bytes(uri))
     except files.NotFound:

@@ -39,7 +39,7 @@ def check(folder: str, *, like_a_disk: bool) -> None:
         existing = next(path for path in (Path(folder), *Path(folder).parents) if path.exists())
         probe = Path(tempfile.mkdtemp(prefix=".worldreel-check-", dir=existing))
         try:
-            lacking = _find_lacking(probe / "folder", like_a_disk=like_a_disk)
+            lacking = _find_unsupported_operation(probe / "folder", like_a_disk=like_a_disk)
         finally:
             shutil.rmtree(probe, ignore_errors=True)
     if lacking:
@@ -48,7 +48,7 @@ def check(folder: str, *, like_a_disk: bool) -> None:
         )
 
 
-def _find_lacking(folder: Path, *, like_a_disk: bool) -> str:
+def _find_unsupported_operation(folder: Path, *, like_a_disk: bool) -> str:
     """Tries file operations in a new folder, and returns the name of the first that fails, or "" if all work.
 
     It renames a file. With `like_a_disk`, it also appends to a file and renames the folder.

@@ -40,7 +40,7 @@ def is_folder(uri: Uri) -> bool:
 def size(uri: Uri) -> int:
     """Returns the size in bytes. Raises NotFound if there is no such file."""
     if is_web(uri):
-        return _Ranges(uri).seek(0, os.SEEK_END)
+        return _RangeStream(uri).seek(0, os.SEEK_END)
     info = stat(uri)
     if info.type.name != "File":
         raise NotFound(f"{os.fspath(uri)}: no such file" + (", but a folder" if info.type.name == "Directory" else ""))
@@ -65,10 +65,10 @@ def open_input(uri: Uri) -> io.BufferedReader:
         refuse_broken_link(split(uri)[1])
         with explain_errors(uri, "read"):
             return open(split(uri)[1], "rb")
-    content = memo.content(uri, lambda: _Ranges(uri).readall())
+    content = memo.content(uri, lambda: _RangeStream(uri).readall())
     if content is not None:
         return io.BufferedReader(io.BytesIO(content))
-    return io.BufferedReader(_Ranges(uri), READ_AHEAD_BYTES)
+    return io.BufferedReader(_RangeStream(uri), READ_AHEAD_BYTES)
 
 
 def read_bytes(uri: Uri) -> bytes:
@@ -123,7 +123,7 @@ def forget(uri: Uri) -> None:
     memo.forget(uri)
 
 
-class _Member:
+class _TarMember:
     """Gives random access to one file inside a tar, through the `size` and `read_at` methods of a pyarrow file."""
 
     def __init__(self, tar: str, offset: int, size: int) -> None:
@@ -138,12 +138,12 @@ class _Member:
         return read_range(self._tar, self._offset + offset, length)
 
 
-class _Ranges(io.RawIOBase):
+class _RangeStream(io.RawIOBase):
     """A seekable stream that reads a remote file, or a file inside a tar, by byte ranges."""
 
     def __init__(self, uri: Uri) -> None:
         member = MEMBER.fullmatch(os.fspath(uri))
-        handle = _Member(member["tar"], int(member["offset"]), int(member["size"])) if member else _open_remote(uri)
+        handle = _TarMember(member["tar"], int(member["offset"]), int(member["size"])) if member else _open_remote(uri)
         self._uri = uri
         self._handle = handle
         self._position = 0
@@ -207,7 +207,7 @@ def _read_part(uri: Uri, handle: Any, offset: int, length: int) -> bytes:
         return handle.read_at(length, offset)
     except OSError as error:
         # pyarrow reports this for any refusal that is longer than the range. Opening the object shows whether it is gone.
-        if "INTERNAL_FAILURE" in str(error) and not isinstance(handle, _Member):
+        if "INTERNAL_FAILURE" in str(error) and not isinstance(handle, _TarMember):
             filesystem, path = resolve(uri)
             filesystem.open_input_file(path)
         raise

@@ -59,8 +59,8 @@ def read(uri: str, ask: Callable[[str], str] | None = None) -> str:
     `ask` replaces the function that queries the storage.
     """
     if ask is None:
-        ask_remote = _ask_server if files.is_web(uri) else _ask_bucket
-        ask = ask_remote if "://" in uri else _ask_disk
+        ask_remote = _read_url_stamp if files.is_web(uri) else _read_bucket_stamp
+        ask = ask_remote if "://" in uri else _read_local_stamp
 
     try:
         member = files.split_member(uri)
@@ -87,7 +87,7 @@ def is_older(stamp: str, seconds: float) -> bool:
     return changed_ns.isdecimal() and int(changed_ns) < seconds * 1e9
 
 
-def _ask_disk(path: str) -> str:
+def _read_local_stamp(path: str) -> str:
     """Returns the size and the time of change of a local file, or of the files directly in a folder, as a string.
 
     It uses ctime, because `cp -p` and `rsync -t` restore the modification time.
@@ -102,7 +102,7 @@ def _ask_disk(path: str) -> str:
     return buckets.stamp(total_size, changed_ns)
 
 
-def _ask_bucket(uri: str) -> str:
+def _read_bucket_stamp(uri: str) -> str:
     """Returns the size and the time of change of an object, or of the objects directly in a folder, as a string."""
     filesystem, path = files.resolve(uri)
     info = buckets.retry(uri, "read", lambda: filesystem.get_file_info(path))
@@ -120,7 +120,7 @@ def combine(stamps: Iterable[str]) -> str:
     return buckets.stamp(sum(int(words[0]) for words in split_stamps), changed_ns)
 
 
-def _ask_server(uri: str) -> str:
+def _read_url_stamp(uri: str) -> str:
     """Returns the size and the ETag or modification time of the file at a URL, as a string for detecting changes.
 
     It requests one byte with GET, because a signed URL refuses HEAD. It never retries, so a busy server stalls nothing.

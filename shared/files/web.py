@@ -113,7 +113,7 @@ def _check_pause(host: str) -> None:
         raise OSError(f"the server is unavailable (HTTP status {status}) and asks to wait {left_s:.0f} s more")
 
 
-class _Login(urllib.request.BaseHandler):
+class _BasicAuthHandler(urllib.request.BaseHandler):
     """Adds HTTP basic authentication to the requests for one server, but not to redirects to other servers."""
 
     def __init__(self, login: str, server: str) -> None:
@@ -147,7 +147,7 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
     login, address = url_secrets.split_login(address)
     target = target or address
     server = "/".join(address.split("/")[:3])
-    send = urllib.request.build_opener(_Login(login, server)).open if login else urllib.request.urlopen
+    send = urllib.request.build_opener(_BasicAuthHandler(login, server)).open if login else urllib.request.urlopen
     host = target.split("/")[2]
     _check_pause(host)
 

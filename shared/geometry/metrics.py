@@ -67,13 +67,13 @@ def cameras(
     aligned = fit(predicted[:, :3, 3], centers).poses(predicted)
 
     ate = _rms((aligned[:, :3, 3] - centers).norm(dim=-1))
-    residual = torch.linalg.inv(_steps(ground_truth)) @ _steps(aligned)
+    residual = torch.linalg.inv(_relative_poses(ground_truth)) @ _relative_poses(aligned)
     errors = {
         "ate": ate,
         "rpe_translation": _rms(residual[:, :3, 3].norm(dim=-1)),
         "rpe_rotation_deg": _rms(angle_deg(residual[:, :3, :3])),
         "path": path,
-        "rotation_deg": float(angle_deg(_steps(ground_truth)[:, :3, :3]).sum()),
+        "rotation_deg": float(angle_deg(_relative_poses(ground_truth)[:, :3, :3]).sum()),
         "near_still": float(still),
     }
     return errors if still else {**errors, "ate_percent": 100 * ate / path}
@@ -246,7 +246,7 @@ def average(
     return means
 
 
-def _steps(world_from_cam: Float64[Tensor, "T 4 4"]) -> Float64[Tensor, "P 4 4"]:
+def _relative_poses(world_from_cam: Float64[Tensor, "T 4 4"]) -> Float64[Tensor, "P 4 4"]:
     """Expresses the pose of each camera relative to the previous one."""
     return torch.linalg.inv(world_from_cam[:-1]) @ world_from_cam[1:]
 

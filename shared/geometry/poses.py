@@ -57,7 +57,7 @@ def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[n
     return first_from_cam
 
 
-def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
+def validate(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
     """Validates 3x4 or 4x4 poses from the file `uri`, and returns them as 4x4 with exactly orthogonal rotations.
 
     Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not

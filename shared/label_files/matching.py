@@ -77,7 +77,7 @@ def _place_poses(
     or else their timestamps. Poses after the video's end may be left out.
     """
     if start is not None or step is not None:
-        return _place_as_given(labels, video_seconds, start or 0, step)
+        return _place_by_start_and_step(labels, video_seconds, start or 0, step)
 
     num_frames = len(video_seconds)
     counts = f"has {len(labels.numbers)} poses, but the video has {num_frames} frames"
@@ -101,7 +101,7 @@ def _place_poses(
     return labels.seconds, []
 
 
-def _place_as_given(
+def _place_by_start_and_step(
     labels: LabelFile, video_seconds: np.ndarray, start: int, step: int | None
 ) -> tuple[np.ndarray, list[str]]:
     """Finds the time in the video of each imported pose, given the first pose's frame and the frames between poses.

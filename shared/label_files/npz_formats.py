@@ -159,7 +159,7 @@ def _read_cameras(
             f"{arrays.uri}: `{intrinsics_name}` has the shape {intrinsics.shape}, "
             f"expected fx, fy, cx, cy or a 3x3 matrix for {count} poses"
         )
-    return poses.checked(arrays.uri, matrices), np.broadcast_to(intrinsics.astype(np.float64), (count, 4))
+    return poses.validate(arrays.uri, matrices), np.broadcast_to(intrinsics.astype(np.float64), (count, 4))
 
 
 def read_map_size(arrays: NpzFile, name: str, count: int) -> Size:

@@ -8,7 +8,7 @@ from ..files.npz import open_npz
 from . import npz_formats, text_formats, vipe
 from .label_file import LabelFile, LabelFormat
 
-_TELLING_ARRAYS: tuple[tuple[set[str], LabelFormat], ...] = (
+_IDENTIFYING_ARRAYS: tuple[tuple[set[str], LabelFormat], ...] = (
     ({"data", "inds"}, "vipe"),
     ({"cam_c2w"}, "megasam"),
     ({"poses", "intrinsics"}, "worldreel"),
@@ -34,7 +34,7 @@ def open_labels(uri: str, with_depth: bool = True) -> LabelFile:
         return text_formats.open_text(uri)
 
     with open_npz(uri) as arrays:
-        match _recognize(arrays.names):
+        match _recognize_npz_format(arrays.names):
             case "vipe":
                 labels = vipe.open_vipe(arrays, with_depth=with_depth)
             case "megasam":
@@ -54,7 +54,7 @@ def open_labels(uri: str, with_depth: bool = True) -> LabelFile:
 def npz_format(uri: str) -> LabelFormat | None:
     """Recognizes an npz file by the names of its arrays, without reading them. Returns None if it is no label file."""
     with open_npz(uri) as arrays:
-        return _recognize(arrays.names)
+        return _recognize_npz_format(arrays.names)
 
 
 def files_of(uri: str) -> list[str]:
@@ -65,8 +65,8 @@ def files_of(uri: str) -> list[str]:
     return [uri, paths.intrinsics, paths.camera_models, paths.depth, paths.masks, paths.phrases]
 
 
-def _recognize(array_names: frozenset[str]) -> LabelFormat | None:
-    for telling_names, label_format in _TELLING_ARRAYS:
+def _recognize_npz_format(array_names: frozenset[str]) -> LabelFormat | None:
+    for telling_names, label_format in _IDENTIFYING_ARRAYS:
         if telling_names <= array_names:
             return label_format
     if "depth" in array_names and array_names <= _MONOCULAR_ARRAYS:

@@ -114,7 +114,7 @@ def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
 
 def parse_realestate10k(uri: str, rows: Float64[np.ndarray, "N 19"]) -> RealEstateCameras:
     """Converts lines of a RealEstate10K file. Raises InputError if a pose is not rigid."""
-    cam_from_world = poses.checked(uri, rows[:, 7:].reshape(-1, 3, 4))
+    cam_from_world = poses.validate(uri, rows[:, 7:].reshape(-1, 3, 4))
     return RealEstateCameras(rows[:, 0], rows[:, 1:5], poses.inverse(cam_from_world))
 
 

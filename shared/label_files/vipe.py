@@ -73,7 +73,7 @@ def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
     """
     uri = pose_arrays.uri
     numbers, world_from_cam = read_poses(pose_arrays)
-    labels = LabelFile(uri=uri, format="vipe", world_from_cam=poses.checked(uri, world_from_cam), numbers=numbers)
+    labels = LabelFile(uri=uri, format="vipe", world_from_cam=poses.validate(uri, world_from_cam), numbers=numbers)
     paths = VipeFiles.from_pose_file(uri)
     if paths is None:
         return labels

@@ -55,7 +55,7 @@ class Instance:
 
 def dynamic_instances(clip: AnnotatedClip) -> list[Instance]:
     """Returns every instance that moves at some time, the largest first."""
-    instances = [_describe(clip, instance_id, areas) for instance_id, areas in dynamic_areas(clip).items()]
+    instances = [_summarize_instance(clip, instance_id, areas) for instance_id, areas in dynamic_areas(clip).items()]
     return sorted(instances, key=lambda instance: -instance.share)
 
 
@@ -82,10 +82,10 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
     size, the length of the scene flow, and the depth.
     """
     sums = {}
-    for t, instance_id, count, pixels, scene_flow in _sample_steps(clip):
+    for t, instance_id, count, pixels, scene_flow in _sample_scene_flow(clip):
         assert clip.depth is not None
         start = _unproject(clip, t, pixels)
-        a, b = _neighbors(pixels, clip.shape[2])
+        a, b = _find_close_pairs(pixels, clip.shape[2])
         before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + scene_flow))
 
         z = np.median(clip.depth.z[t].ravel()[pixels])
@@ -103,7 +103,7 @@ def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.nd
     """
     spans = defaultdict(list)
     sums = {}
-    for t, instance_id, count, _, scene_flow in _sample_steps(clip):
+    for t, instance_id, count, _, scene_flow in _sample_scene_flow(clip):
         spans[instance_id, t // span].append((t, count, scene_flow))
 
     for (instance_id, _), frames in spans.items():
@@ -116,7 +116,7 @@ def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.nd
     return sums
 
 
-def _sample_steps(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
+def _sample_scene_flow(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
     """Samples the valid scene flow of each moving object in each frame.
 
     Yields (frame, instance ID, number of valid pixels, flat indices of the sampled pixels, their scene flow).
@@ -138,14 +138,14 @@ def _sample_steps(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarr
                 yield t, instance_id, len(object_pixels), sampled, scene_flow.reshape(-1, 3)[sampled]
 
 
-def _neighbors(pixels: Int64[np.ndarray, " N"], width: int) -> Int64[np.ndarray, "2 M"]:
+def _find_close_pairs(pixels: Int64[np.ndarray, " N"], width: int) -> Int64[np.ndarray, "2 M"]:
     """Returns the indices of the closest third of all pixel pairs, which mostly lie on one rigid part of a body."""
     pairs = np.array(np.triu_indices(len(pixels), 1))
     apart_px = np.hypot(*(axis[pairs[0]] - axis[pairs[1]] for axis in np.divmod(pixels, width)))
     return pairs[:, apart_px.argsort(kind="stable")[: len(apart_px) // 3]]
 
 
-def _describe(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " T"]) -> Instance:
+def _summarize_instance(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " T"]) -> Instance:
     """Measures one moving object's box, size, 3-D path and rigidity. `areas` is its pixel count in each frame."""
     assert clip.motion is not None
     assert clip.motion.instances is not None
@@ -163,7 +163,7 @@ def _describe(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " 
     size = None
     for t in visible_frames:
         pixels = _sample_pixels(clip.motion.instances[t] == instance_id)
-        p_world, is_valid = _points(clip, int(t), pixels)
+        p_world, is_valid = _world_points(clip, int(t), pixels)
         if is_valid.sum() < MIN_POINTS:
             continue
         centers[int(t)] = np.median(p_world[is_valid], axis=0)
@@ -203,7 +203,7 @@ def _sample_pixels(mask: Bool[np.ndarray, "H W"]) -> Int64[np.ndarray, " N"]:
     return pixels[:: max(1, len(pixels) // NUM_SAMPLES)]
 
 
-def _points(
+def _world_points(
     clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]
 ) -> tuple[Float64[np.ndarray, "N 3"], Bool[np.ndarray, " N"]]:
     """Returns the world coordinates of some pixels (flat indices) of frame `t`, and a mask of the valid ones."""

@@ -78,12 +78,12 @@ def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
     The list has the motions, largest first, and the speed, or else `static`. It ends with `steady` or `shaky`. `depth`
     is the median depth of the scene, in the unit of the cameras.
     """
-    trajectory = _trajectory(cameras, depth)
+    trajectory = _accumulate_motion(cameras, depth)
     smooth = _smooth(trajectory, fps)
     shake = np.sqrt(np.square(trajectory - smooth).sum(1).mean())
     steadiness = "shaky" if shake > SHAKY_ABOVE else "steady"
 
-    motions = _motions(smooth)
+    motions = _name_motions(smooth)
     if not motions:
         return ["static", steadiness]
     speed = np.linalg.norm(np.diff(smooth, axis=0), axis=1).mean() * fps
@@ -92,7 +92,7 @@ def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
     return [*motions, "fast" if speed > FAST_ABOVE else "moderate", steadiness]
 
 
-def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
+def _accumulate_motion(cameras: Cameras, depth: float) -> Trajectory:
     """Accumulates the camera's translation (in units of `depth`), rotation and log zoom into 7 values for each frame.
 
     Each step is measured in its own camera's axes, so that a drive through a curve still counts as forward motion.
@@ -121,7 +121,7 @@ def _smooth(trajectory: Trajectory, fps: float) -> Trajectory:
     return np.stack([fit[t - start] @ trajectory[start : start + window] for t, start in enumerate(starts)])
 
 
-def _motions(trajectory: Trajectory) -> list[str]:
+def _name_motions(trajectory: Trajectory) -> list[str]:
     """Names the significant motions in a camera trajectory, such as `pan_left` or `dolly_in`, the largest first."""
     net = trajectory[-1] - trajectory[0]
 
@@ -149,11 +149,11 @@ def object_motion(clip: AnnotatedClip, instances: Sequence[Instance]) -> Iterato
     classes = clip.motion.classes if clip.motion else ()
     for instance in instances:
         name = classes[instance.id - 1] if instance.id <= len(classes) else ""
-        direction = _direction(instance, clip.cameras) if clip.cameras else ""
+        direction = _name_direction(instance, clip.cameras) if clip.cameras else ""
         yield {"instance": instance.id, "class": name, "direction": direction}
 
 
-def _direction(instance: Instance, cameras: Cameras) -> str:
+def _name_direction(instance: Instance, cameras: Cameras) -> str:
     """Names the main direction in which an object moves, such as `left`, `away` or `in_place`, or "" if it is unknown.
 
     It is the motion in the world, expressed in the camera's axes: a runner whom the camera follows still goes `left`.

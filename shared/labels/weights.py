@@ -148,11 +148,11 @@ class LabelWeights:
         return self._is_scene[::stride].astype(np.float32)
 
     def depth(self, stride: int = 1) -> Weight:
-        return self._by_confidence(self._has_reliable_depth[::stride], slice(None, None, stride))
+        return self._weight_by_confidence(self._has_reliable_depth[::stride], slice(None, None, stride))
 
     def points(self, stride: int = 1) -> Weight:
         """Returns the loss weight of the pointmap, which needs depth, poses and the focal length."""
-        weight = self.depth(stride) * np.float32(self._focal)
+        weight = self.depth(stride) * np.float32(self._focal_weight)
         return weight if self.clip.points is None else weight * self.clip.points.valid[::stride]
 
     def sky(self, stride: int = 1) -> Weight:
@@ -212,9 +212,9 @@ class LabelWeights:
 
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
         moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._exclusions.pixels)
-        across = static + moving * np.float32(self._focal)
-        along = self._by_confidence(moving & ~self._exclusions.excluded_motion(motion, starts), starts)
-        return SceneFlowWeights(across=across, along=static + along * np.float32(self._focal))
+        across = static + moving * np.float32(self._focal_weight)
+        along = self._weight_by_confidence(moving & ~self._exclusions.excluded_motion(motion, starts), starts)
+        return SceneFlowWeights(across=across, along=static + along * np.float32(self._focal_weight))
 
     @property
     def has_object_motion(self) -> bool:
@@ -231,12 +231,12 @@ class LabelWeights:
         """
         if self.clip.cameras is None:
             return CameraWeights(translation=0.0, rotation=0.0, field_of_view=0.0)
-        pose = 1.0 if "static_camera" in self.clip.cameras.flags else self._focal
+        pose = 1.0 if "static_camera" in self.clip.cameras.flags else self._focal_weight
         has_unit = self.has_own_depth.any()
-        return CameraWeights(translation=pose if has_unit else 0.0, rotation=pose, field_of_view=self._focal**2)
+        return CameraWeights(translation=pose if has_unit else 0.0, rotation=pose, field_of_view=self._focal_weight**2)
 
     @property
-    def _focal(self) -> float:
+    def _focal_weight(self) -> float:
         """The loss weight of targets that depend on the focal length.
 
         It falls as the focal length gets less certain.
@@ -263,7 +263,7 @@ class LabelWeights:
             return self.has_own_depth
         return self.has_own_depth & pixel_filter.reliable_depth(self.clip, pixels)
 
-    def _by_confidence(self, mask: Mask, frames: slice) -> Weight:
+    def _weight_by_confidence(self, mask: Mask, frames: slice) -> Weight:
         """Weights the pixels of `mask` by their depth confidence in these frames."""
         if self._confidence is None:
             return mask.astype(np.float32)

@@ -12,15 +12,15 @@ _END_BYTES = 4 << 20
 
 
 def of_bytes(content: bytes) -> str:
-    return _read(io.BytesIO(content))
+    return _hash_stream(io.BytesIO(content))
 
 
 def of_file(uri: str) -> str:
     with files.open_input(uri) as file:
-        return _read(file)
+        return _hash_stream(file)
 
 
-def _read(file: io.BufferedIOBase) -> str:
+def _hash_stream(file: io.BufferedIOBase) -> str:
     """Computes the checksum of an open file. For a large file, only its size and its two ends are hashed."""
     size = file.seek(0, os.SEEK_END)
     file.seek(0)

@@ -52,9 +52,9 @@ class Output:
             self.check_names(filter(self._has_content, new_working))
 
         if self._is_claimed_now:
-            state.apply(Commit(results=self._inherit() if self._is_inherited else {}, working=new_working))
+            state.apply(Commit(results=self._find_legacy_results() if self._is_inherited else {}, working=new_working))
             state.save()
-        self._tidy()
+        self._clean_up()
         if new_working and not self._is_claimed_now:
             state.append(Commit(working=new_working))
 
@@ -166,7 +166,7 @@ class Output:
         written = self._write_in_place(results, contents)
         staged = {name: self.stage(content) for name, content in contents.items() if name not in written}
         moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
-        new_checksums = self._checksums(contents, written | staged)
+        new_checksums = self._compute_checksums(contents, written | staged)
 
         superseded = [name for key in results for name in self.results.get(key, RecordEntry()).files]
         self._append(Commit(results=results, moves=moves, checksums=new_checksums))
@@ -177,16 +177,16 @@ class Output:
         """Moves the files of the last commit into place, unless workers have, and deletes the superseded files."""
         if are_files_moved:
             self._record.moves = {}
-        self._move()
+        self._move_staged_files()
         superseded, self._superseded = self._superseded, []
-        self._delete(superseded)
+        self._delete_unreferenced(superseded)
 
     def snapshot_if_due(self) -> None:
         """Compacts the commit log into a snapshot once it has grown long, so that readers need few requests."""
         num_commits = self._record.version - self._record.snapshot_version
         if num_commits >= max(_MIN_COMMITS, len(self.results) / _RESULTS_PER_COMMIT):
             self.lock.check()
-            self._move()
+            self._move_staged_files()
             self._record.save()
 
     def close(self, *, is_refused: bool = False) -> None:
@@ -197,7 +197,7 @@ class Output:
         """
         self.lock.check()
         is_untouched = self._is_inherited or not any(map(self._has_content, self._record.working))
-        self._tidy()
+        self._clean_up()
         if is_refused and self._is_claimed_now and self._record.version == 0 and is_untouched:
             files.remove(files.join(self._record.place, record.SNAPSHOT))
 
@@ -227,7 +227,7 @@ class Output:
             files.write_whole(self.uri(name), streamed[name])
         return {name: self.uri(name) for name in new_names}
 
-    def _checksums(self, contents: Mapping[str, Content], uris: Mapping[str, str]) -> dict[str, str]:
+    def _compute_checksums(self, contents: Mapping[str, Content], uris: Mapping[str, str]) -> dict[str, str]:
         """Computes the checksums of newly written files, by which a user's later edits are detected.
 
         Shards and files that are changed in place get none. `uris` says where each content was written.
@@ -252,7 +252,7 @@ class Output:
             return any(entry != "lost+found" for entry in os.listdir(uri))
         return files.exists(uri)
 
-    def _inherit(self) -> dict[str, RecordEntry]:
+    def _find_legacy_results(self) -> dict[str, RecordEntry]:
         """Builds commit log entries for the files of a folder that was written before worldreel kept such a log.
 
         Each file gets an entry under its name, except that a shard's tar and index share one under their stem.
@@ -267,10 +267,10 @@ class Output:
 
     def _append(self, commit: Commit) -> None:
         self.lock.check()
-        self._move()  # left over if storage failed during the last commit
+        self._move_staged_files()  # left over if storage failed during the last commit
         self._record.append(commit)
 
-    def _move(self) -> None:
+    def _move_staged_files(self) -> None:
         """Moves the staged files of the last commit to their final paths, unless they are there already."""
 
         def move(uri: str) -> None:
@@ -281,7 +281,7 @@ class Output:
         files.for_each(move, [self.uri(name) for name in self._record.moves])
         self._record.moves = {}
 
-    def _delete(self, names: Iterable[str]) -> None:
+    def _delete_unreferenced(self, names: Iterable[str]) -> None:
         """Deletes the named files if the commit log no longer references them and the user has not edited them."""
         unused = {name for name in names if not self._record.uses[name]}
         names_by_uri = {self.uri(name): name for name in unused}
@@ -299,14 +299,14 @@ class Output:
             self._listings.mark_removed(name)
             self._record.forget(name)
 
-    def _tidy(self) -> None:
+    def _clean_up(self) -> None:
         """Completes an interrupted commit, deletes uncommitted and superseded files, and compacts the commit log."""
-        self._move()
+        self._move_staged_files()
 
         unused = [name for name, count in self._record.uses.items() if not count]
         for parent in {os.path.dirname(name) for name in unused}:
             files.sweep(self.uri(parent))
-        self._delete(unused)
+        self._delete_unreferenced(unused)
 
         if self._record.version != self._record.snapshot_version:
             self._record.save()

@@ -110,10 +110,10 @@ class FolderRecord:
         snapshot_uri = files.join(self.place, SNAPSHOT)
         if not files.exists(snapshot_uri):
             return False
-        version, snapshot_parts = _read(snapshot_uri, self.kind)
+        version, snapshot_parts = _read_log_file(snapshot_uri, self.kind)
 
         def read_commit(commit_uri: str) -> Commit:
-            commit_version, (commit,) = _read(commit_uri, self.kind)
+            commit_version, (commit,) = _read_log_file(commit_uri, self.kind)
             if commit_version < last_version:  # its files are in place, so a move matters only if it drops a checksum
                 commit.moves = {name: path for name, path in commit.moves.items() if name not in commit.checksums}
             return commit
@@ -122,7 +122,7 @@ class FolderRecord:
         try:
             commits = files.for_each(read_commit, commit_uris)
         except NotFound:
-            if _read(snapshot_uri, self.kind)[0] == version:
+            if _read_log_file(snapshot_uri, self.kind)[0] == version:
                 raise
             return self.load()  # a writer has compacted the commits into a new snapshot meanwhile
 
@@ -134,7 +134,7 @@ class FolderRecord:
 
     def append(self, commit: Commit) -> None:
         """Makes a commit. The writer must hold the lock."""
-        files.write_whole(self._commit_uri(self.version + 1), _encode(commit, self.version + 1))
+        files.write_whole(self._commit_uri(self.version + 1), _encode_commit(commit, self.version + 1))
         self.version += 1
         self.apply(commit)
 
@@ -149,7 +149,7 @@ class FolderRecord:
             snapshot = self._snapshot_without_results()
             snapshot.results = dict(sorted(self.results.items()))
             snapshot.checksums = dict(sorted(self.checksums.items()))
-            files.write_whole(files.join(self.place, SNAPSHOT), _encode(snapshot, self.version))
+            files.write_whole(files.join(self.place, SNAPSHOT), _encode_commit(snapshot, self.version))
         self.snapshot_version = self.version
         files.for_each(files.remove, [self._commit_uri(version) for version in self._list_commits()])
 
@@ -210,8 +210,8 @@ class FolderRecord:
             results = {key: self.results[key] for key in keys[start : start + _RESULTS_PER_PART]}
             names = (name for result in results.values() for name in result.files)
             checksums = {name: self.checksums[name] for name in names if name in self.checksums}
-            file.write(_encode(Commit(results=results, checksums=checksums), self.version) + b"\n")
-        file.write(_encode(self._snapshot_without_results(), self.version))
+            file.write(_encode_commit(Commit(results=results, checksums=checksums), self.version) + b"\n")
+        file.write(_encode_commit(self._snapshot_without_results(), self.version))
 
     def _commit_uri(self, version: int) -> str:
         return files.join(self.place, f"{version:09d}.json")
@@ -226,7 +226,7 @@ def place(folder: str, kind: Kind) -> str:
     return files.join(folder, FOLDER, kind.name)
 
 
-def _encode(commit: Commit, version: int) -> bytes:
+def _encode_commit(commit: Commit, version: int) -> bytes:
     content = {"format": _FORMAT, "version": version, **{name: value for name, value in vars(commit).items() if value}}
     return json.dumps(content, default=_to_dict).encode()
 
@@ -235,7 +235,7 @@ def _to_dict(value: Any) -> dict[str, Any]:
     return dict(value.items()) if isinstance(value, PackedFacts) else vars(value)
 
 
-def _read(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
+def _read_log_file(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
     """Reads one file of a folder's commit log, and returns its version and the commits in it.
 
     Only a large snapshot has more than one. A file that was replaced during the read is read again, and a damaged one
@@ -246,9 +246,9 @@ def _read(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
         with files.explain_errors(uri, "read"), files.open_input(uri) as file:
             first_line = file.readline()
             if not _PARTS_HEADER.fullmatch(first_line):
-                version, commit = _decode(first_line + file.read(), uri, kind)
+                version, commit = _decode_commit(first_line + file.read(), uri, kind)
                 return version, [commit]
-            parts = [_decode(line, uri, kind) for line in file]
+            parts = [_decode_commit(line, uri, kind) for line in file]
 
         header = json.loads(first_line)
         if len(parts) == header["parts"] and all(version == header["version"] for version, _ in parts):
@@ -261,12 +261,12 @@ def _read(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
     with files.open_input(uri) as file:
         was_rewritten_meanwhile = file.readline() != first_line
     if was_rewritten_meanwhile:
-        return _read(uri, kind)
+        return _read_log_file(uri, kind)
     advice = f"restore it, or delete {FOLDER} to use the files of its folder as they are"
     raise InputError(f"{uri}: is damaged, expected worldreel's record of the files in this folder; {advice}")
 
 
-def _decode(data: bytes, uri: str, kind: Kind) -> tuple[int, Commit]:
+def _decode_commit(data: bytes, uri: str, kind: Kind) -> tuple[int, Commit]:
     """Parses the JSON of one commit, and returns its version and the commit.
 
     Raises InputError if the format is too new, or if a path in it leads out of the output folder.

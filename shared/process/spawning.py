@@ -17,7 +17,7 @@ from ..errors import InputError
 GUARD_ADVICE = 'a script must call worldreel under `if __name__ == "__main__":`, because each new process imports it'
 
 
-class _Parcel:
+class _PickledViaFile:
     """Passes a value to a spawned process through a temporary file. Unpickling this wrapper gives the value itself."""
 
     def __init__(self, value: Any, open_files: ExitStack) -> None:
@@ -44,7 +44,7 @@ def parcel(value: Any) -> Iterator[Any]:
     write blocks forever if the child dies before it has read the value.
     """
     with ExitStack() as open_files:
-        yield _Parcel(value, open_files)
+        yield _PickledViaFile(value, open_files)
 
 
 def check_main_guard() -> None:

@@ -8,13 +8,13 @@ from .. import files
 from ..errors import InputError
 from ..process import terminal
 from ..process.terminal import number
-from .current import Listing, folder_of, list_shards
+from .current import ShardListing, folder_of, list_shards
 from .index_file import read_table
 
 log = logging.getLogger(__name__)
 
 
-def announce(listing: Listing, selected: Mapping[str, int] | None = None) -> None:
+def warn_of_missing_files(listing: ShardListing, selected: Mapping[str, int] | None = None) -> None:
     """Warns if a dataset folder lacks some of its tars or indexes. Raises InputError if all tars are missing.
 
     `selected` maps the name of each missing shard to its number of clips in selection.parquet.
@@ -32,7 +32,7 @@ def announce(listing: Listing, selected: Mapping[str, int] | None = None) -> Non
         )
 
 
-def describe(listing: Listing, selected: Mapping[str, int] | None = None) -> str:
+def describe(listing: ShardListing, selected: Mapping[str, int] | None = None) -> str:
     """Returns a message that says how many shards and clips a dataset folder lacks, or "" if no tar is missing.
 
     The clips of a missing shard are counted from `selected` (shard name -> number of clips), or else from its index.
@@ -54,19 +54,19 @@ def describe(listing: Listing, selected: Mapping[str, int] | None = None) -> str
 
 def is_partial(shards_uri: files.Uri) -> bool:
     """Checks whether a dataset lacks tars or indexes, in which case a missing clip need not have been removed."""
-    return bool(_lacking(list_shards(folder_of(shards_uri))))
+    return bool(_list_missing_files(list_shards(folder_of(shards_uri))))
 
 
-def check_whole(listing: Listing) -> None:
+def check_whole(listing: ShardListing) -> None:
     """Raises InputError if a dataset lacks a tar or an index. Commands that change shards need all of them."""
-    if lacking := _lacking(listing):
+    if lacking := _list_missing_files(listing):
         raise InputError(
             f"{listing.folder}: lacks files of {number(len(lacking), 'shard')}, such as {lacking[0]}, and this command "
             "needs all shards; fetch or restore them, or repeat the command that wrote the folder"
         )
 
 
-def _lacking(listing: Listing) -> list[str]:
+def _list_missing_files(listing: ShardListing) -> list[str]:
     """Returns the name of one missing file for each incomplete shard."""
     indexes = [f"{name}.parquet" for name, shard in listing.present.items() if not shard.has_index]
     return [*(f"{name}.tar" for name in listing.absent), *indexes]

@@ -6,7 +6,7 @@ import tarfile
 
 from .. import files
 from ..errors import InputError
-from .members import Members, checksums, ordered, seal, unseal
+from .members import Members, checksums, seal, sort_members, unseal
 from .row_types import ColumnValues, IndexRow
 from .tars import add_member, iter_tar, open_tar
 
@@ -19,7 +19,7 @@ def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: ColumnVa
     file = io.BytesIO()
     with open_tar(file) as tar:
         add_member(tar, _ROW, row_json)
-        for suffix in ordered(members):
+        for suffix in sort_members(members):
             add_member(tar, f"{clip_id}.{suffix}", members[suffix])
     files.write_whole(uri, file.getvalue())
 

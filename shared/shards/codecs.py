@@ -114,7 +114,7 @@ def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coa
         scaled = image * np.float32(1 / step)
         return np.rint(scaled, out=scaled).astype(np.int16).view(np.uint16) ^ np.uint16(_CENTER)
 
-    return _pack(_planar(flow), "linear", quantize, delta=True, step=step, offset=-_CENTER * step)
+    return _pack(_channels_first(flow), "linear", quantize, delta=True, step=step, offset=-_CENTER * step)
 
 
 def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 2"]:
@@ -123,7 +123,7 @@ def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 
     num_pairs, channels, height, width = header.shape
     flow = np.zeros((num_pairs, height, width, channels), np.float32)
     for index, codes in _decode_images(planes, header, frames):
-        image = _planar(flow)[index]
+        image = _channels_first(flow)[index]
         np.multiply(codes, np.float32(header.step), out=image, casting="unsafe")
         image += np.float32(header.offset)
     return flow
@@ -179,7 +179,7 @@ def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape
     count, *channels, height, width = header.shape
     values = np.zeros((count, height, width, *channels), np.float32)
     for index, codes in _decode_images(planes, header, frames):
-        _planar(values)[index] = value_of_code.take(codes, mode="wrap")
+        _channels_first(values)[index] = value_of_code.take(codes, mode="wrap")
     return values
 
 
@@ -367,7 +367,7 @@ def _rate(fps: float) -> Fraction:
     return Fraction(fps).limit_denominator(1001)
 
 
-def _planar(array: np.ndarray) -> np.ndarray:
+def _channels_first(array: np.ndarray) -> np.ndarray:
     """Returns a channels-first view of a 4-D array. An array without channels is returned unchanged."""
     return np.moveaxis(array, -1, 1) if array.ndim == 4 else array
 
@@ -401,7 +401,7 @@ def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = 
             half ^= (half.view(np.int16) >> 15).view(np.uint16) | np.uint16(0x8000)
         return half
 
-    return _pack(_planar(array), "half", quantize, delta=delta, step=step)
+    return _pack(_channels_first(array), "half", quantize, delta=delta, step=step)
 
 
 def _as_half(image: Float32[np.ndarray, "*shape"]) -> np.ndarray:
@@ -472,7 +472,7 @@ def _pack(
     planes = np.empty((_DTYPES[kind].itemsize, *array.shape), np.uint8)
     for index in np.ndindex(array.shape[:-2]):
         codes = quantize(array[index])
-        codes = _zigzag(_difference(codes)) if delta else codes
+        codes = _zigzag(_delta_encode(codes)) if delta else codes
         for byte in range(len(planes)):
             planes[byte][index] = codes >> 8 * byte
 
@@ -526,11 +526,11 @@ def _decode_images(
         codes |= scratch
         if header.delta:
             _undo_zigzag(codes, scratch)
-            _undo_difference(codes)
+            _delta_decode(codes)
         yield index, codes
 
 
-def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "*batch H W"]:
+def _delta_encode(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "*batch H W"]:
     """Replaces pixels by their differences along x and then y (modulo 2^16), so that smooth images compress well."""
     along_x = np.empty_like(codes)
     along_xy = np.empty_like(codes)
@@ -541,7 +541,7 @@ def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "
     return along_xy
 
 
-def _undo_difference(differences: UInt16[np.ndarray, "H W"]) -> None:
+def _delta_decode(differences: UInt16[np.ndarray, "H W"]) -> None:
     """Restores a delta-coded image in place, by cumulative sums along x and y."""
     # Rows of zeros repeat the row above, so they need no sum. Most rows of scene flow are like that.
     rows = np.flatnonzero(differences.max(axis=1, initial=0))

@@ -29,7 +29,7 @@ _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 """Columns of the index that can change without outdating a selection."""
 
 
-class Current(NamedTuple):
+class CurrentShard(NamedTuple):
     """Says where the index rows of a shard can be read, and which version of the shard the dataset folder holds."""
 
     index: str
@@ -41,11 +41,11 @@ class Current(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Listing:
+class ShardListing:
     """The shards that currently belong to a dataset, sorted by name and divided by whether their tar is present."""
 
     folder: str
-    present: dict[str, Current]
+    present: dict[str, CurrentShard]
     absent: dict[str, str]
     """The shards without a tar, each with the URI of its index, or "" if that is absent too."""
     has_record: bool
@@ -66,12 +66,12 @@ class Listing:
         return CORRECTED not in shard.version if curated_version is None else curated_version == shard.version
 
 
-def list_current(folder: str) -> dict[str, Current]:
+def list_current(folder: str) -> dict[str, CurrentShard]:
     """Lists the shards that belong to a dataset and whose tars are present, sorted by name."""
     return list_shards(folder).present
 
 
-def list_shards(folder: str) -> Listing:
+def list_shards(folder: str) -> ShardListing:
     """Lists the shards that currently belong to a dataset, and finds out which of their tars and indexes exist.
 
     Raises InputError while an earlier release of worldreel is rewriting the tars.
@@ -83,7 +83,11 @@ def list_shards(folder: str) -> Listing:
     dataset_folder, prefix = locate(folder)
     file_names = files.sizes(folder).keys() - {SELECTION_FILE}  # before the record is read
     record = output.read(dataset_folder)
-    versions = _unrecorded(folder, file_names) if record is None else _recorded(record, prefix, file_names)
+    versions = (
+        _versions_without_record(folder, file_names)
+        if record is None
+        else _versions_from_record(record, prefix, file_names)
+    )
     if any(file not in file_names for name in versions for file in files_of(name, "")):
         file_names |= files.sizes(folder).keys()  # a writer may have added them in the meantime
 
@@ -97,13 +101,13 @@ def list_shards(folder: str) -> Listing:
     for name in sorted(versions, key=files_of):
         index, tar = map(find_uri, files_of(name, ""))
         if tar:
-            present[name] = Current(index or tar, versions[name], has_index=bool(index))
+            present[name] = CurrentShard(index or tar, versions[name], has_index=bool(index))
         else:
             absent[name] = index
-    return Listing(folder=files.absolute(folder), present=present, absent=absent, has_record=record is not None)
+    return ShardListing(folder=files.absolute(folder), present=present, absent=absent, has_record=record is not None)
 
 
-def _unrecorded(folder: str, listed: Collection[str]) -> dict[str, str]:
+def _versions_without_record(folder: str, listed: Collection[str]) -> dict[str, str]:
     """Finds the shards of a folder that has no record of committed files, and gives each an empty version."""
     indexed = {_stem(file) for file in listed if file.endswith(".parquet")}
     tars = [files.join(folder, file) for file in listed if file.endswith(".tar") and _stem(file) not in indexed]
@@ -111,7 +115,7 @@ def _unrecorded(folder: str, listed: Collection[str]) -> dict[str, str]:
     return dict.fromkeys([*indexed, *map(_stem, lone)], "")
 
 
-def _recorded(record: FolderRecord, prefix: str, file_names: Collection[str]) -> dict[str, str]:
+def _versions_from_record(record: FolderRecord, prefix: str, file_names: Collection[str]) -> dict[str, str]:
     """Maps the name of each current shard to its version, according to the folder's record of committed files.
 
     A shard that the record does not know, such as one that was copied in, gets an empty version if it has an index.
@@ -176,7 +180,7 @@ def name_of(result: RecordEntry) -> str | None:
     return next((_stem(name) for name in result.files if name.endswith(".tar")), None)
 
 
-def corrected(result: RecordEntry, changes: Mapping[str, Mapping[str, Any]]) -> RecordEntry:
+def with_corrections(result: RecordEntry, changes: Mapping[str, Mapping[str, Any]]) -> RecordEntry:
     """Gives a shard a new version if these index changes (clip ID -> column -> value) can affect curation."""
     if all(_NOT_JUDGED.issuperset(columns) for columns in changes.values()):
         return result

@@ -7,7 +7,7 @@ from ..geometry.resize import Size
 
 
 @dataclass
-class Enlarged:
+class UpscalingCounter:
     """Counts the clips that are upscaled beyond their stored size, so that a warning can say that they get blurred."""
 
     num_clips: int = 0

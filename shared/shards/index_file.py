@@ -62,7 +62,7 @@ def read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
         names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns), "source"])]
         table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
     except (pa.ArrowException, OSError) as error:
-        raise _damaged(uri, error) from None
+        raise _damaged_index_error(uri, error) from None
 
     stored_columns = set(table.column_names)
     for position, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
@@ -75,7 +75,7 @@ def read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     return check_paths(table, uri, int(metadata[BYTES_KEY]))
 
 
-def read_facts(uri: str) -> dict[bytes, bytes]:
+def read_index_metadata(uri: str) -> dict[bytes, bytes]:
     """Reads the format version of a shard's index, and the sha256 and size of its tar."""
     return _open_index(uri)[1]
 
@@ -90,7 +90,7 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
     try:
         file = ParquetFile(pa.BufferReader(files.read_bytes(uri)), page_checksum_verification=True)
     except (pa.ArrowException, OSError) as error:
-        raise _damaged(uri, error) from None
+        raise _damaged_index_error(uri, error) from None
 
     metadata = file.metadata.metadata or {}
     if not {FORMAT_KEY, SHA256_KEY, BYTES_KEY} <= set(metadata):
@@ -102,5 +102,5 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
     return file, metadata
 
 
-def _damaged(uri: str, error: Exception) -> InputError:
+def _damaged_index_error(uri: str, error: Exception) -> InputError:
     return InputError(f"{uri}: a truncated or corrupt index: {' '.join(str(error).split())}")

@@ -24,8 +24,8 @@ UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
 PACKED = ("split", "source_sha256", "phash")
 """The columns that `json` gets when a tar is packed, so that a clip has the same split and duplicates without the index."""
 _SUFFIXES = {published: suffix for suffix, published in PUBLISHED_NAMES.items()}
-_STATED = ("source", "caption", "caption_source", "licence", "fps")
-_PUBLISHED = ("dataset", "annotator_licences", "split")
+_METADATA_COLUMNS = ("source", "caption", "caption_source", "licence", "fps")
+_PUBLISHED_COLUMNS = ("dataset", "annotator_licences", "split")
 
 
 def is_shard(tar: str) -> bool:
@@ -62,21 +62,21 @@ def _read_columns(tar: str, parts: Mapping[str, MemberLocation]) -> dict[str, An
         return files.read_range(tar, parts[name]["offset"], parts[name]["size"])
 
     try:
-        columns = _columns_of(unseal(read("json")))
+        columns = _columns_from_metadata(unseal(read("json")))
         if PUBLISHED_FACTS in parts:
             published = json.loads(read(PUBLISHED_FACTS))
-            columns |= {name: published[name] for name in _PUBLISHED if name in published}
+            columns |= {name: published[name] for name in _PUBLISHED_COLUMNS if name in published}
     except (KeyError, ValueError):
         raise InputError(f"{tar}: is damaged or not written by worldreel, expected a shard; copy it again") from None
     return columns
 
 
-def _columns_of(metadata: Mapping[str, Any]) -> dict[str, Any]:
+def _columns_from_metadata(metadata: Mapping[str, Any]) -> dict[str, Any]:
     """Converts a clip's JSON metadata into index columns, for a shard that was copied without its Parquet index."""
     labels = metadata["slots"]
     num_frames, height, width, _ = metadata["shapes"]["rgb"]
     return {
-        **{name: metadata.get(name, "") for name in _STATED},
+        **{name: metadata.get(name, "") for name in _METADATA_COLUMNS},
         **{name: metadata.get(name) for name in PACKED},
         "split": metadata["split"] if "split" in metadata else _guess_split(metadata["source"]),
         "dataset": "video",

@@ -101,7 +101,7 @@ def encode(
     labels = {slot: label for slot in _SLOTS if (label := getattr(clip, slot)) is not None}
     if store.pointmaps == "dense" and "points" not in labels and "cameras" in labels and "depth" in labels:
         labels["points"] = _unproject_depth(labels["depth"], labels["cameras"])
-    arrays = {name: array for slot, label in labels.items() for name, array in _arrays(slot, label).items()}
+    arrays = {name: array for slot, label in labels.items() for name, array in _arrays_of_label(slot, label).items()}
 
     members = {
         "rgb.mp4": reuse.get("rgb.mp4") or codecs.encode_rgb(clip.rgb, clip.fps, 0 if lossless else store.rgb_crf)
@@ -145,7 +145,7 @@ def encode(
         metadata["provenance"] = clip.provenance
 
     members["json"] = seal(metadata)
-    return {suffix: members[suffix] for suffix in ordered(members)}
+    return {suffix: members[suffix] for suffix in sort_members(members)}
 
 
 def find_unchanged(edited: AnnotatedClip, stored: AnnotatedClip, stored_members: Members) -> dict[str, bytes]:
@@ -163,7 +163,7 @@ def find_unchanged(edited: AnnotatedClip, stored: AnnotatedClip, stored_members:
 
 def verify_members(clip_id: str, members: Members) -> dict[str, Any]:
     """Verifies the checksums of a clip's files, and returns its JSON metadata. Raises InputError if one is damaged."""
-    metadata = _read_facts(clip_id, members)
+    metadata = _read_metadata(clip_id, members)
     expected = metadata["crc32"] | metadata.get("crc32_added", {})
     for suffix, data in members.items():
         if suffix in expected and checksum(data) != expected[suffix]:
@@ -194,7 +194,7 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(metadata["shapes"]["rgb"], np.uint8))
         overlay = arrays.pop("overlay", {}).get("overlay")
         input_image = arrays.pop("input_image", {}).get("input_image")
-        labels = {slot: _make_part(slot, label_arrays, metadata) for slot, label_arrays in arrays.items()}
+        labels = {slot: _build_label(slot, label_arrays, metadata) for slot, label_arrays in arrays.items()}
         return AnnotatedClip(
             id=metadata["id"],
             rgb=rgb,
@@ -250,13 +250,13 @@ def _source_of_meters(metadata: Mapping[str, Any]) -> ScaleSource:
     return source_of_meters(annotators, metadata["scores"], from_network=from_network)
 
 
-def ordered(suffixes: Iterable[str]) -> list[str]:
+def sort_members(suffixes: Iterable[str]) -> list[str]:
     """Sorts the suffixes of a clip's files into their order in the tar. Unknown suffixes come last, by name."""
     rank = {stem: index for index, stem in enumerate(_ORDER)}
     return sorted(suffixes, key=lambda suffix: (rank.get(_stem(suffix), len(rank)), suffix))
 
 
-def is_part(suffix: str, parts: Collection[str] | None) -> bool:
+def is_requested(suffix: str, parts: Collection[str] | None) -> bool:
     """Checks whether the clip's file with this suffix must be read to get the labels that `parts` names.
 
     `motion` requests all motion files, `motion.dynamic` a single array, and None everything. `json` is always read.
@@ -281,7 +281,7 @@ def checksums(members: Mapping[str, bytes]) -> dict[str, str]:
 def seal(metadata: dict[str, Any]) -> bytes:
     """Serializes metadata as deterministic JSON with an embedded checksum. Raises InputError for NaN or infinity."""
     try:
-        return _canonical(metadata | {"seal": checksum(_canonical(metadata))}) + b"\n"
+        return _to_canonical_json(metadata | {"seal": checksum(_to_canonical_json(metadata))}) + b"\n"
     except ValueError:
         scores = metadata.get("scores", metadata.get("row", {}))
         nan_scores = {name: score for name, score in scores.items() if score != score}
@@ -297,12 +297,12 @@ def unseal(data: bytes) -> dict[str, Any]:
         stored_checksum = metadata.pop("seal")
     except (ValueError, KeyError, AttributeError, TypeError):
         raise InputError("json is truncated, corrupt or not written by worldreel") from None
-    if checksum(_canonical(metadata)) != stored_checksum:
+    if checksum(_to_canonical_json(metadata)) != stored_checksum:
         raise InputError("json is corrupt: the clip's metadata does not match its checksum")
     return metadata
 
 
-def restate(data: bytes, **changes: Any) -> bytes:
+def update_metadata(data: bytes, **changes: Any) -> bytes:
     """Returns a clip's JSON file with new values for fields such as `source`, `caption` or `licence`."""
     metadata = unseal(data)
     if metadata.get("caption_source") and changes.get("caption", metadata["caption"]) != metadata["caption"]:
@@ -310,11 +310,11 @@ def restate(data: bytes, **changes: Any) -> bytes:
     return seal(metadata | changes)
 
 
-def _canonical(metadata: dict[str, Any]) -> bytes:
+def _to_canonical_json(metadata: dict[str, Any]) -> bytes:
     return json.dumps(metadata, sort_keys=True, allow_nan=False, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
+def _read_metadata(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
     """Parses a clip's JSON file. Raises InputError if it is missing, damaged, too new, or belongs to another clip."""
     try:
         metadata = unseal(members["json"])
@@ -338,7 +338,7 @@ def _stem(suffix: str) -> str:
     return "depth.z" if stem == "depth" else stem
 
 
-def _arrays(label_name: str, label: Any) -> dict[str, np.ndarray]:
+def _arrays_of_label(label_name: str, label: Any) -> dict[str, np.ndarray]:
     """Returns the arrays of one label that are stored as files, by names such as `flow.forward`.
 
     Cameras give no arrays, because they are encoded separately into a single file.
@@ -359,7 +359,7 @@ def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
         arrays["overlay"] = clip.overlay
     for slot in _SLOTS:
         if getattr(clip, slot) is not None:
-            arrays |= _arrays(slot, getattr(clip, slot))
+            arrays |= _arrays_of_label(slot, getattr(clip, slot))
     return arrays
 
 
@@ -420,7 +420,7 @@ def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
 
 
-def _make_part(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[str, Any]) -> Any:
+def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[str, Any]) -> Any:
     """Builds a label object, such as `Depth` or `Flow`, from decoded arrays and the clip's JSON metadata.
 
     Required arrays that were not read are filled with zeros.

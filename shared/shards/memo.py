@@ -18,7 +18,7 @@ _ANSWERS_PER_FILE = 1024
 """An interrupted command loses at most so many."""
 
 
-class Memo:
+class DuplicateSearchCache:
     """A disk cache for those results of the duplicate search that require decoding videos.
 
     A key names each clip that its result depends on as `ID:…`, separated by spaces. `name` identifies the computation,

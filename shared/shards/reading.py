@@ -12,10 +12,10 @@ from .. import files, output
 from ..clip import AnnotatedClip
 from ..errors import InputError
 from . import absent, current, lone_tars
-from .current import Current, folder_of, split_uri, uris_of
+from .current import CurrentShard, folder_of, split_uri, uris_of
 from .index import INDEX, VERSION, without_secrets
-from .index_file import SHA256_KEY, read_facts, read_table
-from .members import decode, is_part
+from .index_file import SHA256_KEY, read_index_metadata, read_table
+from .members import decode, is_requested
 from .read_ahead import map_ahead
 from .row_types import ClipRow, MemberLocation
 
@@ -24,7 +24,7 @@ REMOTE_GAP_BYTES = 4 << 20
 """The largest gap between members that are read in one request. In a bucket, reading the gap costs less than another request; on a
 disk it does not pay, because the bytes would have to be copied."""
 
-_STATED = ("source", "caption", "caption_source", "licence")
+_EDITABLE_COLUMNS = ("source", "caption", "caption_source", "licence")
 
 
 def read_index(shards_uri: files.Uri) -> pa.Table:
@@ -50,11 +50,11 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     if name is not None:
         tar, index = uris_of(folder, name)
         has_index = files.exists(index)
-        yield _read_rows(Current(index if has_index else tar, "", has_index), columns)
+        yield _read_rows(CurrentShard(index if has_index else tar, "", has_index), columns)
         return
 
     listing = current.list_shards(folder)
-    absent.announce(listing)
+    absent.warn_of_missing_files(listing)
     if not listing.present and output.kind_of(current.locate(folder)[0]) is None:
         raise InputError(
             f"{os.fspath(shards_uri)}: holds no clips: run `worldreel annotate` first, or fetch a tar of the dataset"
@@ -66,7 +66,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
         yield table.append_column(VERSION, pa.repeat(shard.version, len(table))) if has_version else table
 
 
-def _read_rows(shard: Current, columns: Collection[str] | None) -> pa.Table:
+def _read_rows(shard: CurrentShard, columns: Collection[str] | None) -> pa.Table:
     if shard.has_index:
         return read_table(shard.index, columns)
     table = without_secrets(lone_tars.rebuild_index(shard.index))
@@ -77,7 +77,7 @@ def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> I
     """Every annotated clip of a folder of shards, of a dataset folder or of one tar; see `iter_index` and `read_clip`."""
     folder = folder_of(shards_uri)
     for table in iter_index(shards_uri):
-        for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_STATED]).to_pylist():
+        for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_EDITABLE_COLUMNS]).to_pylist():
             if row["status"] == "annotated":
                 yield read_clip(folder, row, parts)
 
@@ -95,7 +95,7 @@ def read_clip(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None =
     Raises:
         InputError: If the clip is damaged. The message names the shard, the clip and the file.
     """
-    overrides: dict[str, Any] = {name: row.get(name) for name in _STATED if row.get(name) is not None}
+    overrides: dict[str, Any] = {name: row.get(name) for name in _EDITABLE_COLUMNS if row.get(name) is not None}
     if embedding := row.get("embedding"):
         overrides["embedding"] = np.array(embedding, np.float32)
 
@@ -113,7 +113,7 @@ def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | Non
     together are fetched in one request.
     """
     uri = files.join(root_uri, row["shard"])
-    wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
+    wanted = sorted((p for p in row["parts"] or () if is_requested(p["name"], parts)), key=lambda part: part["offset"])
     if not wanted:
         raise InputError(
             f"{uri}: clip {row['clip_id']}: has no frames or labels, because its status is {row.get('status')}"
@@ -137,7 +137,7 @@ def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | Non
 def verify(folder: files.Uri, name: str) -> None:
     """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
     tar_uri, index_uri = uris_of(folder, name)
-    if _hash(tar_uri) != read_facts(index_uri)[SHA256_KEY].decode():
+    if _hash(tar_uri) != read_index_metadata(index_uri)[SHA256_KEY].decode():
         raise InputError(f"{tar_uri}: its sha256 is not the one in its index. The file is damaged; copy it again.")
 
 
@@ -145,7 +145,7 @@ def tar_sha256(folder: files.Uri, name: str) -> str:
     """Returns the sha256 of a shard's tar from its index, or hashes the tar if the index is missing."""
     tar_uri, index_uri = uris_of(folder, name)
     try:
-        return read_facts(index_uri)[SHA256_KEY].decode()
+        return read_index_metadata(index_uri)[SHA256_KEY].decode()
     except files.NotFound:
         return _hash(tar_uri)
 

@@ -112,7 +112,7 @@ def is_edited(dataset_folder: str | Path, *, is_quick: bool = False) -> bool:
     options_uri = files.join(str(dataset_folder), OPTIONS)
     if not files.exists(options_uri) or not has_selection(dataset_folder):
         return False
-    with _open(dataset_folder) as selection:
+    with _open_selection(dataset_folder) as selection:
         footer = selection.metadata
     metadata = footer.metadata or {}
 
@@ -209,7 +209,7 @@ def check_current(dataset_folder: str | Path) -> frozenset[str]:
             f"{selection_uri(dataset_folder)}: is out of date, because the shards of {clips} have changed since they were curated; "
             f"run `{terminal.command('worldreel', 'curate', str(dataset_folder))}`"
         )
-    absent.announce(listing, {PurePosixPath(tar).stem: count for tar, count in missing_counts.items()})
+    absent.warn_of_missing_files(listing, {PurePosixPath(tar).stem: count for tar, count in missing_counts.items()})
     return frozenset(missing_counts)
 
 
@@ -250,7 +250,7 @@ def stored_schema(file_schema: pa.Schema, uri: str) -> pa.Schema:
 
 
 @contextmanager
-def _open(dataset_folder: str | Path) -> Iterator["ParquetFile"]:
+def _open_selection(dataset_folder: str | Path) -> Iterator["ParquetFile"]:
     """Opens a dataset's selection.parquet for reading. Raises InputError if the file is damaged."""
     from pyarrow import parquet
 
@@ -268,7 +268,7 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
     """Reads these columns of the selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
     if not has_selection(dataset_folder):
         return None
-    with _open(dataset_folder) as selection:
+    with _open_selection(dataset_folder) as selection:
         return without_secrets(selection.read(columns or SELECTION.names))
 
 
@@ -276,13 +276,13 @@ def read_split_keys(dataset_folder: str) -> pa.Table:
     """Reads each curated clip's ID, source, split and, if stored, `split_key`. An uncurated dataset gives no rows."""
     if not has_selection(dataset_folder):
         return SELECTION.empty_table()
-    with _open(dataset_folder) as selection:
+    with _open_selection(dataset_folder) as selection:
         return selection.read(["clip_id", "source", "split", "split_key"])
 
 
 def iter_selection(dataset_folder: str, columns: Sequence[str]) -> Iterator[list[SelectionRow]]:
     """Yields the rows of the selection, 1000 at a time, with those of these columns that it has."""
-    with _open(dataset_folder) as selection:
+    with _open_selection(dataset_folder) as selection:
         for batch in selection.iter_batches(1000, columns=columns):
             yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
 
@@ -294,7 +294,7 @@ def iter_row_groups(
 
     `groups` and `columns` limit what is read (None: all). Columns that the file lacks are ignored.
     """
-    with _open(dataset_folder) as selection:
+    with _open_selection(dataset_folder) as selection:
         for group in range(selection.num_row_groups) if groups is None else groups:
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
             table = selection.read_row_group(group, columns, use_threads=False)
@@ -307,7 +307,7 @@ def read_schema(dataset_folder: str) -> pa.Schema:
         raise InputError(
             f"{dataset_folder}: has no selection, run `{terminal.command('worldreel', 'curate', dataset_folder)}` first"
         )
-    with _open(dataset_folder) as selection:
+    with _open_selection(dataset_folder) as selection:
         return selection.schema_arrow
 
 
@@ -388,7 +388,7 @@ def drop_clips(dataset_folder: str, clip_ids: Collection[str]) -> None:
         )
 
 
-def follow_clips(dataset_folder: str) -> None:
+def update_clip_locations(dataset_folder: str) -> None:
     """Updates the tar names and byte ranges in selection.parquet, after shards were rewritten to remove clips."""
     folder = files.join(dataset_folder, "shards")
     listing = current.list_shards(folder)

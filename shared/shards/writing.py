@@ -16,8 +16,8 @@ from ..output import Output, RecordEntry, kinds
 from . import absent, current
 from .current import folder_of, uris_of
 from .index import FORMAT, INDEX, SCORE
-from .index_file import BYTES_KEY, FORMAT_KEY, SHA256_KEY, make_table, read_facts, read_table, to_parquet
-from .members import Members, ordered
+from .index_file import BYTES_KEY, FORMAT_KEY, SHA256_KEY, make_table, read_index_metadata, read_table, to_parquet
+from .members import Members, sort_members
 from .row_types import ColumnValues
 from .tars import add_member, open_tar
 
@@ -94,7 +94,9 @@ def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, A
         key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
         target.commit({key: target.results.get(key, RecordEntry(files=names))})
 
-    target.commit({key: current.corrected(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)})
+    target.commit(
+        {key: current.with_corrections(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)}
+    )
 
 
 def edit_index(
@@ -107,12 +109,12 @@ def edit_index(
     """
     index_uri = uris_of(folder, name)[1]
     table = read_table(index_uri)
-    metadata = read_facts(index_uri)
+    metadata = read_index_metadata(index_uri)
     table = table.filter(pa.array([clip_id not in dropped for clip_id in table["clip_id"].to_pylist()], pa.bool_()))
 
     ids = table["clip_id"].to_pylist()
     auto_captioned = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
-    changes = {clip: _over_model_caption(new) if clip in auto_captioned else new for clip, new in changes.items()}
+    changes = {clip: _override_model_caption(new) if clip in auto_captioned else new for clip, new in changes.items()}
 
     for column in sorted({column for clip_changes in changes.values() for column in clip_changes}):
         old_values = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
@@ -126,7 +128,7 @@ def edit_index(
     return to_parquet(table, {key: metadata[key].decode() for key in (FORMAT_KEY, SHA256_KEY, BYTES_KEY)})
 
 
-def _over_model_caption(changes: ColumnValues) -> ColumnValues:
+def _override_model_caption(changes: ColumnValues) -> ColumnValues:
     """Adjusts the changes to a clip that a model has captioned, so that only a non-empty caption replaces its own."""
     if changes.get("caption"):
         return {"caption_source": "", **changes}
@@ -163,7 +165,7 @@ def _add_clips(
         clip_ids.add(clip_id)
 
         parts = []
-        for suffix in ordered(members):
+        for suffix in sort_members(members):
             offset = add_member(tar, f"{clip_id}.{names.get(suffix, suffix)}", members[suffix])
             parts.append({"name": suffix, "offset": offset, "size": len(members[suffix])})
         yield {**row, "clip_id": clip_id, "format": FORMAT, "shard": f"{shard}.tar", "parts": parts}

@@ -77,14 +77,14 @@ def is_plain(frame: av.VideoFrame) -> bool:
         or frame.format.components[0].bits > 8
         or _needs_linear_light(frame)
         or _is_limited_gray(frame)
-        or _matrix(frame) not in (frame.colorspace, _BT601)
+        or _color_matrix(frame) not in (frame.colorspace, _BT601)
     )
 
 
 def upright(frame: av.VideoFrame, rotation: int, is_mirrored: bool = False) -> UInt8[np.ndarray, "H W 3"]:
     """Converts a frame to RGB, mirrors it horizontally if asked, then rotates it counter-clockwise by `rotation` degrees."""
-    frame.colorspace = _matrix(frame)
-    rgb = _interpolate_rows(_rgb(_top_field(frame)), frame.height) if frame.interlaced_frame else _rgb(frame)
+    frame.colorspace = _color_matrix(frame)
+    rgb = _interpolate_rows(_to_rgb(_top_field(frame)), frame.height) if frame.interlaced_frame else _to_rgb(frame)
     return _orient(rgb, rotation, is_mirrored)
 
 
@@ -103,7 +103,7 @@ class Shrink:
 
     def __call__(self, frame: av.VideoFrame) -> tuple[UInt8[np.ndarray, "h w"], UInt8[np.ndarray, "h2 w2 3"], float]:
         """Returns luma with at most `pixels` pixels, BGR at half that size, and the frame's mean luminance (0 to 255)."""
-        frame.colorspace = _matrix(frame)
+        frame.colorspace = _color_matrix(frame)
         scale = (self._pixels / (frame.width * frame.height)) ** 0.5
         height, width = frame.height, frame.width
         if scale < _WORTH_SHRINKING:
@@ -113,7 +113,7 @@ class Shrink:
             frame = _top_field(frame)
         if _needs_linear_light(frame) or _is_limited_gray(frame):
             small = self._swscale.reformat(frame, width, height, interpolation="AREA", threads=1)
-            frame = av.VideoFrame.from_ndarray(_rgb(small), format="rgb24")
+            frame = av.VideoFrame.from_ndarray(_to_rgb(small), format="rgb24")
             small = frame.reformat(format="yuv420p", dst_color_range="MPEG", threads=1)
         else:
             small = self._swscale.reformat(
@@ -122,14 +122,14 @@ class Shrink:
 
         y, u, v = (_orient(_plane(small, index), self._rotation, self._is_mirrored) for index in range(3))
         half = max(y.shape[1] // 4 * 2, 8), max(y.shape[0] // 4 * 2, 8)
-        return y, _bgr(y, u, v, half), _luminance(y, u, v, frame.colorspace == _BT709)
+        return y, _yuv_to_bgr(y, u, v, half), _mean_luminance(y, u, v, frame.colorspace == _BT709)
 
 
 _WORTH_SHRINKING = 0.9
 """A frame is only shrunk if the scale factor is below this."""
 
 
-def _matrix(frame: av.VideoFrame) -> int:
+def _color_matrix(frame: av.VideoFrame) -> int:
     """Returns the color matrix that the frame names, or else the one that players assume."""
     if frame.format.is_rgb or frame.colorspace not in (_RGB, _UNKNOWN, _RESERVED):
         return frame.colorspace
@@ -148,9 +148,9 @@ def _is_limited_gray(frame: av.VideoFrame) -> bool:
     return len(frame.format.components) == 1 and frame.color_range != _FULL_RANGE and not frame.format.has_palette
 
 
-def _rgb(frame: av.VideoFrame) -> UInt8[np.ndarray, "H W 3"]:
+def _to_rgb(frame: av.VideoFrame) -> UInt8[np.ndarray, "H W 3"]:
     if _needs_linear_light(frame):
-        return _sdr(frame.to_ndarray(format="rgb48le", threads=1), frame.color_trc, frame.color_primaries)
+        return _to_sdr(frame.to_ndarray(format="rgb48le", threads=1), frame.color_trc, frame.color_primaries)
     rgb = frame.to_ndarray(format="rgb24", threads=1)
     return cv2.LUT(rgb, _FULL_FROM_LIMITED) if _is_limited_gray(frame) else rgb
 
@@ -158,22 +158,22 @@ def _rgb(frame: av.VideoFrame) -> UInt8[np.ndarray, "H W 3"]:
 _FULL_FROM_LIMITED = np.clip((np.arange(256) - 16) * 255 / 219 + 0.5, 0, 255).astype(np.uint8)
 
 
-def _sdr(rgb: UInt16[np.ndarray, "H W 3"], curve: int, primaries: int) -> UInt8[np.ndarray, "H W 3"]:
+def _to_sdr(rgb: UInt16[np.ndarray, "H W 3"], curve: int, primaries: int) -> UInt8[np.ndarray, "H W 3"]:
     """Converts HDR or wide-gamut RGB to BT.709 SDR, in linear light."""
     if primaries == _UNKNOWN and curve in (_PQ, _HLG):
         primaries = _BT2020
     sdr = np.empty(rgb.shape, np.uint8)
     for start in range(0, len(rgb), _ROWS):
         rows = slice(start, start + _ROWS)
-        light = cv2.LUT(rgb[rows], _light(curve))
+        light = cv2.LUT(rgb[rows], _linear_light_table(curve))
         if primaries in _WIDE_GAMUTS:
             light = np.maximum(cv2.transform(light, np.array(_WIDE_GAMUTS[primaries])), 0)
-        sdr[rows] = cv2.LUT(np.minimum(cv2.sqrt(light), 65535).astype(np.uint16), _signal(curve))
+        sdr[rows] = cv2.LUT(np.minimum(cv2.sqrt(light), 65535).astype(np.uint16), _sdr_signal_table(curve))
     return sdr
 
 
 @functools.cache
-def _light(curve: int) -> Float32[np.ndarray, " 65536"]:
+def _linear_light_table(curve: int) -> Float32[np.ndarray, " 65536"]:
     """Returns a lookup table from signal to linear light for a transfer curve (ITU-R BT.2100). SDR white is 65535²."""
     signal = np.minimum(np.arange(65536) / _WHITE_OF_SWSCALE, 1)
     if curve == _PQ:
@@ -191,7 +191,7 @@ def _light(curve: int) -> Float32[np.ndarray, " 65536"]:
 
 
 @functools.cache
-def _signal(curve: int) -> UInt8[np.ndarray, " 65536"]:
+def _sdr_signal_table(curve: int) -> UInt8[np.ndarray, " 65536"]:
     """Returns a lookup table from the square root of linear light to 8-bit SDR values.
 
     The square root gives enough precision near black. A source with the sRGB `curve` is encoded as sRGB again.
@@ -234,7 +234,7 @@ def _plane(frame: av.VideoFrame, index: int) -> UInt8[np.ndarray, "h w"]:
     return np.frombuffer(bytes(plane), np.uint8).reshape(plane.height, plane.line_size)[:, : plane.width]
 
 
-def _bgr(
+def _yuv_to_bgr(
     y: UInt8[np.ndarray, "h w"], u: UInt8[np.ndarray, "hc wc"], v: UInt8[np.ndarray, "hc wc"], size: tuple[int, int]
 ) -> UInt8[np.ndarray, "h2 w2 3"]:
     """Converts YUV planes to a BGR image of `size`, which is (width, height) and even.
@@ -247,7 +247,7 @@ def _bgr(
     return cv2.cvtColor(np.concatenate(small).reshape(height * 3 // 2, width), cv2.COLOR_YUV2BGR_I420)
 
 
-def _luminance(
+def _mean_luminance(
     y: UInt8[np.ndarray, "h w"], u: UInt8[np.ndarray, "hc wc"], v: UInt8[np.ndarray, "hc wc"], bt709: bool
 ) -> float:
     """Computes a frame's mean luminance (0.2126 R + 0.7152 G + 0.0722 B, from 0 to 255) from its YUV planes.

@@ -56,7 +56,7 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
         except PermissionError as error:
             raise buckets.explain(uri, "read", error) from None
         except (av.FFmpegError, FileNotFoundError, IsADirectoryError) as error:
-            raise InputError(f"{uri}: {_explain_refusal(uri, error)}, expected a video file") from None
+            raise InputError(f"{uri}: {_explain_open_error(uri, error)}, expected a video file") from None
 
         video_streams = [s for s in container.streams.video if not s.disposition & Disposition.attached_pic]
         if not video_streams:
@@ -91,7 +91,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
     special handling of its colors or is mirrored. Raises InputError if the file is not a video.
     """
     with open_video(uri) as (container, stream):
-        packets = _Packets(container, stream)
+        packets = _PacketScanner(container, stream)
         first_frame = None
         color_tags = colors.tags(stream.codec_context)
         for packet in packets:
@@ -103,7 +103,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
         has_all_tags = not colors.complete(first_frame, color_tags)
         if unreadable := colors.refusal(first_frame, stream.codec_context.codec_tag):
             raise InputError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
-        rotation, is_mirrored = _orientation(uri, first_frame)
+        rotation, is_mirrored = _read_orientation(uri, first_frame)
         is_plain = has_all_tags and not is_mirrored and colors.is_plain(first_frame)
         is_transposed = rotation % 180 == 90
 
@@ -162,10 +162,10 @@ def decode_all(
     with open_video(uri) as (container, stream):
         if rough:
             stream.codec_context.options |= {"skip_loop_filter": "noref"}
-        yield from _decode(container, stream, on_damage)
+        yield from _decode_skipping_damage(container, stream, on_damage)
 
 
-def _decode(
+def _decode_skipping_damage(
     container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
 ) -> Iterator[av.VideoFrame]:
     """Yields the frames of a stream. At damaged data, it calls `on_damage` and resumes at the next keyframe.
@@ -216,7 +216,7 @@ def decode_window(
             if back_seconds is not None:
                 start = int(wanted[0]) - round(back_seconds / (stream.time_base or 1))
                 container.seek(max(int(index[0]), start), stream=stream)
-            if _take_exactly(_decode(container, stream, lambda: None), wanted, first, take):
+            if _take_exactly(_decode_skipping_damage(container, stream, lambda: None), wanted, first, take):
                 return True
     return False
 
@@ -262,7 +262,7 @@ def _take_exactly(
     return False
 
 
-class _Packets:
+class _PacketScanner:
     """Iterates over the packets of the video stream and records their times and sizes."""
 
     def __init__(self, container: av.container.InputContainer, stream: av.VideoStream) -> None:
@@ -351,7 +351,7 @@ def _demux(
         on_damage()
 
 
-def _explain_refusal(uri: str, error: Exception) -> str:
+def _explain_open_error(uri: str, error: Exception) -> str:
     """Returns a phrase for the user that says why a file could not be opened as a video."""
     if isinstance(error, FileNotFoundError):
         return "no such file"
@@ -373,7 +373,7 @@ def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
     return frames[0] if frames else None
 
 
-def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
+def _read_orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
     """Reads from a frame's display matrix how to make the video upright.
 
     Returns the counter-clockwise rotation in degrees, and whether the frames must be mirrored before it.

@@ -62,7 +62,7 @@ def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
         by_pattern = _group(alike, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
         is_fragmented = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
-        if is_fragmented and len(alike) >= min_frames and (numbered := _number_torn_sequence(alike)):
+        if is_fragmented and len(alike) >= min_frames and (numbered := _number_by_clock_or_counter(alike)):
             sequences[name_template] = numbered
             continue
         for pattern, members in by_pattern.items():
@@ -94,7 +94,7 @@ def _last_number(name: str) -> float:
     return 0.0 if parts is None else float(parts["number"])
 
 
-def _number_torn_sequence(names: list[str]) -> Numbered | None:
+def _number_by_clock_or_counter(names: list[str]) -> Numbered | None:
     return _number_by_clock(names) or _number_by_other_date(names) or _number_by_counter(names)
 
 

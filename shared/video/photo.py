@@ -27,7 +27,9 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
             warnings.catch_warnings(action="error", category=Image.DecompressionBombWarning),
             Image.open(path) as image,
         ):
-            return np.array(_as_shown(_in_8_bits(ImageOps.exif_transpose(image)), image.info.get("icc_profile")))
+            return np.array(
+                _to_srgb_on_white(_in_8_bits(ImageOps.exif_transpose(image)), image.info.get("icc_profile"))
+            )
     except (Image.DecompressionBombWarning, Image.DecompressionBombError):
         megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
         raise InputError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
@@ -48,20 +50,20 @@ def _in_8_bits(image: Image.Image) -> Image.Image:
     return Image.fromarray(bit_depth.to_8_bits(np.array(image))) if image.mode.startswith(("I", "F")) else image
 
 
-def _as_shown(image: Image.Image, profile: bytes | None) -> Image.Image:
+def _to_srgb_on_white(image: Image.Image, profile: bytes | None) -> Image.Image:
     """Converts an image of any mode to sRGB, and composites it on white where it is transparent."""
     mode = {"CMYK": "CMYK", "L": "L", "LA": "L", "1": "L"}.get(image.mode, "RGB")
     if not image.has_transparency_data:
-        return _in_srgb(image.convert(mode), profile).convert("RGB")
+        return _apply_icc_profile(image.convert(mode), profile).convert("RGB")
 
     # The ICC profile describes only the colors, so the alpha channel is set aside while it is applied.
     transparent = image.convert("RGBA")
-    shown = _in_srgb(transparent.convert(mode), profile).convert("RGB")
+    shown = _apply_icc_profile(transparent.convert(mode), profile).convert("RGB")
     shown.putalpha(transparent.getchannel("A"))
     return Image.alpha_composite(Image.new("RGBA", shown.size, "white"), shown).convert("RGB")
 
 
-def _in_srgb(image: Image.Image, profile: bytes | None) -> Image.Image:
+def _apply_icc_profile(image: Image.Image, profile: bytes | None) -> Image.Image:
     """Converts an image from its ICC profile to sRGB. Without a valid profile, the image is returned unchanged."""
     if not profile:
         return image

@@ -23,7 +23,7 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
     """Yields (frame number, RGB image) for every undamaged frame of a video. The size may change mid-stream."""
     from . import colors
 
-    numbered_frames = zip(_readable(video), _decode_all(video)) if video.lost else number_frames(video)
+    numbered_frames = zip(_undamaged_numbers(video), _decode_all(video)) if video.lost else number_frames(video)
     for number, frame in numbered_frames:
         yield number, colors.upright(frame, video.rotation, video.is_mirrored)
 
@@ -124,7 +124,7 @@ def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
     return decoding.decode_all(video.uri, **options)
 
 
-def _readable(video: Video) -> Iterator[int]:
+def _undamaged_numbers(video: Video) -> Iterator[int]:
     """Counts up from 0, skipping the frames that a scan has found to be damaged."""
     return itertools.filterfalse(set(video.lost).__contains__, itertools.count())
 
@@ -136,7 +136,7 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
     """
     from . import decoding
 
-    for number, frame in zip(_readable(video), decoding.decode_all(video.uri)):
+    for number, frame in zip(_undamaged_numbers(video), decoding.decode_all(video.uri)):
         if not video.sequential and number >= first and frame.pts != video.pts[number]:
             raise InputError(
                 f"{video.uri}: frame {number} is decoded out of order, so frames cannot be read reliably. Encode the "

@@ -65,7 +65,7 @@ def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
     in_transition = _find_fades_in(contrasts, window) | _find_fades_in(contrasts[::-1], window)[::-1]
     in_transition |= _find_wipes(frames, differ, window)
 
-    for _, first, last in sorted(_find_blends(frames, details, distances, differ, window)):
+    for _, first, last in sorted(_find_dissolve_candidates(frames, details, distances, differ, window)):
         if in_transition[first:last].any():  # only the best blend of a transition locates it
             continue
         _, similarity = _align(details[first], details[last])
@@ -94,7 +94,7 @@ def _find_fades_in(contrasts: Float32[np.ndarray, " T"], window: int) -> Bool[np
     return in_transition
 
 
-def _find_blends(
+def _find_dissolve_candidates(
     frames: Frames, details: Frames, distances: Float32[np.ndarray, "T T"], differ: Bool[np.ndarray, "T T"], window: int
 ) -> Iterator[tuple[float, int, int]]:
     """Yields (error, first frame, last frame) for each range whose middle frame looks like a blend of its two ends.

@@ -72,7 +72,9 @@ def run(
     """Labels a scene, reusing the `earlier` files. Returns the encoded clip's files and the stages that ran."""
 
     def read(slots: Any) -> AnnotatedClip:
-        return members.decode(clip.id, {name: data for name, data in earlier.items() if members.is_part(name, slots)})
+        return members.decode(
+            clip.id, {name: data for name, data in earlier.items() if members.is_requested(name, slots)}
+        )
 
     clip = labeling.bare(ground_truth(scene_name))
     clock = Clock()

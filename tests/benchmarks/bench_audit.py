@@ -133,7 +133,7 @@ def _audit_filmed(folder: Path) -> None:
             print(f"    with {cause}: {_describe(examine(ERRORS[cause](clip)))}", flush=True)
 
 
-def _describe(audit: diagnose.Audit) -> str:
+def _describe(audit: diagnose.AuditResult) -> str:
     return "; ".join((audit.verdict, *(finding.cause for finding in audit.findings)))
 
 

@@ -109,7 +109,7 @@ def write_dataset(root: Path, num_clips: int, is_curated: bool) -> None:
     """Writes `root`/out as `annotate` would, except that all rows of a shard point to the bytes of the same clip."""
     write_template(root)
     template = shards.read_index(root / "template.tar")
-    facts = {key: value.decode() for key, value in index_file.read_facts(f"{root}/template.parquet").items()}
+    facts = {key: value.decode() for key, value in index_file.read_index_metadata(f"{root}/template.parquet").items()}
     facts.pop(b"ARROW:schema")
     clip_ids = map(config.digest, range(num_clips))
 
@@ -130,7 +130,7 @@ def write_dataset(root: Path, num_clips: int, is_curated: bool) -> None:
     dataset = f"{root}/out"
     source = bench_fleet.make_videos(root, num_clips)
     bench_fleet.annotate(source, dataset, bench_fleet.kill)
-    with folder.write(dataset) as target:
+    with folder.open_for_writing(dataset) as target:
         setup = tars.Tars(target).run
         assert setup is not None
         Path(dataset, "shards").mkdir()

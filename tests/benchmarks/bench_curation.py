@@ -23,7 +23,7 @@ from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import sources
 from worldreel.pipelines.evaluate.labels.curation.errors import LABELS, measure_errors
-from worldreel.pipelines.evaluate.labels.curation.weights import Verdicts, weigh_pixels
+from worldreel.pipelines.evaluate.labels.curation.weights import SelectionLookup, weigh_pixels
 from worldreel.shared import shards
 from worldreel.shared.config import load
 
@@ -57,7 +57,7 @@ def measure(folder: str, readers: sources.Readers, variants: Mapping[str, Curate
     for name, recipe in variants.items():
         with tempfile.TemporaryDirectory() as temporary:
             select.curate(folder, recipe.changed(duplicates=None), to=temporary)
-            selections[name] = Verdicts(temporary)
+            selections[name] = SelectionLookup(temporary)
     sums: Sums = defaultdict(list)
     for clip in shards.read_clips(folder):
         if (ground_truth := sources.read_covering(readers, clip)) is None:
@@ -117,7 +117,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--recordings", default="", help="patterns, each of which matches the videos of one recording")
     parser.add_argument("--set", action="append", default=[], help="an option of `worldreel curate`")
     asked = parser.parse_args(arguments)
-    readers = sources.find_files_or_run(asked.ground_truth)
+    readers = sources.find_ground_truth(asked.ground_truth)
     halves = split_in_halves(list(readers), asked.recordings.split())
     variants = dict(list_variants(str(asked.folder), recipes.curate_recipe("default", asked.set)))
     print(tabulate(measure(str(asked.folder), readers, variants), halves))

@@ -46,7 +46,7 @@ class FreeWorker:
             return {"bytes": 1, "video_seconds": FRAMES / FPS}
         count = os.path.getsize(uri) // BYTES_PER_FRAME
         video = Video(uri=uri, fps=FPS, height=96, width=144, num_frames=count, identity="", pts=np.arange(count))
-        clips = cut_list.Writer(to, "video")
+        clips = cut_list.ClipListWriter(to, "video")
         for first in range(0, count - FRAMES + 1, FRAMES):
             clips.add([Span(id=digest([uri, first]), video=video, frames=first + np.arange(FRAMES), fps=FPS)])
         clips.close(video)

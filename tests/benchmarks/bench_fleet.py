@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.servers import latency, minio
-from worldreel.annotate.ingest.cut_list import Listed
+from worldreel.annotate.ingest.cut_list import ListedClip
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run, status
 from worldreel.pipelines.engine import shard_statistics, tars
@@ -112,9 +112,9 @@ def answer(task: Task) -> dict[str, Any]:
         return {"bytes": CLIP_BYTES, "video_seconds": 6.0}
     if task.kind == "pack":
         rows = [row for video in task.arguments["videos"] for row in video["rows"]]
-        return {"missing": [], "sha256": "0" * 64, "sums": shard_statistics.of_rows(rows)}
+        return {"missing": [], "sha256": "0" * 64, "sums": shard_statistics.summarize_rows(rows)}
     rows = enumerate(rows_of(task.key, task.arguments["entry"]["uri"]))
-    return {"clips": [Listed(clip_id=row["clip_id"], reason="", row=row, uri="", number=n) for n, row in rows]}
+    return {"clips": [ListedClip(clip_id=row["clip_id"], reason="", row=row, uri="", number=n) for n, row in rows]}
 
 
 def rows_of(key: str, uri: str) -> list[dict[str, Any]]:
@@ -222,11 +222,11 @@ def measure_million(root: Path) -> None:
 def finish_at_once(source: str, out: str) -> None:
     """Writes the manifest, the record and the empty tars of a run that lacks only its last batch."""
     annotate(source, out, kill)
-    with folder.write(out) as target:
+    with folder.open_for_writing(out) as target:
         setup = tars.Tars(target).run
         assert setup is not None
         *batches, _ = Manifest(out, setup, partial(sources.entries, source), videos_per_shard=64).batches()
-        of_tar = shard_statistics.of_rows(
+        of_tar = shard_statistics.summarize_rows(
             [row for entry in batches[0].entries[:VIDEOS_PER_TAR] for row in rows_of("", entry.uri)]
         )
         results = {tars.batch_key(batch.name): output.RecordEntry() for batch in batches}

@@ -54,17 +54,17 @@ def memory() -> None:
     size = geometry_crafter.processing_size(HEIGHT, WIDTH, 1024)
     cells = size[0] // 8, size[1] // 8
     with FakeTensorMode(allow_non_fake_inputs=True), torch.no_grad():
-        vae = geometry_crafter._build("pointmap_vae")
+        vae = geometry_crafter._build_network("pointmap_vae")
         count("GeometryCrafter: encoder, 4 frames", vae.encode, (4, 4, *size), (4, 8, *cells))
         count("GeometryCrafter: decoder, 8 frames", vae.decode, (8, 4, *cells))
         torch.set_default_dtype(torch.float16)
-        unet = geometry_crafter._build("determ")
+        unet = geometry_crafter._build_network("determ")
         torch.set_default_dtype(torch.float32)
         count("GeometryCrafter: UNet", lambda x, y: gc._run_unet(unet, x, 1.6, y), (FRAMES, 8, *cells), (FRAMES, 1024))
         large = moge2.MoGe2("L")
         with mock.patch.object(torch, "isfinite", return_value=np.True_):  # there are no values to check
             count("MoGe-2 L in float32, 1 frame", lambda x: large(x, 2500, normals=False), (1, 3, HEIGHT, WIDTH))
-            prior = geometry_crafter._build("moge")
+            prior = geometry_crafter._build_network("moge")
             count("GeometryCrafter: prior, 1 frame", lambda x: prior.maps(x, 9), (1, 3, HEIGHT, WIDTH))
         raft = sea_raft.SeaRAFT("M").eval()
         count("SEA-RAFT M, 4 pairs", lambda x: raft(x.byte(), x.byte()), (4, 3, HEIGHT, WIDTH))
@@ -142,12 +142,12 @@ def host() -> None:
         )
 
     def send(request):
-        calls._put(mailbox, request)
+        calls._write_message(mailbox, request)
         with _DeviceSeconds() as device:
             spent = callee(served, Call(mailbox=mailbox)).value["cpu"]
         seconds[request.model.split(".")[2]] += spent - device.operators - device.transfers
         seconds["transfers"] += device.transfers
-        answer = calls._get(mailbox)
+        answer = calls._read_message(mailbox)
         os.ftruncate(mailbox, calls.KEPT_BYTES)
         return answer
 

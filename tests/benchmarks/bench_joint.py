@@ -87,7 +87,7 @@ def train(models: Models, stage: Joint, stream: Stream, root: str, seed: int, st
 def measure(models: Models, clips: list[Batch]) -> dict[str, float]:
     rows = []
     for index, clip in enumerate(clips):
-        made = measures.find_signatures(arms.generate_from(models, clip, steps=None, seed=index))
+        made = measures.detect_failure_modes(arms.generate_from(models, clip, steps=None, seed=index))
         errors = arms.measure_held_out(models, clip, index, decoder=True)
         rows.append(errors | {name.replace("own", "made"): value for name, value in made.items()})
     return metrics.average(rows)

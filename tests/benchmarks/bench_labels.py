@@ -111,7 +111,7 @@ def label(clip: AnnotatedClip, *options: str, network: Any = None) -> tuple[Anno
     if network is None:
         run = labeling.runner(*options)
     else:
-        run = labeling.runner("depth={kind: moge2}", *options, depth=moge2.Loaded(moge2.MoGe2(), network))
+        run = labeling.runner("depth={kind: moge2}", *options, depth=moge2.LoadedMoGe(moge2.MoGe2(), network))
     start = time.process_time()
     return run(clip), time.process_time() - start
 

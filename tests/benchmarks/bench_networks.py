@@ -70,7 +70,7 @@ def variants(device: str) -> Iterator[tuple[str, Callable[[], Callable[[Annotate
 
 def flow_of(config: sea_raft.SeaRaft, device: str) -> Callable[[AnnotatedClip], object]:
     net = SeaRAFT(config.variant).load_checkpoint(filling.state(SeaRAFT(config.variant)))
-    model = sea_raft.Loaded(config, net.to(device))
+    model = sea_raft.LoadedSeaRaft(config, net.to(device))
     return lambda clip: compute_flow(clip, model)
 
 
@@ -84,7 +84,7 @@ class Still:
 
 
 def moge_of(config: moge2.MoGe2) -> Callable[[AnnotatedClip], object]:
-    model = moge2.Loaded(config, MoGe2(config.variant).load_checkpoint(filling.state(MoGe2(config.variant))))
+    model = moge2.LoadedMoGe(config, MoGe2(config.variant).load_checkpoint(filling.state(MoGe2(config.variant))))
     return lambda clip: model(clip, Still())
 
 
@@ -123,7 +123,7 @@ def crafter_of(config: geometry_crafter.GeometryCrafter, device: str) -> Callabl
         },
         one_at_a_time=False,
     )
-    model = geometry_crafter.Loaded(config, networks)
+    model = geometry_crafter.LoadedGeometryCrafter(config, networks)
     return lambda clip: model(clip, None)
 
 

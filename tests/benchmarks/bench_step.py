@@ -86,7 +86,7 @@ def ceilings(size: Size) -> float:
     print(
         f"bfloat16 product of 8192^3: {found:.0f} TFLOP/s on {torch.cuda.get_device_name()}, torch {torch.__version__}"
     )
-    shape = flops.Transformer()
+    shape = flops.TransformerFlops()
     tokens = shape.tokens(size)
     print(f"attention of {tokens} tokens, 48 heads of 64")
     for name in ("auto", *BACKENDS):
@@ -138,7 +138,7 @@ def seconds_of(function: Callable[[], object], times: int) -> float:
 
 
 def table() -> None:
-    base = flops.Transformer()
+    base = flops.TransformerFlops()
     print("CogVideoX-5B, TFLOP a sample      tokens  forward    train  selective     full  GFLOP/token")
     for size in SIZES:
         tokens = base.tokens(size)
@@ -180,7 +180,7 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
     with torch.device(world.device):
         net = base.transformer(**WIDENED[asked.base], **options)
     text_tokens = getattr(net.config, "max_text_seq_length", 0)  # where they are part of the sequence
-    shape = flops.Transformer(
+    shape = flops.TransformerFlops(
         layers=net.config.num_layers,
         width=net.config.num_attention_heads * net.config.attention_head_dim,
         text_tokens=text_tokens,

@@ -31,7 +31,7 @@ from worldreel.curate.verdicts import rules
 from worldreel.curate.verdicts.quality import quality
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
-from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, LazyFrames
 from worldreel.pipelines.evaluate.labels.compare import compare
 from worldreel.pipelines.evaluate.labels.criteria import REAL
 from worldreel.shared import camera, files, video
@@ -133,7 +133,7 @@ def reverse(sequence: filmed.RealSequence) -> Reversed:
         labels = {}
         for name in ("world_from_cam", "intrinsics", "depth", "dynamic", "track", "track_px"):
             label = getattr(truth, name)
-            labels[name] = OnDemand(
+            labels[name] = LazyFrames(
                 label.__getitem__, {new: old for new, old in enumerate(frames[::-1]) if old in label}
             )
         return GroundTruth(frames=frames, size=truth.size, static=truth.static, **labels)

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 
 from tests.benchmarks.filmed_report import COLUMNS, ERRORS
-from worldreel.annotate.depth.frame_selection import seen_frames
+from worldreel.annotate.depth.frame_selection import choose_depth_frames
 from worldreel.annotate.flow.dis import Dis
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed
@@ -39,7 +39,7 @@ def tabulate(
         for name, clip, truth in filmed.read_clips(run, filmed.match_rows(run, sequences)[0], sequences, static):
             measured = compare(clip, truth)
             errors = [measured.get(ERRORS[COLUMNS[title]]) for title in TITLES]
-            seen = range(len(clip.rgb)) if number else seen_frames(clip, recipe.depth.every)
+            seen = range(len(clip.rgb)) if number else choose_depth_frames(clip, recipe.depth.every)
             errors.append(compare_unseen(clip, seen, network))
             rows.append([f"{name}@{clip.frames[0]}", schedule, *("-" if e is None else f"{e:.3f}" for e in errors)])
     return tables.text(["clip", "networks see", *TITLES, "instances in unseen frames"], sorted(rows))

@@ -61,7 +61,7 @@ def load_networks(**arguments: Any) -> sharing.Host:
     """
     networks = _Networks(Path(os.environ[FOLDER]))
     _replace(SeaRaft, lambda config: networks)
-    _replace(moge2.MoGe2, lambda config: moge2.Predictor(config, _Depth(networks)), "_load_network")
+    _replace(moge2.MoGe2, lambda config: moge2.MoGePredictor(config, _Depth(networks)), "_load_network")
     _replace(detector, lambda *_: networks.detect)
     _replace(segmenter, lambda *_: networks.segment)
     load = evidence._load_network.__wrapped__
@@ -127,7 +127,7 @@ class _Networks:
         with self.waiting(DETR_S * len(frames), frames[0]):
             return [self._masks.detect_in(self.rgb[self.number_of(frame)]) for frame in frames]
 
-    def segment(self, frames: np.ndarray) -> segmenter.Ask:
+    def segment(self, frames: np.ndarray) -> segmenter.PredictMasks:
         latencies = dict.fromkeys(range(len(frames)), SAM_S)
 
         def ask(k: int, prompts: np.ndarray) -> segmenter.Masks:

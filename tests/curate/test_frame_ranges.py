@@ -22,7 +22,7 @@ OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
 LABELED = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
 
 
-def runs(*ends: tuple[int, int]) -> list[dict[str, int]]:
+def ranges(*ends: tuple[int, int]) -> list[dict[str, int]]:
     return [{"first": first, "last": last} for first, last in ends]
 
 
@@ -58,18 +58,18 @@ def test_frame_ranges_cover_the_clip_without_gaps(num_frames: int) -> None:
 def test_one_wrong_camera_pose_excludes_only_the_geometry_of_its_frame_range(out: str, truth: AnnotatedClip) -> None:
     (clip,) = parquet.read_table(f"{out}/selection.parquet").to_pylist()
     assert (clip["keep"], clip["trusted"]) == (False, ["video", "flow", "dynamic"])
-    assert clip["trusted_frames"]["cameras"] == clip["kept_frames"] == runs((8, 24))
-    assert clip["trusted_frames"]["flow"] == runs((0, 24))
+    assert clip["trusted_frames"]["cameras"] == clip["kept_frames"] == ranges((8, 24))
+    assert clip["trusted_frames"]["flow"] == ranges((0, 24))
     assert "video, flow, masks; cameras, depth, scene flow in frames 8 to 24" in explain(out, truth.id, ALL)
 
 
 @pytest.mark.parametrize(
     ("turns", "options", "kept"),
     [
-        ((1, 1, 1, 1, 1, 1), [], runs((0, 48))),
-        ((1, 20, 1, 1, 12, 1), [], runs((0, 8), (16, 48))),
-        ((1, 20, 1, 1, 12, 1), ["keep=pass"], runs((0, 8), (16, 32), (40, 48))),
-        ((1, 20, 1, 1, 1, 1), ["min_frames=17"], runs((16, 48))),
+        ((1, 1, 1, 1, 1, 1), [], ranges((0, 48))),
+        ((1, 20, 1, 1, 12, 1), [], ranges((0, 8), (16, 48))),
+        ((1, 20, 1, 1, 12, 1), ["keep=pass"], ranges((0, 8), (16, 32), (40, 48))),
+        ((1, 20, 1, 1, 1, 1), ["min_frames=17"], ranges((16, 48))),
         ((1, 20, 1, 1, 1, 1), ["partial_weight=0"], []),
         ((1, 20, 1, 1, 1, 1), ["licences.allowed=[MIT]"], []),
         ((1, 20, 20, 20, 20, 1), [], []),

@@ -166,21 +166,21 @@ def test_auto_recipe_reuses_the_saved_recipe_of_an_existing_dataset(network, tmp
 
 def test_gpu_recipe_stays_on_the_gpu_with_a_local_gpu_or_a_cluster(monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
-    assert recipes.without_gpu("open") == []
+    assert recipes.cpu_fallback_overrides("open") == []
 
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
-    assert recipes.without_gpu("open", on_cluster=True) == []
+    assert recipes.cpu_fallback_overrides("open", on_cluster=True) == []
 
 
 def test_gpu_recipe_falls_back_to_the_cpu_and_stays_there_when_resumed_with_a_gpu(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
-    on_cpu = recipes.annotate_recipe("open", recipes.without_gpu("open"))
+    on_cpu = recipes.annotate_recipe("open", recipes.cpu_fallback_overrides("open"))
     assert {annotator.gpus for annotator in on_cpu.annotators} == {0}
     assert "no GPU" in capsys.readouterr().err
 
     (tmp_path / "recipe.yaml").write_text(config.dump(on_cpu))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
-    assert recipes.annotate_recipe("open", recipes.without_gpu("open", str(tmp_path))) == on_cpu
+    assert recipes.annotate_recipe("open", recipes.cpu_fallback_overrides("open", str(tmp_path))) == on_cpu
 
 
 @pytest.mark.parametrize("name", ["embedded", "light", "open"])

@@ -89,8 +89,8 @@ def test_spatialvid_labels_are_ignored_by_default_if_the_recipe_runs_vipe(tmp_pa
 
     def load_clip(name: str, *options: str):
         size = ("cut.frames=5", "cut.min_frames=5", "cut.fps=30", "cut.height=48", "cut.width=64")
-        recipe = recipes.for_source(recipes.annotate_recipe(name, [*size, *options], source), source)
-        clips = worker.clip_source("spatialvid", recipe)
+        recipe = recipes.with_source_defaults(recipes.annotate_recipe(name, [*size, *options], source), source)
+        clips = worker.create_clip_source("spatialvid", recipe)
         clips.cut(entry, str(tmp_path / "cut.json"), lambda span: True)
         return clips.load(str(tmp_path / "cut.json"), 0)
 

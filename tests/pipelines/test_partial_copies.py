@@ -63,18 +63,18 @@ def delete(folder: Path, patterns: list[str]) -> None:
         shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
-def drawn(out: Path) -> set[str]:
+def sample_training_ids(out: Path) -> set[str]:
     stream = checks.open_stream(RECIPE, checks.open_selection(RECIPE, [str(out)]))
     return {stream[position].clip_id for position in range(10)}
 
 
-def consumers(out: Path) -> Iterator[set[str]]:
+def read_ids_with_every_reader(out: Path) -> Iterator[set[str]]:
     """Yields the clip IDs that each reader of a dataset gets: the API, `clips`, the trainer, `export` and `publish`."""
     yield {clip.id for clip in api.read_clips(out, kept=True, labels=[])}
     yield {item["id"] for item in api.ClipDataset(out, labels=["cameras"])}
     yield {item["id"] for item in api.stream_clips(out, labels=["cameras"])}
     yield {json.loads(line)["clip_id"] for line in worldreel("clips", out, "--json").splitlines()}
-    yield drawn(out)
+    yield sample_training_ids(out)
     worldreel("export", out, "--kept", "--format=realestate10k", "--size=stored", "--workers=1", "--to", out / "e")
     yield {path.stem for path in (out / "e" / "exported").iterdir()}
     worldreel("publish", out, out / "p", "--kept")
@@ -87,7 +87,7 @@ def test_all_readers_use_the_remaining_shards_and_warn_about_missing_ones(
 ) -> None:
     out = copy(whole, tmp_path / "part", LEFT_OUT[case])
 
-    for ids in consumers(out):
+    for ids in read_ids_with_every_reader(out):
         assert ids == HERE
         assert "lacks 1 of 2 shards with 3 clips, such as b.tar" in caplog.text
         caplog.clear()
@@ -95,7 +95,7 @@ def test_all_readers_use_the_remaining_shards_and_warn_about_missing_ones(
 
     assert {clip.id for clip in api.read_clips(out, labels=[])} == HERE
     assert "Kept 2 of 2" in worldreel("curate", out)
-    assert drawn(out) == HERE
+    assert sample_training_ids(out) == HERE
 
 
 @pytest.mark.parametrize("place", ["shards", "."])
@@ -114,14 +114,14 @@ def test_single_downloaded_shard_can_be_read_and_curated_without_its_index(
     assert shards.read_index(out).select(columns) == expected.select(columns)
 
     worldreel("curate", out, *CURATE)
-    assert all(read_ids == ids for read_ids in consumers(out))
+    assert all(read_ids == ids for read_ids in read_ids_with_every_reader(out))
 
 
 def test_readers_and_commands_fail_if_all_shards_are_missing(whole: Path, tmp_path: Path) -> None:
     out = copy(whole, tmp_path / "part", ["shards/*.tar"])
     message = "lacks 2 of 2 shards with 5 clips"
 
-    for read in (api.read_clips, api.ClipDataset, api.stream_clips, drawn):
+    for read in (api.read_clips, api.ClipDataset, api.stream_clips, sample_training_ids):
         with pytest.raises(InputError, match=message):
             read(out)
     for command in (["curate"], ["clips"], ["look", "--to", out / "l"], ["publish", out / "p"]):

@@ -105,7 +105,9 @@ def test_auto_recipe_skips_networks_that_fail_their_self_test_and_caches_the_fai
     assert recipe == recipes.ANNOTATE["embedded"]
     assert warning.count("because it gives wrong answers about a synthetic scene on the CPU") == 2
     assert "the weights are not on this machine" in warning
-    assert not verdicts.run_self_test(verdicts.subjects(light.plan, light.motion)[-1]).is_right, "the detector"
+    assert not verdicts.run_self_test(verdicts.list_testable_networks(light.plan, light.motion)[-1]).is_right, (
+        "the detector"
+    )
 
     monkeypatch.setattr(scene, "render", None)  # the verdicts are remembered
     assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, warning)
@@ -125,7 +127,7 @@ def test_self_test_result_is_cached_until_the_weights_or_the_device_change(
 
     def count_loads() -> int:
         recipe = recipes.AnnotateRecipe(flow=SeaRaft(weights=str(file)))
-        (subject,) = verdicts.subjects(recipe.plan, recipe.motion)
+        (subject,) = verdicts.list_testable_networks(recipe.plan, recipe.motion)
         verdicts.require(subject)
         return len(loads)
 
@@ -134,7 +136,7 @@ def test_self_test_result_is_cached_until_the_weights_or_the_device_change(
     file.write_bytes(b"other weights")
     assert count_loads() == 2
 
-    monkeypatch.setattr(verdicts, "_device", lambda on_gpu: ["another"])
+    monkeypatch.setattr(verdicts, "_describe_hardware", lambda on_gpu: ["another"])
     assert [count_loads(), count_loads()] == [3, 3]
 
     monkeypatch.setenv("HOME", str(file))  # nothing can be written there
@@ -143,7 +145,7 @@ def test_self_test_result_is_cached_until_the_weights_or_the_device_change(
 
 def test_each_published_network_for_flow_depth_and_instances_has_a_self_test() -> None:
     labels_by_recipe = {
-        name: [network.label for network in verdicts.subjects(recipe.plan, recipe.motion)]
+        name: [network.label for network in verdicts.list_testable_networks(recipe.plan, recipe.motion)]
         for name, recipe in recipes.ANNOTATE.items()
     }
     assert labels_by_recipe == {
@@ -163,9 +165,11 @@ def test_self_test_accepts_pretrained_weights_and_rejects_shuffled_ones(
     monkeypatch.setattr(constants, "HF_HUB_CACHE", str(USERS_HUB))
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
 
-    def subject_with(depth_model: object) -> verdicts.Subject:
+    def subject_with(depth_model: object) -> verdicts.NetworkUnderTest:
         recipe = recipes.annotate_recipe("light", [f"depth={{kind: transformers, model: {depth_model}}}"])
-        return next(subject for subject in verdicts.subjects(recipe.plan, recipe.motion) if subject.label == label)
+        return next(
+            subject for subject in verdicts.list_testable_networks(recipe.plan, recipe.motion) if subject.label == label
+        )
 
     (network,) = subject_with(ZOE_DEPTH.source).networks
     if (path := weights.find(network)) is None:

@@ -18,7 +18,7 @@ BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
 def test_old_dataset_keeps_cutting_options_off_that_were_added_later(tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text("cut: {transitions: null, edits: null}")
 
-    cut = recipes.for_out(recipes.AnnotateRecipe(), str(tmp_path)).cut
+    cut = recipes.with_saved_cut_options(recipes.AnnotateRecipe(), str(tmp_path)).cut
 
     assert (cut.confirm, cut.upright, cut.edits) == (False, False, None)
 
@@ -27,7 +27,7 @@ def test_old_dataset_keeps_cutting_options_off_that_were_added_later(tmp_path: P
 def test_old_dataset_keeps_its_original_way_of_cutting_shots(keep_rest: bool, tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text(yaml.safe_dump({"cut": {"keep_rest": keep_rest}}))
 
-    cut = recipes.for_out(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
+    cut = recipes.with_saved_cut_options(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
 
     assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, keep_rest)
 
@@ -50,7 +50,7 @@ def test_old_dataset_does_not_skip_split_screen_footage_unless_asked_to(tmp_path
     frames = np.concatenate((panning(48, 120, 160, seed=2) // 2, split_screen))
 
     def skips_split_screen(out: Path, **options: bool) -> bool:
-        recipe = recipes.for_out(recipes.AnnotateRecipe(cut=CUT.changed(**options)), str(out))
+        recipe = recipes.with_saved_cut_options(recipes.AnnotateRecipe(cut=CUT.changed(**options)), str(out))
         return spans_of(tmp_path, frames, recipe.cut)[-1].reason.startswith("split screen")
 
     assert not skips_split_screen(earlier)
@@ -61,6 +61,6 @@ def test_old_dataset_does_not_skip_split_screen_footage_unless_asked_to(tmp_path
 def test_old_dataset_does_not_start_importing_label_files(tmp_path: Path) -> None:
     (tmp_path / "recipe.yaml").write_text("cut: {frames: 49}")
 
-    cut = recipes.for_out(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
+    cut = recipes.with_saved_cut_options(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
 
     assert cut.import_labels is False

@@ -20,7 +20,7 @@ from worldreel.curate import select
 from worldreel.curate.checks import Checks
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
-from worldreel.shared.shards.members import restate
+from worldreel.shared.shards.members import update_metadata
 from worldreel.train.config import LABELS, Reading, Size
 from worldreel.train.data import reader
 from worldreel.train.data.stream import Stream
@@ -221,7 +221,7 @@ def curate(out: Path, seed: int) -> tuple[dict[str, Verdict], bool]:
     items = [
         (
             name,
-            members | {"json": restate(members["json"], id=name)},
+            members | {"json": update_metadata(members["json"], id=name)},
             row | {"clip_id": name} | {f"score.{score}": value for score, value in scores[name].items()},
         )
         for name in scores

@@ -24,7 +24,7 @@ def intrinsics(*batch: int) -> Tensor:
     return torch.cat((uniform(200, 400, *batch, 2), uniform(20, 120, *batch, 2)), dim=-1)
 
 
-def rigid(*batch: int, angle: float = math.pi, seed: int = 0) -> Tensor:
+def random_poses(*batch: int, angle: float = math.pi, seed: int = 0) -> Tensor:
     """Samples rigid transforms that rotate by up to `angle`, without using the code under test."""
     source = torch.Generator().manual_seed(seed)
     axis = torch.nn.functional.normalize(torch.randn((*batch, 3), dtype=torch.float64, generator=source), dim=-1)
@@ -38,7 +38,7 @@ def rigid(*batch: int, angle: float = math.pi, seed: int = 0) -> Tensor:
     return pose
 
 
-def close(actual: Tensor, expected: Tensor) -> None:
+def assert_close(actual: Tensor, expected: Tensor) -> None:
     torch.testing.assert_close(actual, expected, rtol=1e-9, atol=1e-9)
 
 
@@ -51,45 +51,45 @@ def test_project_and_unproject_are_inverses(batch: tuple[int, ...]) -> None:
     p_cam = camera.unproject(uv, z, k)
 
     assert p_cam.shape == (*batch, 3)
-    close(p_cam[..., 2], z)
-    close(camera.project(p_cam, k), uv)
-    close(camera.unproject(camera.project(p_cam, k), p_cam[..., 2], k), p_cam)
+    assert_close(p_cam[..., 2], z)
+    assert_close(camera.project(p_cam, k), uv)
+    assert_close(camera.unproject(camera.project(p_cam, k), p_cam[..., 2], k), p_cam)
 
 
 @pytest.mark.parametrize("batch", BATCHES)
 @pytest.mark.parametrize("angle", [math.pi, 1e-7, 0.0])
 def test_invert_undoes_a_rigid_transform(batch: tuple[int, ...], angle: float) -> None:
-    target_from_source = rigid(*batch, angle=angle)
+    target_from_source = random_poses(*batch, angle=angle)
     p_source = uniform(-9, 9, *batch, 3)
 
     source_from_target = camera.invert(target_from_source)
 
     identity = torch.eye(4, dtype=torch.float64).expand(*batch, 4, 4)
-    close(source_from_target @ target_from_source, identity)
-    close(target_from_source @ source_from_target, identity)
-    close(camera.invert(source_from_target), target_from_source)
-    close(camera.transform(source_from_target, camera.transform(target_from_source, p_source)), p_source)
+    assert_close(source_from_target @ target_from_source, identity)
+    assert_close(target_from_source @ source_from_target, identity)
+    assert_close(camera.invert(source_from_target), target_from_source)
+    assert_close(camera.transform(source_from_target, camera.transform(target_from_source, p_source)), p_source)
 
 
 @pytest.mark.parametrize("batch", BATCHES)
 def test_product_of_poses_equals_applying_them_in_turn(batch: tuple[int, ...]) -> None:
-    b_from_a = rigid(*batch, seed=1)
-    c_from_b = rigid(*batch, seed=2)
-    d_from_c = rigid(*batch, seed=3)
+    b_from_a = random_poses(*batch, seed=1)
+    c_from_b = random_poses(*batch, seed=2)
+    d_from_c = random_poses(*batch, seed=3)
     p_a = uniform(-9, 9, *batch, 3)
 
     one_by_one = camera.transform(d_from_c, camera.transform(c_from_b, camera.transform(b_from_a, p_a)))
-    close(camera.transform(d_from_c @ c_from_b @ b_from_a, p_a), one_by_one)
-    close(camera.invert(c_from_b @ b_from_a), camera.invert(b_from_a) @ camera.invert(c_from_b))
+    assert_close(camera.transform(d_from_c @ c_from_b @ b_from_a, p_a), one_by_one)
+    assert_close(camera.invert(c_from_b @ b_from_a), camera.invert(b_from_a) @ camera.invert(c_from_b))
 
 
 @pytest.mark.parametrize("batch", BATCHES)
 def test_rigid_transform_preserves_distances(batch: tuple[int, ...]) -> None:
-    target_from_source = rigid(*batch)
+    target_from_source = random_poses(*batch)
     p = uniform(-9, 9, *batch, 3)
     q = uniform(-9, 9, *batch, 3) ** 2
     moved = camera.transform(target_from_source, p) - camera.transform(target_from_source, q)
-    close(moved.norm(dim=-1), (p - q).norm(dim=-1))
+    assert_close(moved.norm(dim=-1), (p - q).norm(dim=-1))
 
 
 def test_unproject_and_transform_broadcast_over_batch_dimensions() -> None:
@@ -99,13 +99,13 @@ def test_unproject_and_transform_broadcast_over_batch_dimensions() -> None:
     p_cam = camera.unproject(uv, z, k)
     for i in range(3):
         for j in range(5):
-            close(p_cam[i, j], camera.unproject(uv[0, j], z[i, j], k[i, 0]))
+            assert_close(p_cam[i, j], camera.unproject(uv[0, j], z[i, j], k[i, 0]))
 
-    poses = rigid(4)
+    poses = random_poses(4)
     points = uniform(-1, 1, 6, 1, 3)
     moved = camera.transform(poses, points)
     assert moved.shape == (6, 4, 3)
-    close(moved[2, 3], camera.transform(poses[3], points[2, 0]))
+    assert_close(moved[2, 3], camera.transform(poses[3], points[2, 0]))
 
 
 def test_projection_and_transform_match_hand_computed_values() -> None:
@@ -132,11 +132,11 @@ def test_halved_intrinsics_give_the_same_rays_at_half_resolution() -> None:
     coarse = camera.pixel_centers(4, 4)
     blocks = fine.reshape(4, 2, 4, 2, 2).mean(dim=(1, 3))
     unit_depth = torch.ones(4, 4, dtype=torch.float64)
-    close(camera.unproject(blocks, unit_depth, k), camera.unproject(coarse, unit_depth, k / 2))
+    assert_close(camera.unproject(blocks, unit_depth, k), camera.unproject(coarse, unit_depth, k / 2))
 
 
 def test_pointmap_projects_back_to_its_pixel_and_depth() -> None:
-    poses = rigid(3)
+    poses = random_poses(3)
     k = intrinsics(3)
     z = uniform(1, 9, 3, 4, 5)
 
@@ -144,8 +144,8 @@ def test_pointmap_projects_back_to_its_pixel_and_depth() -> None:
 
     assert p_world.shape == (3, 4, 5, 3)
     p_cam = camera.transform(camera.invert(poses)[2], p_world[2, 1, 4])
-    close(camera.project(p_cam, k[2]), torch.tensor([4.5, 1.5], dtype=torch.float64))
-    close(p_cam[2], z[2, 1, 4])
+    assert_close(camera.project(p_cam, k[2]), torch.tensor([4.5, 1.5], dtype=torch.float64))
+    assert_close(p_cam[2], z[2, 1, 4])
 
 
 def test_rigid_flow_matches_the_formulas_for_a_translating_still_and_zooming_camera() -> None:
@@ -157,15 +157,15 @@ def test_rigid_flow_matches_the_formulas_for_a_translating_still_and_zooming_cam
     step[0, 0, 3] = -0.3  # next_from_this of a camera that went 0.3 to the right
 
     flow, z_next = camera.rigid_flow(z, step, k, k)
-    close(flow[..., 0], -100 * 0.3 / z)
-    close(flow[..., 1], torch.zeros_like(z))
-    close(z_next, z)
+    assert_close(flow[..., 0], -100 * 0.3 / z)
+    assert_close(flow[..., 1], torch.zeros_like(z))
+    assert_close(z_next, z)
 
     flow, _ = camera.rigid_flow(z, still, k, k)
-    close(flow, torch.zeros_like(flow))
+    assert_close(flow, torch.zeros_like(flow))
 
     flow, _ = camera.rigid_flow(z, still, k, k * torch.tensor([2.0, 2, 1, 1], dtype=torch.float64))  # a zoom
-    close(flow, camera.pixel_centers(6, 8)[None] - torch.tensor([4.0, 3.0], dtype=torch.float64))
+    assert_close(flow, camera.pixel_centers(6, 8)[None] - torch.tensor([4.0, 3.0], dtype=torch.float64))
 
 
 def test_rigid_flow_gives_negative_depth_behind_the_next_camera() -> None:
@@ -179,7 +179,7 @@ def test_rigid_flow_gives_negative_depth_behind_the_next_camera() -> None:
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
 def test_rigid_flow_and_pointmap_keep_the_dtype_and_pointmap_is_differentiable(dtype: torch.dtype) -> None:
     z = torch.full((2, 3, 4), 2.0, dtype=dtype, requires_grad=True)
-    poses = rigid(2).to(dtype)
+    poses = random_poses(2).to(dtype)
     k = intrinsics(2).to(dtype)
 
     flow, z_next = camera.rigid_flow(z, poses, k, k)

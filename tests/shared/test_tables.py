@@ -30,7 +30,7 @@ ffffffffffff,a,1
 }
 
 
-def rewritten(rows: list[list[str]], rng: random.Random) -> tuple[str, bytes]:
+def save_in_random_dialect(rows: list[list[str]], rng: random.Random) -> tuple[str, bytes]:
     """Writes rows as CSV with a random separator, encoding and layout. Returns (description, bytes)."""
     separator = rng.choice(",;\t")
     line_end = rng.choice(("\n", "\r\n", "\r"))
@@ -75,7 +75,7 @@ def test_csv_gives_the_same_rows_in_any_encoding_separator_and_layout(table: str
     numeric_columns = [name for place, name in enumerate(names) if re.fullmatch(r"[-.\de]+", body[0][place])]
 
     for _ in range(70):
-        description, data = rewritten(clean, rng)
+        description, data = save_in_random_dialect(clean, rng)
         path.write_bytes(data)
         rows = list(tables.rows(str(path), names))
         assert [[row.cells[name] for name in names if name not in numeric_columns] for row in rows] == [

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from worldreel.annotate.datasets.synthetic import raycast
-from worldreel.annotate.datasets.synthetic.raycast import FPS, Body, Hits, World, poses
+from worldreel.annotate.datasets.synthetic.raycast import FPS, Body, RayHits, World, poses
 from worldreel.shared.clip import AnnotatedClip
 
 ACTIONS = ("walks", "bows", "boxes", "passes_post", "enters_and_leaves")
@@ -26,7 +26,7 @@ class Scene:
     action: str
     camera: str
     world: World
-    hits: list[Hits]
+    hits: list[RayHits]
     """Of each frame. `body` tells the parts of a person apart."""
 
     def flow(self, start: int, end: int) -> np.ndarray:
@@ -76,7 +76,9 @@ def scene(
 
     hits = [raycast.cast(world, t, raycast.centers(height, width)) for t in range(frames)]
     name = f"jointed-{seed}-{action}-{camera}"
-    clip = raycast.annotated(world, hits, _paint(rng, world, hits), name, f"jointed://{name}", f"a person {action}")
+    clip = raycast.build_annotated_clip(
+        world, hits, _paint(rng, world, hits), name, f"jointed://{name}", f"a person {action}"
+    )
     assert clip.motion is not None
     clip = clip.with_(motion=replace(clip.motion, classes=("person",) * (1 + far_walkers)))
     return Scene(clip=clip, action=action, camera=camera, world=world, hits=hits)
@@ -163,7 +165,7 @@ def _camera_path(rng: np.random.Generator, camera: str, seconds: np.ndarray) -> 
     return poses(zero, zero, zero, yaw_deg=rng.uniform(12, 20) * progress * (camera == "turning"), pitch_deg=pitch)
 
 
-def _paint(rng: np.random.Generator, world: World, hits: list[Hits]) -> np.ndarray:
+def _paint(rng: np.random.Generator, world: World, hits: list[RayHits]) -> np.ndarray:
     """Shades ray hits into RGB frames (T H W 3), with a fine texture of random waves that moves with each body."""
     directions = rng.normal(size=(_WAVES, 3))
     wavelengths_m = np.geomspace(7, 70, _WAVES) * 6 / world.intrinsics[0]  # 7 to 70 pixels at a distance of 6 m

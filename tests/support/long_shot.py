@@ -89,7 +89,7 @@ class LongShot:
     def _pixels_from_center(self) -> np.ndarray:
         return (raycast.centers(*self.size) - np.array(self.size)[::-1, None, None] / 2).astype(np.float32)
 
-    def _cast(self, t: int) -> raycast.Hits:
+    def _cast(self, t: int) -> raycast.RayHits:
         """Casts a ray through each pixel of frame `t`, with radial distortion, and returns the wall hits."""
         xy = distorted = self._pixels_from_center / self._intrinsics(t)[0]
         for _ in range(10 if self.k1 else 0):
@@ -101,13 +101,13 @@ class LongShot:
         )
         return raycast.cast(room, t, xy)
 
-    def _flow(self, hits: dict[int, raycast.Hits], stride: int) -> Flow:
+    def _flow(self, hits: dict[int, raycast.RayHits], stride: int) -> Flow:
         starts = list(hits)[:-stride:stride]
         forward = np.stack([self._displacement(hits[t], t + stride) for t in starts])
         backward = np.stack([self._displacement(hits[t + stride], t) for t in starts])
         return Flow(forward=forward, backward=backward, stride=stride, source="exact")
 
-    def _displacement(self, hits: raycast.Hits, t: int) -> np.ndarray:
+    def _displacement(self, hits: raycast.RayHits, t: int) -> np.ndarray:
         pose = self.stage_from_cam[t].astype(np.float32)
         p_cam = np.tensordot(pose[:3, :3].T, hits.local - pose[:3, 3, None, None], 1)
         xy = p_cam[:2] / p_cam[2].clip(min=0.01)
@@ -123,7 +123,7 @@ class LongShot:
         noise = np.fft.irfft2(spectrum * np.exp(-((frequency / 0.15) ** 2)) / (frequency + 0.04))
         return (128 + 45 * noise / noise.std()).clip(0, 255).astype(np.uint8)
 
-    def _shade(self, hits: raycast.Hits) -> np.ndarray:
+    def _shade(self, hits: raycast.RayHits) -> np.ndarray:
         x, y, z = hits.local * TEXELS_PER_METER
         shift = hits.face * np.float32(0.37 * len(self._texture))
         column = (np.where(hits.face < 2, z, x) + shift).astype(np.float32)

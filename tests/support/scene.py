@@ -14,7 +14,15 @@ from typing import Any
 import cv2
 import numpy as np
 
-from worldreel.annotate.datasets.synthetic.raycast import Body, World, annotated, cast, centers, poses, project
+from worldreel.annotate.datasets.synthetic.raycast import (
+    Body,
+    World,
+    build_annotated_clip,
+    cast,
+    centers,
+    poses,
+    project,
+)
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards import codecs
 
@@ -55,7 +63,7 @@ def clip(
 ) -> AnnotatedClip:
     """Renders a clip of a test scene with exact metric labels. The result is cached, so do not modify its arrays."""
     world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
-    return annotated(
+    return build_annotated_clip(
         world,
         [cast(world, t, centers(height, width)) for t in range(frames)],
         render(world, height, width),

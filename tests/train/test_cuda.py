@@ -30,7 +30,7 @@ def float32_sums():
     torch.backends.cuda.matmul.allow_tf32, torch.backends.cudnn.allow_tf32 = before
 
 
-def of_the_cpu(recipe, root, run, monkeypatch):
+def train_on_cpu(recipe, root, run, monkeypatch):
     """Trains with CUDA hidden, and returns the loss of each step."""
     with monkeypatch.context() as patch:
         patch.setattr(torch.cuda, "is_available", lambda: False)
@@ -47,7 +47,7 @@ def test_gpu_losses_match_cpu_losses_in_every_stage(root, tmp_path, monkeypatch,
     assert runs.train(ranks.recipe(preflight=True, parallel=config), root, tmp_path / "gpu").finished
 
     gpu_losses = dict(runs.losses(tmp_path / "gpu"))
-    cpu_losses = of_the_cpu(ranks.BASE, root, tmp_path / "cpu", monkeypatch)
+    cpu_losses = train_on_cpu(ranks.BASE, root, tmp_path / "cpu", monkeypatch)
     assert gpu_losses == pytest.approx(cpu_losses, rel=1e-3 if precision == "float32" else 0.05)
 
 
@@ -82,7 +82,7 @@ def test_gpu_training_resumed_between_stages_matches_cpu_losses(small, tmp_path,
     stages = [("generator", 1), ("decoder", 1), ("joint", 1)]
     runs.train(ranks.quick(*stages[:2]), small, tmp_path / "gpu")
     assert runs.train(ranks.quick(*stages), small, tmp_path / "gpu").finished
-    expected = of_the_cpu(ranks.quick(*stages), small, tmp_path / "cpu", monkeypatch)
+    expected = train_on_cpu(ranks.quick(*stages), small, tmp_path / "cpu", monkeypatch)
     assert dict(runs.losses(tmp_path / "gpu")) == pytest.approx(expected, rel=0.05)
 
 

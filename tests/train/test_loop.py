@@ -33,7 +33,7 @@ from worldreel.train.data import reader
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import world_model
 from worldreel.train.run.callbacks import previews
-from worldreel.train.run.checkpoint.checkpoints import committed
+from worldreel.train.run.checkpoint.checkpoints import list_committed
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import dry_run
 from worldreel.train.run.start import WORKING
@@ -409,7 +409,7 @@ def test_stop_during_previews_skips_the_remaining_ones_with_the_checkpoint_alrea
     saved = []
 
     def show(clip, to):
-        saved.extend(path.name for path in committed(run / "checkpoints"))
+        saved.extend(path.name for path in list_committed(run / "checkpoints"))
         stop.set()
 
     recipe = ranks.generator(3, checkpoints={"every": 1}, validation={"prompts": str(tmp_path / "list.csv")})
@@ -473,7 +473,7 @@ def test_no_checkpoint_is_saved_after_an_error_during_the_weight_update(small, t
     monkeypatch.setattr(optimizer.Optimizer, "update_ema", fail)
     with pytest.raises(MemoryError):
         train(ranks.quick(("generator", 3)), small, tmp_path)
-    assert not committed(tmp_path / "checkpoints")
+    assert not list_committed(tmp_path / "checkpoints")
 
 
 def test_the_optimizer_of_a_phase_is_freed_before_the_next_phase(small, tmp_path, monkeypatch):

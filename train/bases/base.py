@@ -173,9 +173,9 @@ class Base(ABC):
         latent = self.image_latent(vae, image, frames) if latent is None else latent
         if latent is None:
             return latents.image_condition(vae, image, frames, noise, blur=blur)
-        return self._show(latent, frames, noise if blur else None)
+        return self._to_image_channels(latent, frames, noise if blur else None)
 
-    def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
+    def _to_image_channels(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
         """Converts an `image_latent` to input channels. By default it only adds noise, if `noise` is given."""
         return latent if noise is None else latents.add_image_noise(latent, noise)
 

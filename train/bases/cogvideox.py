@@ -87,7 +87,7 @@ class CogVideoX(Base):
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         """Runs the CogVideoX transformer on noisy latents, and returns its v-prediction in float32."""
         _, frames, _, height, width = noisy.shape
-        _fit_positions(transformer, frames, height, width)
+        _toggle_learned_positions(transformer, frames, height, width)
         return transformer(
             hidden_states=self.transformer_input(noisy, image).to(transformer.dtype),
             encoder_hidden_states=text.to(transformer.dtype),
@@ -126,7 +126,7 @@ def rotary(
     return cosines, sines
 
 
-def _fit_positions(transformer: Any, frames: int, height: int, width: int) -> None:
+def _toggle_learned_positions(transformer: Any, frames: int, height: int, width: int) -> None:
     """Enables the transformer's learned position embeddings only if the latents have the size they were trained for.
 
     At other sizes, the rotary embeddings suffice, because the learned table is nearly zero. diffusers would refuse

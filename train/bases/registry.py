@@ -20,7 +20,7 @@ UNTRAINED = Slot[dict[str, Base]]("the bases that start from random weights, by 
 VARIANTS = Slot[tuple[Base, ...]]("the bases with a transformer class of their own")
 
 
-def _known() -> tuple[Base, ...]:
+def _loaded_bases() -> tuple[Base, ...]:
     """The bases that are loaded. A transformer belongs to the first that fits it."""
     return *(VARIANTS.value or ()), *BASES
 
@@ -28,12 +28,12 @@ def _known() -> tuple[Base, ...]:
 def of(transformer: nn.Module) -> Base:
     """The base that a transformer comes from."""
     config: Any = transformer.config
-    return next(base for base in _known() if isinstance(transformer, base.transformer) and base.fits(config))
+    return next(base for base in _loaded_bases() if isinstance(transformer, base.transformer) and base.fits(config))
 
 
 def is_transformer(module: nn.Module) -> bool:
     """Whether a module is the transformer of some base, and not another part of a model."""
-    return any(isinstance(module, base.transformer) for base in _known())
+    return any(isinstance(module, base.transformer) for base in _loaded_bases())
 
 
 def is_published(name: str) -> bool:
@@ -59,9 +59,9 @@ def find(name: str | Path) -> Base:
                 "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
             )
 
-    if all(base.transformer.__name__ != config["_class_name"] for base in _known()):
+    if all(base.transformer.__name__ != config["_class_name"] for base in _loaded_bases()):
         VARIANTS.get()  # imports the experimental bases
-    for base in _known():
+    for base in _loaded_bases():
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
             pipeline = index.get("_class_name")  # a list in the models that worldreel exports
             if isinstance(pipeline, str) and pipeline not in (base.pipeline, *base.other_pipelines):
@@ -71,5 +71,5 @@ def find(name: str | Path) -> Base:
                 )
             return base
 
-    supported_classes = dict.fromkeys(base.transformer.__name__ for base in _known())
+    supported_classes = dict.fromkeys(base.transformer.__name__ for base in _loaded_bases())
     raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(supported_classes)}")

@@ -26,7 +26,7 @@ from torch.nn import functional as F
 from ...shared.errors import InputError
 from ..config import TextConfig
 from ..data.noise import Noise
-from ..data.sample import sent
+from ..data.sample import copy_to_device
 from ..encoding import latents, text_encoders
 from .base import (
     Base,
@@ -60,18 +60,18 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
     def encode(self, x: Tensor, return_dict: bool = True) -> Any:
         encoded: Any = super().encode(x)
         raw = encoded.latent_dist
-        mean, std = self._units(x)
+        mean, std = self._latent_mean_and_std(x)
         whitened = torch.cat(((raw.mean - mean) / std, raw.logvar - 2 * std.log()), dim=1)
         return AutoencoderKLOutput(latent_dist=DiagonalGaussianDistribution(whitened))
 
     def decode(self, z: Tensor, return_dict: bool = True) -> Any:
-        mean, std = self._units(z)
+        mean, std = self._latent_mean_and_std(z)
         return super().decode(z * std + mean, return_dict=return_dict)
 
-    def _units(self, like: Tensor) -> tuple[Tensor, Tensor]:
+    def _latent_mean_and_std(self, like: Tensor) -> tuple[Tensor, Tensor]:
         config: Any = self.config
         units = torch.tensor([config.latents_mean, config.latents_std])
-        mean, std = sent(units, like.device).to(like.dtype)[:, None, :, None, None, None]
+        mean, std = copy_to_device(units, like.device).to(like.dtype)[:, None, :, None, None, None]
         return mean, std
 
 
@@ -81,7 +81,7 @@ class UMT5(text_encoders.T5):
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
         cleaned = [" ".join(html.unescape(html.unescape(caption)).split()) for caption in captions]
         tokens = self.tokenize(cleaned)
-        ids, mask = (sent(tokens[name], self.encoder.device) for name in ("input_ids", "attention_mask"))
+        ids, mask = (copy_to_device(tokens[name], self.encoder.device) for name in ("input_ids", "attention_mask"))
         with torch.no_grad():
             return self.encoder(ids, mask)[0] * mask[..., None]
 
@@ -139,8 +139,8 @@ class Wan(Base):
         x = start
         scheduler.set_timesteps(steps)
         for t in scheduler.timesteps:
-            times = sent(t.float().expand(len(text)).contiguous(), x.device)
-            flow = self._flow(transformer, x.expand(len(text), -1, -1, -1, -1), image, text, times)
+            times = copy_to_device(t.float().expand(len(text)).contiguous(), x.device)
+            flow = self._predict_flow(transformer, x.expand(len(text), -1, -1, -1, -1), image, text, times)
             with torch.autocast(x.device.type, enabled=False):
                 x = scheduler.step(guide(flow), t, x).prev_sample
         return self.with_image(x, image[:1])
@@ -172,10 +172,10 @@ class Wan(Base):
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         sigma = self._sigma(transformer, t)
         norm, share = (value.to(noisy.dtype)[:, None, None, None, None] for value in (_norm(sigma), 1 - 2 * sigma))
-        flow = self._flow(transformer, norm * noisy, image, text, NUM_TIMESTEPS * sigma.float())
+        flow = self._predict_flow(transformer, norm * noisy, image, text, NUM_TIMESTEPS * sigma.float())
         return share * noisy + norm * flow
 
-    def _flow(
+    def _predict_flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
         """Runs the Wan transformer on noisy latents, and returns its flow-matching prediction eps - x_0.
@@ -200,7 +200,7 @@ class Wan(Base):
         gray = image.new_zeros(len(image), 4 * (frames - 1), *image.shape[1:])
         return latents.encode(vae, torch.cat((image[:, None], gray), dim=1)).mean
 
-    def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
+    def _to_image_channels(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
         """Prepends mask channels that mark the first frame to the `image_latent`. Wan adds no noise to it."""
         mask = torch.zeros_like(latent[:, :, :MASK_CHANNELS])
         mask[:, 0] = 1
@@ -243,7 +243,9 @@ class Wan(Base):
             image = image[:, top : top + side, left : left + side]
         size = encoder.config.image_size
         pixels = F.interpolate((image.movedim(-1, 1) + 1) / 2, (size, size), mode="bicubic", antialias=True).clamp(0, 1)
-        mean, std = sent(torch.tensor([processor.image_mean, processor.image_std]), image.device)[:, :, None, None]
+        mean, std = copy_to_device(torch.tensor([processor.image_mean, processor.image_std]), image.device)[
+            :, :, None, None
+        ]
 
         with torch.no_grad():
             states = encoder(((pixels - mean) / std).to(encoder.dtype), output_hidden_states=True).hidden_states[-2]

@@ -13,7 +13,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from ..data.noise import Noise
-from ..data.sample import sent
+from ..data.sample import copy_to_device
 from ..encoding import latents
 from . import diffusion
 from .base import ImageChannels, Noisy, Text, Times
@@ -39,16 +39,16 @@ class Wan22(Wan):
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         """Predicts the velocity of the noisy latents. For the given first frame, it returns the exact velocity."""
         v = super().predict(transformer, noisy, image, text, t)
-        signal = sent(self.alpha_bar(transformer), noisy.device)[t]
+        signal = copy_to_device(self.alpha_bar(transformer), noisy.device)[t]
         exact_v = diffusion.velocity_of(noisy, self.with_image(noisy, image), signal)
-        return torch.where(self._known(v, image), exact_v, v)
+        return torch.where(self._first_frame_mask(v, image), exact_v, v)
 
-    def _flow(
+    def _predict_flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
         unknown = 1 - image[:, :, 0, ::2, ::2].flatten(1)
         conditions = image[:, :, 1 + self.channels :]
-        return super()._flow(transformer, self.with_image(x, image), conditions, text, times[:, None] * unknown)
+        return super()._predict_flow(transformer, self.with_image(x, image), conditions, text, times[:, None] * unknown)
 
     def num_condition_channels(self, transformer: Any) -> int:
         """Also counts the mask and the first frame's latent, which are not input channels of the transformer."""
@@ -56,7 +56,7 @@ class Wan22(Wan):
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
         latent = torch.cat((image[:, :, 1 : 1 + self.channels], x0[:, :, self.channels :]), dim=2)
-        return torch.where(self._known(x0, image), latent, x0)
+        return torch.where(self._first_frame_mask(x0, image), latent, x0)
 
     def num_image_latent_frames(self, frames: int) -> int:
         return 1
@@ -65,11 +65,11 @@ class Wan22(Wan):
         """The latent of the image alone: one latent frame."""
         return latents.encode(vae, image[:, None]).mean
 
-    def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
+    def _to_image_channels(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
         first = torch.cat((torch.ones_like(latent[:, :, :1]), latent), dim=2)
         return torch.cat((first, first.new_zeros(len(first), frames - 1, *first.shape[2:])), dim=1)
 
-    def _known(self, like: Noisy, image: ImageChannels) -> Tensor:
+    def _first_frame_mask(self, like: Noisy, image: ImageChannels) -> Tensor:
         """A mask of the given latents: True in the RGB channels of the first latent frame, False elsewhere."""
         rgb_mask = (image[:, :, :1] > 0).expand(-1, -1, self.channels, -1, -1)
         return torch.cat((rgb_mask, torch.zeros_like(like[:, :, self.channels :], dtype=torch.bool)), 2)

@@ -43,7 +43,7 @@ class Size(Config):
     """The width of a sample in pixels. It must be a multiple of 16, or of 32 for Wan 2.2."""
 
     @model_validator(mode="after")
-    def _legal(self) -> "Size":
+    def _check_size(self) -> "Size":
         """Raises InputError unless the size has 8N + 1 frames, and sides that are multiples of 16."""
         legal = nearest_size(self.frames, self.height, self.width)
         if legal != (self.frames, self.height, self.width):
@@ -91,7 +91,7 @@ class DecoderConfig(Config):
     network, as in the paper."""
 
     @model_validator(mode="after")
-    def _agree(self) -> "DecoderConfig":
+    def _check_dimensions(self) -> "DecoderConfig":
         """Raises InputError if the attention heads do not divide the channels, or `taps` names a missing block."""
         if self.width % self.num_heads or self.features % self.temporal_heads:
             raise InputError("the decoder's width must be divisible by num_heads, and its features by temporal_heads")
@@ -241,7 +241,7 @@ class ModelConfig(Config):
     old_options: ClassVar[OldOptions] = OLD_MODEL_OPTIONS
 
     @model_validator(mode="after")
-    def _agree(self) -> "ModelConfig":
+    def _check_combinations(self) -> "ModelConfig":
         """Raises InputError if the options for upsampling and sharpening generated videos contradict each other."""
         if self.detail > 1 and not self.renderer:
             raise InputError(f"detail={self.detail}: this option needs the learned renderer. Also set renderer=true")

@@ -113,7 +113,7 @@ class Selection:
         self.num_rows = self._parquet().metadata.num_rows
 
         if is_shared and self.num_rows >= MIN_SHARED_ROWS:
-            self._shared_table = self._share()
+            self._shared_table = self._map_shared_copy()
         if self._shared_table is None and self.num_rows <= MAX_ROWS_IN_MEMORY:
             self._own_table = self._parquet().read(self._schema.names).cast(self._schema)
 
@@ -126,7 +126,7 @@ class Selection:
     def _table(self) -> pa.Table | None:
         return self._own_table if self._shared_table is None else self._shared_table.table
 
-    def _share(self) -> MappedTable | None:
+    def _map_shared_copy(self) -> MappedTable | None:
         """Memory-maps a temporary copy of the clip table, which all processes of this machine share.
 
         Warns and returns None if the copy cannot be written.
@@ -280,7 +280,7 @@ def load_clips(
 
         chosen_rows = np.flatnonzero((weight > 0) & in_splits)
         clips = batch.take(pa.array(chosen_rows))
-        digest.update(_to_bytes(clips, weight[chosen_rows]))
+        digest.update(_serialize_for_hash(clips, weight[chosen_rows]))
 
         # Store datasets and shapes as small integer codes. A shape is first packed into one integer.
         names = clips["dataset"].dictionary_encode()
@@ -342,7 +342,7 @@ def _usable_lengths(
     return lengths
 
 
-def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:
+def _serialize_for_hash(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:
     """Serializes the columns that determine a sample row by row, so that their hash does not depend on batching."""
     columns = [(pa.array(weight) if name == "weight" else batch[name]).cast(pa.string()) for name in HASHED]
     exclusions = fingerprints(batch)

@@ -27,20 +27,20 @@ class CombinedSelection(Selection):
         self._parts = [selections[folder] for folder in folders]
         self._roots = [files.absolute(folder) for folder in folders]
 
-        self._names = [
+        self._mixture_names = [
             next((alias for alias in (folder.rstrip("/"), Path(folder).name) if alias in mixture), None)
             for folder in folders
         ]
         for index, folder in enumerate(folders):
             # Rooms are rendered into run/data. If a dataset folder has that name too, the mixture means that folder.
-            if self._names.count(self._names[index]) > 1 and output.kind_of(folder) is kinds.ROOMS:
-                self._names[index] = None
+            if self._mixture_names.count(self._mixture_names[index]) > 1 and output.kind_of(folder) is kinds.ROOMS:
+                self._mixture_names[index] = None
 
-        self._firsts = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
+        self._first_rows = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
         self.uri = ", ".join(part.uri for part in self._parts)
         self.metadata = self._parts[0].metadata
 
-        for folder, part, name in zip(folders, self._parts, self._names):
+        for folder, part, name in zip(folders, self._parts, self._mixture_names):
             if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
                 raise InputError(
                     f"{folder}: was curated with other `pixels` options than {folders[0]}, but a run can have only one "
@@ -57,7 +57,7 @@ class CombinedSelection(Selection):
                 )
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
-        for part, name in zip(self._parts, self._names):
+        for part, name in zip(self._parts, self._mixture_names):
             for batch in part.batches(columns):
                 if name and "dataset" in columns:
                     batch = batch.drop_columns("dataset").append_column("dataset", pa.repeat(name, len(batch)))
@@ -68,6 +68,6 @@ class CombinedSelection(Selection):
 
     def row(self, number: int) -> SelectionRow:
         """Returns a clip's row, with the absolute URI of its shard."""
-        index = bisect.bisect(self._firsts, number) - 1
-        row = self._parts[index].row(number - self._firsts[index])
+        index = bisect.bisect(self._first_rows, number) - 1
+        row = self._parts[index].row(number - self._first_rows[index])
         return row | {"shard": files.join(self._roots[index], row["shard"])}

@@ -34,7 +34,7 @@ class Schedule:
         if len(weight) > PERIOD:
             raise InputError(f"the option mixture has {len(weight)} names: expected at most {PERIOD}")
         share = np.maximum(weight / weight.sum(), 1 / PERIOD)
-        self.slot, self.before, self.count = _dealt(tuple(share / share.sum()))
+        self.slot, self.before, self.count = _assign_turns(tuple(share / share.sum()))
 
     def __getitem__(self, turn: int) -> tuple[str, int]:
         """Returns the name at this turn, and how many turns that name had before."""
@@ -56,7 +56,7 @@ class Schedule:
 
 
 @lru_cache(maxsize=16)
-def _dealt(shares: tuple[float, ...]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _assign_turns(shares: tuple[float, ...]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Computes one period of a weighted round-robin, giving each turn to the entry that is furthest behind its share.
 
     Returns:

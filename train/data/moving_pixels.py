@@ -106,7 +106,7 @@ def count(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> ClipCo
     return counts
 
 
-def fates(name: str, counts: ClipCounts, row: SelectionRow, windows: list[Frames]) -> Counter[str]:
+def count_outcomes(name: str, counts: ClipCounts, row: SelectionRow, windows: list[Frames]) -> Counter[str]:
     """Counts the moving pixels of a clip that supervise the target `name`, and the others by why they are left out.
 
     `windows` are the frame ranges in which the target is trained. The keys of the result are `REACHED`, and the reasons

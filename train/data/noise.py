@@ -13,7 +13,7 @@ import torch
 from jaxtyping import Float, Int64
 from torch import Tensor
 
-from .sample import sent
+from .sample import copy_to_device
 
 GOLDEN_RATIO = 0.6180339887498949
 
@@ -54,8 +54,8 @@ class Noise:
         """
         start = torch.rand((), generator=generator(self.seed, 0, "time"), dtype=torch.float64)
         share = (start + torch.tensor(self.positions, dtype=torch.float64) * GOLDEN_RATIO) % 1
-        return sent(((least + (1 - least) * share) * num).long().clamp_max(num - 1), like.device)
+        return copy_to_device(((least + (1 - least) * share) * num).long().clamp_max(num - 1), like.device)
 
     def _draw(self, purpose: str, like: Tensor, draw: Callable[[torch.Generator], Tensor]) -> Tensor:
         numbers = [draw(generator(self.seed, position, purpose)) for position in self.positions]
-        return sent(torch.stack(numbers), like.device)
+        return copy_to_device(torch.stack(numbers), like.device)

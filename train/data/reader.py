@@ -193,7 +193,9 @@ class Samples(Dataset):
         self.world = world
         self.per_step = stream.batch // world // micro_batch
         self.length = (last_step - first_step) * self.per_step
-        self._fetcher = Fetcher(dataset_folder, config, *_parts_of(stream, stages), None if config.keep else latents)
+        self._fetcher = Fetcher(
+            dataset_folder, config, *_list_parts_to_read(stream, stages), None if config.keep else latents
+        )
 
         # Keeping decoded samples in memory pays only if clips are sampled more than once.
         repeats_clips = self.length * micro_batch > stream.num_clips
@@ -211,18 +213,18 @@ class Samples(Dataset):
             sampled_windows = [self.stream.at_each_window(sampled)[0] for sampled in sampled_windows]
 
         if self._free_bytes > 0:
-            loaded = _collate(sampled_windows, [self._remembered(sampled) for sampled in sampled_windows])
+            loaded = _collate(sampled_windows, [self._load_through_memory(sampled) for sampled in sampled_windows])
             windows = () if loaded.failures else tuple(sampled.window for sampled in sampled_windows)
         else:
             self._fetch_ahead(item)
             fetched = [future.result() for future in self._pending.pop(item)]
-            loaded = _load(self.stream, sampled_windows, fetched, self._fetcher)
+            loaded = _decode_batch(self.stream, sampled_windows, fetched, self._fetcher)
             windows = ()
 
         unusable_labels = self.stream.unusable_in_step(sampled_windows[0].step)
         return replace(loaded, batch=replace(loaded.batch, unusable_in_step=unusable_labels, windows=windows))
 
-    def _remembered(self, sampled: SampledWindow) -> tuple[Sample, Failure | None]:
+    def _load_through_memory(self, sampled: SampledWindow) -> tuple[Sample, Failure | None]:
         """Returns a decoded sample from the in-memory cache, and reads it into the cache first if necessary.
 
         The second value is the failure if the sample is unreadable, and otherwise None. Failures are not cached.
@@ -236,9 +238,9 @@ class Samples(Dataset):
         frames = range(siblings[0].start, siblings[-1].start + sampled.size.frames)
         try:
             clip = _decode_clip(self.stream, sampled, fetched, frames)
-            samples = {sibling.window: _cut(self.stream, sibling, clip).to(self.device) for sibling in siblings}
+            samples = {sibling.window: _cut_sample(self.stream, sibling, clip).to(self.device) for sibling in siblings}
         except DATA_ERRORS:
-            sample, failure = _decode(self.stream, sampled, fetched)
+            sample, failure = _decode_or_substitute(self.stream, sampled, fetched)
             return sample.to(self.device), failure
 
         self._memory.update(samples)
@@ -306,7 +308,7 @@ def read(
     fetcher = Fetcher(dataset_folder, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
     sampled_windows = [stream[position] for position in positions]
     fetched = [fetcher(sampled, stream.row(sampled)) for sampled in sampled_windows]
-    return _load(stream, sampled_windows, fetched, fetcher)
+    return _decode_batch(stream, sampled_windows, fetched, fetcher)
 
 
 def read_for_conditions(stream: Stream, dataset_folder: str, sampled: SampledWindow) -> Batch:
@@ -315,7 +317,7 @@ def read_for_conditions(stream: Stream, dataset_folder: str, sampled: SampledWin
         sampled, stream.row(sampled)
     )
     fetched = replace(fetched, first_frame=_blank_first_frame(sampled, stream.input_parts))
-    return _collate([sampled], [_decode(stream, sampled, fetched)]).batch
+    return _collate([sampled], [_decode_or_substitute(stream, sampled, fetched)]).batch
 
 
 def _blank_first_frame(sampled: SampledWindow, parts: frozenset[str]) -> Tensor | None:
@@ -331,15 +333,15 @@ def read_as_in_step(
     With `is_cached`, it skips the work that cached latents would save. Returns the sample as a batch of one, and the
     number of bytes that were read.
     """
-    parts, beside_latents = _parts_of(stream, [stage])
+    parts, beside_latents = _list_parts_to_read(stream, [stage])
     fetched = Fetcher(dataset_folder, Reading(), beside_latents if is_cached else parts)(sampled, stream.row(sampled))
     if is_cached:
         fetched = replace(fetched, first_frame=_blank_first_frame(sampled, beside_latents))
-    loaded = _collate([sampled], [_decode(stream, sampled, fetched)])
+    loaded = _collate([sampled], [_decode_or_substitute(stream, sampled, fetched)])
     return loaded, sum(map(len, fetched.members.values()))
 
 
-def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:
+def _list_parts_to_read(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], frozenset[str]]:
     """Lists the tar members that training reads from a clip, for its losses, its inputs and the pixel filter.
 
     Returns two sets of names: one for a sample that must be encoded, and one for a sample whose latents are cached.
@@ -352,7 +354,7 @@ def _parts_of(stream: Stream, stages: Sequence[Stage]) -> tuple[frozenset[str], 
     return parts, beside_latents
 
 
-def _load(
+def _decode_batch(
     stream: Stream, sampled_windows: list[SampledWindow], fetched: list[SampleBytes], fetcher: Fetcher
 ) -> LoadedBatch:
     """Decodes the fetched bytes of several samples into a batch, and attaches their cached latents if all have them.
@@ -369,7 +371,8 @@ def _load(
         cached = []
 
     samples = [
-        _decode(stream, sampled, sample_bytes) for sampled, sample_bytes in zip(sampled_windows, fetched, strict=True)
+        _decode_or_substitute(stream, sampled, sample_bytes)
+        for sampled, sample_bytes in zip(sampled_windows, fetched, strict=True)
     ]
     loaded = _collate(sampled_windows, samples)
 
@@ -399,7 +402,9 @@ def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, F
     )
 
 
-def _decode(stream: Stream, sampled: SampledWindow, fetched: SampleBytes) -> tuple[Sample, Failure | None]:
+def _decode_or_substitute(
+    stream: Stream, sampled: SampledWindow, fetched: SampleBytes
+) -> tuple[Sample, Failure | None]:
     """Decodes one training sample, and substitutes a placeholder of weight 0 if its data is damaged.
 
     Returns the sample, and the failure or None. Skipping a damaged sample would shift all later ones.
@@ -420,10 +425,12 @@ def _decode(stream: Stream, sampled: SampledWindow, fetched: SampleBytes) -> tup
 def _decode_window(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, first_frame: Tensor | None) -> Sample:
     """Decodes the frames of one sample. If the latent cache gave `first_frame`, only the latent frames are decoded."""
     frames = range(sampled.start, sampled.start + sampled.size.frames, 1 if first_frame is None else KEY_STRIDE)
-    return _cut(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
+    return _cut_sample(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
 
 
-def _cut(stream: Stream, sampled: SampledWindow, clip: AnnotatedClip, first_frame: Tensor | None = None) -> Sample:
+def _cut_sample(
+    stream: Stream, sampled: SampledWindow, clip: AnnotatedClip, first_frame: Tensor | None = None
+) -> Sample:
     """Cuts the sampled frame range out of a decoded clip, and converts it into a training sample."""
     size = sampled.size
     frame_range = Frames(sampled.start, sampled.start + size.frames - 1)
@@ -468,13 +475,13 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
     `pin` puts them into page-locked memory. Raises InputError, with the likely cause, if a worker dies.
     """
     if not samples.config.workers:
-        yield from _loader(samples, len(samples), pin)
+        yield from _make_loader(samples, len(samples), pin)
         return
 
     report_receiver, report_sender = multiprocessing.Pipe(duplex=False)
     with report_receiver, report_sender, spawning.parcel(samples) as parcel:
         try:
-            yield from _loader(
+            yield from _make_loader(
                 parcel,
                 len(samples),
                 pin,
@@ -492,6 +499,6 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
             raise InputError(f"a decoding worker {explanation}") from error
 
 
-def _loader(samples: Any, length: int, pin: bool, **options: Any) -> DataLoader:
+def _make_loader(samples: Any, length: int, pin: bool, **options: Any) -> DataLoader:
     generator = torch.Generator()  # the loader draws a seed, which must not come from the global generator
     return DataLoader(samples, batch_size=None, sampler=range(length), pin_memory=pin, generator=generator, **options)

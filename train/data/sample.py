@@ -74,7 +74,7 @@ class _Tensors:
     """
 
     rgb: UInt8[Tensor, "*B T H W 3"]
-    """The frames. `unit` converts them to -1..1."""
+    """The frames. `normalize_rgb` converts them to -1..1."""
     depth: Float32[Tensor, "*B T H W"]
     """Depth with its holes filled. It is not divided by `scale`, because the geometry video is invariant to scale."""
     depth_valid: Bool[Tensor, "*B T H W"]
@@ -286,15 +286,15 @@ def resize_rgb(rgb: np.ndarray, crop: Resize) -> UInt8[Tensor, "T H W C"]:
 
 def image(rgb: UInt8[np.ndarray, "h w 3"], height: int, width: int) -> Float32[Tensor, "H W 3"]:
     """Resizes and crops an image like the frames of a training sample, and converts it to -1..1."""
-    return unit(resize_rgb(rgb[None], Resize.covering(rgb.shape[:2], (height, width)))[0])
+    return normalize_rgb(resize_rgb(rgb[None], Resize.covering(rgb.shape[:2], (height, width)))[0])
 
 
-def unit(rgb: UInt8[Tensor, "*shape"]) -> Float32[Tensor, "*shape"]:
+def normalize_rgb(rgb: UInt8[Tensor, "*shape"]) -> Float32[Tensor, "*shape"]:
     """Converts 8-bit pixels to -1..1, the range that the networks expect."""
     return rgb.float().div_(127.5).sub_(1)
 
 
-def sent(tensor: Tensor, device: torch.device) -> Tensor:
+def copy_to_device(tensor: Tensor, device: torch.device) -> Tensor:
     """Copies to a device asynchronously. It pins the memory first, or the copy would wait for the GPU's queue."""
     if device.type == "cuda" and tensor.device.type == "cpu":
         tensor = tensor.pin_memory()

@@ -25,7 +25,7 @@ from ...shared.errors import InputError
 from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
-from ...shared.shards.enlarged import Enlarged
+from ...shared.shards.enlarged import UpscalingCounter
 from ...shared.shards.exclusion_columns import excludes_behind_scene, unusable_labels
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.row_types import SelectionRow
@@ -123,7 +123,7 @@ class Stream:
 
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
-        sources = _clips_by_source(clips, sizes)
+        sources = _bucket_clips(clips, sizes)
         self._schedule(clips, sources, mixture)
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
@@ -147,8 +147,8 @@ class Stream:
         self.num_clips = sum(len(indices) for indices in sources.values())
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
         self._counts = {source: len(indices) for source, indices in sources.items()}
-        self._shares = mixture or _by_dataset(weights)
-        self._size_schedule, self._dataset_schedules = _schedules(weights, mixture)
+        self._shares = mixture or _sum_by_dataset(weights)
+        self._size_schedule, self._dataset_schedules = _build_schedules(weights, mixture)
         self._rows = {
             (dataset, size): _rows_of_epoch(clips, indices)
             for (dataset, size), indices in sources.items()
@@ -157,24 +157,24 @@ class Stream:
 
     def with_labels(self, needs: Needs) -> "Stream":
         """Returns a stream of the samples that have one of these sets of labels, or of all samples if none has."""
-        return (self._narrowed(needs) or self).with_batch(self.batch)
+        return (self._filter_by_labels_cached(needs) or self).with_batch(self.batch)
 
     def has_labels(self, needs: Needs) -> bool:
         """Whether any window has one of these sets of labels."""
-        return self._narrowed(needs) is not None
+        return self._filter_by_labels_cached(needs) is not None
 
-    def _narrowed(self, needs: Needs) -> "Stream | None":
+    def _filter_by_labels_cached(self, needs: Needs) -> "Stream | None":
         if needs == self._needs or not self._lacks_labels:
             return self
         if needs not in self._by_needs:
-            self._by_needs[needs] = self._narrow(needs)
+            self._by_needs[needs] = self._filter_by_labels(needs)
         return self._by_needs[needs]
 
-    def _narrow(self, needs: Needs) -> "Stream | None":
+    def _filter_by_labels(self, needs: Needs) -> "Stream | None":
         """Returns a copy of the stream that samples only frames with the needed labels, or None if there are none."""
         clips = load_clips(self._selection, self.splits, self._partial_clips, self._min_frames, needs)
         try:
-            sources = _clips_by_source(clips, list(self._sizes.values()))
+            sources = _bucket_clips(clips, list(self._sizes.values()))
         except InputError:
             return None
 
@@ -220,8 +220,8 @@ class Stream:
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
         chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
         motion_prompt = prompts.with_motion(row) if chance < self._motion_words else None
-        due_variants = list(self._variants(row["clip_id"], epoch))
-        variants = _applicable(due_variants, row, motion_prompt)
+        due_variants = list(self._choose_variants(row["clip_id"], epoch))
+        variants = _keep_applicable_variants(due_variants, row, motion_prompt)
 
         return SampledWindow(
             position=position,
@@ -266,7 +266,7 @@ class Stream:
     def _epoch_seed(self, dataset: str, size: str, epoch: int) -> int:
         return derive_seed("epoch", self.seed, dataset, size, epoch)
 
-    def _variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
+    def _choose_variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
         """Yields the augmentations that are due for a clip in an epoch, each with the number of its variant.
 
         The variants take turns, from a random start. With independent draws, the latent cache would lack some of them
@@ -310,7 +310,9 @@ class Stream:
         """Returns the frame ranges that can be sampled from a clip, or none if it is too short for every size."""
         ranges = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
         sizes = list(self._sizes.values())
-        number = _nearest(max((frames.length for frames in ranges), default=0), row["height"], row["width"], sizes)
+        number = _choose_size_index(
+            max((frames.length for frames in ranges), default=0), row["height"], row["width"], sizes
+        )
         return [] if number < 0 else self._windows(row, sizes[number])
 
     def unusable_in_step(self, step: int) -> tuple[frozenset[str], ...]:
@@ -328,7 +330,7 @@ class Stream:
         total = sum(self._shares.values())
         return ", ".join(
             f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} clip{'' if count == 1 else 's'} of {name}"
-            for name, count in _by_dataset(self._counts).items()
+            for name, count in _sum_by_dataset(self._counts).items()
         )
 
     def describe_unused(self) -> str:
@@ -377,7 +379,9 @@ class Stream:
         return self._size_schedule.turn(str(size), nth_step) * self.batch + place
 
 
-def _applicable(variants: list[Variant], row: SelectionRow, motion_prompt: str | None) -> tuple[Variant, ...]:
+def _keep_applicable_variants(
+    variants: list[Variant], row: SelectionRow, motion_prompt: str | None
+) -> tuple[Variant, ...]:
     """Drops the augmentations that need a label which the clip lacks, or that could make its prompt false."""
     if not variants:
         return ()
@@ -394,12 +398,12 @@ def _applicable(variants: list[Variant], row: SelectionRow, motion_prompt: str |
     return tuple(applied)
 
 
-def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], Int64[np.ndarray, " N"]]:
+def _bucket_clips(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], Int64[np.ndarray, " N"]]:
     """Groups the clips into buckets by dataset and nearest training size, and returns each bucket's clip indices.
 
     A clip with too few frames for every size is left out. Raises InputError if that leaves no clip.
     """
-    size_of_shape = np.array([_nearest(*shape, sizes) for shape in clips.shapes])
+    size_of_shape = np.array([_choose_size_index(*shape, sizes) for shape in clips.shapes])
     sources = {}
     for size_index, size in enumerate(sizes):
         has_size = (size_of_shape == size_index)[clips.shape]
@@ -418,9 +422,9 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
 
 def _count_enlarged(
     clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]], sizes: Mapping[str, Size]
-) -> Enlarged:
+) -> UpscalingCounter:
     """Counts the clips that must be upscaled to reach their training resolution, for a warning."""
-    enlarged = Enlarged()
+    enlarged = UpscalingCounter()
     for (_, name), indices in sources.items():
         for shape, count in zip(*np.unique(clips.shape[indices], return_counts=True)):
             _, height, width = clips.shapes[shape]
@@ -445,7 +449,7 @@ def _most_sampled_fps(
     return round(float(np.median(fps[rounded == np.bincount(rounded, weight).argmax()])), 3)
 
 
-def _nearest(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int:
+def _choose_size_index(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int:
     """Returns the index of the training size that suits a clip best, or -1 if the clip is too short for all of them.
 
     The nearest aspect ratio wins. Ties go to the size with the most frames, and then to the nearest area.
@@ -462,7 +466,7 @@ def _nearest(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int
 
 def size_for(image_shape: Sequence[int], sizes: Sequence[Size]) -> Size:
     """Returns the size nearest in aspect ratio to an image of shape (H, W, ...), and among those the longest."""
-    return sizes[_nearest(max(size.frames for size in sizes), image_shape[0], image_shape[1], sizes)]
+    return sizes[_choose_size_index(max(size.frames for size in sizes), image_shape[0], image_shape[1], sizes)]
 
 
 def _largest_sizes(clips: Clips) -> list[Size]:
@@ -477,10 +481,10 @@ def _largest_sizes(clips: Clips) -> list[Size]:
 
 def _rows_of_epoch(clips: Clips, indices: Int64[np.ndarray, " N"]) -> Int32[Tensor, " epoch"]:
     """Lists each clip's row, repeated by its weight. The result is a tensor, so that workers share its memory."""
-    return torch.from_numpy(np.repeat(clips.row[indices], _repeats(clips.weight[indices].astype(np.float64))))
+    return torch.from_numpy(np.repeat(clips.row[indices], _count_repeats(clips.weight[indices].astype(np.float64))))
 
 
-def _repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
+def _count_repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
     """Converts sampling weights into the whole number of times that each clip appears in an epoch.
 
     The counts keep the ratios of the weights within 2 %, or else in sixteenths. Equal weights give 1 for all.
@@ -492,7 +496,7 @@ def _repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
     return np.round(ratio * multiplier).astype(np.int64)
 
 
-def _by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
+def _sum_by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
     """Sums the values of every (dataset, size) over the sizes."""
     total: dict[str, float] = defaultdict(float)
     for (dataset, _), value in values.items():
@@ -500,7 +504,7 @@ def _by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
     return total
 
 
-def _schedules(
+def _build_schedules(
     weights: Mapping[tuple[str, str], float], mixture: Mapping[str, float] | None
 ) -> tuple[Schedule, dict[str, Schedule]]:
     """Builds the round-robin schedules that give each dataset its share, although all samples of a step have one size.
@@ -511,7 +515,7 @@ def _schedules(
     Returns:
         The schedule that picks each step's size, and for each size the schedule that picks each sample's dataset.
     """
-    dataset_weights = _by_dataset(weights)
+    dataset_weights = _sum_by_dataset(weights)
     if missing := set(mixture or {}) - set(dataset_weights):
         raise InputError(
             f"The option mixture names {', '.join(sorted(missing))}, but the selection has clips of "

@@ -66,7 +66,7 @@ def describe_with_warning(
     """
     outcomes, table = _tabulate(recipe, selection, stream, counts)
     starved_losses = {name: pixels for name, pixels in outcomes.items() if pixels[REACHED] < LOW_SHARE * pixels.total()}
-    warning = _describe_limit(starved_losses)
+    warning = _describe_least_supervised_loss(starved_losses)
     if not warning:
         return "", table
     return f"{warning}. Add `--verbose` to see every loss.", table
@@ -82,8 +82,8 @@ def _tabulate(
     Returns:
         Each loss's moving pixels, counted by whether they are used or why not, and the lines of the table.
     """
-    stages = _first_stages(recipe)
-    pixel_outcomes = _fates_of_pixels(recipe, selection, stream, stages, counts)
+    stages = _find_first_stage_of_each_loss(recipe)
+    pixel_outcomes = _sum_pixel_outcomes(recipe, selection, stream, stages, counts)
     streams = {stage.kind: stream.with_labels(stage.needs(recipe.model)) for stage in stages.values()}
     exclusions = {
         kind: [stage_stream[position].unusable_labels for position in range(NUM_SAMPLES)]
@@ -94,12 +94,12 @@ def _tabulate(
     for loss, stage in stages.items():
         labels = stage.labels_of(loss, recipe.model)
         sample_outcomes = Counter(
-            _fate_of_sample(labels, labels if recipe.unlabeled else missing) for missing in exclusions[stage.kind]
+            _classify_sample(labels, labels if recipe.unlabeled else missing) for missing in exclusions[stage.kind]
         )
         row_names = (loss, ALONG) if loss == "scene_flow" else (loss,)
         for name in row_names:
             cause = _largest_cause(pixel_outcomes[name]) or _largest_cause(sample_outcomes)
-            shares = f"{_share(sample_outcomes):>7}{_share(pixel_outcomes[name]):>15}"
+            shares = f"{_format_share(sample_outcomes):>7}{_format_share(pixel_outcomes[name]):>15}"
             lines.append(f"{name:26}{stage.kind:17}{shares}  {cause}".rstrip())
 
     if len(counts) == NUM_CLIPS:
@@ -107,25 +107,25 @@ def _tabulate(
     return pixel_outcomes, [*lines, *_describe_captions(selection, recipe)]
 
 
-def _describe_limit(pixels: Mapping[str, Counter[str]]) -> str:
+def _describe_least_supervised_loss(pixels: Mapping[str, Counter[str]]) -> str:
     """Returns a sentence on which loss uses the fewest moving pixels, and why. It is empty if no loss misses any."""
     losses = [name for name, fates in pixels.items() if name != ALONG and _largest_cause(fates)]
     if not losses:
         return ""
     loss = min(reversed(losses), key=lambda name: pixels[name][REACHED])
     cause = _largest_cause(pixels[loss])
-    return f"The {loss} loss uses {_share(pixels[loss])} of the pixels of moving objects, mainly because {cause}"
+    return f"The {loss} loss uses {_format_share(pixels[loss])} of the pixels of moving objects, mainly because {cause}"
 
 
-def _first_stages(recipe: TrainRecipe) -> dict[str, Stage]:
+def _find_first_stage_of_each_loss(recipe: TrainRecipe) -> dict[str, Stage]:
     stages: dict[str, Stage] = {}
     for phase in recipe.phases:
-        for loss in _losses(phase.stage, recipe):
+        for loss in _list_losses(phase.stage, recipe):
             stages.setdefault(loss, phase.stage)
     return stages
 
 
-def _losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
+def _list_losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
     if isinstance(stage, Generator | Joint):
         yield "diffusion_rgb"
         if recipe.model.geometry_latent:
@@ -133,18 +133,18 @@ def _losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
     yield from stage.terms
 
 
-def _fate_of_sample(needed: Sequence[str], unusable_labels: Sequence[str] | frozenset[str]) -> str:
+def _classify_sample(needed: Sequence[str], unusable_labels: Sequence[str] | frozenset[str]) -> str:
     return next((f"the label {label} is missing or excluded" for label in needed if label in unusable_labels), REACHED)
 
 
-def _share(counts: Counter[str], fate: str = REACHED) -> str:
+def _format_share(counts: Counter[str], fate: str = REACHED) -> str:
     return f"{100 * counts[fate] / counts.total():.0f}%" if counts.total() else "–"
 
 
 def _largest_cause(counts: Counter[str]) -> str:
     rounds_to_zero = 0.005 * counts.total()
     causes = [cause for cause, count in counts.most_common() if count > rounds_to_zero and cause != REACHED]
-    return f"{causes[0]} ({_share(counts, causes[0])})" if causes else ""
+    return f"{causes[0]} ({_format_share(counts, causes[0])})" if causes else ""
 
 
 def _describe_captions(selection: Selection, recipe: TrainRecipe) -> list[str]:
@@ -186,7 +186,7 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, An
     ]
 
 
-def _fates_of_pixels(
+def _sum_pixel_outcomes(
     recipe: TrainRecipe,
     selection: Selection,
     stream: Stream,
@@ -208,5 +208,5 @@ def _fates_of_pixels(
             labels = (*stage.labels_of(target.loss, recipe.model), *target.labels)
             windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_sampled"] else []
             windows = [window for window in windows if exclusions_in(row, window).labels.isdisjoint(labels)]
-            outcomes[name].update(moving_pixels.fates(name, clip_counts, row, windows))
+            outcomes[name].update(moving_pixels.count_outcomes(name, clip_counts, row, windows))
     return outcomes

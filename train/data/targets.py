@@ -70,14 +70,16 @@ def from_clip(
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
     is_cached = first_frame is not None
     has_geometry = clip.depth is not None and clip.flow is not None and not is_cached
-    scene = _scene(weights, crop)
+    scene = _build_scene_targets(weights, crop)
     return Sample(
-        rgb=_rgb(clip, crop) if first_frame is None else first_frame[None],
-        overlay=_overlay(clip, crop),
-        **_geometry_inputs(weights, crop, 1 if is_cached else frames),
-        geometry_weight=_geometry_weight(weights, crop) if has_geometry else _zeros(num_keys(frames), height, width),
+        rgb=_resize_frames_without_overlay(clip, crop) if first_frame is None else first_frame[None],
+        overlay=_pool_overlay(clip, crop),
+        **_build_geometry_inputs(weights, crop, 1 if is_cached else frames),
+        geometry_weight=_pool_geometry_weight(weights, crop)
+        if has_geometry
+        else _zeros(num_keys(frames), height, width),
         **scene,
-        **_motion(weights, crop, scene["scale"]),
+        **_build_motion_targets(weights, crop, scene["scale"]),
         weight=torch.ones(()),
         has_flow=torch.tensor(clip.flow is not None),
         id=clip.id,
@@ -102,12 +104,12 @@ def placeholder(
     return replace(from_clip(empty, frames, height, width, first_frame=first_frame), weight=torch.zeros(()))
 
 
-def _rgb(clip: AnnotatedClip, crop: Resize) -> UInt8[Tensor, "T H W 3"]:
+def _resize_frames_without_overlay(clip: AnnotatedClip, crop: Resize) -> UInt8[Tensor, "T H W 3"]:
     rgb = clip.rgb if clip.overlay is None else np.where(clip.overlay[..., None], np.uint8(GRAY), clip.rgb)
     return resize_rgb(rgb, crop)
 
 
-def _overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
+def _pool_overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
     """Marks the pixels of each latent frame that an overlay, such as a logo, covers in any of its video frames."""
     overlay = clip.overlay
     if overlay is None:
@@ -118,7 +120,7 @@ def _overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
     return resize_rgb(pooled[..., None] * np.uint8(255), crop)[..., 0] > 0
 
 
-def _geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> dict[str, Any]:
+def _build_geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> dict[str, Any]:
     """Prepares the per-frame depth, flow, masks and cameras from which the VAE's video of depth and flow is made.
 
     Returns them as fields of `Sample`, at training size, for the clip's first `num_frames` frames.
@@ -132,11 +134,11 @@ def _geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> di
     if clip.depth is not None and num_frames > 1:
         depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), depth_valid, sky, dynamic))
 
-    world_from_cam, intrinsics = _cameras(clip, crop, slice(num_frames))
+    world_from_cam, intrinsics = _build_camera_targets(clip, crop, slice(num_frames))
     return {
         "depth": depth,
         "depth_valid": torch.from_numpy(depth_valid),
-        "flow": _flow(clip, clip.flow, crop, num_frames - 1),
+        "flow": _resize_flow(clip, clip.flow, crop, num_frames - 1),
         "frame_sky": torch.from_numpy(sky),
         "frame_dynamic": torch.from_numpy(dynamic),
         "rigid": _resize(_is_rigid(weights, slice(num_frames - 1)), crop),
@@ -157,14 +159,14 @@ def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]
     return is_rigid if clip.overlay is None else is_rigid | clip.overlay[frames]
 
 
-def _geometry_weight(weights: LabelWeights, crop: Resize) -> Float32[Tensor, "K H W"]:
+def _pool_geometry_weight(weights: LabelWeights, crop: Resize) -> Float32[Tensor, "K H W"]:
     """Averages the loss weights of depth and flow over the video frames of each latent frame."""
     weight = weights.geometry()
     later = weight[1:].reshape(-1, KEY_STRIDE, *weight.shape[1:]).mean(1)
     return _resize(np.concatenate((weight[:1], later)), crop)
 
 
-def _scene(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
+def _build_scene_targets(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
     """Builds the targets and loss weights for depth, points, cameras and the sky, as fields of `Sample`.
 
     Lengths are divided by the field `scale`, the mean distance of the scene's points from the first camera.
@@ -176,17 +178,17 @@ def _scene(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
         depth = _resize(clip.depth.z[_KEYS] * weights.has_depth[_KEYS], crop)
     if clip.points is not None:
         counts_for_scale = counts_for_scale & _resize(clip.points.valid[_KEYS], crop)
-    world_from_cam, intrinsics = _cameras(clip, crop, _KEYS)
-    points = _stored_points(clip, crop, depth, world_from_cam)
+    world_from_cam, intrinsics = _build_camera_targets(clip, crop, _KEYS)
+    points = _transform_stored_points(clip, crop, depth, world_from_cam)
 
     # Normalize the scale of the scene.
     if points is not None:
         distances = points.norm(dim=-1)
     elif clip.cameras is not None:
-        distances = map(_distances, depth, world_from_cam.float(), intrinsics.float())
+        distances = map(_measure_distances_from_origin, depth, world_from_cam.float(), intrinsics.float())
     else:
         distances = depth
-    scale = _mean(distances, counts_for_scale)
+    scale = _average_valid(distances, counts_for_scale)
     world_from_cam[:, :3, 3] /= scale.double()
     has_depth = bool(counts_for_scale.numpy().any())
     if not has_depth and clip.cameras and {"static_camera", "rotation_only"}.intersection(clip.cameras.flags):
@@ -209,7 +211,7 @@ def _scene(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
     }
 
 
-def _motion(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
+def _build_motion_targets(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> dict[str, Any]:
     """Builds the targets and loss weights for the motion mask, instances, scene flow and optical flow.
 
     Returns them as fields of `Sample`, for the latent frames.
@@ -226,10 +228,10 @@ def _motion(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> 
         "dynamic": dynamic,
         "dynamic_weight": _resize(weights.dynamic(KEY_STRIDE), crop),
         "instances": instances,
-        "scene_flow": _scene_flow(weights, crop, scale),
-        "across_weight": _resize(_with_last_frame(scene_flow_weights.across), crop),
-        "along_weight": _resize(_with_last_frame(scene_flow_weights.along), crop),
-        "key_flow": _flow(clip, clip.key_flow, crop, len(dynamic) - 1),
+        "scene_flow": _build_scene_flow_target(weights, crop, scale),
+        "across_weight": _resize(_append_zero_frame(scene_flow_weights.across), crop),
+        "along_weight": _resize(_append_zero_frame(scene_flow_weights.along), crop),
+        "key_flow": _resize_flow(clip, clip.key_flow, crop, len(dynamic) - 1),
         "key_flow_weight": _resize(weights.key_flow(), crop) if clip.key_flow else _zeros(*dynamic[1:].shape),
         "has_motion": torch.tensor(clip.motion is not None),
         "has_instances": torch.tensor(ids is not None),
@@ -237,7 +239,9 @@ def _motion(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> 
     }
 
 
-def _scene_flow(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]) -> Float32[Tensor, "K H W 3"]:
+def _build_scene_flow_target(
+    weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""]
+) -> Float32[Tensor, "K H W 3"]:
     """Resizes a clip's scene flow, rotates it into the first camera's coordinates, and divides it by `scale`.
 
     The result is 0 where the scene flow is not valid, as on the sky and in the last latent frame.
@@ -257,7 +261,7 @@ def _scene_flow(weights: LabelWeights, crop: Resize, scale: Float32[Tensor, ""])
     return torch.from_numpy(scene_flow)
 
 
-def _flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) -> Float32[Tensor, "P H W 2"]:
+def _resize_flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) -> Float32[Tensor, "P H W 2"]:
     """Resizes forward optical flow to the training size. It is 0 if it is missing, and under overlays such as logos."""
     if flow is None:
         return _zeros(num_pairs, *crop.size, 2)
@@ -267,7 +271,7 @@ def _flow(clip: AnnotatedClip, flow: Flow | None, crop: Resize, num_pairs: int) 
     return torch.from_numpy(crop.nearest_flow(forward))
 
 
-def _cameras(
+def _build_camera_targets(
     clip: AnnotatedClip, crop: Resize, frames: slice
 ) -> tuple[Float64[Tensor, "K 4 4"], Float64[Tensor, "K 4"]]:
     """Returns the camera-to-world poses of `frames` relative to the first of them, and their resized intrinsics.
@@ -287,7 +291,7 @@ def _cameras(
     return first_from_world @ world_from_cam, intrinsics
 
 
-def _stored_points(
+def _transform_stored_points(
     clip: AnnotatedClip, crop: Resize, depth: Float32[Tensor, "K H W"], world_from_cam: Float64[Tensor, "K 4 4"]
 ) -> Float32[Tensor, "K H W 3"] | None:
     """Transforms a clip's stored pointmap into the first camera's coordinates, with 0 at pixels without depth.
@@ -300,7 +304,7 @@ def _stored_points(
     return camera.transform(world_from_cam[:, None, None], p_cam).float().masked_fill_((depth == 0)[..., None], 0)
 
 
-def _distances(
+def _measure_distances_from_origin(
     z: Float32[Tensor, "H W"], world_from_cam: Float32[Tensor, "4 4"], intrinsics: Float32[Tensor, " 4"]
 ) -> Float32[Tensor, "H W"]:
     """Computes how far each pixel's 3-D point is from the world's origin, much faster than by building a pointmap."""
@@ -315,7 +319,7 @@ def _distances(
     return squares.sqrt_()
 
 
-def _mean(frames: Iterable[Float32[Tensor, "H W"]], valid: Bool[Tensor, "K H W"]) -> Float32[Tensor, ""]:
+def _average_valid(frames: Iterable[Float32[Tensor, "H W"]], valid: Bool[Tensor, "K H W"]) -> Float32[Tensor, ""]:
     """Averages the valid values, or returns 1 without any. NumPy's sum does not depend on the number of threads."""
     count = np.count_nonzero(valid.numpy())
     if not count:
@@ -332,7 +336,7 @@ def _resize(maps: np.ndarray, crop: Resize) -> Tensor:
     return torch.from_numpy(resized)
 
 
-def _with_last_frame(steps: Float32[np.ndarray, "Q H W"]) -> Float32[np.ndarray, "K H W"]:
+def _append_zero_frame(steps: Float32[np.ndarray, "Q H W"]) -> Float32[np.ndarray, "K H W"]:
     return np.concatenate((steps, np.zeros_like(steps[:1])))
 
 

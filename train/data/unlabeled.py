@@ -32,7 +32,7 @@ def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
     It reads the tars' headers and opens each video once. `before` is the result of an earlier call, whose rows are
     reused for tars that still have the same size. Raises InputError if there is no video.
     """
-    previous_rows = {} if before is None else _by_tar(before)
+    previous_rows = {} if before is None else _split_by_tar(before)
     uris = list(files.list_files(folder, (".tar",)))
     sizes = {
         files.join(parent, name): size
@@ -52,7 +52,7 @@ def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
     return pa.concat_tables(tables).replace_schema_metadata({_TARS: json.dumps(tars)})
 
 
-def _by_tar(table: pa.Table) -> dict[tuple[str, int], pa.Table]:
+def _split_by_tar(table: pa.Table) -> dict[tuple[str, int], pa.Table]:
     """Splits a clip table into the rows of each tar file, keyed by the tar's URI and its size in bytes."""
     rows = {}
     first_row = 0
@@ -63,7 +63,7 @@ def _by_tar(table: pa.Table) -> dict[tuple[str, int], pa.Table]:
 
 
 def _read_tar(folder: str, uri: str) -> pa.Table:
-    rows = (_row(folder, uri, row) for row in shards.index_plain_tar(uri))
+    rows = (_build_selection_row(folder, uri, row) for row in shards.index_plain_tar(uri))
     return pa.Table.from_pylist([row for row in rows if row is not None], schema=SELECTION)
 
 
@@ -85,11 +85,11 @@ def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> A
         fps=video_info["fps"],
         source=clip_id,
         frames=np.arange(len(rgb)),
-        caption=_caption(clip_id, members),
+        caption=_parse_caption(clip_id, members),
     )
 
 
-def _caption(clip_id: str, members: dict[str, bytes]) -> str:
+def _parse_caption(clip_id: str, members: dict[str, bytes]) -> str:
     """Returns a WebDataset sample's caption from its text file, or else from its JSON file, or "" if it has none."""
     suffix = next((suffix for suffix in CAPTIONS if suffix in members), None)
     if suffix is None:
@@ -113,12 +113,12 @@ def _read_caption(uri: str, clip_id: str, parts: list[dict[str, Any]]) -> str | 
         part["name"]: files.read_up_to(uri, part["offset"], part["size"]) if part["size"] else b"" for part in texts
     }
     try:
-        return _caption(clip_id, members).encode(errors="replace").decode()  # JSON may hold lone surrogates
+        return _parse_caption(clip_id, members).encode(errors="replace").decode()  # JSON may hold lone surrogates
     except InputError:
         return None
 
 
-def _row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
+def _build_selection_row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
     """Builds the clip table's row for one sample of a plain WebDataset tar, or returns None if it has no video.
 
     `row` lists the sample's files with their byte ranges in the tar `uri`.

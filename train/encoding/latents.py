@@ -16,7 +16,7 @@ from torch import Tensor
 
 from ..config import LatentConfig
 from ..data.noise import Noise
-from ..data.sample import Batch, Encoded, unit
+from ..data.sample import Batch, Encoded, normalize_rgb
 from .geometry import cell_weights, geometry_video
 
 VideoVAE = Any
@@ -50,7 +50,7 @@ class Latents:
 
 def encode(vae: VideoVAE, video: Float[Tensor, "B T H W 3"]) -> Moments:
     """Encodes a video in -1..1 with the frozen VAE, and returns its scaled posterior."""
-    return _scaled_moments(vae, *_posterior(vae, video))
+    return _scaled_moments(vae, *_encode_unscaled(vae, video))
 
 
 def decode(vae: VideoVAE, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B T H W 3"]:
@@ -78,12 +78,12 @@ def encode_batch(
     video, ranges = geometry_video(batch, config)
 
     # Encoding both videos in one call would need twice the memory.
-    rgb_mean, rgb_std = _posterior(vae, unit(batch.rgb), one_by_one)
-    geometry_mean, geometry_std = _posterior(vae, video, one_by_one)
+    rgb_mean, rgb_std = _encode_unscaled(vae, normalize_rgb(batch.rgb), one_by_one)
+    geometry_mean, geometry_std = _encode_unscaled(vae, video, one_by_one)
 
     image = None
     if image_latent is not None:
-        images = unit(batch.rgb[:, 0]).split(1 if one_by_one else len(video))
+        images = normalize_rgb(batch.rgb[:, 0]).split(1 if one_by_one else len(video))
         results = [image_latent(vae, chunk, rgb_mean.shape[1]) for chunk in images]
         image_latents = [latent for latent in results if latent is not None]
         image = torch.cat(image_latents).to(rgb_mean.dtype) if image_latents else None
@@ -110,7 +110,9 @@ def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
 
 
 @torch.no_grad()
-def _posterior(vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False) -> tuple[Tensor, Tensor]:
+def _encode_unscaled(
+    vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False
+) -> tuple[Tensor, Tensor]:
     """Encodes videos, and returns the posterior's mean and standard deviation, unscaled and in the VAE's precision."""
     parts = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
     with _without_autocast(vae):

@@ -17,7 +17,7 @@ from torch import Tensor
 from ...shared import files
 from ...shared.errors import InputError
 from ..data import prompts
-from ..data.sample import sent
+from ..data.sample import copy_to_device
 
 
 @runtime_checkable
@@ -40,7 +40,7 @@ class T5:
 
     @torch.no_grad()
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
-        return self.encoder(sent(self.tokenize(captions).input_ids, self.encoder.device))[0]
+        return self.encoder(copy_to_device(self.tokenize(captions).input_ids, self.encoder.device))[0]
 
     def fits(self, text: str) -> bool:
         """Whether the encoder has room for all tokens of a text."""

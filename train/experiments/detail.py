@@ -18,7 +18,7 @@ from ..models.world_model import Models
 def decode(models: Models, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
     """Decodes clean latents into the VAE's video and the DPT's geometry, both upscaled by `model.detail`."""
     video, predicted = models.decode(x0)
-    return upscale_video(video, models.config.detail), upscale_world(predicted, models.config.detail)
+    return upscale_video(video, models.config.detail), upscale_geometry(predicted, models.config.detail)
 
 
 def downscale_video(video: Float[Tensor, "B T H W C"], detail: int) -> Float[Tensor, "B U y x C"]:
@@ -43,7 +43,7 @@ def enlarge(video: Float[Tensor, "B T H W C"], detail: int) -> Float[Tensor, "B 
     return frames.movedim(1, -1).unflatten(0, video.shape[:2])
 
 
-def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
+def enlarge_geometry(predicted: Predicted, detail: int) -> Predicted:
     """Upsamples the geometry decoder's depth, points, masks and scene flow bilinearly by the factor `detail`."""
     return replace(
         predicted,
@@ -56,7 +56,9 @@ def enlarge_world(predicted: Predicted, detail: int) -> Predicted:
     )
 
 
-def upscale_world(predicted: Predicted, detail: int) -> Predicted:
+def upscale_geometry(predicted: Predicted, detail: int) -> Predicted:
     """Upsamples the geometry decoder's output in space and time, and scales scene flow to the shorter time step."""
-    maps = {name: outputs.between(value, detail) for name, value in enlarge_world(predicted, detail).tensors().items()}
+    maps = {
+        name: outputs.between(value, detail) for name, value in enlarge_geometry(predicted, detail).tensors().items()
+    }
     return Predicted(**maps | {"scene_flow": maps["scene_flow"] / detail})

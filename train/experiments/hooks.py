@@ -71,7 +71,7 @@ def decode(
 
     clip = sampling.unlabeled(models, detail.upscale_video(decoded, config.upscale)[0], prompt, sampler)
     latent_labels = outputs.at_latent_frames(
-        detail.enlarge_world(predicted, config.upscale), gate=bool(sampler.gate_scene_flow)
+        detail.enlarge_geometry(predicted, config.upscale), gate=bool(sampler.gate_scene_flow)
     )
     if sampler.match_objects:
         latent_labels = matching.move_resting_objects(latent_labels)
@@ -87,4 +87,4 @@ def decode(
 
     if config.warp and sampler.render:
         clip = warping.sharpen(clip, sampling.pixels(first))
-    return outputs.with_sky(clip, detail.upscale_world(predicted, config.upscale).sky_logit[0])
+    return outputs.with_sky(clip, detail.upscale_geometry(predicted, config.upscale).sky_logit[0])

@@ -60,7 +60,7 @@ def annotate(
 
     scene = Scene(points=keys.points.float(), world_from_cam=poses.float(), intrinsics=intrinsics.float())
     flows = keys.scene_flow.float(), keys.key_flow().float(), torch.from_numpy(clip.flow.forward)
-    dynamic, velocity = motion(keys.dynamic, *flows, scene if follow_flow else None)
+    dynamic, velocity = interpolate_motion(keys.dynamic, *flows, scene if follow_flow else None)
 
     # Convert from motion per predicted interval to motion per `KEY_STRIDE` frames of the upscaled clip.
     scene_flow = velocity[::KEY_STRIDE].double() * KEY_STRIDE * (len(keys.depth) - 1) / (len(z) - 1)
@@ -69,7 +69,7 @@ def annotate(
     return outputs.with_motion(clip, dynamic, scene_flow, key_flow)
 
 
-def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
+def find_components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
     """Splits a mask into its connected components, bridging gaps of two pixels and dropping specks."""
     wide = cv2.dilate(dynamic.numpy().astype(np.uint8), np.ones((3, 3), np.uint8))
     count, labels = cv2.connectedComponents(wide)
@@ -77,7 +77,7 @@ def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
     return [part for part in parts if part.sum() > MIN_SHARE * part.numel()]
 
 
-def objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) -> list[Bool[Tensor, "H W"]]:
+def split_into_objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) -> list[Bool[Tensor, "H W"]]:
     """Splits a motion mask into one mask per object.
 
     Each connected component is an object. It is split in two if its scene flow points in different directions, as when
@@ -85,18 +85,21 @@ def objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) 
     """
     object_masks = []
     directions = F.normalize(scene_flow, dim=-1)
-    for mask in components(dynamic):
+    for mask in find_components(dynamic):
         centered = directions - directions[mask].mean(0)
         along_main_axis = centered @ torch.linalg.eigh(centered[mask].T @ centered[mask]).eigenvectors[:, -1]
         has_two_objects = along_main_axis[mask].std() > MIN_SPREAD
         if has_two_objects:
-            object_masks += [*components(mask & (along_main_axis > 0)), *components(mask & (along_main_axis <= 0))]
+            object_masks += [
+                *find_components(mask & (along_main_axis > 0)),
+                *find_components(mask & (along_main_axis <= 0)),
+            ]
         else:
             object_masks.append(mask)
     return object_masks
 
 
-def motion(
+def interpolate_motion(
     dynamic: Bool[Tensor, "K H W"],
     scene_flow: Float32[Tensor, "K H W 3"],
     key_flow: Float32[Tensor, "Q H W 2"],
@@ -124,28 +127,28 @@ def motion(
     progress = (torch.arange(1, stride) / stride)[:, None, None, None]
     for k in range(len(key_flow)):
         inside = slice(k * stride + 1, (k + 1) * stride)
-        for mask in objects(dynamic[k], scene_flow[k]):
-            path = _path(
+        for mask in split_into_objects(dynamic[k], scene_flow[k]):
+            path = _track_object(
                 grid[mask], key_flow[k][mask].median(0).values, dynamic[k + 1], flow[k * stride : (k + 1) * stride]
             )
 
             # Move the object's masks of both latent frames along the path, and cross-fade them.
             source_uv = grid - path[:-1, None, None]
-            arrived = warp.sample(_soft(mask), grid - path[-1], border="zero")[..., 0] > 0.02
-            earlier = warp.sample(_soft(mask), source_uv)
-            later = warp.sample(_soft(dynamic[k + 1] & arrived), source_uv + path[-1])
+            arrived = warp.sample(_blur_mask(mask), grid - path[-1], border="zero")[..., 0] > 0.02
+            earlier = warp.sample(_blur_mask(mask), source_uv)
+            later = warp.sample(_blur_mask(dynamic[k + 1] & arrived), source_uv + path[-1])
             moved = torch.lerp(earlier, later, progress)[..., 0] > 0.5
             masks[inside] |= moved
 
             steps = scene_flow[k][mask].median(0).values.expand(stride, 3)
             if scene is not None:
-                steps = _follow(scene, k, mask, steps[0], path)
+                steps = _lift_path_to_velocities(scene, k, mask, steps[0], path)
                 velocity[k * stride][mask] = steps[0]
             velocity[inside] = torch.where(moved[..., None], steps[1:, None, None], velocity[inside])
     return masks, velocity
 
 
-def _follow(
+def _lift_path_to_velocities(
     scene: Scene, k: int, mask: Bool[Tensor, "H W"], step: Float32[Tensor, " 3"], path: Float32[Tensor, "S 2"]
 ) -> Float32[Tensor, "S 3"]:
     """Converts an object's 2-D path between latent frames k and k + 1 into its 3-D velocity in each video frame.
@@ -167,7 +170,7 @@ def _follow(
     return (positions[::KEY_STRIDE].diff(dim=0) * len(path) / KEY_STRIDE).repeat_interleave(KEY_STRIDE, dim=0)
 
 
-def _path(
+def _track_object(
     pixels: Float32[Tensor, "N 2"],
     end: Float32[Tensor, " 2"],
     next_mask: Bool[Tensor, "H W"],
@@ -199,5 +202,5 @@ def mean_shift(
     return (OUTER_SCALE * offsets * on_mask).sum(0) / on_mask.sum().clamp_min(1)
 
 
-def _soft(mask: Bool[Tensor, "H W"]) -> Float32[Tensor, "H W 1"]:
+def _blur_mask(mask: Bool[Tensor, "H W"]) -> Float32[Tensor, "H W 1"]:
     return torch.from_numpy(cv2.GaussianBlur(mask.float().numpy(), (0, 0), BLUR_PX))[..., None]

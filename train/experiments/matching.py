@@ -5,7 +5,7 @@ from dataclasses import replace
 import torch
 
 from ..models.outputs import MIN_SPEED, LatentLabels
-from .inbetween import components
+from .inbetween import find_components
 
 
 def move_resting_objects(labels: LatentLabels) -> LatentLabels:
@@ -16,10 +16,10 @@ def move_resting_objects(labels: LatentLabels) -> LatentLabels:
     """
     scene_flow = labels.scene_flow.clone()
     for k in range(len(labels.points) - 1):
-        next_centers = [labels.points[k + 1][mask].median(0).values for mask in components(labels.dynamic[k + 1])]
+        next_centers = [labels.points[k + 1][mask].median(0).values for mask in find_components(labels.dynamic[k + 1])]
         if not next_centers:
             continue
-        for mask in components(labels.dynamic[k]):
+        for mask in find_components(labels.dynamic[k]):
             if scene_flow[k][mask].norm(dim=-1).median() < MIN_SPEED:
                 translations = torch.stack(next_centers) - labels.points[k][mask].median(0).values
                 scene_flow[k][mask] = translations[translations.norm(dim=-1).argmin()]

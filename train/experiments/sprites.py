@@ -39,21 +39,21 @@ class Sprite:
         return self.center[0] + from_center * (self.z / self.z[0])[:, None, None, None]
 
 
-def find(clip: AnnotatedClip, image: Float32[Tensor, "H W 3"]) -> list[Sprite]:
+def extract_sprites(clip: AnnotatedClip, image: Float32[Tensor, "H W 3"]) -> list[Sprite]:
     """Cuts the moving objects out of the first frame `image`, and tracks them. Returns them from far to near."""
     assert clip.motion is not None
     dynamic = torch.from_numpy(clip.motion.dynamic[:1])
     cores = ~dilate(~dynamic, CORE_PX)
-    alpha = _matte(image[None], cores, dilate(dynamic, MARGIN_PX))[0]
+    alpha = _estimate_alpha_matte(image[None], cores, dilate(dynamic, MARGIN_PX))[0]
 
     sprites = [
-        _follow(clip, core, alpha * dilate(core[None], CORE_PX + MARGIN_PX)[0, ..., None])
-        for core in inbetween.objects(cores[0], torch.from_numpy(clip.motion.scene_flow[0]))
+        _track_sprite(clip, core, alpha * dilate(core[None], CORE_PX + MARGIN_PX)[0, ..., None])
+        for core in inbetween.split_into_objects(cores[0], torch.from_numpy(clip.motion.scene_flow[0]))
     ]
     return sorted(sprites, key=lambda sprite: -float(sprite.z.mean()))
 
 
-def _matte(
+def _estimate_alpha_matte(
     image: Float32[Tensor, "1 H W 3"], inside: Bool[Tensor, "1 H W"], near: Bool[Tensor, "1 H W"]
 ) -> Float32[Tensor, "1 H W 1"]:
     """Estimates an alpha matte from a trimap: `inside` is surely the object, and all outside `near` is background.
@@ -66,7 +66,7 @@ def _matte(
     return torch.where(inside, 1, (3 * share - 0.7).clamp(0, 1))[..., None]
 
 
-def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tensor, "H W 1"]) -> Sprite:
+def _track_sprite(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tensor, "H W 1"]) -> Sprite:
     """Tracks an object's center and depth through the clip by optical flow, and corrects drift with the motion masks.
 
     `core` is the object's eroded mask in the first frame, and `alpha` its matte.
@@ -82,10 +82,10 @@ def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tenso
         center = centers[-1] + warp.sample(flow[t - 1], centers[-1] + INNER_SCALE * offsets).mean(0)
         centers.append(center + MASK_GAIN * inbetween.mean_shift(dynamic[t], center, offsets))
         z.append(warp.sample(depth[t, ..., None], centers[-1] + INNER_SCALE * offsets).median())
-    return Sprite(alpha=alpha, center=torch.stack(centers), z=_steady(torch.stack(z)))
+    return Sprite(alpha=alpha, center=torch.stack(centers), z=_fit_linear_depth(torch.stack(z)))
 
 
-def _steady(z: Float32[Tensor, " T"]) -> Float32[Tensor, " T"]:
+def _fit_linear_depth(z: Float32[Tensor, " T"]) -> Float32[Tensor, " T"]:
     """Fits depths that change at a constant rate from the first frame's, so that the object's size does not flicker."""
     t = torch.arange(len(z))
     return (z[0] + t * ((z - z[0]) * t).sum() / t.square().sum()).clamp_min(z.min())

@@ -39,7 +39,7 @@ def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Annotated
     # Composite the moving objects from far to near.
     objects = torch.zeros_like(video)
     alpha = torch.zeros_like(video[..., :1])
-    for sprite in sprites.find(clip, first):
+    for sprite in sprites.extract_sprites(clip, first):
         premultiplied = torch.cat((first * sprite.alpha, sprite.alpha), dim=-1)
         color, cover = warp.sample(premultiplied, sprite.source_uv()).split((3, 1), dim=-1)
         objects = color + (1 - cover) * objects
@@ -48,12 +48,12 @@ def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Annotated
     # Inpaint the objects away, so that the background can be warped on its own.
     covered = alpha[..., 0] > 0.2
     plate = holes.fill(first[None], ~dilate(covered[:1], 2))[0]
-    background = _background(clip, plate, holes.fill(video, ~dilate(covered, HALO_PX)))
+    background = _sharpen_background(clip, plate, holes.fill(video, ~dilate(covered, HALO_PX)))
     rgb = (objects + (1 - alpha) * background).round().clamp(0, 255).byte().numpy()
     return replace(clip, rgb=np.concatenate((image[None], rgb[1:])))
 
 
-def _background(
+def _sharpen_background(
     clip: AnnotatedClip, plate: Float32[Tensor, "H W 3"], video: Float32[Tensor, "T H W 3"]
 ) -> Float32[Tensor, "T H W 3"]:
     """Warps the input image into each frame by depth and cameras, and blends it in where the scene has not changed.

@@ -91,18 +91,18 @@ def generate_long(
         else:
             drift, window = _align(clip, window, overlap)
             if sampler.render and (models.config.warp or models.renderer is not None):
-                window = _recall(clip, window, overlap)
+                window = _restore_revisited_regions(clip, window, overlap)
             clip = join(clip, window, overlap)
             drifts = [*drifts, drift]
 
-        overlap_rgb = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
+        overlap_rgb = sample.normalize_rgb(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
         first_frame = overlap_rgb[0, 0]
         # fewer frames fill no latent, and do not say what moves: the next window only begins with them
         if overlap > KEY_STRIDE * models.config.output_factor:
             overlap_latents = _encode_overlap(models, z0, overlap_rgb)
 
     assert clip is not None
-    return replace(clip, caption=", then ".join(prompts), scores={**clip.scores, **_worst(drifts)}), drifts
+    return replace(clip, caption=", then ".join(prompts), scores={**clip.scores, **_worst_drift_scores(drifts)}), drifts
 
 
 def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np.ndarray:
@@ -110,7 +110,7 @@ def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np
     return values.take(window * (frames - overlap) + np.arange(frames), axis=0, mode="clip")
 
 
-def _worst(drifts: list[Drift]) -> dict[str, float]:
+def _worst_drift_scores(drifts: list[Drift]) -> dict[str, float]:
     """Returns the largest drift of each kind between any two windows. The worst scale is the one furthest from 1."""
     if not drifts:
         return {}
@@ -119,7 +119,7 @@ def _worst(drifts: list[Drift]) -> dict[str, float]:
     return {f"drift_{name}": float(value) for name, value in worst.items()}
 
 
-def count(frames: int, window: int, overlap: int) -> int:
+def count_windows(frames: int, window: int, overlap: int) -> int:
     """Returns how many overlapping windows cover `frames`. Raises InputError unless `frames` is 4N + 1."""
     if frames < 1 + KEY_STRIDE or (frames - 1) % KEY_STRIDE:
         nearest = 1 + KEY_STRIDE * max(1, round((frames - 1) / KEY_STRIDE))
@@ -145,7 +145,7 @@ def _encode_overlap(
     return torch.cat([latents.encode(models.vae, video[:, :encodable_length]).mean for video in videos], dim=2)
 
 
-def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
+def _restore_revisited_regions(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
     """Repaints the static regions that come back into view in the clip `after` with their colors from `before`.
 
     The model has not seen what lies outside the first frame of `after`, and would otherwise invent it anew. Both clips

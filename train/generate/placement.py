@@ -63,14 +63,16 @@ def choose(models: Models, size: Size, free: float) -> Plan:
     resident = sum(num_bytes for module, num_bytes in weight_bytes.items() if module not in models.swapped)
     denoising = activations.of_denoising(models, size)
     swapped_peak = max(weight_bytes[models.dit] + denoising, *(weight_bytes[module] for module in models.swapped))
-    decoding = _decoding_peak(models, size, tiles=False)
+    decoding = _estimate_decoding_peak(models, size, tiles=False)
 
     # Try the plans from the fastest to the slowest.
     plan = Plan(swaps=False, tiles=False, peak=sum(weight_bytes.values()) + max(denoising, decoding))
     if plan.peak > USABLE_SHARE * free:
         plan = Plan(swaps=True, tiles=False, peak=resident + max(swapped_peak, decoding))
     if plan.peak > USABLE_SHARE * free and hasattr(models.vae, "tiled_decode"):
-        plan = Plan(swaps=True, tiles=True, peak=resident + max(swapped_peak, _decoding_peak(models, size, tiles=True)))
+        plan = Plan(
+            swaps=True, tiles=True, peak=resident + max(swapped_peak, _estimate_decoding_peak(models, size, tiles=True))
+        )
     if plan.peak > USABLE_SHARE * free:
         raise InputError(
             f"generating {size} with this model needs {plan.peak / USABLE_SHARE / 2**30:.3g} GiB, but the GPU has "
@@ -79,13 +81,13 @@ def choose(models: Models, size: Size, free: float) -> Plan:
     return plan
 
 
-def _decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
+def _estimate_decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
     """Estimates the peak activation memory, in bytes, of decoding the latents with the DPT and then with the VAE.
 
     It is counted from shapes alone.
     """
     with FakeTensorMode(), torch.no_grad():
-        decoder, latent = dpt.example(models.dpt.config, size, models.base.channels, models.base.cell)
+        decoder, latent = dpt.build_example(models.dpt.config, size, models.base.channels, models.base.cell)
         with activations.Peak() as dpt_memory:  # in float32, which bounds what autocast takes
             predicted = decoder(latent)
 

@@ -7,7 +7,7 @@ from torch import Tensor
 from ...shared.clip import KEY_STRIDE
 from ..config import Autoencoder
 from ..data.noise import Noise
-from ..data.sample import Batch, unit
+from ..data.sample import Batch, normalize_rgb
 from ..encoding.geometry import geometry_video
 from ..loss import GEOMETRY
 from ..models.world_model import Models
@@ -24,7 +24,7 @@ def reconstruction(stage: Autoencoder, models: Models, batch: Batch, noise: Nois
     """
     geometry, _ = geometry_video(batch, models.config.latent)
     is_geometry = (noise.uniform("which", geometry) < stage.geometry_share) & batch.has(GEOMETRY)
-    video = torch.where(is_geometry[:, None, None, None, None], geometry, unit(batch.rgb))
+    video = torch.where(is_geometry[:, None, None, None, None], geometry, normalize_rgb(batch.rgb))
 
     posterior = models.vae.encode(video.permute(0, 4, 1, 2, 3)).latent_dist
     latent = posterior.mean + posterior.std * noise.normal("posterior", tuple(posterior.mean.shape[1:]), posterior.mean)

@@ -41,17 +41,17 @@ def diffusion(
     Latent pixels that touch an overlay, such as a logo, are ignored. The loss equals the published form, mean (ẑ0 -
     z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
     """
-    weight = weight * (1 - _cells(overlay, target_v))
+    weight = weight * (1 - _pool_mask(overlay, target_v))
     return weighted_mean((predicted_v - target_v).square(), weight.expand_as(target_v))
 
 
 def dynamic_cells(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
     """Marks the latent cells that move in their own or the previous latent frame, since they show the time between."""
-    cells = _cells(batch.dynamic & ~batch.unknown, latent)
+    cells = _pool_mask(batch.dynamic & ~batch.unknown, latent)
     return torch.maximum(cells, torch.cat((cells[:, :1], cells[:, :-1]), dim=1))
 
 
-def _cells(mask: Bool[Tensor, "B K H W"], latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
+def _pool_mask(mask: Bool[Tensor, "B K H W"], latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
     """Returns 1 for the latent cells that contain a pixel of the mask, and 0 for the others."""
     frames, _, rows, columns = latent.shape[1:]
     return F.adaptive_max_pool3d(mask[:, None].float(), (frames, rows, columns)).transpose(1, 2)

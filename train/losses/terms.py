@@ -11,7 +11,7 @@ from torch.nn import functional as F
 
 from ..config import Decoding, Regularizing, SelfSupervision
 from ..data.noise import Noise
-from ..data.sample import Batch, Predicted, sent
+from ..data.sample import Batch, Predicted, copy_to_device
 from ..loss import Term
 from . import regularizers, self_supervision, supervised
 from .reduce import root_mean, sum_of_norms
@@ -57,7 +57,7 @@ def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise
     reduce = root_mean if config.reduction == "mean" else sum_of_norms
     with _full_precision(predicted):
         if config.depth_consistency:
-            pairs = some_pairs(predicted, noise, config.depth_consistency.num_random_pairs)
+            pairs = sample_frame_pairs(predicted, noise, config.depth_consistency.num_random_pairs)
             max_gap = config.depth_consistency.max_depth_gap
             terms["depth_consistency"] = regularizers.depth_consistency(predicted, batch, pairs, max_gap, reduce)
         if config.smooth_flow:
@@ -90,7 +90,7 @@ def weighted_sum(config: Decoding | Regularizing | SelfSupervision, terms: Mappi
     return torch.stack([weights[name] * value for name, value in terms.items()]).sum(0)
 
 
-def some_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> Int64[Tensor, "B N 2"]:
+def sample_frame_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> Int64[Tensor, "B N 2"]:
     """Chooses the pairs of latent frames that the depth consistency loss compares.
 
     These are all consecutive pairs, and `num_random` random pairs of different frames. None chooses every ordered pair.
@@ -98,7 +98,7 @@ def some_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> In
     batch_size, num_frames = predicted.depth.shape[:2]
     if num_random is None:
         pairs = torch.combinations(torch.arange(num_frames))
-        return sent(torch.cat((pairs, pairs.flip(-1))), predicted.depth.device).expand(batch_size, -1, -1)
+        return copy_to_device(torch.cat((pairs, pairs.flip(-1))), predicted.depth.device).expand(batch_size, -1, -1)
 
     pairs = regularizers.neighbors(num_frames, batch_size, predicted.depth.device)
     first = noise.integers("pair_first", num_frames, (num_random,), predicted.depth)

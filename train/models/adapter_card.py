@@ -61,7 +61,7 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, base_locat
         weights = f"the transformer of `{model.base}`.{_list_checksums(base_location)}"
         is_pinned_on_hub = base_location.startswith(f"{model.base.partition('@')[0]}@")
         base = base_location if is_pinned_on_hub else model.base
-        load_base = _code_that_loads(base, type(transformer).__name__, folder.parent)
+        load_base = _make_loading_snippet(base, type(transformer).__name__, folder.parent)
     else:
         weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."
         load_base = _BUILD_RANDOM_BASE
@@ -72,7 +72,7 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, base_locat
     (folder / "README.md").write_text(card, encoding="utf-8")
 
 
-def _code_that_loads(base: str, class_name: str, model_folder: Path) -> str:
+def _make_loading_snippet(base: str, class_name: str, model_folder: Path) -> str:
     """Returns Python code that loads the base model's transformer from a folder, a bucket or the hub."""
     options = 'subfolder="transformer"'
     if files.is_remote(base):

@@ -12,7 +12,7 @@ from . import pose
 from .motion import small_head
 
 
-class Blend(nn.Module):
+class PredictionBlend(nn.Module):
     """A learned weighted average of two geometry predictions: that of the DPT and that of the motion branch.
 
     An MLP chooses the weights from how much the two disagree on a clip. The DPT is sharper on clips like its training
@@ -26,7 +26,7 @@ class Blend(nn.Module):
     def forward(self, dpt: Predicted, branch: Predicted) -> Predicted:
         """Interpolates between the two predictions, with separate weights for the scene, the camera and the objects."""
         with nullcontext() if dpt.depth.is_meta else torch.autocast(dpt.depth.device.type, enabled=False):
-            dpt_shares = (4 * self.shares(_disagreement(dpt, branch))).sigmoid()
+            dpt_shares = (4 * self.shares(_measure_disagreement(dpt, branch))).sigmoid()
             scene_share, camera_share, object_share = dpt_shares.unbind(-1)
 
         def mix(name: str, share: Float[Tensor, " B"]) -> Tensor:
@@ -45,7 +45,7 @@ class Blend(nn.Module):
 
 
 @torch.no_grad()
-def _disagreement(dpt: Predicted, branch: Predicted) -> Float[Tensor, "B 5"]:
+def _measure_disagreement(dpt: Predicted, branch: Predicted) -> Float[Tensor, "B 5"]:
     """Computes five log-scaled features that say how much two geometry predictions of a clip differ.
 
     They are the relative differences in depth, camera-induced flow, motion mask and scene flow, followed by the

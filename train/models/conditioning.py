@@ -11,7 +11,7 @@ from ...shared.clip import KEY_STRIDE
 from ...shared.errors import InputError
 from ..bases.base import ImageChannels
 from ..data.noise import Noise
-from ..data.sample import Batch, sent, unit
+from ..data.sample import Batch, copy_to_device, normalize_rgb
 from .world_model import Models
 
 
@@ -39,7 +39,7 @@ def from_batch(
 
     A sample also loses a condition if the labels that it needs are excluded.
     """
-    first_frame = unit(batch.rgb[:, 0])
+    first_frame = normalize_rgb(batch.rgb[:, 0])
     on_cpu = torch.empty(0)  # a draw that decides about text must not wait for a device
     draws = noise.uniform("caption_dropout", on_cpu).tolist()
     prompts = ["" if draw < caption_dropout else caption for draw, caption in zip(draws, batch.captions)]
@@ -49,12 +49,12 @@ def from_batch(
     for name, condition in models.config.conditions.active.items():
         dropout = torch.tensor([condition.dropout_of(prompt) for prompt in prompts])
         is_kept = noise.uniform(f"{name}_dropout", on_cpu) >= dropout
-        shown[name] = sent(is_kept, first_frame.device) & condition.is_available(batch)
-        values[name] = _at_latent_frames(name, condition.from_batch(batch), batch)[:, :: models.config.detail]
+        shown[name] = copy_to_device(is_kept, first_frame.device) & condition.is_available(batch)
+        values[name] = _select_latent_frames(name, condition.from_batch(batch), batch)[:, :: models.config.detail]
     return Inputs(first=first_frame, prompts=prompts, values=values, shown=shown)
 
 
-def _at_latent_frames(name: str, values: Tensor, batch: Batch) -> Tensor:
+def _select_latent_frames(name: str, values: Tensor, batch: Batch) -> Tensor:
     """Checks the shape of a conditioning tensor, and subsamples it to the latent frames if it covers every frame."""
     if values.ndim < 2 or len(values) != len(batch.ids):
         raise InputError(

@@ -46,7 +46,7 @@ def widen(
     weight = _input_weight(transformer)
     wide = _with_input_weights(transformer, weight, _zeros_like(weight, extra_in))
     last = _widen_output(transformer.proj_out, base.channels, extra_out, rows, by_channel=base.rows_by_channel)
-    wide = _replace_part(wide, "proj_out", last)
+    wide = _replace_submodule(wide, "proj_out", last)
     wide.register_to_config(out_channels=base.channels + extra_out)
     return wide
 
@@ -105,14 +105,14 @@ def predict(transformer: Transformer, noisy: Noisy, image: ImageChannels, text: 
     return bases.of(transformer).predict(transformer, noisy, image, text, t)
 
 
-def _replace_part(module: nn.Module, path: str, replacement: nn.Module) -> Any:
+def _replace_submodule(module: nn.Module, path: str, replacement: nn.Module) -> Any:
     """Returns a shallow copy of a module in which the submodule at the dotted `path` is replaced."""
     replaced: Any = copy.copy(module)
     for attribute in ("_modules", "_parameters", "_buffers"):
         replaced.__dict__[attribute] = module.__dict__[attribute].copy()
 
     name, _, rest = path.partition(".")
-    setattr(replaced, name, _replace_part(module.get_submodule(name), rest, replacement) if rest else replacement)
+    setattr(replaced, name, _replace_submodule(module.get_submodule(name), rest, replacement) if rest else replacement)
     return replaced
 
 
@@ -131,7 +131,7 @@ def _with_input_weights(transformer: Transformer, *weights: Tensor) -> Transform
     conv.weight = nn.Parameter(torch.cat(weights, dim=1))
     conv.in_channels = conv.weight.shape[1]
 
-    changed = _replace_part(transformer, path, conv)
+    changed = _replace_submodule(transformer, path, conv)
     changed.register_to_config(in_channels=conv.in_channels)
     return changed
 

@@ -24,7 +24,7 @@ from ...shared.clip import num_keys
 from ..config import SIZES, DecoderConfig, Size
 from ..data.sample import Predicted
 from . import pose
-from .blend import Blend
+from .blend import PredictionBlend
 from .motion import MotionBranch
 
 OVERVIEW_GRID = 4, 6
@@ -54,7 +54,7 @@ class TemporalDPT(nn.Module):
         self.heads = Heads(self.config)
         if self.config.motion_branch:
             self.motion_branch = MotionBranch(self.config.motion_branch, in_channels)
-            self.motion_blend = Blend()
+            self.motion_blend = PredictionBlend()
 
     def forward(self, latent: Float[Tensor, "B K C h w"], *, only_branch: bool = False) -> Predicted:
         """Predicts the geometry and motion of each latent frame.
@@ -72,7 +72,7 @@ class TemporalDPT(nn.Module):
         return self.motion_blend(predicted, self.motion_branch(latent, size))
 
 
-def example(config: DecoderConfig, size: Size, channels: int, cell: int) -> tuple[TemporalDPT, Tensor]:
+def build_example(config: DecoderConfig, size: Size, channels: int, cell: int) -> tuple[TemporalDPT, Tensor]:
     """Builds a decoder and an uninitialized input for a video of this size, for counting FLOPs and memory."""
     latent = torch.empty(1, num_keys(size.frames), channels, size.height // cell, size.width // cell)
     return TemporalDPT(config, in_channels=channels, cell=cell), latent
@@ -105,7 +105,7 @@ class Backbone(nn.Module):
         tokens = patches.flatten(2).transpose(1, 2) + positions(rows, columns, self.config.width, patches)
 
         # Put a camera token before each frame's patches, and add the frame's position in time.
-        to_token, to_head = self.overview(_overview(latent)).chunk(2, dim=-1)
+        to_token, to_head = self.overview(_pool_camera_features(latent)).chunk(2, dim=-1)
         camera = self._camera_tokens(batch, frames) + to_token.flatten(0, 1)[:, None]
         tokens = torch.cat((camera, tokens), dim=1)
         tokens = tokens.unflatten(0, (batch, frames)) + _sinusoids(frames, self.config.width, patches)[:, None]
@@ -134,7 +134,7 @@ class Backbone(nn.Module):
         return block(flat).view_as(tokens)
 
 
-def _overview(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
+def _pool_camera_features(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
     """Pools the latents to a coarse grid, as input features for predicting each frame's camera pose.
 
     Each frame gets its own pooled latent, that of the first frame, and the running sum over frames. A pose is nearly
@@ -196,10 +196,10 @@ class Pyramid(nn.Module):
         self.reduce = nn.ModuleList(
             nn.Conv2d(level, config.features, 3, padding=1, bias=False) for level in config.levels
         )
-        self.fuse = nn.ModuleList(Fusion(config.features, merges=level < 3) for level in range(4))
+        self.fuse = nn.ModuleList(FusionBlock(config.features, merges=level < 3) for level in range(4))
         channels = {"level_3": third, "level_4": fourth, "path_4": config.features, "path_3": config.features}
         self.over_time = nn.ModuleDict(
-            {name: OverTime(width, config.temporal_heads) for name, width in channels.items()}
+            {name: TemporalAttention(width, config.temporal_heads) for name, width in channels.items()}
         )
 
     def forward(self, taps: list[Float[Tensor, "N D p q"]], batch: int) -> Float[Tensor, "N C H W"]:
@@ -219,7 +219,7 @@ class Pyramid(nn.Module):
         return self.fuse[0](path, level1, level1.shape[-2:])
 
 
-class Fusion(nn.Module):
+class FusionBlock(nn.Module):
     """A DPT fusion block: adds a pyramid level to the features from coarser levels, then refines and resizes the sum.
 
     `merges` is False for the coarsest level, which has nothing to be added to.
@@ -227,8 +227,8 @@ class Fusion(nn.Module):
 
     def __init__(self, features: int, *, merges: bool) -> None:
         super().__init__()
-        self.refine_level = Residual(features) if merges else nn.Identity()
-        self.refine = Residual(features)
+        self.refine_level = ResidualConvUnit(features) if merges else nn.Identity()
+        self.refine = ResidualConvUnit(features)
         self.out = nn.Conv2d(features, features, 1)
 
     def forward(
@@ -239,7 +239,7 @@ class Fusion(nn.Module):
         return self.out(fused)
 
 
-class Residual(nn.Module):
+class ResidualConvUnit(nn.Module):
     """Two 3x3 convolutions, each after a ReLU, with a skip connection."""
 
     def __init__(self, features: int) -> None:
@@ -251,7 +251,7 @@ class Residual(nn.Module):
         return x + self.conv2(F.relu(self.conv1(F.relu(x))))
 
 
-class OverTime(nn.Module):
+class TemporalAttention(nn.Module):
     """A residual block in which each pixel attends to the same pixel of all frames.
 
     It is initialized to the identity.
@@ -298,7 +298,7 @@ class Heads(nn.Module):
             {
                 "depth": DenseHead(half, last, 1),
                 "points": DenseHead(half, last, 3),
-                "scene_flow": SceneFlowTask(half, last),
+                "scene_flow": SceneFlowHead(half, last),
                 "dynamic": DenseHead(half, last, 1),
             }
         )
@@ -307,7 +307,7 @@ class Heads(nn.Module):
         for last in (self.camera[-1], self.camera_linear):
             nn.init.normal_(last.get_parameter("weight"), std=1e-2)
             nn.init.zeros_(last.get_parameter("bias"))
-        self.tasks["sky"] = sky_head(config)
+        self.tasks["sky"] = build_sky_head(config)
 
     def forward(
         self,
@@ -382,7 +382,7 @@ class DenseHead(nn.Sequential):
         return self[1](hidden)
 
 
-class SceneFlowTask(DenseHead):
+class SceneFlowHead(DenseHead):
     """The scene flow head, which has a leaky ReLU and a scaled-down output because its targets are mostly 0.
 
     With a plain ReLU the head reaches that 0 by switching off all its units, and never learns motion. Without the
@@ -405,7 +405,7 @@ class SceneFlowTask(DenseHead):
         return F.prelu(hidden, self.leak.to(hidden.dtype))
 
 
-def sky_head(config: DecoderConfig) -> DenseHead:
+def build_sky_head(config: DecoderConfig) -> DenseHead:
     """Builds an untrained sky segmentation head, which marks no pixel as sky.
 
     It uses its own random seed, so it can be added to a model of an earlier release.

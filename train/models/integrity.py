@@ -54,7 +54,7 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
     but did not enforce them.
     """
     record = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
-    for pattern in itertools.chain(record.get("files", ()), _list_needed(model)):
+    for pattern in itertools.chain(record.get("files", ()), _list_required_files(model)):
         if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
             raise InputError(f"{model / pattern}: is missing, so the model is incomplete; {_ADVICE}")
 
@@ -80,7 +80,7 @@ def check_base(model: ModelConfig) -> None:
     check(folder, [entry for entry in LOADED if entry not in optional or (folder / entry).exists()])
 
 
-def _list_needed(model: Path) -> Iterator[str]:
+def _list_required_files(model: Path) -> Iterator[str]:
     """Yields glob patterns of the files that a saved model must have, given the options in its `model.yaml`."""
     yield "model.yaml"
     options = config.load(ModelConfig, model / "model.yaml")

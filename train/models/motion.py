@@ -47,7 +47,7 @@ RARE_LOGIT = -2.0
 """The logit of the sky and of the motion mask before training."""
 
 
-class _Fit(NamedTuple):
+class _CameraFit(NamedTuple):
     """The relative camera poses that were fitted to optical flow, with the terms of the residual flow.
 
     Each 3-D point is divided by its depth in the earlier frame.
@@ -103,37 +103,38 @@ class MotionBranch(nn.Module):
 
         # Recover the scale of the flow, and fit the camera motion.
         unit_flow = unit_flow * FLOW_UNIT * math.hypot(*log_z.shape[2:4])
-        scale = self._find_scale(unit_flow, scene[..., :1], match_logit, self.scale_out(clip_features))
+        scale = self._estimate_flow_scale(unit_flow, scene[..., :1], match_logit, self.scale_out(clip_features))
         flow = unit_flow * scale[:, None, None, None, None]
         # The latent hardly reveals the focal length, so its error would only add noise to the features.
         focal = self.focal_out(clip_features.detach())[:, 0].clamp(-2, 2).exp() * 0.75 * math.hypot(*log_z.shape[2:4])
-        fit = _fit_steps(flow, log_z[:, :-1], focal, fit_logit.sigmoid())
+        fit = _fit_camera_motion(flow, log_z[:, :-1], focal, fit_logit.sigmoid())
 
         # Use the residuals to refine the cameras and to predict how objects move.
         with torch.no_grad():
-            cues = _with_last_frame(_cues(fit, flow, log_z, scale))
+            cues = _with_last_frame(_object_motion_cues(fit, flow, log_z, scale))
         features = features + self.cues_in(cues)
         for block in self.explaining:
             features = block(features)
         gain, offset = (0.2 * self.step_out(_moments(features[:, :-1]))).chunk(2, dim=-1)
-        world_from_cam = _chain(fit.steps * (1 + gain) + 0.2 * STEP_UNIT * offset)
+        world_from_cam = _chain_poses(fit.steps * (1 + gain) + 0.2 * STEP_UNIT * offset)
         motion = _object_motion(fit, _to_grid(self.object_out(features[:, :-1]), GRID))
         motion = (motion.flatten(2, 3) @ world_from_cam[:, 1:, :3, :3].mT).view(motion.shape)
 
         # Upsample to the output resolution.
         to_pixels = size[0] / log_z.shape[2]
         intrinsics = _intrinsics(focal * to_pixels, size)[:, None].expand(-1, latent.shape[1], -1)
-        depth = _enlarge(scene[..., :1], size)[..., 0].clamp(-10, 10).exp()
+        depth = _upsample(scene[..., :1], size)[..., 0].clamp(-10, 10).exp()
         points = camera.pointmap(depth.flatten(0, 1), world_from_cam.flatten(0, 1), intrinsics.flatten(0, 1))
-        dynamic_logit = _enlarge(2 * _to_grid(self.mask_out(features), FINE_GRID) + RARE_LOGIT, size)[..., 0]
+        dynamic_logit = _upsample(2 * _to_grid(self.mask_out(features), FINE_GRID) + RARE_LOGIT, size)[..., 0]
         return Predicted(
             depth=depth,
             points=points.unflatten(0, depth.shape[:2]),
             camera=pose.encode(world_from_cam, intrinsics, *size),
             dynamic_logit=dynamic_logit,
-            sky_logit=_enlarge(2 * scene[..., 1:] + RARE_LOGIT, size)[..., 0],
-            scene_flow=_with_last_frame(_enlarge(motion, size)) * (depth.detach() * dynamic_logit.sigmoid())[..., None],
-            key_flow=_enlarge(flow * to_pixels, size),
+            sky_logit=_upsample(2 * scene[..., 1:] + RARE_LOGIT, size)[..., 0],
+            scene_flow=_with_last_frame(_upsample(motion, size))
+            * (depth.detach() * dynamic_logit.sigmoid())[..., None],
+            key_flow=_upsample(flow * to_pixels, size),
         )
 
     def _embed(self, latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K h w D"]:
@@ -146,7 +147,7 @@ class MotionBranch(nn.Module):
         pairs = torch.cat((cells, following, _positions(cells).expand(*cells.shape[:-1], 2)), dim=-1)
         return torch.cat((self.first(pairs[:, :1]), self.middle(pairs[:, 1:-1]), self.last(pairs[:, -1:])), dim=1)
 
-    def _find_scale(
+    def _estimate_flow_scale(
         self,
         flow: Float[Tensor, "B Q a b 2"],
         log_z: Float[Tensor, "B K y x 1"],
@@ -210,12 +211,12 @@ def _match_edges(
     return weight * (before - after).abs(), weight * (before.abs() + after.abs())
 
 
-def _fit_steps(
+def _fit_camera_motion(
     flow: Float[Tensor, "B Q a b 2"],
     log_z: Float[Tensor, "B Q a b 1"],
     focal: Float[Tensor, " B"],
     weight: Float[Tensor, "B Q a b 1"],
-) -> _Fit:
+) -> _CameraFit:
     """Fits the relative camera pose of each pair of frames to its optical flow and depth, by reweighted least squares.
 
     A point on the ray p, at the inverse depth d, moves to p + ω × p + d t. That is linear in the rotation ω and the
@@ -226,23 +227,23 @@ def _fit_steps(
     starts = camera.rays(uv, intrinsics).expand(*flow.shape[:-1], 3)
     ends = camera.rays(uv + flow, intrinsics)
     inverse_depth = (-log_z).exp()
-    jacobian = _jacobian(starts, ends, inverse_depth)
+    jacobian = _flow_jacobian(starts, ends, inverse_depth)
     ray_flow = (ends - starts)[..., :2].movedim(-1, 2).flatten(3)
     weight = weight.flatten(2)
 
     # A first fit finds the outliers, which get less weight in the second.
     with torch.no_grad():
-        fitted_flow = _solve(jacobian, ray_flow, weight)[:, :, None] @ jacobian.flatten(3)
+        fitted_flow = _solve_least_squares(jacobian, ray_flow, weight)[:, :, None] @ jacobian.flatten(3)
         squared_error = (fitted_flow.view(ray_flow.shape) - ray_flow).square().sum(2)
         tolerance = INLIER_FLOW * ray_flow.square().sum(2).sqrt().mean(2, keepdim=True) + 1e-3
-    steps = _solve(jacobian, ray_flow, weight / (1 + squared_error / tolerance.square()))
+    steps = _solve_least_squares(jacobian, ray_flow, weight / (1 + squared_error / tolerance.square()))
 
     rotated = starts.flatten(2, 3) @ _rotation(steps[..., :3]).mT
     static = rotated.view(ends.shape) + inverse_depth * steps[:, :, None, None, 3:]
-    return _Fit(steps=steps, static=static, ends=ends)
+    return _CameraFit(steps=steps, static=static, ends=ends)
 
 
-def _jacobian(
+def _flow_jacobian(
     starts: Float[Tensor, "B Q a b 3"], ends: Float[Tensor, "B Q a b 3"], inverse_depth: Float[Tensor, "B Q a b 1"]
 ) -> Float[Tensor, "B Q 6 2 N"]:
     """Returns the Jacobian of each point's optical flow with respect to the camera's rotation and translation.
@@ -259,7 +260,7 @@ def _jacobian(
     return torch.stack((*rotation_terms, *translation_terms), dim=2).unflatten(2, (6, 2))
 
 
-def _solve(
+def _solve_least_squares(
     jacobian: Float[Tensor, "B Q 6 2 N"], ray_flow: Float[Tensor, "B Q 2 N"], weight: Float[Tensor, "B Q N"]
 ) -> Float[Tensor, "B Q 6"]:
     """Solves for the 6-DoF camera motion that best explains the flow, by damped and weighted least squares."""
@@ -269,8 +270,8 @@ def _solve(
     return torch.linalg.solve_ex(normal, weighted @ ray_flow.flatten(2)[..., None]).result[..., 0]
 
 
-def _cues(
-    fit: _Fit, flow: Float[Tensor, "B Q a b 2"], log_z: Float[Tensor, "B K a b 1"], scale: Float[Tensor, " B"]
+def _object_motion_cues(
+    fit: _CameraFit, flow: Float[Tensor, "B Q a b 2"], log_z: Float[Tensor, "B K a b 1"], scale: Float[Tensor, " B"]
 ) -> Float[Tensor, "B Q h w F"]:
     """Builds features that reveal moving objects: the flow and the depth change that camera motion does not explain.
 
@@ -297,7 +298,7 @@ def _cues(
     return torch.cat((cells, frame_cues[:, :, None, None].expand(*cells.shape[:-1], -1)), dim=-1)
 
 
-def _object_motion(fit: _Fit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tensor, "B Q a b 3"]:
+def _object_motion(fit: _CameraFit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tensor, "B Q a b 3"]:
     """Computes scene flow divided by depth, along the axes of the next camera.
 
     The optical flow gives the ray on which a point ends, and the network's output `learned` its distance along it.
@@ -307,7 +308,7 @@ def _object_motion(fit: _Fit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tens
     return (1 + gain) * (growth * fit.ends - fit.static) + 0.2 * STEP_UNIT * F.pad(offset[..., :2], (0, 1))
 
 
-def _chain(steps: Float[Tensor, "B Q 6"]) -> Float[Tensor, "B K 4 4"]:
+def _chain_poses(steps: Float[Tensor, "B Q 6"]) -> Float[Tensor, "B K 4 4"]:
     """Accumulates relative camera motions into `world_from_cam` poses, starting from the identity."""
     identity = torch.eye(4, device=steps.device).expand(len(steps), 4, 4)
     top = torch.cat((_rotation(steps[..., :3]), steps[..., 3:, None]), dim=-1)
@@ -366,7 +367,7 @@ def _blur(grid: Float[Tensor, "B K a b C"]) -> Float[Tensor, "B K a b C"]:
     return _filter(grid, average(rows), average(columns))
 
 
-def _enlarge(grid: Float[Tensor, "B K a b C"], size: tuple[int, int]) -> Float[Tensor, "B K H W C"]:
+def _upsample(grid: Float[Tensor, "B K a b C"], size: tuple[int, int]) -> Float[Tensor, "B K H W C"]:
     """Resizes channels-last maps to `size` by bilinear interpolation."""
     if grid.shape[2:4] == size:
         return grid

@@ -110,7 +110,7 @@ def with_scene(
     """
     frames = len(clip.rgb)
     stride = (frames - 1) // (len(keys.depth) - 1)
-    cameras = _cameras(keys.world_from_cam, keys.intrinsics, frames, stride)
+    cameras = _interpolate_cameras(keys.world_from_cam, keys.intrinsics, frames, stride)
 
     z = torch.zeros(clip.shape)
     z[::stride] = keys.depth_with_far_sky()
@@ -118,7 +118,7 @@ def with_scene(
     if geometry is not None:
         geometry = geometry.cpu().float()
         _fill_depth(z, keys, cameras, geometry[..., 0], stride)
-        flow = _both_ways(_flow(geometry, keys.key_flow().float(), min_flow_diagonals), z, 1)
+        flow = _with_backward_flow(_denormalize_flow(geometry, keys.key_flow().float(), min_flow_diagonals), z, 1)
 
     depth = Depth(z=z.numpy(), valid=z.numpy() > 0, metric=False, source=SOURCE)
     return AnnotatedClip.of(clip, depth=depth, cameras=cameras, flow=flow, scores=keys.scores)
@@ -145,7 +145,9 @@ def with_motion(
         key_scene_flow_valid=valid[::KEY_STRIDE].numpy().copy(),
         source=SOURCE,
     )
-    return clip.with_(key_flow=_both_ways(key_flow.float(), torch.from_numpy(clip.depth.z), KEY_STRIDE), motion=motion)
+    return clip.with_(
+        key_flow=_with_backward_flow(key_flow.float(), torch.from_numpy(clip.depth.z), KEY_STRIDE), motion=motion
+    )
 
 
 def with_sky(clip: AnnotatedClip, sky_logit: Float[Tensor, "K H W"]) -> AnnotatedClip:
@@ -198,7 +200,7 @@ def scene_flow_leak(scene_flow: Float[Tensor, "Q H W 3"], dynamic: Bool[Tensor, 
     return min(1.0, static_speed / max(dynamic_speed, MIN_SPEED * unit))
 
 
-def _cameras(
+def _interpolate_cameras(
     world_from_key: Float[Tensor, "K 4 4"], intrinsics: Float[Tensor, "K 4"], frames: int, stride: int
 ) -> Cameras:
     """Interpolates the cameras of every `stride`-th frame to all frames.
@@ -308,7 +310,7 @@ def flow_to_next(
     return torch.where(z[0].view(-1, height, width, 1) > MIN_DEPTH, flow, 0.0)
 
 
-def _flow(
+def _denormalize_flow(
     geometry: Float[Tensor, "T H W 3"], key_flow: Float[Tensor, "Q H W 2"], min_flow_diagonals: float
 ) -> Float[Tensor, "P H W 2"]:
     """Converts the normalized optical flow of a generated depth-and-flow video to pixels.
@@ -339,7 +341,7 @@ def _flow(
     return normalized * scale
 
 
-def _both_ways(flow: Float32[Tensor, "P H W 2"], z: Float32[Tensor, "T H W"], stride: int) -> Flow:
+def _with_backward_flow(flow: Float32[Tensor, "P H W 2"], z: Float32[Tensor, "T H W"], stride: int) -> Flow:
     backward = torch.stack([tracking.invert(step, depth)[0] for step, depth in zip(flow, z[::stride])])
     return Flow(forward=flow.numpy(), backward=backward.numpy(), stride=stride, source=SOURCE)
 

@@ -8,7 +8,7 @@ from torch import Tensor
 
 from ..config import DecoderConfig
 from . import pose
-from .dpt import TemporalDPT, sky_head
+from .dpt import TemporalDPT, build_sky_head
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 SKY_HEAD = "heads.tasks.sky."
@@ -50,7 +50,7 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     """
     with torch.device("cpu"):
         scene_flow_buffers = {name: torch.tensor([value]) for name, value in PLAIN_SCENE_FLOW_HEAD.items()}
-        weights = {**sky_head(config).state_dict(prefix=SKY_HEAD), **scene_flow_buffers, **weights}
+        weights = {**build_sky_head(config).state_dict(prefix=SKY_HEAD), **scene_flow_buffers, **weights}
     if "heads.camera_linear.weight" in weights:
         return dict(weights)
 

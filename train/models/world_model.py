@@ -24,7 +24,7 @@ from ..bases import snapshot
 from ..bases.base import Base, pretrained
 from ..config import Conditions, DecoderConfig, ModelConfig
 from ..data.latent_cache import LatentWriter
-from ..data.sample import FPS, Batch, Predicted, check_size, sent
+from ..data.sample import FPS, Batch, Predicted, check_size, copy_to_device
 from ..data.window import Window
 from ..encoding import latents, text_encoders
 from ..extensions import Slot
@@ -162,7 +162,7 @@ class Models:
     def context(self, captions: Sequence[str], image: Float[Tensor, "B H W 3"]) -> Float[Tensor, "B N D"]:
         """Encodes the context tokens for attention: the captions, and for some base models the first frame too."""
         self.activate(getattr(self.text, "encoder", None))
-        return self.base.context(sent(self.text(captions), image.device), self.extra_parts, image)
+        return self.base.context(copy_to_device(self.text(captions), image.device), self.extra_parts, image)
 
     def with_text_encoder(self) -> "Models":
         """Returns the model with its text embedding cache replaced by the encoder that wrote it.
@@ -279,8 +279,10 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         torch.manual_seed(config.seed)
         vae, transformer = base.networks(source, uncached)
         if config.text.kind == "cached" and has_new_text:
-            _text(uncached, base, folder)  # the random weights that follow must be those of a run without the cache
-        text = _text(config, base, folder)
+            _build_text_encoder(
+                uncached, base, folder
+            )  # the random weights that follow must be those of a run without the cache
+        text = _build_text_encoder(config, base, folder)
 
         transformer, condition_weights = dit.remove_conditions(
             transformer, trained[1].conditions if trained else Conditions()
@@ -353,7 +355,7 @@ def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
     if config.text.kind == "cached":
         raise InputError("model.text.kind is cached, but writing the cache needs a text encoder: set it to t5 or bytes")
     if config.text.kind == "t5" and bases.is_published(config.base):
-        return _text(config, bases.find(config.base), Path(snapshot.without_address(config.base)))
+        return _build_text_encoder(config, bases.find(config.base), Path(snapshot.without_address(config.base)))
     return build(config).text  # random weights depend on all that is drawn before them
 
 
@@ -388,7 +390,7 @@ def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -
     return dpt
 
 
-def _text(config: ModelConfig, base: Base, folder: Path) -> text_encoders.TextEncoder:
+def _build_text_encoder(config: ModelConfig, base: Base, folder: Path) -> text_encoders.TextEncoder:
     """Builds the configured text encoder: an embedding cache, the base model's T5, or a tiny byte-level T5.
 
     The byte-level T5 is loaded from `folder` if it was saved there, and otherwise gets random weights.

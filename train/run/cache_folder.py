@@ -98,6 +98,6 @@ def reserved_bytes(folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, mo
     needed_bytes = memory.checkpoint_bytes(recipe, models) + memory.model_bytes(models)
     if isinstance(run_folder, Path):
         # The checkpoints of an earlier phase can be much smaller than the ones that will replace them.
-        saved_bytes = sum(sum(files.sizes(path).values()) for path in checkpoints.committed(checkpoint_folder))
+        saved_bytes = sum(sum(files.sizes(path).values()) for path in checkpoints.list_committed(checkpoint_folder))
         needed_bytes = max(needed_bytes, memory.on_disk(recipe, models) - saved_bytes)
     return margin + needed_bytes

@@ -88,12 +88,12 @@ class Loader:
         """Yields the batches from a step to the end of its phase. Close the generator to end the decoding workers."""
         steps = range(first_step, phase.steps.stop)
         pin = self.world.device.type == "cuda" and not self.data.reading.keep
-        with closing(reader.batches(self._samples(phase, steps, self.data.reading), pin=pin)) as loaded:
+        with closing(reader.batches(self._build_dataset(phase, steps, self.data.reading), pin=pin)) as loaded:
             yield from (self._next_batch(phase, loaded) for _ in steps)
 
     def peek(self, phase: ScheduledPhase, steps: range) -> Iterator[Iterator[MicroBatch]]:
         """Yields the batches of these steps without workers or prefetching, for a caller that may need only the first."""
-        samples = self._samples(phase, steps, self.data.reading.changed(ahead=1))
+        samples = self._build_dataset(phase, steps, self.data.reading.changed(ahead=1))
         loaded = map(samples.__getitem__, range(len(samples)))
         return (self._next_batch(phase, loaded) for _ in steps)
 
@@ -112,7 +112,7 @@ class Loader:
             self.latents.finish()
         self.latents = None
 
-    def _samples(self, phase: ScheduledPhase, steps: range, reading: Reading) -> reader.Samples:
+    def _build_dataset(self, phase: ScheduledPhase, steps: range, reading: Reading) -> reader.Samples:
         """Builds the dataset that loads this rank's micro-batches for the given steps of a phase."""
         stages = self.stages if reading.keep else [phase.stage]  # samples that stay in memory serve all phases
         needs_pixels = any(isinstance(stage, Rendering) for stage in stages)

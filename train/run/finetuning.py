@@ -51,7 +51,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         motion_words=base_recipe.motion_words,
         # the frame rate is that of the new clips
         model=trained[1].changed(base=base, fps=None, conditions=origin.with_dropout(trained[1].conditions)),
-        phases=tuple(map(_shorten, phases.values())),
+        phases=tuple(map(_adapt_for_finetuning, phases.values())),
         adam=base_recipe.adam,
         # A model that was too small for loader workers still is. Otherwise, their number depends on this machine.
         reading=Reading(workers=0 if base_recipe.reading.workers == 0 else None),
@@ -79,7 +79,7 @@ def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
     )
 
 
-def _shorten(phase: Phase) -> Phase:
+def _adapt_for_finetuning(phase: Phase) -> Phase:
     """Turns a phase of the base model's training into a fine-tuning phase, with capped steps and learning rate."""
     stage = phase.stage
     if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):

@@ -37,7 +37,7 @@ _MISSING_WINDOW = np.dtype([("num_bytes", "i8"), ("range_index", "i4"), ("positi
 """A window that the cache lacks. There can be millions, so they are kept in an array."""
 
 
-def pays(num_missing_windows: float, num_samples: int) -> bool:
+def is_worthwhile(num_missing_windows: float, num_samples: int) -> bool:
     """Decides whether to encode the missing windows before the steps, instead of during them."""
     return num_missing_windows <= MAX_MISSING_SHARE * num_samples
 
@@ -91,7 +91,7 @@ class PreEncoder:
             f"The latent cache {folder} will grow by {latent_cache.describe_bytes(needed_bytes)}, "
             f"for the latents and first frames of {number(len(missing), 'window')}."
         )
-        if not pays(len(missing), sum(len(stream_range.positions) for stream_range in ranges)):
+        if not is_worthwhile(len(missing), sum(len(stream_range.positions) for stream_range in ranges)):
             self.state.log.note("caching", f"{growth} They are encoded during the steps.", windows=len(missing))
             return
 

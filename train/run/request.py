@@ -68,8 +68,8 @@ class Command(BaseModel):
         if config.is_file_name(recipe) and not paths.is_same(recipe, files.join(run, "recipe.yaml")):
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
         return cls(
-            outs=_names(outs),
-            places=_places(outs),
+            outs=_normalize_folders(outs),
+            places=_resolve_folders(outs),
             recipe=recipe,
             options=list(options),
             back_to=back_to,
@@ -84,15 +84,15 @@ class Command(BaseModel):
         return (
             (self.recipe == earlier.recipe or both_name_the_runs_recipe)
             and all(map(_is_same_option, self.options, earlier.options))
-            and self._has_outs_of(earlier)
+            and self._has_same_datasets(earlier)
         )
 
-    def _has_outs_of(self, earlier: "Command") -> bool:
+    def _has_same_datasets(self, earlier: "Command") -> bool:
         """Checks whether this command names the same dataset folders as an earlier one.
 
         Equal spellings count too, because a job may be requeued on a machine that mounts the folders elsewhere.
         """
-        if self.outs == earlier.outs or self.places == (earlier.places or _places(earlier.outs)):
+        if self.outs == earlier.outs or self.places == (earlier.places or _resolve_folders(earlier.outs)):
             return True
         if earlier.places or len(self.outs) != len(earlier.outs):
             return False
@@ -102,7 +102,7 @@ class Command(BaseModel):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Start:
+class StartingPoint:
     """The checkpoint from which a run starts or resumes, and the options that have changed since it was saved."""
 
     checkpoint: AnyPath | None
@@ -133,8 +133,8 @@ class Request:
     def command(self) -> Command:
         """The user's command line, or an equivalent one if `train` was called from Python."""
         return self.typed or Command(
-            outs=_names(self.outs),
-            places=_places(self.outs),
+            outs=_normalize_folders(self.outs),
+            places=_resolve_folders(self.outs),
             recipe=config.digest(self.recipe.model_dump(mode="json")),
             back_to=self.back_to,
         )
@@ -148,7 +148,7 @@ class Request:
         """Explains to the user that `--back-to` is ignored, because the same command has rewound the run before."""
         return (
             f"The same command has gone back to step {self.back_to} before, so `--back-to` is ignored this time. "
-            f"To go back again, change the command, for example by adding `{terminal.command(*self._no_change())}`."
+            f"To go back again, change the command, for example by adding `{terminal.command(*self._no_op_argument())}`."
         )
 
     def is_done(self) -> bool:
@@ -158,22 +158,22 @@ class Request:
         checkpoint to continue from.
         """
         history = record.of_model(self.run / "model")
-        if history is None or max(self._steps(), default=0) > history.step or self._goes_back():
+        if history is None or max(self._list_saved_steps(), default=0) > history.step or self._should_rewind():
             return False
 
-        self._check(history)
+        self._check_compatible(history)
         if history.step < self.recipe.num_steps and not any(self.run.glob(f"checkpoints/*/{checkpoints.STATE}")):
             raise InputError(
                 f"{self.run}: this run has no checkpoint to continue from. {self._advise_new_run(history)}"
             )
         return history.step == self.recipe.num_steps
 
-    def start(self, world: World | None = None) -> Start:
+    def start(self, world: World | None = None) -> StartingPoint:
         """Chooses the checkpoint to resume from, if any, and applies the requested options to its training history.
 
         Raises InputError if the options conflict with the steps that are done. With a `world`, every rank must call it.
         """
-        goes_back = self._goes_back()
+        goes_back = self._should_rewind()
         path = self._find_checkpoint(goes_back, world)
         if path is None:
             new_history = TrainingHistory(
@@ -183,32 +183,39 @@ class Request:
                 base_replaces_defaults=False,
                 encodes_whole_batches=False,
             )
-            return Start(checkpoint=None, record=new_history, goes_back=goes_back)
+            return StartingPoint(checkpoint=None, record=new_history, goes_back=goes_back)
 
         history = record.of_checkpoint(path)
-        self._check(history)
-        changes = self._changes(history)
-        amendments = self._amendments(history)
+        self._check_compatible(history)
+        changes = self._find_changes(history)
+        amendments = self._find_amendments(history)
 
         index = history.recipe.phase_at(history.step - 1).index
         health = history.health
-        updates: dict[str, Any] = {"recipe": self._recipe_for(history), "selection": self.selection, "back_to": None}
+        updates: dict[str, Any] = {
+            "recipe": self._resolve_recipe(history),
+            "selection": self.selection,
+            "back_to": None,
+        }
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
             updates |= {"damaged": {}}
         if self.recipe.divergence > history.recipe.divergence:  # the next step is judged by the new threshold
             health.num_diverged = 0
 
         # Other data or another loss function makes the earlier losses useless for detecting divergence.
-        if any(option.startswith(f"phases.{index}.stage") or _declared(option) is Change.DATA for option in amendments):
+        if any(
+            option.startswith(f"phases.{index}.stage") or _get_change_policy(option) is Change.DATA
+            for option in amendments
+        ):
             kind = history.recipe.phases[index].stage.kind
             health = health.for_other_loss(kind, kind)
 
-        return Start(
+        return StartingPoint(
             checkpoint=path,
             record=history.model_copy(update=updates | {"health": health, "pins": pins.read(self.run) | history.pins}),
             goes_back=goes_back,
-            changes=_in_words(changes),
-            amendments=_in_words(amendments),
+            changes=_describe_changes(changes),
+            amendments=_describe_changes(amendments),
         )
 
     def advise_going_back(self, step: int, phase: ScheduledPhase) -> str:
@@ -217,53 +224,53 @@ class Request:
         with suppress(InputError):  # step 0 has no checkpoint
             if self._changes_data(record.of_checkpoint(self.run / "checkpoints" / f"{step:08d}")):
                 options.append("allow_other_selection=true")
-        words = *self._back_to_words(step, options), *(word for option in options for word in ("--set", option))
-        return f"To go back to step {step} with a tenth of the learning rate, run `{self._command(str(self.run), *words)}`."
+        words = *self._rewind_arguments(step, options), *(word for option in options for word in ("--set", option))
+        return f"To go back to step {step} with a tenth of the learning rate, run `{self._format_command(str(self.run), *words)}`."
 
     def _find_checkpoint(self, goes_back: bool, world: World | None) -> AnyPath | None:
         """Returns the checkpoint to resume from: that of `--back-to`, or the newest intact one. None means step 0."""
-        needs_checkpoint = bool(self.back_to if goes_back else self._steps())
+        needs_checkpoint = bool(self.back_to if goes_back else self._list_saved_steps())
         if not needs_checkpoint:
             return None
 
         try:
             return checkpoints.find(self.run / "checkpoints", self.back_to if goes_back else None, world)
         except checkpoints.AllDamaged as error:
-            words = self._back_to_words(0, self.command.options)
+            words = self._rewind_arguments(0, self.command.options)
             raise InputError(f"{error}. To train again from the start, add `{terminal.command(*words)}`.") from None
 
-    def _steps(self) -> list[int]:
-        return [int(path.name) for path in checkpoints.committed(self.run / "checkpoints")]
+    def _list_saved_steps(self) -> list[int]:
+        return [int(path.name) for path in checkpoints.list_committed(self.run / "checkpoints")]
 
-    def _went_back(self) -> Command | None:
+    def _read_last_rewind(self) -> Command | None:
         path = self.run / WENT_BACK
         return Command.model_validate_json(path.read_bytes()) if path.exists() else None
 
-    def _goes_back(self) -> bool:
+    def _should_rewind(self) -> bool:
         """Decides whether to rewind the run to the step given by `--back-to`.
 
         A command rewinds the run only once, so that a requeued job does not discard its own progress.
         """
         if self.back_to is None:
             return False
-        if last_rewind := self._went_back():
+        if last_rewind := self._read_last_rewind():
             return not self.command.repeats(last_rewind)
 
         # Release 2dfab80 recorded only the step, in its checkpoints.
-        saved_checkpoints = checkpoints.committed(self.run / "checkpoints")
+        saved_checkpoints = checkpoints.list_committed(self.run / "checkpoints")
         if saved_checkpoints:
             with suppress(InputError):
                 history = record.of_checkpoint(saved_checkpoints[-1])
-                return history.back_to != self.back_to or bool(self._changes(history).keys() - {"the selection"})
+                return history.back_to != self.back_to or bool(self._find_changes(history).keys() - {"the selection"})
         return True
 
-    def _back_to_words(self, step: int, options: Sequence[str]) -> list[str]:
+    def _rewind_arguments(self, step: int, options: Sequence[str]) -> list[str]:
         """Returns the arguments that rewind the run to `step`, even if a command with these options already has."""
-        last_rewind = self._went_back()
+        last_rewind = self._read_last_rewind()
         is_repeated = last_rewind is not None and (last_rewind.back_to, last_rewind.options) == (step, list(options))
-        return ["--back-to", str(step), *(self._no_change() if is_repeated else ())]
+        return ["--back-to", str(step), *(self._no_op_argument() if is_repeated else ())]
 
-    def _no_change(self) -> tuple[str, str]:
+    def _no_op_argument(self) -> tuple[str, str]:
         """Returns a `--set` argument without effect, which keeps a command from counting as a repetition."""
         return "--set", f"seed={self.recipe.seed}"
 
@@ -277,7 +284,7 @@ class Request:
         has_same_base = saved is not None and saved.model.base == self.recipe.model.base
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
-    def _recipe_for(self, history: TrainingHistory) -> TrainRecipe:
+    def _resolve_recipe(self, history: TrainingHistory) -> TrainRecipe:
         """Returns the requested recipe for a resumed run, with the model options that it inherited from its base."""
         recipe = self.recipe
         if recipe.model == history.recipe.model:
@@ -291,27 +298,31 @@ class Request:
         return origin.inherit(recipe, self._base, history.recipe.model)
 
     def _changes_data(self, history: TrainingHistory) -> bool:
-        return any(_declared(option) is Change.DATA for option in self._changes(history))
+        return any(_get_change_policy(option) is Change.DATA for option in self._find_changes(history))
 
-    def _changes(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
+    def _find_changes(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
         """Returns the saved and the requested value of each changed option, and of the selection if it changed."""
-        changes = config.differences(_options(history.recipe), _options(self._recipe_for(history)))
+        changes = config.differences(_recipe_to_dict(history.recipe), _recipe_to_dict(self._resolve_recipe(history)))
         if history.selection not in (None, self.selection):
             changes["the selection"] = (history.selection[:8], self.selection[:8])
         return changes
 
-    def _amendments(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
+    def _find_amendments(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
         """Returns the changes that affect what the model learns."""
-        return {option: pair for option, pair in self._changes(history).items() if _declared(option) is not Change.FREE}
+        return {
+            option: pair
+            for option, pair in self._find_changes(history).items()
+            if _get_change_policy(option) is not Change.FREE
+        }
 
-    def _conflicts(self, history: TrainingHistory) -> Iterator[tuple[str, str]]:
+    def _find_conflicts(self, history: TrainingHistory) -> Iterator[tuple[str, str]]:
         """Yields each changed option that cannot be applied to the resumed run, together with the reason.
 
         A change is refused if it would alter the meaning of a step that is done, or if it would apply to no step.
         """
         current = history.recipe.phase_at(history.step - 1)
-        for option in self._amendments(history):
-            change = _declared(option)
+        for option in self._find_amendments(history):
+            change = _get_change_policy(option)
             if option.startswith("phases."):
                 index = int(option.split(".")[1])
                 steps_done = history.step - current.steps.start
@@ -341,22 +352,24 @@ class Request:
             elif change is Change.DATA and not self.recipe.allow_other_selection:
                 yield option, "a run keeps its data unless you set allow_other_selection=true"
 
-    def _check(self, history: TrainingHistory) -> None:
+    def _check_compatible(self, history: TrainingHistory) -> None:
         """Raises InputError if the requested options conflict with those that the run was trained with.
 
         The message names one conflict, and suggests the command that the user probably meant.
         """
-        conflicts = dict(self._conflicts(history))
+        conflicts = dict(self._find_conflicts(history))
         if not conflicts:
             return
 
         # Options that can never change come first, because only a new run can apply them.
         fixed_options = [
-            option for option in conflicts if _declared(option) is Change.FIXED and not option.startswith("phases.")
+            option
+            for option in conflicts
+            if _get_change_policy(option) is Change.FIXED and not option.startswith("phases.")
         ]
         option = (fixed_options or list(conflicts))[0]
 
-        old, new = self._changes(history)[option]
+        old, new = self._find_changes(history)[option]
         difference = f"with {option}={to_inline_yaml(old)}, and the command asks for {to_inline_yaml(new)}"
         if option == "the selection":
             difference = f"on another selection of clips than the one that is now in {', '.join(self.outs)}"
@@ -375,21 +388,21 @@ class Request:
         # The advised command starts from the options of the run's last start, which may be newer than the checkpoint.
         recipe_file = self.run / "recipe.yaml"
         saved = config.load(TrainRecipe, recipe_file) if recipe_file.exists() else history.recipe
-        options = self._as_options(history, saved)
+        options = self._to_set_arguments(history, saved)
         append = ["--set", f"phases.{len(saved.phases)}={to_inline_yaml(phase)}"]
         if self._changes_data(history):
             options += ["--set", "allow_other_selection=true"]
 
-        if _declared(option) is Change.DATA:
-            if saved.num_steps <= max(history.step, *self._steps(), 0):
+        if _get_change_policy(option) is Change.DATA:
+            if saved.num_steps <= max(history.step, *self._list_saved_steps(), 0):
                 options += append
-            return f"To continue on the new data, run `{self._command(str(self.run), *options)}`."
+            return f"To continue on the new data, run `{self._format_command(str(self.run), *options)}`."
 
         step = self._find_last_compatible_step()
         return (
-            f"To train further, append a phase with `{self._command(str(self.run), *options, *append)}`. "
+            f"To train further, append a phase with `{self._format_command(str(self.run), *options, *append)}`. "
             f"To discard the steps after step {step} instead, add "
-            f"`{terminal.command(*self._back_to_words(step, self.command.options))}` to your command."
+            f"`{terminal.command(*self._rewind_arguments(step, self.command.options))}` to your command."
         )
 
     def _suggest_extra_phase(self, history: TrainingHistory, option: str) -> dict[str, Any]:
@@ -410,9 +423,9 @@ class Request:
     def _find_last_compatible_step(self) -> int:
         """Returns the step of the newest checkpoint that can be resumed with the requested options, or else 0."""
         step = 0
-        for path in checkpoints.committed(self.run / "checkpoints"):
+        for path in checkpoints.list_committed(self.run / "checkpoints"):
             with suppress(InputError):  # the checkpoint is damaged
-                if not any(self._conflicts(record.of_checkpoint(path))):
+                if not any(self._find_conflicts(record.of_checkpoint(path))):
                     step = int(path.name)
         return step
 
@@ -423,21 +436,29 @@ class Request:
 
         # An unfinished run must first export a checkpoint as a model.
         if not paths.of(model).exists():
-            model = _unused(f"{self.run}-model")
-            healthy_steps = checkpoints.kept(self.run / "checkpoints")[-1:] if history.health.num_diverged else []
+            model = _find_unused_path(f"{self.run}-model")
+            healthy_steps = (
+                checkpoints.list_kept_steps(self.run / "checkpoints")[-1:] if history.health.num_diverged else []
+            )
             words = "publish", str(self.run), model, *(f"--step={number}" for number in healthy_steps)
             export_advice = f"`{terminal.command('worldreel', *words)}`, then "
 
-        options = "--recipe", f"{self.run}/recipe.yaml", "--set", f"model.base={model}", *self._as_options(history)
-        return f"You can start a new run from its model with {export_advice}`{self._command(_unused(str(self.run)), *options)}`."
+        options = (
+            "--recipe",
+            f"{self.run}/recipe.yaml",
+            "--set",
+            f"model.base={model}",
+            *self._to_set_arguments(history),
+        )
+        return f"You can start a new run from its model with {export_advice}`{self._format_command(_find_unused_path(str(self.run)), *options)}`."
 
-    def _as_options(self, history: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
+    def _to_set_arguments(self, history: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
         """Returns the `--set` arguments that turn a saved recipe into the requested one, apart from its phases.
 
         The saved recipe is `saved`, or else the one in `history`.
         """
-        options = _options(self._recipe_for(history))
-        changes = config.differences(_options(saved or history.recipe), options)
+        options = _recipe_to_dict(self._resolve_recipe(history))
+        changes = config.differences(_recipe_to_dict(saved or history.recipe), options)
 
         # Model options are set one by one, and other sections as a whole.
         names = {option.partition(".")[0] for option in changes} - {"phases", "model", "allow_other_selection"}
@@ -445,11 +466,11 @@ class Request:
         changed |= {option: new for option, (_, new) in changes.items() if option.startswith("model.")}
         return [word for option, value in changed.items() for word in ("--set", f"{option}={to_inline_yaml(value)}")]
 
-    def _command(self, *words: str) -> str:
+    def _format_command(self, *words: str) -> str:
         return terminal.command("worldreel", "train", *self.outs, *words, *self.command.launch)
 
 
-def _names(dataset_folders: Sequence[str]) -> list[str]:
+def _normalize_folders(dataset_folders: Sequence[str]) -> list[str]:
     """Normalizes and sorts dataset folders. Credentials are removed from URLs, because they may be renewed."""
     return sorted(
         files.absolute(folder).rstrip("/") if "://" in folder else os.path.normpath(folder)
@@ -457,7 +478,7 @@ def _names(dataset_folders: Sequence[str]) -> list[str]:
     )
 
 
-def _places(dataset_folders: Sequence[str]) -> list[str]:
+def _resolve_folders(dataset_folders: Sequence[str]) -> list[str]:
     return sorted(map(paths.canonical, dataset_folders))
 
 
@@ -467,13 +488,13 @@ def _is_same_option(left: str, right: str) -> bool:
     return name == other_name and paths.is_same(value, other_value)
 
 
-def _unused(path: str) -> str:
+def _find_unused_path(path: str) -> str:
     """Returns the first of PATH, PATH-2, PATH-3 and so on that does not exist."""
     names = (f"{path}-{number}" if number > 1 else path for number in count(1))
     return next(name for name in names if not paths.of(name).exists())
 
 
-def _declared(option: str) -> Change:
+def _get_change_policy(option: str) -> Change:
     """Looks up whether an option, such as `phases.0.steps`, may change when a run is resumed.
 
     Each option of a phase or of the model has its own `Change` annotation. Other options have that of their section in
@@ -491,13 +512,13 @@ def _declared(option: str) -> Change:
     return next((mark for mark in field.metadata if isinstance(mark, Change)), Change.FIXED)
 
 
-def _options(recipe: TrainRecipe) -> dict[str, Any]:
+def _recipe_to_dict(recipe: TrainRecipe) -> dict[str, Any]:
     """Converts a recipe to a dictionary with the phases keyed by index, so that they can be compared one by one."""
     options = recipe.model_dump(mode="json")
     return options | {"phases": {str(index): phase for index, phase in enumerate(options["phases"])}}
 
 
-def _in_words(changes: dict[str, tuple[Any, Any]]) -> str:
+def _describe_changes(changes: dict[str, tuple[Any, Any]]) -> str:
     """Describes changed options for the log, as in "batch was 8, is 16; phases.3 is new"."""
     descriptions = []
     for option, (old, new) in changes.items():

@@ -39,10 +39,10 @@ def fill(recipe: TrainRecipe, run_folder: str) -> TrainRecipe:
     del values["allow_other_selection"]  # that permission was given for one change
     filled = precedence.fill(recipe, values)
     if note := precedence.describe_kept(run_folder, recipe, filled):
-        say(note)
+        log_on_first_rank(note)
     return filled
 
 
-def say(sentence: str) -> None:
+def log_on_first_rank(sentence: str) -> None:
     if os.environ.get("RANK", "0") == "0":
         log.info(sentence)

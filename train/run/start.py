@@ -37,7 +37,7 @@ from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
 from .preflight import checks, overview
-from .request import WENT_BACK, Command, Request, Start
+from .request import WENT_BACK, Command, Request, StartingPoint
 from .state import RunState
 from .trainer import Outcome, Trainer
 
@@ -76,7 +76,7 @@ def start_run(
         checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
         world.on_first(lambda: checks.check_folders(dataset_folders, run, unlabeled=recipe.unlabeled))
-        world.on_first(lambda: export.settle(run_folder))
+        world.on_first(lambda: export.recover_interrupted_upload(run_folder))
 
         selection = checks.open_selection(recipe, dataset_folders, run_folder, world)
         data = checks.open_data(recipe, dataset_folders, selection)
@@ -101,7 +101,7 @@ def start_run(
             lambda: stack.enter_context(output.write(run_folder, kinds.TRAINING, working=WORKING))
         )
         world.on_first(lambda: checkpoints.upgrade_all(run_folder / "checkpoints"))
-        checkpoints.send_unsent(run_folder / "checkpoints", world)
+        checkpoints.upload_leftovers(run_folder / "checkpoints", world)
         trainer = _build_trainer(request, data, world, locked_folder, stop, show)
         stack.callback(trainer.close)
         try:
@@ -133,7 +133,7 @@ def _build_trainer(
     networks = _load_networks(start, request.run, data, world)
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())
-    world.on_first(lambda: lineage.remember(state.record, state.folder, data.folders))
+    world.on_first(lambda: lineage.record_training_data(state.record, state.folder, data.folders))
     trainer = Trainer(state, networks, _build_loader(state, data, networks.models), recipe.adam)
     validation_stream = data.open_validation_stream(recipe.sizes)
     held_out = None if "validation" in recipe.splits else validation_stream
@@ -152,7 +152,7 @@ def _build_trainer(
         images.PredictionsImage(state, networks, data, held_out),
         checkpointing.CheckpointCommit(state),
     )
-    world.on_first(lambda: _announce(state, data, networks.models))
+    world.on_first(lambda: _report_start(state, data, networks.models))
     return trainer
 
 
@@ -187,11 +187,11 @@ def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
     return loader
 
 
-def _load_networks(start: Start, run_folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
+def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
     """Builds the networks from the base model, then runs the preflight checks or restores the run's checkpoint."""
     history = start.record
     recipe = history.recipe
-    _complete_record(history, run_folder, data, world)
+    _record_base_and_data(history, run_folder, data, world)
     checks.check_sizes(pins.locate(recipe, run_folder, history.pins))
     with nullcontext() if world.is_first else torch.device("meta"):  # the first rank sends its weights to the others
         models = export.build(run_folder, history)
@@ -213,7 +213,9 @@ def _load_networks(start: Start, run_folder: paths.AnyPath, data: Data, world: p
     return networks
 
 
-def _complete_record(history: TrainingHistory, run_folder: paths.AnyPath, data: Data, world: parallel.World) -> None:
+def _record_base_and_data(
+    history: TrainingHistory, run_folder: paths.AnyPath, data: Data, world: parallel.World
+) -> None:
     """Pins the version of the base model, and stores the metadata that the trained model will need in `history`.
 
     That is the origin of the weights, the frame rate, the sample sizes, and the base's range of camera motion.
@@ -229,7 +231,7 @@ def _complete_record(history: TrainingHistory, run_folder: paths.AnyPath, data: 
         history.camera_range = camera_range.inherit(pins.locate(history.recipe, run_folder, history.pins).model.base)
 
 
-def _announce(state: RunState, data: Data, models: Models) -> None:
+def _report_start(state: RunState, data: Data, models: Models) -> None:
     """Logs the start of training, and prints an overview of the run with warnings about its data."""
     step = state.step
     request = state.request

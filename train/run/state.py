@@ -13,7 +13,7 @@ from ..step.step import Step
 from .checkpoint import checkpoints, export, history, pins
 from .monitoring import preview
 from .monitoring.log import Log
-from .request import Request, Start
+from .request import Request, StartingPoint
 
 
 @dataclass
@@ -24,7 +24,7 @@ class RunState:
     """
 
     request: Request
-    start: Start
+    start: StartingPoint
     world: World
     target: Output | None
     """The locked run folder. Only the first rank has it."""
@@ -63,7 +63,7 @@ class RunState:
         )
 
         if newest_step > self.step:
-            self._warn_missing(newest_step)
+            self._warn_of_missing_checkpoint(newest_step)
         if self.step and self.record.targets < targets.VERSION:
             self._begin_corrected_targets()
         self.record.targets = targets.VERSION
@@ -138,7 +138,7 @@ class RunState:
             self.request.remember()  # last: if the process is killed before, the same command completes the way back
         return newest_step
 
-    def _warn_missing(self, step: int) -> None:
+    def _warn_of_missing_checkpoint(self, step: int) -> None:
         sentence = (
             f"{self.checkpoints.folder}: the checkpoint of step {step} is missing or damaged, so training starts at "
             f"step {self.step}. "

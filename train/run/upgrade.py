@@ -63,7 +63,7 @@ def fill_missing(name: str, tensor: Tensor) -> None:
         tensor.fill_(value)
 
 
-def add_record(state: dict[str, Any], run_folder: AnyPath) -> dict[str, Any]:
+def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str, Any]:
     """Adds the list of trained phases to the metadata of a checkpoint that is too old to have one.
 
     Releases up to 53f2311 did not store it, so it is reconstructed from the recipe and the run's event log.
@@ -95,7 +95,7 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
     state["recipe"] = load(TrainRecipe, state["recipe"]).model_dump(mode="json")
     state["selection"] = None  # that release hashed selections differently
 
-    reader = _Reader(path)
+    reader = _SafeCheckpointReader(path)
     entries = {
         name: torch.empty(entry.size, dtype=entry.properties.dtype)
         for name, entry in reader.read_metadata().state_dict_metadata.items()
@@ -132,7 +132,7 @@ def _upgrade_decoder_in(tensors: dict[str, Tensor], config: DecoderConfig) -> No
                 moment *= factor.view(shape)
 
 
-class _Reader(dcp.FileSystemReader):
+class _SafeCheckpointReader(dcp.FileSystemReader):
     """Reads a torch distributed checkpoint with a restricted unpickler, so that its metadata cannot run code."""
 
     def read_metadata(self, *args: Any, **kwargs: Any) -> Any:
@@ -143,7 +143,7 @@ class _Reader(dcp.FileSystemReader):
         path = Path(self.path) / ".metadata"
         try:
             with path.open("rb") as file:
-                metadata = _Harmless(file).load()
+                metadata = _RestrictedUnpickler(file).load()
         except Exception as error:  # damaged bytes can raise nearly everything
             raise InputError(
                 f"{path}: this checkpoint metadata is damaged, or was not written by worldreel ({error})."
@@ -152,7 +152,7 @@ class _Reader(dcp.FileSystemReader):
         return metadata
 
 
-class _Harmless(pickle.Unpickler):
+class _RestrictedUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) not in _ALLOWED_GLOBALS:
             raise InputError(f"the file refers to the Python object {module}.{name}, which does not belong there")

@@ -16,7 +16,7 @@ from ...shared.errors import InputError
 from ..bases import diffusion
 from ..config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from ..data.noise import Noise
-from ..data.sample import Batch, sent, unit
+from ..data.sample import Batch, copy_to_device, normalize_rgb
 from ..encoding import latents
 from ..encoding.geometry import geometry_video
 from ..extensions import Slot
@@ -73,37 +73,43 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             total = autoencoder.reconstruction(stage, models, batch, noise)
             losses = {"reconstruction": total}
         case Generator():
-            losses = _among_labeled(denoise(stage, models, batch, noise).losses, stage, models, batch)
+            losses = _rescale_to_labeled(denoise(stage, models, batch, noise).losses, stage, models, batch)
             total = _sum(losses)
         case Decoder():
             only_branch = stage.trains == "motion_branch"
             predicted = models.dpt(clean(models, batch), only_branch=only_branch)
             losses = terms.decoding(stage.decoding, predicted, subsample.halve(batch, noise) if only_branch else batch)
-            losses = _among_labeled(losses, stage, models, batch)
+            losses = _rescale_to_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.decoding, losses)
         case Joint():
-            losses, total = _joint(stage, models, batch, noise)
+            losses, total = _joint_losses(stage, models, batch, noise)
         case SelfSupervised():
             losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
-            losses = _among_labeled(losses, stage, models, batch)
+            losses = _rescale_to_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.supervision, losses)
         case Rendering():
-            losses = _among_labeled(RENDERER_LOSSES.get()(stage, models, batch, noise), stage, models, batch)
+            losses = _rescale_to_labeled(RENDERER_LOSSES.get()(stage, models, batch, noise), stage, models, batch)
             total = _sum(losses)
-    return _means(losses, total, batch, total_weight)
+    return _average_over_batch(losses, total, batch, total_weight)
 
 
 def divisors(names: Iterable[str], stage: Stage, models: Models, batch: Batch) -> Losses:
     """Returns the batch's weight in each loss's mean over several steps. Samples without its labels add nothing."""
-    return {name: (batch.weight * _factor(stage.labels_of(name, models.config), batch)).sum() for name in names}
+    return {
+        name: (batch.weight * _labeled_sample_weights(stage.labels_of(name, models.config), batch)).sum()
+        for name in names
+    }
 
 
-def _among_labeled(losses: Losses, stage: Stage, models: Models, batch: Batch) -> Losses:
+def _rescale_to_labeled(losses: Losses, stage: Stage, models: Models, batch: Batch) -> Losses:
     """Scales each loss so that its mean over all samples of the step is the mean over those that have its labels."""
-    return {name: loss * _factor(stage.labels_of(name, models.config), batch) for name, loss in losses.items()}
+    return {
+        name: loss * _labeled_sample_weights(stage.labels_of(name, models.config), batch)
+        for name, loss in losses.items()
+    }
 
 
-def _factor(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
+def _labeled_sample_weights(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
     """Returns per-sample factors that turn a mean over all samples into a mean over those that have these labels.
 
     A factor is 0 if the sample lacks a label, and otherwise the step's number of samples over that of labeled ones.
@@ -115,7 +121,7 @@ def _factor(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
     return has_labels * (len(batch.unusable_in_step) / max(num_labeled, 1))
 
 
-def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:
+def _joint_losses(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:
     """Computes the losses for training the diffusion transformer and the geometry decoder together.
 
     The decoder reads the predicted clean latent. Returns the per-sample losses by name, and their total L_diff + ᾱ_t
@@ -123,9 +129,11 @@ def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Lo
     """
     denoised = denoise(stage, models, batch, noise)
     predicted = models.dpt(models.decoder_input(denoised.x0))
-    denoising = _among_labeled(denoised.losses, stage, models, batch)
-    decoding = _among_labeled(terms.decoding(stage.decoding, predicted, batch), stage, models, batch)
-    regularizing = _among_labeled(terms.regularizing(stage.regularizing, predicted, batch, noise), stage, models, batch)
+    denoising = _rescale_to_labeled(denoised.losses, stage, models, batch)
+    decoding = _rescale_to_labeled(terms.decoding(stage.decoding, predicted, batch), stage, models, batch)
+    regularizing = _rescale_to_labeled(
+        terms.regularizing(stage.regularizing, predicted, batch, noise), stage, models, batch
+    )
 
     geometry = torch.zeros_like(denoised.signal)
     if decoding:
@@ -162,7 +170,7 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
 
     x0 = models.base.with_image(_sample_latents(models, encoded, noise), image)
     t = noise.times(len(models.alpha_bar), x0, stage.least_time)
-    signal = sent(models.alpha_bar, x0.device)[t]
+    signal = copy_to_device(models.alpha_bar, x0.device)[t]
     eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
     xt = diffusion.add_noise(x0, eps, signal)
     target = diffusion.velocity(x0, eps, signal)
@@ -204,12 +212,12 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     Of the RGB and geometry videos, the one that the decoder does not read is encoded only if the cache will keep it.
     """
     if batch.encoded is None and (models.cache is None or models.cache.is_full):
-        return _encode_once(models, batch)
+        return _encode_decoder_input(models, batch)
     encoded = models.latents(batch)
     return encoded.rgb.mean if models.dpt.config.reads == "rgb" else encoded.geometry.mean
 
 
-def _encode_once(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
+def _encode_decoder_input(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """Encodes the geometry decoder's input videos with the VAE, reusing latents that are kept in memory.
 
     Each sample is encoded alone, so that the result is bit-identical to the latent cache's. Only runs that an earlier
@@ -226,19 +234,23 @@ def _encode_once(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
         for window, video in zip(windows, _decoder_video(models, batch).split(1)):
             if window not in kept_latents:
                 kept_latents[window] = latents.encode(models.vae, video).mean.cpu()
-    return sent(torch.cat([kept_latents[window] for window in windows]), batch.weight.device)
+    return copy_to_device(torch.cat([kept_latents[window] for window in windows]), batch.weight.device)
 
 
 def _decoder_video(models: Models, batch: Batch) -> Float[Tensor, "B T H W 3"]:
     """The video whose latent the decoder reads."""
-    return unit(batch.rgb) if models.dpt.config.reads == "rgb" else geometry_video(batch, models.config.latent)[0]
+    return (
+        normalize_rgb(batch.rgb) if models.dpt.config.reads == "rgb" else geometry_video(batch, models.config.latent)[0]
+    )
 
 
 def _sum(losses: Losses) -> Float[Tensor, " B"]:
     return torch.stack(list(losses.values())).sum(0)
 
 
-def _means(losses: Losses, total: Float[Tensor, " B"], batch: Batch, total_weight: Tensor | None) -> Losses:
+def _average_over_batch(
+    losses: Losses, total: Float[Tensor, " B"], batch: Batch, total_weight: Tensor | None
+) -> Losses:
     """Reduces the per-sample losses and their `total` to weighted means over the batch.
 
     A non-finite total becomes NaN in a way that also makes its gradients NaN, so that the optimizer step refuses them

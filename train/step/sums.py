@@ -7,7 +7,7 @@ from torch import Tensor
 from .parallel import World
 
 
-class Sums:
+class WeightedMeans:
     """Accumulates weighted means of named scalars, such as losses, over steps and ranks.
 
     The sums stay on the device, because reading a value would stall a GPU.

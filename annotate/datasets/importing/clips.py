@@ -13,10 +13,10 @@ from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.video import Video
 from ...ingest import sampling
-from ...ingest.cut import Cut, Span, clip_size, spans_of
+from ...ingest.cut import Cut, Span, build_spans, clip_size
 from ..dataset import Facts, Field, Frame, Scene
 from . import dynamics, estimates
-from .fitting import Fit
+from .fitting import LabelResizer
 from .flows import Fields, Flows
 from .inverted_poses import refuse_inverted
 
@@ -25,7 +25,7 @@ Arrays = dict[str, np.ndarray | None]
 """The labels of all frames of a clip, keyed by the field names of `Frame`; None if any frame lacks that label."""
 
 
-def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
+def cut_scene(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
     """Divides a dataset's scene into clips, and returns the frame range and metadata of each, without its pixels.
 
     A frame range into which no clip fits is returned too, marked as rejected. `scores` are added to every clip.
@@ -36,8 +36,8 @@ def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
         seconds = numbers / (video.fps * facts.step)
-        windows = sampling.windows(seconds, 0, len(numbers), cut)
-        clip_spans += spans_of(video, windows, numbers, cut)
+        windows = sampling.choose_clips(seconds, 0, len(numbers), cut)
+        clip_spans += build_spans(video, windows, numbers, cut)
 
     if scene.facts.is_scale_guessed:
         scores = {**scores, "is_scale_guessed": 1.0}
@@ -127,7 +127,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
             refuse_inverted(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
 
     flows = flows.complete(clip, static=facts.static)
-    return _with_motion(flows.store(clip, source), arrays, flows, scene, source)
+    return _add_motion_labels(flows.store(clip, source), arrays, flows, scene, source)
 
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
@@ -139,7 +139,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     facts = scene.facts
     frame_numbers = numbers.tolist()
     height, width = clip_size(facts.height, float(facts.width), cut)
-    fit = Fit.between((facts.height, facts.width), (height, width))
+    fit = LabelResizer.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
     flows = Flows()
     has_label: dict[str, list[bool]] = {}
@@ -174,7 +174,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
         if is_latent_frame and t > 0:
             flows.key_backward.append(read_flow(frame, t, t - KEY_STRIDE))
 
-        _store_frame(arrays, _resize(frame, fit), t, len(frame_numbers))
+        _store_frame(arrays, _resize_frame(frame, fit), t, len(frame_numbers))
         for name, value in vars(frame).items():
             has_label.setdefault(name, []).append(value is not None)
 
@@ -188,7 +188,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     return arrays, flows
 
 
-def _resize(frame: Frame, fit: Fit) -> Frame:
+def _resize_frame(frame: Frame, fit: LabelResizer) -> Frame:
     """Resizes a frame's image and labels to the clip's resolution, and adjusts its intrinsics to match."""
     return Frame(
         rgb=fit.rgb(frame.rgb),
@@ -214,7 +214,7 @@ def _store_frame(arrays: Arrays, frame: Frame, t: int, num_frames: int) -> None:
             array[t] = value
 
 
-def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene, source: str) -> AnnotatedClip:
+def _add_motion_labels(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene, source: str) -> AnnotatedClip:
     """Returns the clip with the point tracks, motion masks and scene flow that follow from the dataset's labels.
 
     Labels that do not follow exactly are left for the annotators to estimate. A pixel is dynamic because it moves,
@@ -226,7 +226,7 @@ def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene
         return clip
     world_from_first = world_from_cam[0]
     static = scene.facts.static
-    instances = None if ids is None else _renumber(ids)
+    instances = None if ids is None else _renumber_instances(ids)
 
     tracks = None
     if clip.cameras is not None and (scene_tracks := scene.tracks(clip.frames)) is not None:
@@ -316,7 +316,7 @@ def _stack_scene_flow(
     return vectors, valid
 
 
-def _renumber(ids: Int32[np.ndarray, "T H W"]) -> Int32[np.ndarray, "T H W"]:
+def _renumber_instances(ids: Int32[np.ndarray, "T H W"]) -> Int32[np.ndarray, "T H W"]:
     """Renumbers instance IDs to 1, 2, ... in the order of the dataset's IDs; 0 stays 0."""
     assert ids.min(initial=0) == 0, "ids are not negative"
     if ids.max() >= 1 << 24:  # too many for a table

@@ -11,7 +11,7 @@ from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
 from ....shared.geometry import warp
 from ..dataset import Field, Tracks
-from .flows import Fields, Flows, follow, limit_length, rigid_flow
+from .flows import Fields, Flows, find_flow_targets, limit_length, rigid_flow
 
 MIN_MOTION_M, MIN_MOTION_OF_Z = 0.002, 0.002
 """A pixel is dynamic if its scene flow exceeds both thresholds, in meters and as a fraction of depth. Less is rounding
@@ -97,14 +97,14 @@ def find_moving(
     if static:
         return np.zeros(clip.shape, bool)
     if any(flows.scene_flow):
-        return _by_scene_flow(clip, flows, instances)
+        return _find_moving_by_scene_flow(clip, flows, instances)
     if clip.depth is None or clip.cameras is None:
         return None
     if instances is None:
-        return _by_flow(clip, flows.forward)
+        return _find_moving_by_flow(clip, flows.forward)
 
     # Each instance is classified as a whole.
-    moves_by_tracks = _by_tracks(instances, tracks) if tracks is not None else {}
+    moves_by_tracks = _classify_instances_by_tracks(instances, tracks) if tracks is not None else {}
     nonrigid_masks = [
         None if flow is None else _differs_from_rigid(clip, flow, t) for t, flow in enumerate(flows.forward)
     ]
@@ -115,7 +115,7 @@ def find_moving(
         else:
             mask = instances == instance
             others = (instances > 0) & ~mask
-            moves[instance] = _flow_moves(mask, nonrigid_masks, flows.forward) or _fails_reprojection(
+            moves[instance] = _instance_has_nonrigid_flow(mask, nonrigid_masks, flows.forward) or _fails_reprojection(
                 clip, mask, others
             )
     return look_up(moves, instances)
@@ -129,7 +129,7 @@ def look_up(table: np.ndarray, ids: Int32[np.ndarray, "T H W"]) -> np.ndarray:
     return values
 
 
-def _flow_moves(
+def _instance_has_nonrigid_flow(
     mask: Bool[np.ndarray, "T H W"], nonrigid_masks: list[Bool[np.ndarray, "H W"] | None], forward: Fields
 ) -> bool:
     """Returns whether, in some frame, camera motion fails to explain the flow of most of an instance's pixels."""
@@ -141,14 +141,14 @@ def _flow_moves(
     return False
 
 
-def _meter(clip: AnnotatedClip) -> float:
+def _estimate_meter(clip: AnnotatedClip) -> float:
     """Returns one meter in the clip's unit, for thresholds. Without a metric scale, it is 1/20 of the median depth."""
     if clip.depth is None or clip.depth.metric or not clip.depth.valid.any():
         return 1.0
     return float(np.median(clip.depth.z[clip.depth.valid])) / 20
 
 
-def _by_scene_flow(
+def _find_moving_by_scene_flow(
     clip: AnnotatedClip, flows: Flows, instances: Int32[np.ndarray, "T H W"] | None
 ) -> Bool[np.ndarray, "T H W"]:
     """Computes a motion mask by marking the pixels whose scene flow exceeds rounding error.
@@ -157,7 +157,7 @@ def _by_scene_flow(
     follow the majority of their instance. Without instances, a last frame that has no scene flow gets the previous
     frame's mask, propagated by optical flow.
     """
-    meter = _meter(clip)
+    meter = _estimate_meter(clip)
     z = clip.depth.z if clip.depth is not None else np.zeros(clip.shape, np.float32)
     dynamic = np.zeros(clip.shape, bool)
     latent_frames = range(0, clip.shape[0], KEY_STRIDE)
@@ -169,7 +169,7 @@ def _by_scene_flow(
     if instances is None:
         last_flow = flows.forward[-1] if flows.forward else None
         if flows.scene_flow[-1] is None and last_flow is not None and clip.depth is not None:
-            dynamic[-1] = _carry_to_last(clip, last_flow, dynamic[-2])
+            dynamic[-1] = _propagate_mask_to_last_frame(clip, last_flow, dynamic[-2])
         return dynamic
 
     for instance in range(1, int(instances.max(initial=0)) + 1):
@@ -185,7 +185,7 @@ def _by_scene_flow(
     return dynamic & (instances > 0)
 
 
-def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] | None:
+def _find_moving_by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] | None:
     """Computes a motion mask by marking the pixels whose optical flow is not explained by camera motion.
 
     The last frame's mask is propagated from the previous frame. Returns None if a pair of frames has no flow.
@@ -198,14 +198,16 @@ def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] 
         assert flow is not None
         dynamic[t] = _differs_from_rigid(clip, flow, t)
     assert forward[-1] is not None
-    dynamic[-1] = _carry_to_last(clip, forward[-1], dynamic[-2])
+    dynamic[-1] = _propagate_mask_to_last_frame(clip, forward[-1], dynamic[-2])
     return dynamic
 
 
-def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
+def _propagate_mask_to_last_frame(
+    clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "H W"]
+) -> Bool[np.ndarray, "H W"]:
     """Warps the motion mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     assert clip.depth is not None
-    starts, ends = follow(flow, clip.depth.z[-2])
+    starts, ends = find_flow_targets(flow, clip.depth.z[-2])
     carried = np.zeros(clip.shape[1:], bool)
     reached = np.zeros(clip.shape[1:], bool)
     carried[ends] = dynamic[starts]
@@ -227,7 +229,7 @@ def _differs_from_rigid(clip: AnnotatedClip, flow: Field, t: int) -> Bool[np.nda
     return valid & (error > np.maximum(rounding, NOISE_FACTOR * np.quantile(error[valid], 0.25)))
 
 
-def _by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks) -> dict[int, bool]:
+def _classify_instances_by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks) -> dict[int, bool]:
     """Returns, by instance ID, whether most of the 3-D point tracks on that instance move.
 
     Instances with too few tracks are left out.
@@ -351,7 +353,7 @@ def _reprojected_fraction(
     ).unbind(-1)
 
     expected_z = p_b[:, 2]
-    slack = torch.clamp(DEPTH_TOLERANCE * expected_z, min=MIN_TRACK_MOTION_M * _meter(clip))
+    slack = torch.clamp(DEPTH_TOLERANCE * expected_z, min=MIN_TRACK_MOTION_M * _estimate_meter(clip))
     matches = (near_instance > 0.5) & (near < expected_z + slack) & (far > expected_z - slack)
     hidden = (near_instance < 0.5) & (near < expected_z - slack)
     counted = in_view & ~hidden & (unknown < 0.5)

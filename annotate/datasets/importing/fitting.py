@@ -21,14 +21,14 @@ def _resampler(source_size: tuple[int, int], size: tuple[int, int]) -> Callable[
 
 
 @dataclass(frozen=True)
-class Fit(Resize):
+class LabelResizer(Resize):
     """Resizes and center-crops a dataset's images, depth and flow to a clip's size, without blurring depth edges."""
 
     layer: Size | None = None
     """Height and width of the labels, if they cover the same image at another resolution."""
 
     @classmethod
-    def between(cls, source: Size, size: Size) -> "Fit":
+    def between(cls, source: Size, size: Size) -> "LabelResizer":
         return cls(source, covering_size(source, size), size, exact_ties=False)
 
     @property
@@ -53,7 +53,7 @@ class Fit(Resize):
             return z
         inverse = 1 / np.where(z > 0, z, 1)
         smooth = 1 / self._bilinear(inverse)
-        return np.where(self._one_surface(z), smooth, self.nearest(z)).astype(np.float32)
+        return np.where(self._find_smooth_pixels(z), smooth, self.nearest(z)).astype(np.float32)
 
     def field(self, field: Field, z: Float32[np.ndarray, "H W"] | None, *, pixels: bool) -> Field:
         """Resizes optical flow or scene flow: bilinearly within a surface, and by nearest neighbor at the edges of `z`.
@@ -66,7 +66,7 @@ class Fit(Resize):
         valid = self.nearest(field.valid)
         values = self.nearest(field.values)
         if z is not None:
-            smooth = self._one_surface(z) & (self._bilinear(field.valid.astype(np.float32)) > 0.999)
+            smooth = self._find_smooth_pixels(z) & (self._bilinear(field.valid.astype(np.float32)) > 0.999)
             values = np.where(smooth[..., None], self._bilinear(field.values), values)
         if pixels:
             values = values * self.scale.astype(np.float32)
@@ -87,7 +87,7 @@ class Fit(Resize):
         map_u, map_v = np.meshgrid(u, v)
         return cv2.remap(values, map_u, map_v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
 
-    def _one_surface(self, z: Float32[np.ndarray, "H W"]) -> Bool[np.ndarray, "h w"]:
+    def _find_smooth_pixels(self, z: Float32[np.ndarray, "H W"]) -> Bool[np.ndarray, "h w"]:
         """Marks the output pixels whose four source pixels have similar depth, so that interpolating them is safe."""
         u, v = self.source_coordinates()
         left, top = np.floor(u - 0.5).astype(int), np.floor(v - 0.5).astype(int)

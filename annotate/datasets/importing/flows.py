@@ -90,7 +90,7 @@ def _fill_with_reversed(clip: AnnotatedClip, flows: Fields, opposite: Fields, st
     """Fills in missing backward flow by inverting the forward flow `opposite` of the same frame pair."""
     z = clip.depth.z if clip.depth is not None else np.ones(clip.shape, np.float32)
     return [
-        flow or (reverse(other, z[p * stride]) if other is not None else None)
+        flow or (invert_flow(other, z[p * stride]) if other is not None else None)
         for p, (flow, other) in enumerate(zip(flows, opposite))
     ]
 
@@ -104,15 +104,15 @@ def _to_clip_flow(clip: AnnotatedClip, forward: Fields, backward: Fields, stride
         return None
     uncertain = np.stack([~flow.visible for flow in forward if flow is not None])
     return Flow(
-        forward=_stack(clip, forward, stride, ahead=True),
-        backward=_stack(clip, backward, stride, ahead=False),
+        forward=_stack_flow(clip, forward, stride, ahead=True),
+        backward=_stack_flow(clip, backward, stride, ahead=False),
         stride=stride,
         uncertainty=uncertain.astype(np.float32) * np.float32(UNKNOWN_FLOW_PX) if uncertain.any() else None,
         source=source,
     )
 
 
-def _stack(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> Float32[np.ndarray, "P H W 2"]:
+def _stack_flow(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> Float32[np.ndarray, "P H W 2"]:
     """Stacks the flow of all frame pairs into one array, and fills invalid pixels with camera-induced flow.
 
     The entries of `flows` become views of that array, so that no flow is in memory twice.
@@ -164,9 +164,9 @@ def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
     return Field(values=flow[0].numpy(), valid=valid[0].numpy())
 
 
-def reverse(flow: Field, z: Float32[np.ndarray, "H W"]) -> Field:
+def invert_flow(flow: Field, z: Float32[np.ndarray, "H W"]) -> Field:
     """Inverts flow by splatting. Where several pixels land on the same target, the nearest surface wins."""
-    starts, ends = follow(flow, z)
+    starts, ends = find_flow_targets(flow, z)
     values = np.zeros_like(flow.values)
     valid = np.zeros_like(flow.valid)
     values[ends] = -flow.values[starts]
@@ -178,7 +178,7 @@ Pixels = tuple[Int64[np.ndarray, " N"], Int64[np.ndarray, " N"]]
 """Rows and columns."""
 
 
-def follow(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
+def find_flow_targets(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
     """Returns the (rows, columns) of source pixels, and the (rows, columns) to which optical flow moves them.
 
     Pixels that become occluded or leave the image are left out. The others are sorted from far to near, so that near

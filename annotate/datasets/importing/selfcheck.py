@@ -40,7 +40,7 @@ _MIN_PIXELS = 60
 
 
 @dataclass(frozen=True, kw_only=True)
-class Pair:
+class FramePair:
     """Two frames whose labels are compared by reprojection, with the pixels that were sampled from the first."""
 
     picked: Bool[np.ndarray, "H W"]
@@ -51,7 +51,7 @@ class Pair:
     """False if some of the pixels may move."""
 
 
-def check(scene: Scene) -> dict[str, float]:
+def check_scene(scene: Scene) -> dict[str, float]:
     """Checks on a few frames that a scene's depth, cameras, point tracks and optical flow agree with each other.
 
     Returns the measured errors by score name. Raises InputError if one of them is too large.
@@ -60,12 +60,12 @@ def check(scene: Scene) -> dict[str, float]:
     numbers = np.concatenate(scene.facts.shots)
     scores: dict[str, float] = {}
 
-    pairs = [pair for a, b in _choose_frames(scene) if (pair := _pair(scene, a, b)) is not None]
+    pairs = [pair for a, b in _choose_frames(scene) if (pair := _load_frame_pair(scene, a, b)) is not None]
     if pairs:
         scores |= _check_reprojection(uri, pairs)
 
     sampled_indices = np.linspace(0, len(numbers) - 1, min(NUM_SAMPLES, len(numbers))).astype(int)
-    error = _track_error(scene, numbers[sampled_indices])
+    error = _measure_median_track_error(scene, numbers[sampled_indices])
     if error is not None:
         scores["selfcheck_tracks"] = error
         if error > MAX_TRACK_ERROR:
@@ -90,7 +90,7 @@ def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
     return pairs
 
 
-def _pair(scene: Scene, a: int, b: int) -> Pair | None:
+def _load_frame_pair(scene: Scene, a: int, b: int) -> FramePair | None:
     """Loads the frames `a` and `b` for a reprojection check, and samples a grid of pixels from `a`.
 
     Objects that may move are left out if the dataset has instance masks. Returns None if depth or a camera is missing,
@@ -121,7 +121,7 @@ def _pair(scene: Scene, a: int, b: int) -> Pair | None:
         world_from_cam=np.array((first.world_from_cam, second.world_from_cam), np.float64),
         intrinsics=np.array((first.intrinsics, second.intrinsics), np.float64),
     )
-    return Pair(picked=picked, geometry=geometry, known_static=scene.facts.static or can_move is not None)
+    return FramePair(picked=picked, geometry=geometry, known_static=scene.facts.static or can_move is not None)
 
 
 def _grid(good: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
@@ -140,18 +140,20 @@ def _can_move(frame: Frame) -> Bool[np.ndarray, "H W"] | None:
     return frame.instances > 0
 
 
-def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
+def _check_reprojection(uri: str, pairs: list[FramePair]) -> dict[str, float]:
     """Checks that depth reprojected from one frame matches the depth of another frame.
 
     Returns two scores: the relative depth error, and the shift of the principal point (0 or ±0.5 px) that fits best.
     Raises InputError if the error is too large, or if another convention, such as inverted poses, fits much better.
     """
-    quantile = _quantile(pairs)
-    errors = _all_errors(pairs)
+    quantile = _choose_quantile(pairs)
+    errors = _measure_reprojection_errors(pairs)
     if errors is None:
         return {}
 
-    corrected_errors = {description: _all_errors(pairs, correct) for (_, description), correct in CORRECTIONS.items()}
+    corrected_errors = {
+        description: _measure_reprojection_errors(pairs, correct) for (_, description), correct in CORRECTIONS.items()
+    }
     thresholds = {quantile: 1.0} if quantile == 0.5 else {quantile: 1.0, 0.5: MAX_ALTERNATIVE_ERROR}
     for q, threshold in thresholds.items():
         fits = ((float(other.quantile(q)), name) for name, other in corrected_errors.items() if other is not None)
@@ -165,7 +167,7 @@ def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
 
     error_by_shift = {0.0: error}
     for shift_px in (-0.5, 0.5):
-        shifted = _all_errors(pairs, partial(_shift_center, shift_px=shift_px))
+        shifted = _measure_reprojection_errors(pairs, partial(_shift_center, shift_px=shift_px))
         error_by_shift[shift_px] = np.inf if shifted is None else float(shifted.quantile(quantile))
     return {
         "selfcheck_reprojection": error,
@@ -175,19 +177,21 @@ def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
 
 def _describe_error(uri: str, errors: Float[Tensor, " M"], quantile: float) -> str:
     error = float(errors.quantile(quantile))
-    return f"{uri}: static points of one frame are {error:.1%} away from the depth of another ({_name(quantile)})"
+    return f"{uri}: static points of one frame are {error:.1%} away from the depth of another ({_describe_quantile(quantile)})"
 
 
-def _quantile(pairs: list[Pair]) -> float:
+def _choose_quantile(pairs: list[FramePair]) -> float:
     """Chooses the error quantile to judge by: the median, or a lower one if some of the points may move."""
     return 0.5 if all(pair.known_static for pair in pairs) else MIN_STATIC_FRACTION
 
 
-def _name(quantile: float) -> str:
+def _describe_quantile(quantile: float) -> str:
     return "median" if quantile == 0.5 else f"the best {MIN_STATIC_FRACTION:.0%}"
 
 
-def _all_errors(pairs: list[Pair], correct: Correction = lambda geometry: geometry) -> Float[Tensor, " M"] | None:
+def _measure_reprojection_errors(
+    pairs: list[FramePair], correct: Correction = lambda geometry: geometry
+) -> Float[Tensor, " M"] | None:
     """Returns the relative depth errors of all points that reproject onto known depth, or None if too few do."""
     corrected = ((correct(pair.geometry), pair.picked) for pair in pairs)
     ratios = torch.cat([geometry.depth_ratios(1, *geometry.reproject(0, 1, picked)) for geometry, picked in corrected])
@@ -200,7 +204,7 @@ def _shift_center(geometry: Geometry, shift_px: float) -> Geometry:
     return replace(geometry, intrinsics=geometry.intrinsics + np.array((0, 0, shift_px, shift_px)))
 
 
-def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
+def _measure_median_track_error(scene: Scene, numbers: np.ndarray) -> float | None:
     """Returns the median relative difference between the depth maps and the depth of the visible 3-D point tracks.
 
     Returns None if the scene lacks tracks, depth or cameras, or if too few points can be compared.
@@ -214,12 +218,12 @@ def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
         frame = scene.frame(int(number))
         if frame.z is None or frame.world_from_cam is None or frame.intrinsics is None:
             return None
-        errors.append(_track_errors(frame, tracks.p_world[t][tracks.visible[t] & tracks.valid[t]]))
+        errors.append(_measure_track_errors(frame, tracks.p_world[t][tracks.visible[t] & tracks.valid[t]]))
     errors = np.concatenate(errors)
     return float(np.median(errors)) if len(errors) >= _MIN_PIXELS else None
 
 
-def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarray:
+def _measure_track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarray:
     """Returns the relative difference between a frame's depth map and the depth of each 3-D point in view.
 
     The map is sampled both at the nearest pixel and by interpolation, and the smaller error counts. Interpolation is
@@ -246,7 +250,7 @@ def _check_flow(scene: Scene) -> float | None:
     Returns the endpoint error in pixels, or None if there is too little to compare. Raises InputError if it is large.
     """
     flows: list[tuple[Tensor, Tensor]] = []
-    pairs: list[Pair] = []
+    pairs: list[FramePair] = []
     for shot in scene.facts.shots[:NUM_SAMPLES]:
         if len(shot) < 2:
             continue
@@ -255,7 +259,7 @@ def _check_flow(scene: Scene) -> float | None:
             field = scene.flow(start, end)
             if field is None:
                 continue
-            pair = _pair(scene, start, end)
+            pair = _load_frame_pair(scene, start, end)
             if pair is not None:
                 flows.append(_flow_and_rigid_flow(field, pair))
                 pairs.append(pair)
@@ -266,16 +270,16 @@ def _check_flow(scene: Scene) -> float | None:
     if len(flow) < _MIN_PIXELS:
         return None
 
-    quantile = _quantile(pairs)
+    quantile = _choose_quantile(pairs)
     error = float((flow - rigid).norm(dim=-1).quantile(quantile))
     threshold = max(MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR * float(rigid.norm(dim=-1).median()))
     if error > threshold:
-        problem = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_name(quantile)})"
+        problem = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_describe_quantile(quantile)})"
         raise InputError(f"{scene.facts.uri}: {problem}, expected {threshold:.2f} at most")
     return error
 
 
-def _flow_and_rigid_flow(field: Field, pair: Pair) -> tuple[Tensor, Tensor]:
+def _flow_and_rigid_flow(field: Field, pair: FramePair) -> tuple[Tensor, Tensor]:
     """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
     has_flow = pair.picked & field.valid
     uv, z = pair.geometry.reproject(0, 1, has_flow)

@@ -73,7 +73,7 @@ class Bedlam(Choice):
         depths = reading.frame_files(depth, rf"{name}_(\d+)_depth\.exr")
         if not depths:
             raise InputError(f"{depth}: contains no {name}_*_depth.exr, expected the depth maps of the sequence")
-        return Sequence(
+        return BedlamSequence(
             uri,
             self,
             images=reading.frame_files(files.join(scene, "png", name), rf"{name}_(\d+)\.(png|jpg)"),
@@ -91,7 +91,7 @@ def sequences(scene: str, folder: str) -> Iterator[str]:
             yield files.join(scene, name[:-1])
 
 
-class Sequence(Scene):
+class BedlamSequence(Scene):
     """A sequence of BEDLAM or BEDLAM2. `masks` is the folder of its person masks, and `cameras` its CSV file."""
 
     def __init__(
@@ -109,34 +109,34 @@ class Sequence(Scene):
         self._depths = depths
         self._edge_px = edge_px
         self._max_range_m = config.max_range_m
-        self._masks = person_masks(masks)
+        self._masks = list_person_masks(masks)
         if self._masks and not any(BACKGROUND in frame_masks for frame_masks in self._masks.values()):
             self._masks = {number: {} for number in images} | self._masks  # then a frame without people has no mask
 
         numbers = reading.common_frames(uri, "both an image and depth", images, depths)
         step = max(np.gcd.reduce(np.diff(numbers)), 1)  # depth is published for every frame, or for every fifth
         expected = {number: image for number, image in images.items() if (number - numbers[0]) % step == 0}
-        self.facts = reading.facts(uri, config, expected, numbers, labeled=depths)
+        self.facts = reading.build_facts(uri, config, expected, numbers, labeled=depths)
 
         self._cameras = cameras
         self._rows = list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
             raise InputError(f"{cameras}: has {len(self._rows)} rows, so the camera of frame {numbers[-1]} is missing")
-        self._camera(int(numbers[0]))
+        self._parse_camera(int(numbers[0]))
 
     def frame(self, number: int) -> Frame:
         """Reads a BEDLAM frame with its camera, its person masks, and its depth without the pixels near depth edges."""
         z = read_depth(self._depths[number], self._max_range_m)
-        world_from_cam, intrinsics = self._camera(number)
+        world_from_cam, intrinsics = self._parse_camera(number)
         return Frame(
             rgb=reading.read_rgb(self._images[number]),
-            z=without_edges(z, self._edge_px),
+            z=invalidate_depth_edges(z, self._edge_px),
             instances=read_persons(self._masks[number], z.shape) if number in self._masks else None,
             world_from_cam=world_from_cam,
             intrinsics=intrinsics,
         )
 
-    def _camera(self, number: int) -> tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]:
+    def _parse_camera(self, number: int) -> tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]:
         """Parses a frame's row of the camera table into a camera-to-world pose and intrinsics (fx, fy, cx, cy)."""
         with reading.expect(self._cameras, f"numbers {', '.join(_COLUMNS)} in row {number}"):
             values = [self._rows[number].number(name) for name in _COLUMNS]
@@ -169,11 +169,11 @@ def _right_handed(p: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, " 3"]:
 
 def read_depth(uri: str, max_range_m: float) -> Float32[np.ndarray, "H W"]:
     """Depth in meters, 0 where it is infinite or beyond the range."""
-    z = reading.exr_channel(uri, ("Depth", "R", "Z")).astype(np.float32) / np.float32(100)
+    z = reading.read_exr_channel(uri, ("Depth", "R", "Z")).astype(np.float32) / np.float32(100)
     return np.where(np.isfinite(z) & (z > 0) & (z <= max_range_m), z, 0).astype(np.float32)
 
 
-def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.ndarray, "H W"]:
+def invalidate_depth_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.ndarray, "H W"]:
     """Sets depth to 0 within `edge_px` pixels of a depth discontinuity.
 
     Inverse depth is linear across the pixels of a plane, however steep, so its second difference reveals
@@ -197,7 +197,7 @@ def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.nda
     return np.where(cv2.dilate(edges.astype(np.uint8), box) > 0, 0, z).astype(np.float32)
 
 
-def person_masks(folder: str) -> dict[int, dict[int, list[str]]]:
+def list_person_masks(folder: str) -> dict[int, dict[int, list[str]]]:
     """Lists BEDLAM's mask files (body, clothing and hair) by frame number and then by person ID.
 
     Files are named `seq_000000_FRAME_PERSON_body.png`, and `seq_000000_FRAME_env.png` for the background. A person who
@@ -218,12 +218,12 @@ def read_persons(masks: dict[int, list[str]], shape: tuple[int, int]) -> Int32[n
     If the frame has only a background mask, all people get the ID 1.
     """
     if list(masks) == [BACKGROUND]:
-        return (~reading.mask(masks[BACKGROUND][0], above=127)).astype(np.int32)
+        return (~reading.read_mask(masks[BACKGROUND][0], above=127)).astype(np.int32)
 
     ids = np.zeros(shape, np.int32)
     for person, uris in sorted(masks.items()):
         if person == BACKGROUND:
             continue
         for uri in uris:
-            ids[reading.mask(uri, above=127)] = person + 1
+            ids[reading.read_mask(uri, above=127)] = person + 1
     return ids

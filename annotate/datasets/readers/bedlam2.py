@@ -43,18 +43,18 @@ class Bedlam2(Choice):
         scene, _, name = uri.rpartition("/")
         image, depth, masks = (files.join(scene, "exr_layers", layer, name) for layer in ("image", "depth", "masks"))
         sharp = reading.frame_files(image, rf"{name}_(\d+)_image\.png")
-        return bedlam.Sequence(
+        return bedlam.BedlamSequence(
             uri,
             self,
             images=sharp or reading.frame_files(files.join(scene, "png", name), rf"{name}_(\d+)\.(png|jpg)"),
             depths=reading.frame_files(depth, rf"{name}_(\d+)_depth\.exr"),
             masks=masks,
-            cameras=_camera_table(files.join(scene, "ground_truth"), name),
+            cameras=_find_camera_table(files.join(scene, "ground_truth"), name),
             edge_px=0 if sharp else self.edge_px,
         )
 
 
-def _camera_table(folder: str, name: str) -> str:
+def _find_camera_table(folder: str, name: str) -> str:
     """Finds the camera CSV file of the BEDLAM2 sequence `name`.
 
     The file of the sharp rendering is preferred to that of the motion-blurred one. If there are only files of

@@ -67,13 +67,13 @@ class Capture(Choice):
         return _captures_below(root.rstrip("/"), _DEEPEST)
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self, _read_views(uri), upright=True)
+        return _CaptureScene(uri, self, _read_views(uri), upright=True)
 
 
 def open_for_cutting(dataset: Dataset, uri: str, cut: Cut) -> Scene:
     """Opens a scene of any dataset. Unlike `dataset.open`, this obeys `cut.upright` if the scene is a capture."""
     if isinstance(dataset, Capture) and cut.upright is False:
-        return _Scene(uri, dataset, _read_views(uri), upright=False)
+        return _CaptureScene(uri, dataset, _read_views(uri), upright=False)
     return dataset.open(uri)
 
 
@@ -110,7 +110,7 @@ def _captures_below(folder: str, depth: int) -> Iterator[str]:
             yield from _captures_below(files.join(folder, name), depth - 1)
 
 
-class _Scene(Scene):
+class _CaptureScene(Scene):
     """A COLMAP or nerfstudio capture, read as undistorted frames of one size with their cameras."""
 
     def __init__(self, uri: str, config: Capture, views: list[View], *, upright: bool) -> None:
@@ -120,7 +120,7 @@ class _Scene(Scene):
         shots, num_frames = _number_views(uri, views)
         self._views = {number: view for shot in shots for number, view in shot.items()}
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
-        self._pinhole = functools.lru_cache(maxsize=4)(_Pinhole.of)
+        self._pinhole = functools.lru_cache(maxsize=4)(_Undistorter.for_camera)
         caption_file = f"{uri}.txt"
         self._caption = (
             tables.read_text(caption_file).strip() if files.exists(caption_file) else exported.get("caption", "")
@@ -194,7 +194,7 @@ class _Scene(Scene):
         Returns the RGB pixels, and the EXIF rotation or flip that is still needed to make them upright.
         """
         if not self._upright:
-            return _to_rgb(reading.pixels(view.image), view.image), AS_STORED
+            return _to_rgb(reading.read_pixels(view.image), view.image), AS_STORED
         pixels, orientation = decode_stored_pixels(files.read_bytes(view.image), view.image)
         rgb = _to_rgb(pixels, view.image)
 
@@ -209,7 +209,7 @@ class _Scene(Scene):
         if view.depth is None:
             return np.zeros((1, 1), np.float32)
 
-        read = _DEPTH_READERS.get(view.depth.rpartition(".")[2].lower(), reading.pixels)
+        read = _DEPTH_READERS.get(view.depth.rpartition(".")[2].lower(), reading.read_pixels)
         values = np.squeeze(read(view.depth))
         if values.ndim != 2 or values.dtype.kind not in "uif" or values.dtype == np.uint8:
             description = f"{values.dtype} of shape {values.shape}"
@@ -226,15 +226,15 @@ class _Scene(Scene):
 
 
 _DEPTH_READERS: dict[str, Callable[[str], np.ndarray]] = {
-    "npy": reading.array,
-    "npz": reading.array,
-    "exr": functools.partial(reading.exr_channel, names=("Z", "depth", "Y", "R")),
+    "npy": reading.read_array,
+    "npz": reading.read_array,
+    "exr": functools.partial(reading.read_exr_channel, names=("Z", "depth", "Y", "R")),
     "bin": capture_colmap.read_depth_map,
 }
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _Pinhole:
+class _Undistorter:
     """Undistorts the images and depth maps of one camera, and resizes them to the size that all frames share.
 
     Even undistorted images may need resizing, because COLMAP's undistorter gives each camera its own size.
@@ -246,7 +246,7 @@ class _Pinhole:
     size: Size
 
     @classmethod
-    def of(cls, camera: Camera, source_size: Size, size: Size) -> "_Pinhole":
+    def for_camera(cls, camera: Camera, source_size: Size, size: Size) -> "_Undistorter":
         """Creates the undistorter that maps a camera's images of `source_size` to pinhole images of `size`."""
         fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(source_size[::-1], 2)).tolist()
         mapping = replace(SourceMap.centered(source_size, size), intrinsics=(fx, fy, cx, cy))

@@ -17,7 +17,7 @@ from ....shared.geometry import poses
 from ....shared.geometry.distortion import COEFFICIENTS
 from ....shared.video import frame_folder
 from .. import reading
-from .capture_views import Camera, View, file_in, with_downscaled
+from .capture_views import Camera, View, resolve_inside, with_downscaled
 
 _MODELS = {
     "SIMPLE_PINHOLE": "f cx cy",
@@ -99,8 +99,8 @@ def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
     `model` holds the URIs of the cameras file and the images file, and `number` is the index of the model.
     """
     is_binary = model[0].endswith(".bin")
-    cameras = dict((_binary_cameras if is_binary else _text_cameras)(model[0]))
-    images = list((_binary_images if is_binary else _text_images)(model[1]))
+    cameras = dict((_read_binary_cameras if is_binary else _read_text_cameras)(model[0]))
+    images = list((_read_binary_images if is_binary else _read_text_images)(model[1]))
     image_folder = _find_image_folder(folder, images)
     depths = _find_depths(folder)
 
@@ -109,10 +109,10 @@ def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
         if image.camera_id not in cameras:
             raise InputError(f"{image.where}: this image has camera {image.camera_id}, which {model[0]} does not list")
         pose = np.array(image.pose)
-        cam_from_world = poses.checked(image.where, poses.from_quaternions(image.where, pose[:4], pose[4:]))
+        cam_from_world = poses.validate(image.where, poses.from_quaternions(image.where, pose[:4], pose[4:]))
         views.append(
             View(
-                image=file_in(image_folder, image.name, image.where),
+                image=resolve_inside(image_folder, image.name, image.where),
                 camera=cameras[image.camera_id],
                 world_from_cam=poses.inverse(cam_from_world),
                 depth=depths.get(posixpath.splitext(image.name)[0]),
@@ -140,7 +140,7 @@ def _find_image_folder(folder: str, images: list[_Image]) -> str:
     sampled_images = images[:: len(images) // 4 + 1]
 
     for candidate in (*with_downscaled(default_folder), folder, *other_folders):
-        if any(files.exists(file_in(candidate, image.name, image.where)) for image in sampled_images):
+        if any(files.exists(resolve_inside(candidate, image.name, image.where)) for image in sampled_images):
             return candidate
     return default_folder
 
@@ -166,7 +166,7 @@ def _parameter_names(where: str, model: str) -> list[str]:
     return _MODELS[model].split()
 
 
-def _camera(where: str, model: str, width: float, height: float, parameters: Sequence[float]) -> Camera:
+def _parse_camera(where: str, model: str, width: float, height: float, parameters: Sequence[float]) -> Camera:
     """Converts the parameters of a COLMAP camera model to intrinsics and distortion. Errors begin with `where`."""
     names = _parameter_names(where, model)
     if len(parameters) != len(names):
@@ -178,14 +178,17 @@ def _camera(where: str, model: str, width: float, height: float, parameters: Seq
     return Camera.from_pixels(where, (height, width), (fx, fy, values["cx"], values["cy"]), lens, distortion)
 
 
-def _text_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
+def _read_text_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
     for where, line in tables.names(uri):
         with reading.expect(where, "CAMERA_ID MODEL WIDTH HEIGHT PARAMETERS"):
             camera_id, model, width, height, *parameters = line.split()
-            yield int(camera_id), _camera(where, model.upper(), int(width), int(height), [*map(float, parameters)])
+            yield (
+                int(camera_id),
+                _parse_camera(where, model.upper(), int(width), int(height), [*map(float, parameters)]),
+            )
 
 
-def _text_images(uri: str) -> Iterator[_Image]:
+def _read_text_images(uri: str) -> Iterator[_Image]:
     """Yields the name, pose and camera ID of each image in COLMAP's `images.txt`.
 
     The lines of 2-D points are recognized by their content, not their position, because editors remove empty lines.
@@ -199,7 +202,7 @@ def _text_images(uri: str) -> Iterator[_Image]:
             yield _Image(where=where, pose=[*map(float, words[1:8])], camera_id=int(words[8]), name=words[9])
 
 
-def _binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
+def _read_binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
     """Yields the ID and the calibration of each camera in COLMAP's `cameras.bin`."""
     with reading.expect(uri, "the cameras of a COLMAP model"), files.open_input(uri) as file:
         for _ in range(*_unpack(file, "Q")):
@@ -207,10 +210,10 @@ def _binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
             where = f"{uri}, camera {camera_id}"
             model = dict(enumerate(_MODELS)).get(number, f"number {number}")
             parameters = _unpack(file, f"{len(_parameter_names(where, model))}d")
-            yield camera_id, _camera(where, model, width, height, parameters)
+            yield camera_id, _parse_camera(where, model, width, height, parameters)
 
 
-def _binary_images(uri: str) -> Iterator[_Image]:
+def _read_binary_images(uri: str) -> Iterator[_Image]:
     """Yields the name, pose and camera ID of each image in COLMAP's `images.bin`, skipping its 2-D points."""
     with reading.expect(uri, "the images of a COLMAP model"), files.open_input(uri) as file:
         for _ in range(*_unpack(file, "Q")):

@@ -13,7 +13,7 @@ from ....shared.geometry import poses
 from ....shared.geometry.distortion import COEFFICIENTS, Model
 from ....shared.video import frame_folder
 from .. import reading
-from .capture_views import Camera, View, file_in, with_downscaled
+from .capture_views import Camera, View, resolve_inside, with_downscaled
 
 NAME = "transforms.json"
 _PERSPECTIVE = ("OPENCV", "FULL_OPENCV", "PINHOLE", "SIMPLE_PINHOLE", "SIMPLE_RADIAL", "RADIAL")
@@ -26,11 +26,11 @@ def read(folder: str) -> list[View]:
     frames = content.get("frames") if isinstance(content, dict) else None
     if not isinstance(frames, list) or not frames or not all(isinstance(frame, dict) for frame in frames):
         raise InputError(f"{uri}: expected a JSON object whose `frames` is a list of images with their poses")
-    reader = _Reader(folder)
-    return [reader.view(f"{uri}, frame {number}", content | frame) for number, frame in enumerate(frames)]
+    reader = _FrameParser(folder)
+    return [reader.parse_view(f"{uri}, frame {number}", content | frame) for number, frame in enumerate(frames)]
 
 
-class _Reader:
+class _FrameParser:
     """Parses the entries of `frames` in a `transforms.json`, and finds their files with cached folder listings."""
 
     def __init__(self, folder: str) -> None:
@@ -39,25 +39,25 @@ class _Reader:
         self._copies = functools.cache(self._find_copies)
         self._first_size: list[int] | None = None
 
-    def view(self, where: str, values: Mapping[str, Any]) -> View:
+    def parse_view(self, where: str, values: Mapping[str, Any]) -> View:
         """Parses one frame of `transforms.json` into its image file, camera and depth file.
 
         Errors begin with `where`.
         """
         if not isinstance(path := values.get("file_path"), str) or not path.strip():
             raise InputError(f"{where}: has no `file_path`, expected the path of its image")
-        image, factor = self._find(file_in(self._folder, path, where))
+        image, factor = self._find_file(resolve_inside(self._folder, path, where))
         depth = values.get("depth_file_path") or values.get("depth_path")
         return View(
             image=image,
-            camera=self._camera(where, values, image, factor),
-            world_from_cam=_pose(where, values.get("transform_matrix")),
-            depth=self._find(file_in(self._folder, str(depth), where))[0] if depth else None,
-            depth_unit=_number(where, values, "depth_unit_scale_factor")
-            or _number(where, values, "integer_depth_scale"),
+            camera=self._parse_camera(where, values, image, factor),
+            world_from_cam=_parse_pose(where, values.get("transform_matrix")),
+            depth=self._find_file(resolve_inside(self._folder, str(depth), where))[0] if depth else None,
+            depth_unit=_parse_number(where, values, "depth_unit_scale_factor")
+            or _parse_number(where, values, "integer_depth_scale"),
         )
 
-    def _find(self, uri: str) -> tuple[str, int]:
+    def _find_file(self, uri: str) -> tuple[str, int]:
         """Finds a file or else its largest downscaled copy, and returns that URI and its downscale factor.
 
         Image suffixes are tried too, because scenes from Blender name their files without one.
@@ -76,26 +76,26 @@ class _Reader:
         parent, _, name = folder.rpartition("/")
         return with_downscaled(folder) | {files.join(copy, name): by for copy, by in self._copies(parent).items()}
 
-    def _camera(self, where: str, values: Mapping[str, Any], image: str, factor: int) -> Camera:
+    def _parse_camera(self, where: str, values: Mapping[str, Any], image: str, factor: int) -> Camera:
         """Parses the intrinsics and distortion of one frame of `transforms.json`.
 
         If the file gives no image size, the size of the first image is used, multiplied by its downscale `factor`.
         """
-        number = functools.partial(_number, where, values)
+        number = functools.partial(_parse_number, where, values)
         height, width = number("h"), number("w")
         if not (height and width):
-            self._first_size = self._first_size or [factor * side for side in reading.pixels(image).shape[:2]]
+            self._first_size = self._first_size or [factor * side for side in reading.read_pixels(image).shape[:2]]
             height, width = self._first_size
 
-        fx = number("fl_x") or _focal(width, number("camera_angle_x"))
-        fy = number("fl_y") or _focal(height, number("camera_angle_y"))
+        fx = number("fl_x") or _focal_from_fov(width, number("camera_angle_x"))
+        fy = number("fl_y") or _focal_from_fov(height, number("camera_angle_y"))
         if not (focal := fx or fy):
             raise InputError(f"{where}: has no focal length, expected `fl_x` in pixels or `camera_angle_x` in radians")
         intrinsics = focal, fy or focal, number("cx") or width / 2, number("cy") or height / 2
-        return Camera.from_pixels(where, (height, width), intrinsics, *_lens(where, values))
+        return Camera.from_pixels(where, (height, width), intrinsics, *_parse_distortion(where, values))
 
 
-def _lens(where: str, values: Mapping[str, Any]) -> tuple[Model, tuple[float, ...]]:
+def _parse_distortion(where: str, values: Mapping[str, Any]) -> tuple[Model, tuple[float, ...]]:
     """Returns the lens distortion model and its coefficients for one frame of `transforms.json`."""
     name = str(values.get("camera_model") or "OPENCV").strip().upper()
     is_fisheye = name == "OPENCV_FISHEYE" or values.get("is_fisheye") is True
@@ -110,17 +110,19 @@ def _lens(where: str, values: Mapping[str, Any]) -> tuple[Model, tuple[float, ..
         values = dict(zip(COEFFICIENTS["nerfstudio"], parameters))
 
     # In OpenCV's rational model, k4 to k6 are in the denominator. nerfstudio's model has none.
-    is_rational = parameters is None and (name == "FULL_OPENCV" or any(_number(where, values, k) for k in ("k5", "k6")))
+    is_rational = parameters is None and (
+        name == "FULL_OPENCV" or any(_parse_number(where, values, k) for k in ("k5", "k6"))
+    )
     perspective_model = "radial_tangential" if is_rational else "nerfstudio"
     model = "fisheye" if is_fisheye else perspective_model
-    return model, tuple(_number(where, values, coefficient) or 0.0 for coefficient in COEFFICIENTS[model])
+    return model, tuple(_parse_number(where, values, coefficient) or 0.0 for coefficient in COEFFICIENTS[model])
 
 
-def _focal(side: float, angle: float | None) -> float | None:
+def _focal_from_fov(side: float, angle: float | None) -> float | None:
     return side / 2 / math.tan(angle / 2) if angle else None
 
 
-def _number(where: str, values: Mapping[str, Any], name: str) -> float | None:
+def _parse_number(where: str, values: Mapping[str, Any], name: str) -> float | None:
     if (value := values.get(name)) is None:
         return None
     try:
@@ -129,7 +131,7 @@ def _number(where: str, values: Mapping[str, Any], name: str) -> float | None:
         raise InputError(f"{where}: `{name}` is {str(value)[:40]!r}, expected a number") from None
 
 
-def _pose(where: str, matrix: Any) -> np.ndarray:
+def _parse_pose(where: str, matrix: Any) -> np.ndarray:
     """Validates a `transform_matrix` with OpenGL's axes, and returns the camera-to-world pose with OpenCV's axes."""
     try:
         rows = np.array(matrix, np.float64).reshape(-1, 4)
@@ -137,4 +139,4 @@ def _pose(where: str, matrix: Any) -> np.ndarray:
         rows = np.zeros((0, 4))
     if len(rows) not in (3, 4):
         raise InputError(f"{where}: expected a `transform_matrix` of 4 x 4 numbers")
-    return poses.checked(where, rows) @ poses.BLENDER_FROM_OPENCV
+    return poses.validate(where, rows) @ poses.BLENDER_FROM_OPENCV

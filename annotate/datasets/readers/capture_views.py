@@ -80,7 +80,7 @@ def with_downscaled(folder: str) -> dict[str, int]:
     return {folder: 1} | {files.join(parent, copy): factor for factor, copy in copies}
 
 
-def file_in(folder: str, path: str, where: str) -> str:
+def resolve_inside(folder: str, path: str, where: str) -> str:
     """Resolves a path from a camera file against `folder`, and returns its URI.
 
     Raises InputError if the path leads outside the folder, because camera files may come from untrusted sources.

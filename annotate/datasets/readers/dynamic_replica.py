@@ -48,19 +48,19 @@ class DynamicReplica(Choice):
 
     def scenes(self, root: str) -> Iterator[str]:
         for split in reading.scenes_below(root, lambda names: any(map(_is_index, names)), depth=2):
-            for name in _frames_by_scene(_index(split)):
+            for name in _frames_by_scene(_find_index(split)):
                 if name.rpartition("_")[2] in self.cameras:
                     yield files.join(split, name)
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _DynamicReplicaScene(uri, self)
 
 
 def _is_index(name: str) -> bool:
     return name.startswith("frame_annotations_") and name.endswith(".jgz")
 
 
-def _index(split: str) -> str:
+def _find_index(split: str) -> str:
     return files.join(split, next(filter(_is_index, reading.folder(split)), "frame_annotations_*.jgz"))
 
 
@@ -78,7 +78,7 @@ def _read_index(index: str, identity: str) -> dict[str, list[bytes]]:
     chunks_by_scene: dict[str, list[bytes]] = {}
     pending_lines: dict[str, bytearray] = {}
     with reading.expect(index, "frames with sequence_name and camera_name"):
-        for item in reading.gzipped_items(index):
+        for item in reading.stream_gzipped_json_list(index):
             name = f"{item['sequence_name']}_{item['camera_name']}"
             chunks = chunks_by_scene.setdefault(name, [])
             lines = pending_lines.setdefault(name, bytearray())
@@ -89,19 +89,19 @@ def _read_index(index: str, identity: str) -> dict[str, list[bytes]]:
     return {name: [*chunks, zlib.compress(pending_lines[name], 1)] for name, chunks in chunks_by_scene.items()}
 
 
-class _Scene(Scene):
+class _DynamicReplicaScene(Scene):
     """The frames and labels of one camera of a Dynamic Replica sequence."""
 
     def __init__(self, uri: str, config: DynamicReplica) -> None:
         self._split, _, name = uri.rpartition("/")
-        self._index = index = _index(self._split)
+        self._index = index = _find_index(self._split)
         with reading.expect(index, "frames with number, image and viewpoint"):
             items = map(json.loads, b"".join(map(zlib.decompress, _frames_by_scene(index)[name])).splitlines())
             self._items = {int(item["frame_number"]): item for item in items}
             numbers = np.array(sorted(self._items), np.int64)
             height, width = (int(n) for n in self._items[int(numbers[0])]["image"]["size"])
             for item in self._items.values():
-                camera_of(index, item["viewpoint"], height, width)
+                convert_pytorch3d_camera(index, item["viewpoint"], height, width)
 
         self.facts = Facts(
             uri=uri,
@@ -117,11 +117,13 @@ class _Scene(Scene):
         """Reads a Dynamic Replica frame with its depth, instance masks and camera."""
         item = self._items[number]
         z = read_half(self._uri(number, "depth", required=True))
-        world_from_cam, intrinsics = camera_of(self._index, item["viewpoint"], self.facts.height, self.facts.width)
+        world_from_cam, intrinsics = convert_pytorch3d_camera(
+            self._index, item["viewpoint"], self.facts.height, self.facts.width
+        )
         return Frame(
             rgb=reading.read_rgb(self._uri(number, "image", required=True)),
             z=np.where(np.isfinite(z) & (z >= NEAREST_M), z, 0).astype(np.float32),
-            instances=self._instances(number),
+            instances=self._read_instances(number),
             world_from_cam=world_from_cam,
             intrinsics=intrinsics,
         )
@@ -134,17 +136,17 @@ class _Scene(Scene):
             raise InputError(f"{self.facts.uri}: frame {number} has no {name}")
         return files.join(self._split, path) if path else ""
 
-    def _instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
+    def _read_instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
         """Reads a frame's instance IDs of people and animals. All other objects are static, and get the ID 0."""
         mask_uri = self._uri(number, "mask")
         ids_uri = self._uri(number, "instance_id_map_path")
         if not mask_uri:
             return None
-        can_move = reading.mask(mask_uri)
+        can_move = reading.read_mask(mask_uri)
         if not ids_uri:
             return can_move.astype(np.int32)
 
-        image = reading.pixels(ids_uri)
+        image = reading.read_pixels(ids_uri)
         instances = image.astype(np.int32) if image.ndim == 2 else reading.colors_as_ids(image[..., :3])
         instances = np.where(instances > 0, instances, instances.max() + 1)
         return np.where(can_move, instances, 0).astype(np.int32)
@@ -158,7 +160,7 @@ class _Scene(Scene):
         values = np.stack(np.split(u_beside_v, 2, axis=1), axis=-1)
         valid = np.all(np.isfinite(values), axis=-1)
         if mask := self._uri(start, f"{name}_mask"):
-            valid &= reading.mask(mask)
+            valid &= reading.read_mask(mask)
         return Field.masked(values, valid)
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
@@ -176,10 +178,10 @@ class _Scene(Scene):
 
 def read_half(uri: str) -> Float32[np.ndarray, "H W"]:
     """Reads a 16-bit PNG that holds the bits of half floats."""
-    return np.ascontiguousarray(reading.uint16(uri)).view(np.float16).astype(np.float32)
+    return np.ascontiguousarray(reading.read_uint16(uri)).view(np.float16).astype(np.float32)
 
 
-def camera_of(
+def convert_pytorch3d_camera(
     uri: str, viewpoint: dict[str, Any], height: int, width: int
 ) -> tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]:
     """Converts a PyTorch3D camera to an OpenCV camera-to-world pose and intrinsics (fx, fy, cx, cy) in pixels.
@@ -188,7 +190,7 @@ def camera_of(
     """
     rotation, translation = (np.array(viewpoint[name], np.float64) for name in ("R", "T"))
     flip = np.array([-1.0, -1.0, 1.0])
-    cam_from_world = poses.checked(uri, poses.pose((rotation * flip).T, translation * flip))
+    cam_from_world = poses.validate(uri, poses.pose((rotation * flip).T, translation * flip))
 
     kind = viewpoint["intrinsics_format"]
     size = np.array([width, height], np.float64)

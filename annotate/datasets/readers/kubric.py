@@ -50,20 +50,20 @@ class Kubric(Choice):
         for folder in reading.scenes_below(root, _holds_scenes):
             shards = [files.join(folder, name) for name in reading.folder(folder) if kubric_records.is_shard(name)]
             for shard in shards:
-                yield from (f"{shard}/{number}" for number in range(tfrecord.count(shard)))
+                yield from (f"{shard}/{number}" for number in range(tfrecord.count_records(shard)))
             if not shards:
                 yield folder
 
     def open(self, uri: str) -> Scene:
         in_shard = kubric_records.is_shard(uri.rpartition("/")[0].rpartition("/")[2])
-        return _Scene(uri, kubric_records.Record(uri) if in_shard else _Folder(uri), self)
+        return _KubricScene(uri, kubric_records.MoviRecord(uri) if in_shard else _SceneFolder(uri), self)
 
 
 def _holds_scenes(names: list[str]) -> bool:
     return "metadata.json" in names or any(map(kubric_records.is_shard, names))
 
 
-class _Folder:
+class _SceneFolder:
     """Reads a scene as Kubric writes it (image files and metadata.json), with the same interface as a MOVi record.
 
     `camera` has focal_length, sensor_width, and the positions and quaternions of every frame; each of `bodies` has
@@ -95,17 +95,17 @@ class _Folder:
     def depth(self, number: int) -> np.ndarray:
         """Returns H W: floats in meters, or 16-bit integers that span the depth range."""
         uri = self._files["depth"][number]
-        raw = reading.array(uri) if uri.endswith(".npy") else reading.pixels(uri)
+        raw = reading.read_array(uri) if uri.endswith(".npy") else reading.read_pixels(uri)
         return raw[..., 0] if raw.ndim == 3 else raw
 
     def segmentation(self, number: int) -> Int32[np.ndarray, "H W"] | None:
         uri = self._files["segmentation"].get(number)
-        return reading.instance_ids(uri) if uri else None
+        return reading.read_instance_ids(uri) if uri else None
 
     def flow(self, kind: str, number: int) -> np.ndarray | None:
         """Returns H W and at least 2 channels of 16-bit integers that span the flow range."""
         uri = self._files[kind].get(number)
-        return reading.uint16(uri) if uri else None
+        return reading.read_uint16(uri) if uri else None
 
     def range(self, kind: str) -> tuple[float, float]:
         """Returns the values that 0 and 65535 stand for."""
@@ -115,10 +115,10 @@ class _Folder:
             return float(low), float(high)
 
 
-class _Scene(Scene):
+class _KubricScene(Scene):
     """A Kubric scene from a folder or a TFDS record, with its labels converted to worldreel's conventions."""
 
-    def __init__(self, uri: str, stored: _Folder | kubric_records.Record, config: Kubric) -> None:
+    def __init__(self, uri: str, stored: _SceneFolder | kubric_records.MoviRecord, config: Kubric) -> None:
         self._stored = stored
         self._config = config
         height = stored.height
@@ -169,9 +169,9 @@ class _Scene(Scene):
                 f"{self.facts.uri}: {depth_range}, so it is quantized too coarsely; "
                 f"expected steps of {MAX_DEPTH_STEP_M} m at most"
             )
-        return self._scale(raw, "depth")
+        return self._dequantize(raw, "depth")
 
-    def _scale(self, raw: np.ndarray, kind: str) -> Float64[np.ndarray, "*shape"]:
+    def _dequantize(self, raw: np.ndarray, kind: str) -> Float64[np.ndarray, "*shape"]:
         """Converts 16-bit integers to the values that they stand for."""
         low, high = self._stored.range(kind)
         return raw / 65535 * (high - low) + low
@@ -180,7 +180,7 @@ class _Scene(Scene):
         kind = {1: "forward_flow", -1: "backward_flow"}.get(end - start)
         if kind is None or (raw := self._stored.flow(kind, start)) is None:
             return None
-        rows_columns = self._scale(raw[..., :2], kind)
+        rows_columns = self._dequantize(raw[..., :2], kind)
         values = np.ascontiguousarray(rows_columns[..., ::-1]).astype(np.float32)
         return Field(values=values, valid=np.ones(values.shape[:2], bool))
 

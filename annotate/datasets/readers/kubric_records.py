@@ -22,7 +22,7 @@ def is_shard(name: str) -> bool:
     return _SHARD.fullmatch(name) is not None
 
 
-class Record:
+class MoviRecord:
     """One MOVi scene from a TFRecord file, with the same interface as a scene folder in `kubric`.
 
     It keeps copies of the features that it needs, not the whole record. Raises InputError if the record is truncated or
@@ -32,16 +32,16 @@ class Record:
     def __init__(self, uri: str) -> None:
         shard, _, number = uri.rpartition("/")
         self.name = f"{shard}: record {number}"
-        example = tfrecord.Example(tfrecord.record(shard, int(number)), self.name)
+        example = tfrecord.Example(tfrecord.read_record(shard, int(number)), self.name)
 
         self._images, self._depths = (example.byte_strings(name) for name in ("video", "depth"))
         num_frames = len(self._images)
         self.numbers = np.arange(num_frames)
         self.height, self.width = self.image(0).shape[:2]
-        self._expect("depth", len(self._depths), num_frames)
+        self._check_length("depth", len(self._depths), num_frames)
         self._segmentations = example.byte_strings("segmentations") if "segmentations" in example else None
         if self._segmentations is not None:
-            self._expect("segmentations", len(self._segmentations), num_frames)
+            self._check_length("segmentations", len(self._segmentations), num_frames)
 
         self._flows = {
             kind: self._reshape(kind, example.uint16s(kind), num_frames, self.height, self.width, 2)
@@ -72,10 +72,10 @@ class Record:
         }
 
     def _reshape(self, name: str, values: np.ndarray, *shape: int) -> np.ndarray:
-        self._expect(name, len(values), int(np.prod(shape)))
+        self._check_length(name, len(values), int(np.prod(shape)))
         return values.reshape(shape)
 
-    def _expect(self, feature: str, length: int, expected: int) -> None:
+    def _check_length(self, feature: str, length: int, expected: int) -> None:
         if length != expected:
             message = f"feature {feature} has {length} values, expected {expected}"
             raise InputError(f"{self.name}: {message} ({len(self.numbers)} frames of {self.width} x {self.height})")

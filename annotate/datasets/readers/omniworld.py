@@ -53,30 +53,30 @@ class OmniWorld(Choice):
 
     def scenes(self, root: str) -> Iterator[str]:
         """Yields the folder of each OmniWorld recording below `root` once, or `root` itself if it is a recording."""
-        if _find_parts(root, depth=0):
+        if _locate_scene_files(root, depth=0):
             yield root.rstrip("/")
             return
         uids: set[str] = set()
-        for uri in _recordings(root):
+        for uri in _find_recordings(root):
             uid = uri.rpartition("/")[2]
             if uid not in uids:  # each recording appears twice: below annotations and below videos
                 uids.add(uid)
                 yield uri
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _OmniWorldScene(uri, self)
 
 
-def _recordings(root: str, depth: int = 3) -> Iterator[str]:
+def _find_recordings(root: str, depth: int = 3) -> Iterator[str]:
     """Yields the folders that are named by a UID."""
     for name in reading.folders_in(root):
         if _UID.match(name):
             yield files.join(root, name)
         elif depth:
-            yield from _recordings(files.join(root, name), depth - 1)
+            yield from _find_recordings(files.join(root, name), depth - 1)
 
 
-def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
+def _locate_scene_files(uri: str, depth: int = 3) -> dict[str, str]:
     """Finds a recording's data folders and files, such as `color` and `fps.txt`, and returns their URIs by name.
 
     The search goes `depth` levels down, because the nesting depends on how the archives were unpacked.
@@ -87,11 +87,11 @@ def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
     if depth:
         for name in names:
             if name.endswith("/") and name[:-1] not in (*_FOLDERS, "flow", "droidclib"):
-                parts = _find_parts(files.join(uri, name[:-1]), depth - 1) | parts
+                parts = _locate_scene_files(files.join(uri, name[:-1]), depth - 1) | parts
     return parts
 
 
-class _Scene(Scene):
+class _OmniWorldScene(Scene):
     """The frames and labels of one OmniWorld recording."""
 
     def __init__(self, uri: str, config: OmniWorld) -> None:
@@ -99,7 +99,7 @@ class _Scene(Scene):
         root = above.removesuffix("/annotations/OmniWorld-Game").removesuffix("/videos/OmniWorld-Game")
         self._parts: dict[str, str] = {}
         for path in (self._uid, f"annotations/OmniWorld-Game/{self._uid}", f"videos/OmniWorld-Game/{self._uid}"):
-            self._parts = _find_parts(files.join(root, path)) | self._parts
+            self._parts = _locate_scene_files(files.join(root, path)) | self._parts
         missing = [name for name in ("color", "depth", "camera", "split_info.json") if name not in self._parts]
         if missing:
             raise InputError(f"{uri}: has no {', '.join(missing)}; were all of its archives unpacked?")
@@ -109,20 +109,20 @@ class _Scene(Scene):
         )
         detections = self._parts.get("gdino_mask")
         self._detections = reading.frame_files(detections, r"(\d+)\.png") if detections else {}
-        self._scale = _metric_scale(root, self._uid)
+        self._scale = _read_metric_scale(root, self._uid)
         self._config = config
         self._cameras: dict[int, tuple[Float64[np.ndarray, "4 4"], Float64[np.ndarray, " 4"]]] = {}
         self._subjects: dict[int, Any] = {}
 
-        shots = self._shots()
+        shots = self._load_shots()
         if not shots:
             raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
         fps = _read_fps(self._parts.get("fps.txt"), config.fps)
-        self.facts = reading.facts(
+        self.facts = reading.build_facts(
             uri, config, self._images, *shots, labeled=self._depths, fps=fps, metric=self._scale is not None
         )
 
-    def _shots(self) -> list[Int64[np.ndarray, " N"]]:
+    def _load_shots(self) -> list[Int64[np.ndarray, " N"]]:
         """Loads the cameras of each continuous shot of the recording, which OmniWorld calls a split.
 
         Returns, for each shot, the numbers of the frames that have an image, depth and a camera.
@@ -178,7 +178,7 @@ class _Scene(Scene):
 
     def frame(self, number: int) -> Frame:
         """Reads an OmniWorld frame, and decodes its nonlinear 16-bit depth, in meters if the scale is known."""
-        d = reading.uint16(self._depths[number]) / 65535.0
+        d = reading.read_uint16(self._depths[number]) / 65535.0
         valid = (d >= NEAR) & (d <= FAR)
         z = np.where(valid, d / (1000 - 999 * d) / UNIT, 0).astype(np.float32)
         world_from_cam, intrinsics = self._cameras[number]
@@ -186,12 +186,12 @@ class _Scene(Scene):
             rgb=reading.read_rgb(self._images[number]),
             z=z * np.float32(self._scale or 1.0),
             sky=d > FAR,
-            instances=self._instances(number, z.shape),
+            instances=self._read_instances(number, z.shape),
             world_from_cam=world_from_cam,
             intrinsics=intrinsics,
         )
 
-    def _instances(self, number: int, shape: tuple[int, int]) -> Int32[np.ndarray, "H W"] | None:
+    def _read_instances(self, number: int, shape: tuple[int, int]) -> Int32[np.ndarray, "H W"] | None:
         """Reads a frame's map of objects that may move: 1 for the main subject, and 2 for any other detected object."""
         if not self._subjects and not self._detections:
             return None
@@ -203,12 +203,12 @@ class _Scene(Scene):
 
         ids = np.zeros(shape, np.int32)
         if number in self._detections:
-            ids[reading.mask(self._detections[number])] = 2
+            ids[reading.read_mask(self._detections[number])] = 2
         if number in self._subjects:
-            ids[self._subject(number, shape)] = 1
+            ids[self._decode_subject_mask(number, shape)] = 1
         return ids
 
-    def _subject(self, number: int, shape: tuple[int, int]) -> Bool[np.ndarray, "H W"]:
+    def _decode_subject_mask(self, number: int, shape: tuple[int, int]) -> Bool[np.ndarray, "H W"]:
         """Decodes the run-length mask of a frame's main subject. Raises InputError if its size is not `shape`."""
         uri = self._parts["subject_masks"]
         with reading.expect(uri, f"a mask_rle of {shape[0]} x {shape[1]}"):
@@ -219,7 +219,7 @@ class _Scene(Scene):
                     f"{uri}: has a mask of {height} x {width} pixels, expected the size of the depth map, {shape[0]} x "
                     f"{shape[1]}"
                 )
-            return reading.coco_mask(mask["counts"], height, width)
+            return reading.decode_coco_mask(mask["counts"], height, width)
 
     def caption(self, numbers: Int64[np.ndarray, " T"]) -> str:
         """Returns the caption whose frame range overlaps most with these frames, or "" if none overlaps."""
@@ -245,7 +245,7 @@ class _Scene(Scene):
         return str(captions.get("Video_Caption") or captions.get("Short_Caption") or "")
 
 
-def _metric_scale(root: str, uid: str) -> float | None:
+def _read_metric_scale(root: str, uid: str) -> float | None:
     """Reads a recording's meters per scene unit from OmniWorld's metadata CSV. Returns None if it is not given."""
     for path in ("metadata/OmniWorld-Game_metadata.csv", "OmniWorld-Game_metadata.csv"):
         uri = files.join(root, path)

@@ -55,10 +55,10 @@ class PointOdyssey(Choice):
         return reading.scenes_below(root, lambda names: "rgbs/" in names)
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _PointOdysseyScene(uri, self)
 
 
-class _Scene(Scene):
+class _PointOdysseyScene(Scene):
     """The frames, labels and point tracks of one PointOdyssey scene."""
 
     def __init__(self, uri: str, config: PointOdyssey) -> None:
@@ -87,15 +87,15 @@ class _Scene(Scene):
         )
         masks = [self._masks] if self._masks else []
         numbers = reading.common_frames(uri, "an image, depth and a mask", self._images, self._depths, *masks)
-        self.facts = reading.facts(
+        self.facts = reading.build_facts(
             uri, config, self._images, numbers, labeled=self._depths, max_tracks=config.max_tracks
         )
 
         rows = np.arange(numbers[-1] + 1)
-        cam_from_world = poses.checked(self._anno, reading.npz_rows(self._anno, "extrinsics", rows))
+        cam_from_world = poses.validate(self._anno, reading.read_npz_rows(self._anno, "extrinsics", rows))
         self._world_from_cam = poses.inverse(cam_from_world)
         has_shared_intrinsics = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
-        k = reading.npz_rows(self._anno, "intrinsics", np.arange(3) if has_shared_intrinsics else rows).astype(
+        k = reading.read_npz_rows(self._anno, "intrinsics", np.arange(3) if has_shared_intrinsics else rows).astype(
             np.float64
         )
         if k.shape[-2:] != (3, 3):
@@ -104,7 +104,7 @@ class _Scene(Scene):
 
     def frame(self, number: int) -> Frame:
         """Reads a PointOdyssey frame with its depth in meters, its instance masks and its camera."""
-        raw = reading.uint16(self._depths[number])
+        raw = reading.read_uint16(self._depths[number])
         z = (raw + 0.5) * STEP_M  # half a step makes up for rounding down
         valid = (raw > 0) & (raw < 65535) & (z < self._config.max_range_m)
         return Frame(
@@ -117,8 +117,8 @@ class _Scene(Scene):
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks:
         """Reads the 3-D point tracks of these frames, and marks non-finite points and runaway tracks as invalid."""
-        p_world, visible = (reading.npz_rows(self._anno, name, numbers) for name in ("trajs_3d", "visibs"))
-        valid = reading.npz_rows(self._anno, "valids", numbers) if "valids" in self._names else np.array(True)
+        p_world, visible = (reading.read_npz_rows(self._anno, name, numbers) for name in ("trajs_3d", "visibs"))
+        valid = reading.read_npz_rows(self._anno, "valids", numbers) if "valids" in self._names else np.array(True)
         if visible.dtype != bool:  # v1.1: 0 hidden, 1 visible, 2 not valid
             valid = valid.astype(bool) & (visible < 2)
             visible = visible == 1

@@ -38,10 +38,10 @@ class RealEstate10K(Choice):
                 yield uri.removesuffix(".txt")
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _RealEstateScene(uri, self)
 
 
-class _Scene(Scene):
+class _RealEstateScene(Scene):
     """The images and cameras of one RealEstate10K clip. Its frame numbers are timestamps in microseconds."""
 
     def __init__(self, uri: str, config: RealEstate10K) -> None:
@@ -58,7 +58,7 @@ class _Scene(Scene):
         self._times = cameras.microseconds.astype(np.int64)
         self._world_from_cam = cameras.world_from_cam
         step = int(np.median(np.diff(self._times)))
-        self.facts = reading.facts(
+        self.facts = reading.build_facts(
             uri,
             config,
             self._images,

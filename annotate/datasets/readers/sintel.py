@@ -57,10 +57,10 @@ class Sintel(Choice):
             yield from (files.join(split, name) for name in names)
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _SintelScene(uri, self)
 
 
-class _Scene(Scene):
+class _SintelScene(Scene):
     """The frames and labels of one Sintel sequence."""
 
     def __init__(self, uri: str, config: Sintel) -> None:
@@ -72,7 +72,7 @@ class _Scene(Scene):
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._files["depth"], self._files["camdata_left"]
         )
-        self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._files["depth"])
+        self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._files["depth"])
 
     def frame(self, number: int) -> Frame:
         """Reads a Sintel frame with its depth and camera. Depth that is out of range becomes 0."""
@@ -100,7 +100,7 @@ class _Scene(Scene):
     def _read_mask(self, kind: str, number: int) -> np.ndarray | None:
         """Reads a frame's `occlusions` or `invalid` mask, or returns None. Warns if only some frames have one."""
         if number in self._files[kind]:
-            return reading.mask(self._files[kind][number], above=127)
+            return reading.read_mask(self._files[kind][number], above=127)
         if self._files[kind]:
             report_unread(
                 f"{self.facts.uri}: some frames lack their mask in {kind}/, so their optical flow is treated as valid "
@@ -131,4 +131,4 @@ def _read_camera(uri: str) -> tuple[Float64[np.ndarray, " 4"], Float64[np.ndarra
     numbers = np.frombuffer(data, "<f8", offset=4)
     k = numbers[:9].reshape(3, 3)
     cam_from_world = numbers[9:].reshape(3, 4)
-    return k[[0, 1, 0, 1], [0, 1, 2, 2]].copy(), poses.checked(uri, cam_from_world)
+    return k[[0, 1, 0, 1], [0, 1, 2, 2]].copy(), poses.validate(uri, cam_from_world)

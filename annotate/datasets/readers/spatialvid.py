@@ -22,7 +22,7 @@ from ....shared.video import Video, exr
 from ...ingest.options import Cut
 from .. import reading
 from ..dataset import About, Choice, Note
-from ..importing.fitting import Fit
+from ..importing.fitting import LabelResizer
 
 MIN_DEPTH, MAX_DEPTH = 1e-3, 1e2
 """The dataset clamps depth to this range, so depth at either end is unknown."""
@@ -75,7 +75,7 @@ class SpatialVID(Choice):
         yield from files.list_files(videos if files.exists(videos) else root, (".mp4",))
 
     def describe(self, uri: str) -> Note:
-        paths = _Paths.of(uri)
+        paths = _AnnotationPaths.for_video(uri)
         caption = files.join(paths.annotations, "caption.json")
         text = _select_caption(tables.read_json(caption)) if files.exists(caption) else ""
         return Note(caption=text, scores=_read_scores(paths))
@@ -88,31 +88,31 @@ class SpatialVID(Choice):
         """
         from ..importing import estimates  # imported late: listing the dataset needs no torch
 
-        paths = _Paths.of(clip.source)
+        paths = _AnnotationPaths.for_video(clip.source)
         if self.labels is False:
             return clip
         pose_file = files.join(paths.annotations, "poses.npy")
         if not files.exists(pose_file):
-            return _without("labels", "videos without a poses.npy", clip)
+            return _report_missing("labels", "videos without a poses.npy", clip)
         annotated = _AnnotatedFrames.read(paths, video)
         if clip.frames[0] < annotated.frames[0] or clip.frames[-1] > annotated.frames[-1]:
-            return _without("labels", "clips that reach beyond the annotated frames", clip)
+            return _report_missing("labels", "clips that reach beyond the annotated frames", clip)
 
-        fit = Fit.between((video.height, video.width), clip.shape[1:])
+        fit = LabelResizer.between((video.height, video.width), clip.shape[1:])
         z = None
         if np.isin(clip.frames, annotated.frames).all():
             indices = np.searchsorted(annotated.frames, clip.frames)
             z = _read_depth_maps(clip, paths, indices, fit, len(annotated.frames))
-            clip = _with_masks(clip, paths, indices, fit, self.kind)
+            clip = _add_motion_masks(clip, paths, indices, fit, self.kind)
         else:
-            _without("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
+            _report_missing("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
 
         cameras = _interpolate_cameras(clip, annotated, fit, video, self.kind)
         return estimates.attach(clip, cameras, origin=pose_file, z=z, refine=self.refine)
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Paths:
+class _AnnotationPaths:
     """The locations of one SpatialVID video's annotation folder and depth archive."""
 
     root: str
@@ -121,7 +121,7 @@ class _Paths:
     uuid: str
 
     @classmethod
-    def of(cls, uri: str) -> "_Paths":
+    def for_video(cls, uri: str) -> "_AnnotationPaths":
         """Derives the annotation paths from a video's URI, which has the form `ROOT/videos/GROUP/UUID.mp4`."""
         folder, _, name = uri.rpartition("/")
         uuid = name.rpartition(".")[0]
@@ -145,11 +145,11 @@ class _AnnotatedFrames:
     """fx, fy, cx, cy as fractions of width and height."""
 
     @classmethod
-    def read(cls, paths: _Paths, video: Video) -> "_AnnotatedFrames":
+    def read(cls, paths: _AnnotationPaths, video: Video) -> "_AnnotatedFrames":
         """Reads a video's poses, intrinsics and annotated frame numbers. Raises InputError if they do not match."""
         folder = paths.annotations
-        rows = reading.array(files.join(folder, "poses.npy")).astype(np.float64)
-        intrinsics = reading.array(files.join(folder, "intrinsics.npy")).astype(np.float64)
+        rows = reading.read_array(files.join(folder, "poses.npy")).astype(np.float64)
+        intrinsics = reading.read_array(files.join(folder, "intrinsics.npy")).astype(np.float64)
         frames = _read_frame_numbers(paths, video, len(rows))
         if not len(rows) == len(intrinsics) == len(frames) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
             shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(frames)} indexes"
@@ -164,7 +164,7 @@ class _AnnotatedFrames:
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
 
 
-def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np.ndarray, " N"]:
+def _read_frame_numbers(paths: _AnnotationPaths, video: Video, num_poses: int) -> Int64[np.ndarray, " N"]:
     """Returns the number of the video frame to which each SpatialVID pose belongs.
 
     The numbers come from `indexes.txt`. Without that file, the dataset's rule applies: every int(fps / 5)-th frame.
@@ -189,16 +189,16 @@ def _read_frame_numbers(paths: _Paths, video: Video, num_poses: int) -> Int64[np
     return step * np.arange(num_poses, dtype=np.int64)
 
 
-def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
+def _report_missing(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
     """Reports labels that the dataset lacks, and returns the clip. No video is named, as millions may be affected."""
     report_unread(
-        f"{_Paths.of(clip.source).root}: for {which}, the {labels} are estimated instead of taken from the dataset"
+        f"{_AnnotationPaths.for_video(clip.source).root}: for {which}, the {labels} are estimated instead of taken from the dataset"
     )
     return clip
 
 
 def _interpolate_cameras(
-    clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str
+    clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: LabelResizer, video: Video, source: str
 ) -> Cameras:
     """Interpolates the clip's cameras between the annotated frames."""
     world_from_cam = poses.interpolate(cameras.frames, cameras.world_from_cam, clip.frames)
@@ -208,23 +208,27 @@ def _interpolate_cameras(
     return Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=source)
 
 
-def _with_masks(
-    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, source: str
+def _add_motion_masks(
+    clip: AnnotatedClip, paths: _AnnotationPaths, indices: Int64[np.ndarray, " T"], fit: LabelResizer, source: str
 ) -> AnnotatedClip:
     """Returns the clip with SpatialVID's motion masks, resized to the clip. A missing mask file is only reported."""
     uri = files.join(paths.annotations, "dyn_masks.npz")
     if not files.exists(uri):
-        return _without("masks", "videos without a dyn_masks.npz", clip)
+        return _report_missing("masks", "videos without a dyn_masks.npz", clip)
     dynamic = np.stack([replace(fit, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
     return clip.with_(motion=Motion.of_masks(dynamic, source))
 
 
 def _read_depth_maps(
-    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int
+    clip: AnnotatedClip,
+    paths: _AnnotationPaths,
+    indices: Int64[np.ndarray, " T"],
+    fit: LabelResizer,
+    num_annotated: int,
 ) -> Float32[np.ndarray, "T H W"] | None:
     """Reads the depth of the clip's frames at the clip's size. Returns None if the dataset has none for them."""
     if not files.exists(paths.depth):
-        _without("depth", "videos without a zip in depths/", clip)
+        _report_missing("depth", "videos without a zip in depths/", clip)
         return None
 
     with (
@@ -277,7 +281,7 @@ def _select_caption(entry: Any) -> str:
     return next((texts[name] for name in _CAPTIONS if name in texts), max(texts.values(), key=len, default=""))
 
 
-def _read_scores(paths: _Paths) -> dict[str, float]:
+def _read_scores(paths: _AnnotationPaths) -> dict[str, float]:
     """Reads a video's scores, such as motion and aesthetics, from SpatialVID's metadata CSV.
 
     The table is large, so only the video's row is parsed.

@@ -50,10 +50,10 @@ class Spring(Choice):
         return reading.scenes_below(root, lambda names: "frame_left/" in names and "cam_data/" in names)
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _SpringScene(uri, self)
 
 
-class _Scene(Scene):
+class _SpringScene(Scene):
     """The frames and labels of the left camera of one Spring scene."""
 
     def __init__(self, uri: str, config: Spring) -> None:
@@ -71,7 +71,7 @@ class _Scene(Scene):
 
         parts = "both an image and disparity (disp1_left); the test split has no disparity"
         numbers = reading.common_frames(uri, parts, self._images, self._disparities)
-        self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._disparities)
+        self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._disparities)
 
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
         self._k = tables.numbers(intrinsics)
@@ -81,7 +81,7 @@ class _Scene(Scene):
                 f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, "
                 "expected 4 numbers per row of intrinsics, and 16 per row of extrinsics"
             )
-        self._world_from_cam = poses.inverse(poses.checked(extrinsics, rows.reshape(-1, 4, 4)))
+        self._world_from_cam = poses.inverse(poses.validate(extrinsics, rows.reshape(-1, 4, 4)))
         if numbers[-1] > len(rows):
             raise InputError(
                 f"{extrinsics}: holds {len(rows)} cameras, so the camera of frame {numbers[-1]} is missing"
@@ -89,15 +89,15 @@ class _Scene(Scene):
 
     def frame(self, number: int) -> Frame:
         """Reads a Spring frame with its camera, and converts its disparity to depth. Frame numbers count from 1."""
-        disparity, _ = self._read(self._disparities[number], "disparity", number)
+        disparity, _ = self._read_map(self._disparities[number], "disparity", number)
         return Frame(
             rgb=reading.read_rgb(self._images[number]),
-            z=self._z(disparity, self._k[number - 1, 0]),
+            z=self._disparity_to_depth(disparity, self._k[number - 1, 0]),
             world_from_cam=self._world_from_cam[number - 1],
             intrinsics=self._k[number - 1],
         )
 
-    def _z(self, disparity: Float32[np.ndarray, "H W"], focal: float) -> Float32[np.ndarray, "H W"]:
+    def _disparity_to_depth(self, disparity: Float32[np.ndarray, "H W"], focal: float) -> Float32[np.ndarray, "H W"]:
         valid = np.isfinite(disparity) & (disparity > 0)
         z = focal * BASELINE_M / np.where(valid, disparity, 1).astype(np.float64)
         return np.where(valid & (z < self._config.max_range_m), z, 0).astype(np.float32)
@@ -108,11 +108,11 @@ class _Scene(Scene):
         if uri is None:
             return None
         if uri not in self._last_flow:  # kept, because scene flow needs it again
-            values, _ = self._read(uri, "flow", start)
+            values, _ = self._read_map(uri, "flow", start)
             self._last_flow = {uri: Field.masked(values, np.all(np.isfinite(values), axis=-1))}
         return self._last_flow[uri]
 
-    def _read(self, uri: str, key: str, number: int) -> tuple[np.ndarray, float]:
+    def _read_map(self, uri: str, key: str, number: int) -> tuple[np.ndarray, float]:
         """Reads a disparity or flow map of frame `number`, and downsamples it to the image resolution if necessary.
 
         Returns the map as float32, and the relative rounding error of the type in which it was stored.
@@ -131,11 +131,11 @@ class _Scene(Scene):
         # Average the four values of a pixel only if they lie on one surface.
         mean = 0.25 * sum(part.astype(np.float32) for part in _four_values(stored))
         first = stored[::2, ::2].astype(np.float32)
-        smooth = self._one_surface(number, stored if uri == self._disparities[number] else None)
+        smooth = self._find_smooth_pixels(number, stored if uri == self._disparities[number] else None)
         smooth = smooth.reshape(height, width, *[1] * (stored.ndim - 2)) & np.isfinite(mean)
         return np.where(smooth, mean, first), rounding
 
-    def _one_surface(self, number: int, disparity: np.ndarray | None) -> Bool[np.ndarray, "H W"]:
+    def _find_smooth_pixels(self, number: int, disparity: np.ndarray | None) -> Bool[np.ndarray, "H W"]:
         """Marks the pixels that contain no depth edge, because their 2 x 2 subpixel disparities are similar.
 
         The result for the most recent frame is cached.
@@ -158,8 +158,8 @@ class _Scene(Scene):
         assert frame.z is not None
 
         k = self._k[end - 1]
-        disparity, rounding = self._read(uri, "disparity", start)
-        z_end = self._z(disparity, k[0])
+        disparity, rounding = self._read_map(uri, "disparity", start)
+        z_end = self._disparity_to_depth(disparity, k[0])
         rays = poses.unproject(np.ones_like(z_end), k)
         rays[..., :2] += flow.values / k[:2]
         p_end = rays * z_end[..., None]

@@ -42,7 +42,7 @@ class TartanAir(Choice):
 
     def open(self, uri: str) -> Scene:
         """Opens the left camera of a TartanAir trajectory by locating its images, depth maps, flow and poses."""
-        return _Scene(
+        return _TrajectoryV1(
             uri,
             self,
             images=reading.frame_files(files.join(uri, "image_left"), r"(\d+)_left\.(png|jpg)"),
@@ -52,7 +52,7 @@ class TartanAir(Choice):
         )
 
 
-class Flight(Scene):
+class TartanAirTrajectory(Scene):
     """The base class that reads the images, depth and poses of one trajectory of TartanAir or TartanAir-V2.
 
     `flows` is the folder of the optical flow files, and `trajectory` the text file of the poses.
@@ -67,7 +67,7 @@ class Flight(Scene):
         self._world_from_cam = _read_trajectory(trajectory)
         frames = (images, depths, range(len(self._world_from_cam)))
         numbers = reading.common_frames(uri, "an image, depth and a pose", *frames)
-        self.facts = reading.facts(uri, config, images, numbers, labeled=depths, static=True)
+        self.facts = reading.build_facts(uri, config, images, numbers, labeled=depths, static=True)
 
     @abstractmethod
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]: ...
@@ -86,11 +86,11 @@ class Flight(Scene):
         )
 
 
-class _Scene(Flight):
+class _TrajectoryV1(TartanAirTrajectory):
     """A trajectory of the first TartanAir version, which stores depth and optical flow as .npy files."""
 
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]:
-        return reading.array(uri).astype(np.float32)
+        return reading.read_array(uri).astype(np.float32)
 
     def flow(self, start: int, end: int) -> Field | None:
         """Reads the optical flow between two frames, or returns None if the dataset has none for this pair.
@@ -100,10 +100,10 @@ class _Scene(Flight):
         uris = self._flows.get((start, end), {})
         if "flow.npy" not in uris:
             return None
-        values = reading.array(uris["flow.npy"]).astype(np.float32)
+        values = reading.read_array(uris["flow.npy"]).astype(np.float32)
         valid = np.all(np.isfinite(values), axis=-1)
         if "mask.npy" in uris:
-            valid &= reading.array(uris["mask.npy"]) == 0
+            valid &= reading.read_array(uris["mask.npy"]) == 0
         return Field.masked(values, valid)
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:

@@ -41,7 +41,7 @@ class TartanAirV2(Choice):
     def open(self, uri: str) -> Scene:
         """Opens the left front camera of a TartanAir-V2 trajectory by locating its images, depth, flow and poses."""
         image, depth, flows = (files.join(uri, f"{kind}_lcam_front") for kind in ("image", "depth", "flow"))
-        return _Scene(
+        return _TrajectoryV2(
             uri,
             self,
             images=reading.frame_files(image, r"(\d+)_lcam_front\.(png|jpg)"),
@@ -51,12 +51,12 @@ class TartanAirV2(Choice):
         )
 
 
-class _Scene(tartanair.Flight):
+class _TrajectoryV2(tartanair.TartanAirTrajectory):
     """A trajectory of TartanAir-V2, which stores depth as PNG files, and optical flow as PNG or .npz files."""
 
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]:
         """Reads depth from a PNG whose blue, green, red and alpha are the bytes of a little-endian float32."""
-        rgba = reading.pixels(uri)
+        rgba = reading.read_pixels(uri)
         if rgba.dtype != np.uint8 or rgba.shape[2:] != (4,):
             raise InputError(f"{uri}: holds {rgba.dtype} of shape {rgba.shape}, expected four channels of 8 bits")
         return np.ascontiguousarray(rgba[..., [2, 1, 0, 3]]).view("<f4")[..., 0]
@@ -68,7 +68,7 @@ class _Scene(tartanair.Flight):
             return _read_npz_flow(uris["flow.npz"], "flow_fwd" if start < end else "flow_bwd")
         if start > end or "flow.png" not in uris:
             return None
-        u_v_mask = reading.uint16(uris["flow.png"])[..., ::-1].astype(np.float32)
+        u_v_mask = reading.read_uint16(uris["flow.png"])[..., ::-1].astype(np.float32)
         return Field.masked((u_v_mask[..., :2] - FLOW_ZERO) / FLOW_STEPS_PER_PX, u_v_mask[..., 2] == 0)
 
 

@@ -45,10 +45,10 @@ class VirtualKitti2(Choice):
                     yield files.join(variation, camera.rstrip("/"))
 
     def open(self, uri: str) -> Scene:
-        return _Scene(uri, self)
+        return _VirtualKittiScene(uri, self)
 
 
-class _Scene(Scene):
+class _VirtualKittiScene(Scene):
     """The frames and labels of one camera in one variation of a Virtual KITTI 2 drive."""
 
     def __init__(self, uri: str, config: VirtualKitti2) -> None:
@@ -70,30 +70,30 @@ class _Scene(Scene):
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._depths, self._cam_from_world, self._k
         )
-        self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._depths)
+        self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._depths)
 
     def frame(self, number: int) -> Frame:
         """Reads a Virtual KITTI 2 frame with its depth in meters, its sky and instance masks, and its camera."""
-        raw = reading.uint16(self._depths[number])
+        raw = reading.read_uint16(self._depths[number])
         sky = raw >= SKY_CM
         mask = self._masks.get(number)
         return Frame(
             rgb=reading.read_rgb(self._images[number]),
             z=np.where(sky, 0, raw / 100).astype(np.float32),
             sky=sky,
-            instances=reading.instance_ids(mask) if mask else None,
+            instances=reading.read_instance_ids(mask) if mask else None,
             world_from_cam=self._world_from_cam(number),
             intrinsics=self._k[number] + (0, 0, 0.5, 0.5),
         )
 
     def _world_from_cam(self, number: int) -> Float64[np.ndarray, "4 4"]:
-        return poses.inverse(poses.checked(self.facts.uri, self._cam_from_world[number].reshape(4, 4)))
+        return poses.inverse(poses.validate(self.facts.uri, self._cam_from_world[number].reshape(4, 4)))
 
     def flow(self, start: int, end: int) -> Field | None:
         uri = self._flows.get(end - start, {}).get(start)
         if uri is None:
             return None
-        raw = reading.uint16(uri).astype(np.float64)
+        raw = reading.read_uint16(uri).astype(np.float64)
         size = np.array([self.facts.width - 1, self.facts.height - 1])
         return Field.masked((2 * raw[..., :2] / 65535 - 1) * size, raw[..., 2] > 0)
 
@@ -109,7 +109,7 @@ class _Scene(Scene):
         assert frame.intrinsics is not None
         assert frame.world_from_cam is not None
 
-        raw = reading.uint16(uri)[..., :3].astype(np.float64)
+        raw = reading.read_uint16(uri)[..., :3].astype(np.float64)
         p_start = poses.unproject(frame.z, frame.intrinsics)
         p_end = p_start + (2 * raw / 65535 - 1) * MOST_SCENE_FLOW_M
         vectors = poses.transform(self._world_from_cam(end), p_end) - poses.transform(frame.world_from_cam, p_start)

@@ -64,7 +64,7 @@ class World:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Hits:
+class RayHits:
     """The first intersection of each camera ray with the scene: its depth, its object, and the point on that object."""
 
     z: np.ndarray
@@ -81,9 +81,9 @@ class Hits:
         return {int(body): np.flatnonzero(bodies == body) for body in np.unique(bodies[bodies > 0])}
 
 
-def annotated(
+def build_annotated_clip(
     world: World,
-    hits: list[Hits],
+    hits: list[RayHits],
     rgb: np.ndarray,
     name: str,
     source: str,
@@ -174,15 +174,15 @@ def centers(height: int, width: int, samples: int = 1) -> np.ndarray:
     return np.stack(np.meshgrid(u, v, indexing="xy"))
 
 
-def cast(world: World, t: int, uv: np.ndarray) -> Hits:
+def cast(world: World, t: int, uv: np.ndarray) -> RayHits:
     """Casts rays through the image points `uv` of frame `t`, and returns where each first hits the scene.
 
     The rays have z = 1 in the camera, so the distance along them is depth.
     """
     flat = uv.reshape(2, -1)
     shape = uv.shape[1:]
-    blocks = [_cast(world, t, flat[:, begin : begin + BLOCK]) for begin in range(0, max(1, flat.shape[1]), BLOCK)]
-    return Hits(
+    blocks = [_cast_block(world, t, flat[:, begin : begin + BLOCK]) for begin in range(0, max(1, flat.shape[1]), BLOCK)]
+    return RayHits(
         z=np.concatenate([block.z for block in blocks]).reshape(shape),
         body=np.concatenate([block.body for block in blocks]).reshape(shape),
         face=np.concatenate([block.face for block in blocks]).reshape(shape),
@@ -190,22 +190,22 @@ def cast(world: World, t: int, uv: np.ndarray) -> Hits:
     )
 
 
-def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
+def _cast_block(world: World, t: int, uv: np.ndarray) -> RayHits:
     """Intersects the rays through the image points `uv` (2, N) with all walls and objects, keeping the nearest hit."""
     origin, direction = rays(world, t, uv)
-    z, face = _wall(world, origin, direction)
+    z, face = _intersect_walls(world, origin, direction)
     body_index = np.zeros(z.shape, np.int8)
     local = along(origin, direction, z)
 
     squared_lengths = (direction**2).sum(0)
     for index, body in enumerate(world.bodies, 1):
-        candidates = _towards(
+        candidates = _cull_rays(
             body, t, origin, direction, squared_lengths
         )  # a body usually covers a small part of the image
         if not len(candidates):
             continue
         start, heading = to_body(body, t, origin, direction.take(candidates, axis=1))
-        distance, hit = meet(body, start, heading)
+        distance, hit = intersect_body(body, start, heading)
         hit &= distance < z[candidates]
 
         hit_rays = candidates[hit]
@@ -215,17 +215,19 @@ def _cast(world: World, t: int, uv: np.ndarray) -> Hits:
         body_index[hit_rays] = index
         local[:, hit_rays] = along(start, heading, distance)
         face[hit_rays] = (
-            0 if body.round else _face(_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
+            0
+            if body.round
+            else _face(_intersect_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
         )
-    return Hits(z=z, body=body_index, face=face, local=local)
+    return RayHits(z=z, body=body_index, face=face, local=local)
 
 
-def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _intersect_walls(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Intersects rays with the room from inside.
 
     Returns each ray's distance, and the index of the wall that it hits.
     """
-    _, leaving = _slabs(origin, direction, world.low, world.high)
+    _, leaving = _intersect_slabs(origin, direction, world.low, world.high)
     z = leaving[0]
     face = (direction[0] > 0).astype(np.int8)
     for axis in (1, 2):
@@ -235,7 +237,9 @@ def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.n
     return z, face
 
 
-def _towards(body: Body, t: int, origin: np.ndarray, direction: np.ndarray, squared_lengths: np.ndarray) -> np.ndarray:
+def _cull_rays(
+    body: Body, t: int, origin: np.ndarray, direction: np.ndarray, squared_lengths: np.ndarray
+) -> np.ndarray:
     """Returns the indices of the rays that hit an object's padded bounding sphere, and so may hit the object."""
     to_center = body.stage_from_body[t, :3, 3] - origin
     tangent_squared = to_center @ to_center - 1.01 * (
@@ -266,12 +270,12 @@ def _rotate(pose: np.ndarray, vectors: np.ndarray) -> np.ndarray:
     return pose[:3, :3].astype(vectors.dtype).dot(vectors.reshape(3, -1)).reshape(vectors.shape)
 
 
-def meet(body: Body, start: np.ndarray, heading: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def intersect_body(body: Body, start: np.ndarray, heading: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Intersects rays in an object's local frame with its box or ellipsoid. Returns entry distances and a hit mask."""
     if body.round:
         stretch = body.half_m[0] / body.half_m  # it makes a ball of the ellipsoid, and keeps distances along rays
-        return _ball(_scale(start, stretch), _scale(heading, stretch), body.half_m[0])
-    entering, leaving = _slabs(start, heading, -body.half_m, body.half_m)
+        return _intersect_sphere(_scale(start, stretch), _scale(heading, stretch), body.half_m[0])
+    entering, leaving = _intersect_slabs(start, heading, -body.half_m, body.half_m)
     enter = entering.max(0)
     return enter, (enter < leaving.min(0)) & (enter > 0)
 
@@ -280,7 +284,7 @@ def _scale(vectors: np.ndarray, factors: np.ndarray) -> np.ndarray:
     return vectors * factors.astype(vectors.dtype).reshape((3,) + (1,) * (vectors.ndim - 1))
 
 
-def _ball(start: np.ndarray, heading: np.ndarray, radius: float) -> tuple[np.ndarray, np.ndarray]:
+def _intersect_sphere(start: np.ndarray, heading: np.ndarray, radius: float) -> tuple[np.ndarray, np.ndarray]:
     """Intersects rays with a sphere around the origin. Returns the entry distances, and a mask of the rays that hit."""
     start = start.reshape((3,) + (1,) * (heading.ndim - 1)) if start.ndim == 1 else start
     a = (heading**2).sum(0)
@@ -291,7 +295,7 @@ def _ball(start: np.ndarray, heading: np.ndarray, radius: float) -> tuple[np.nda
     return enter, (discriminant > 0) & (enter > 0)
 
 
-def _slabs(
+def _intersect_slabs(
     origin: np.ndarray, direction: np.ndarray, low: np.ndarray, high: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Runs the slab test of rays against an axis-aligned box. Returns the entry and exit distances for each axis."""
@@ -312,7 +316,7 @@ def along(origin: np.ndarray, direction: np.ndarray, distance: np.ndarray) -> np
     return origin.astype(direction.dtype).reshape((3,) + (1,) * distance.ndim) + distance * direction
 
 
-def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
+def project(world: World, hits: RayHits, t: int) -> tuple[np.ndarray, np.ndarray]:
     """Projects the hit points, moved with their bodies, into frame `t`. Returns pixel coordinates (2 H W) and depth."""
     cam_from_stage = np.linalg.inv(world.stage_from_cam[t])
     x, y, z = transform(cam_from_stage @ world.stage_from_body[:, t], hits)
@@ -320,7 +324,7 @@ def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
     return np.stack((fx * x / z + cx, fy * y / z + cy)), z
 
 
-def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
+def transform(target_from_body: np.ndarray, hits: RayHits) -> np.ndarray:
     """Transforms each ray's hit point from its object's local frame to a target frame, given one matrix per object."""
     local = hits.local.reshape(3, -1)
     room = target_from_body[0]
@@ -331,7 +335,7 @@ def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
     return points.reshape(hits.local.shape)
 
 
-def _scene_flow(world: World, hits: Hits, a: int, b: int) -> np.ndarray:
+def _scene_flow(world: World, hits: RayHits, a: int, b: int) -> np.ndarray:
     """H W 3: displacement of the points of frame a until b, along the axes of the first camera."""
     bodies = world.stage_from_body
     moved = transform(bodies[:, b] - bodies[:, a], hits)  # exactly 0 on static objects
@@ -339,14 +343,14 @@ def _scene_flow(world: World, hits: Hits, a: int, b: int) -> np.ndarray:
     return np.moveaxis(np.tensordot(world_from_stage, moved, 1), 0, -1).astype(np.float32)
 
 
-def _flow(world: World, hits: list[Hits], pairs: list[tuple[int, int]], stride: int, dataset: str) -> Flow:
+def _flow(world: World, hits: list[RayHits], pairs: list[tuple[int, int]], stride: int, dataset: str) -> Flow:
     empty = (0, *hits[0].z.shape, 2)
     forward = _stack([flow_to(world, hits[a], b)[0] for a, b in pairs], empty)
     backward = _stack([flow_to(world, hits[b], a)[0] for a, b in pairs], empty)
     return Flow(forward=forward, backward=backward, stride=stride, source=dataset)
 
 
-def flow_to(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
+def flow_to(world: World, hits: RayHits, t: int) -> tuple[np.ndarray, np.ndarray]:
     """H W 2: flow of the hit points to frame t, and their depth there."""
     uv, z = project(world, hits, t)
     return np.moveaxis(uv - centers(*z.shape), 0, -1).astype(np.float32), z

@@ -17,14 +17,14 @@ from ..dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
 from .raycast import (
     FPS,
     Body,
-    Hits,
+    RayHits,
     World,
     along,
-    annotated,
+    build_annotated_clip,
     cast,
     centers,
     flow_to,
-    meet,
+    intersect_body,
     poses,
     rays,
     to_body,
@@ -87,11 +87,11 @@ class Rooms(Choice):
     def scenes(self, root: str) -> Iterator[str]:
         return (f"{_PREFIX}{number:08d}" for number in scene_numbers(self.kind, root))
 
-    def open(self, uri: str) -> "_Room":
-        return _Room(uri, self)
+    def open(self, uri: str) -> "_RoomScene":
+        return _RoomScene(uri, self)
 
 
-class _Room(Scene):
+class _RoomScene(Scene):
     """A synthetic room that is ray-cast when it is opened, and then serves its frames and exact labels as a dataset."""
 
     def __init__(self, uri: str, config: Rooms) -> None:
@@ -130,7 +130,7 @@ class _Room(Scene):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Paint:
+class Appearance:
     """The colors, stripe textures and lamp of a ray-cast room.
 
     The surface arrays have one row for each of the room's six faces, and then six for each object.
@@ -198,7 +198,9 @@ def clip(
     )
     hits = [cast(world, t, centers(height, width)) for t in range(frames)]
     name = "room" if path is None else "tour"
-    return annotated(world, hits, _render(world, paint, hits), f"{name}-{number}", f"{name}s://{number:08d}", caption)
+    return build_annotated_clip(
+        world, hits, _render(world, paint, hits), f"{name}-{number}", f"{name}s://{number:08d}", caption
+    )
 
 
 def build(
@@ -210,7 +212,7 @@ def build(
     reverse: Reverse = None,
     path: int | None = None,
     speed: float = 1.0,
-) -> tuple[World, Paint, str]:
+) -> tuple[World, Appearance, str]:
     """Samples the synthetic room with the seed `number`, and returns its geometry, its appearance and its caption.
 
     Motion spans the whole clip, whatever its number of frames. `reverse` gives the same room with the motion of the
@@ -225,28 +227,28 @@ def build(
     high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
 
     camera = CAMERAS[rng.integers(len(CAMERAS))]
-    objects = _objects(rng)
+    objects = _sample_objects(rng)
     camera = _opposite(camera) if reverse == "camera" else camera
     objects[0] = objects[0].reverse() if reverse == "object" else objects[0]
 
-    captioned_bodies = [_body(rng, obj, instance, progress, yaw) for instance, obj in enumerate(objects, 1)]
-    furniture = _furniture(rng, frames, yaw)
+    captioned_bodies = [_build_body(rng, obj, instance, progress, yaw) for instance, obj in enumerate(objects, 1)]
+    furniture = _sample_furniture(rng, frames, yaw)
     pitch = -rng.uniform(9, 15)
     world = World(
         low=low,
         high=high,
         intrinsics=(focal, focal, width / 2, height / 2),
         bodies=(*captioned_bodies, *furniture),
-        stage_from_cam=_camera_path(camera, progress, yaw, pitch),
+        stage_from_cam=_build_camera_path(camera, progress, yaw, pitch),
     )
 
     clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
-    paint = _paint(rng, world, objects, yaw)
+    paint = _sample_appearance(rng, world, objects, yaw)
     clauses = clauses if rng.random() < 0.85 else clauses[::-1]
     clauses = [clause for clause in clauses if not clause.endswith("still") or rng.random() < 0.5]
 
     if path is not None:
-        free_path = _free_path(np.random.default_rng([number, 1 + path]), progress, yaw, pitch)
+        free_path = _sample_free_path(np.random.default_rng([number, 1 + path]), progress, yaw, pitch)
         world = replace(world, stage_from_cam=free_path)
         clauses = [clause for clause in clauses if "camera" not in clause]
     return world, paint, ", ".join(clauses)
@@ -257,7 +259,7 @@ def _opposite(motion: str) -> str:
     return " ".join((*words, OPPOSITE[direction]))
 
 
-def _objects(rng: np.random.Generator) -> list[_Object]:
+def _sample_objects(rng: np.random.Generator) -> list[_Object]:
     """Samples one to three balls or boxes of different colors, retrying until they stay in view and never collide.
 
     The first object always moves, and avoids the others even if its motion is reversed.
@@ -283,14 +285,14 @@ def _objects(rng: np.random.Generator) -> list[_Object]:
 
             right, ahead = obj.positions(np.ones(1))[:, 0]
             others = (*objects, *(first.reverse() for first in objects[:1]))
-            if abs(right) > IN_VIEW * ahead or not all(_apart(obj, other) for other in others):
+            if abs(right) > IN_VIEW * ahead or not all(_stay_apart(obj, other) for other in others):
                 break
             objects.append(obj)
         else:
             return objects
 
 
-def _apart(first: _Object, second: _Object) -> bool:
+def _stay_apart(first: _Object, second: _Object) -> bool:
     """Whether the first frame shows most of both objects, and they never touch."""
     reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (first, second))
     if abs(first.start[0] / first.start[1] - second.start[0] / second.start[1]) * first.start[1] < 0.8 * reach:
@@ -299,7 +301,7 @@ def _apart(first: _Object, second: _Object) -> bool:
     return bool(np.hypot(*(first.positions(progress) - second.positions(progress))).min() > reach)
 
 
-def _body(rng: np.random.Generator, obj: _Object, instance: int, progress: np.ndarray, yaw: float) -> Body:
+def _build_body(rng: np.random.Generator, obj: _Object, instance: int, progress: np.ndarray, yaw: float) -> Body:
     """Builds the renderable shape of a ball or box, with its pose at each `progress` (a fraction of the clip)."""
     half_m = obj.size_m * np.array((1, rng.uniform(0.8, 1.4) if obj.is_box else 1, 1))
     bounce_height = obj.bounce_m * np.abs(np.sin(np.pi * (1.3 * progress + 0.7)))
@@ -315,7 +317,7 @@ def _body(rng: np.random.Generator, obj: _Object, instance: int, progress: np.nd
     )
 
 
-def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: float) -> Paint:
+def _sample_appearance(rng: np.random.Generator, world: World, objects: list[_Object], yaw: float) -> Appearance:
     """Samples a room's wall and floor colors, the stripes of its walls and objects, and the position of its lamp."""
     wall, floor = (rng.uniform(0.6, 0.92) * (1 - rng.uniform(0, 0.3, 3)) for _ in range(2))
     colors = np.array([wall, *(body.color for body in world.bodies)]).repeat(6, axis=0)
@@ -334,12 +336,12 @@ def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: 
 
     (x,), (z,) = _stage_xz(rng.uniform(-0.6, 0.6, 1), rng.uniform(2.4, 3.2, 1), yaw)
     light = np.array((x, world.low[1] + 0.1, z))
-    return Paint(
+    return Appearance(
         colors=colors, stripes=np.repeat(stripes, 6, 0), darker=darker, light=light, tile_m=rng.uniform(0.8, 1.2)
     )
 
 
-def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
+def _sample_furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
     """Samples two to four static boxes at the back of the room, out of the way of the moving objects."""
     bodies = []
     for slot in rng.permutation(5)[: rng.integers(2, 5)]:
@@ -351,7 +353,7 @@ def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
     return bodies
 
 
-def _camera_path(motion: str, progress: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+def _build_camera_path(motion: str, progress: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
     """Returns the camera-to-world poses of a named motion, such as "pans left", starting at the origin.
 
     `progress` is each frame's fraction of the motion, and `yaw` and `pitch` are the initial angles in degrees.
@@ -368,7 +370,7 @@ def _camera_path(motion: str, progress: np.ndarray, yaw: float, pitch: float) ->
     return poses(x, zero, z, yaw_deg=yaw, pitch_deg=pitch)
 
 
-def _free_path(rng: np.random.Generator, times: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+def _sample_free_path(rng: np.random.Generator, times: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
     """Samples camera-to-world poses for a random mix of pan, tilt, roll, orbit and translations.
 
     Each component has its own speed, which changes on the way. `times` is each frame's fraction of the clip.
@@ -391,7 +393,7 @@ def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> 
     return right * np.cos(angle) + ahead * np.sin(angle), ahead * np.cos(angle) - right * np.sin(angle)
 
 
-def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
+def _render(world: World, paint: Appearance, hits: list[RayHits]) -> np.ndarray:
     """Renders all frames as uint8 RGB (T H W 3), lit by one lamp with shadows. Only edge pixels are supersampled."""
     height, width = hits[0].z.shape
     uv = centers(height, width).astype(np.float32)
@@ -400,14 +402,14 @@ def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
     frames = []
     for t, frame_hits in enumerate(hits):
         color, patch = _shade(world, paint, t, uv, frame_hits)
-        edge = _edges(patch)
+        edge = _find_edges(patch)
         subpixel_uv = uv[:, None, edge] + offsets
         color[:, edge] = _shade(world, paint, t, subpixel_uv, cast(world, t, subpixel_uv))[0].mean(1)
         frames.append(color)
     return (np.stack(frames) * 255).round().astype(np.uint8).transpose(0, 2, 3, 1)
 
 
-def _edges(patch: np.ndarray) -> np.ndarray:
+def _find_edges(patch: np.ndarray) -> np.ndarray:
     """Marks the pixels of an ID map whose ID differs from that of a horizontal or vertical neighbor."""
     edge = np.zeros(patch.shape, bool)
     across = patch[:, 1:] != patch[:, :-1]
@@ -419,7 +421,7 @@ def _edges(patch: np.ndarray) -> np.ndarray:
     return edge
 
 
-def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tuple[np.ndarray, np.ndarray]:
+def _shade(world: World, paint: Appearance, t: int, uv: np.ndarray, hits: RayHits) -> tuple[np.ndarray, np.ndarray]:
     """Shades the points that the rays of frame `t` hit, with textures, diffuse light and shadows.
 
     Returns colors in 0..1 of shape (3, ...), and an ID map for antialiasing that changes at the edges of surfaces,
@@ -469,6 +471,6 @@ def _in_shadow(world: World, t: int, point: np.ndarray, to_light: np.ndarray) ->
     shaded = np.zeros(point.shape[1:], bool)
     for body in world.bodies:
         start, heading = to_body(body, t, point, to_light)
-        enter, hit = meet(body, start, heading)
+        enter, hit = intersect_body(body, start, heading)
         shaded |= hit & (enter < 1)
     return shaded

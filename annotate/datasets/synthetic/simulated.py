@@ -81,8 +81,8 @@ class Mujoco(Choice):
     def scenes(self, root: str) -> Iterator[str]:
         return (f"{_PREFIX}{number:06d}" for number in scene_numbers("mujoco", root))
 
-    def open(self, uri: str) -> "_Scene":
-        return _Scene(uri, self)
+    def open(self, uri: str) -> "_MujocoScene":
+        return _MujocoScene(uri, self)
 
 
 class MujocoRgb(Mujoco):
@@ -99,7 +99,7 @@ class MujocoRgb(Mujoco):
     """Whether to provide ground-truth labels."""
 
 
-class _Scene(Scene):
+class _MujocoScene(Scene):
     """A random MuJoCo scene, which is simulated when it is opened. Frames and labels are rendered on demand."""
 
     def __init__(self, uri: str, config: Mujoco) -> None:
@@ -108,10 +108,10 @@ class _Scene(Scene):
         rng = np.random.default_rng(int(uri.removeprefix(_PREFIX)))
         focal = config.width * rng.uniform(0.75, 1.2)
         self._k = np.array([focal, focal, config.width / 2, config.height / 2])
-        mjcf, textures = _room(rng, self._k, config)
+        mjcf, textures = _sample_room_mjcf(rng, self._k, config)
         self._model = self._mujoco.MjModel.from_xml_string(mjcf, assets=textures)
         self._data = self._mujoco.MjData(self._model)
-        self._world_from_cam = _camera_path(rng, config.frames, config.fps)
+        self._world_from_cam = _sample_camera_path(rng, config.frames, config.fps)
         self._options = self._mujoco.MjvOption()
         self._options.flags[self._mujoco.mjtVisFlag.mjVIS_FLEXSKIN] = True
 
@@ -175,7 +175,7 @@ class _Scene(Scene):
         """Renders an antialiased frame, with its depth, instance IDs and camera if ground truth is enabled."""
         import cv2
 
-        self._pose(number)
+        self._restore_state(number)
         size = (self._config.width, self._config.height)
         rgb = cv2.resize(self._render(self._config.supersampling), size, interpolation=cv2.INTER_AREA)
         if not self._config.truth:
@@ -200,7 +200,7 @@ class _Scene(Scene):
         if not self._config.truth:
             return None
         z = self._find_surfaces(start).z
-        p_end = poses.transform(poses.inverse(self._world_from_cam[end]), self._world_points(start, end)[1])
+        p_end = poses.transform(poses.inverse(self._world_from_cam[end]), self._track_points(start, end)[1])
         valid = (z > 0) & (p_end[..., 2] > 0.05)
         uv_end = p_end[..., :2] / np.where(valid, p_end[..., 2], 1.0)[..., None] * self._k[:2] + self._k[2:]
         uv_start = poses.unproject(np.ones_like(z), self._k)[..., :2] * self._k[:2] + self._k[2:]
@@ -211,7 +211,7 @@ class _Scene(Scene):
         if not self._config.truth:
             return None
         surfaces = self._find_surfaces(start)
-        p_start, p_end = self._world_points(start, end)
+        p_start, p_end = self._track_points(start, end)
         valid = surfaces.z > 0
         can_move = (self._model.geom_bodyid[np.maximum(surfaces.geoms, 0)] > 0) | (surfaces.soft >= 0)
         return Field.masked(np.where(can_move[..., None], p_end - p_start, 0), valid)
@@ -219,7 +219,7 @@ class _Scene(Scene):
     def caption(self, numbers: np.ndarray) -> str:
         return "objects fall, roll, swing and bend in a room"
 
-    def _world_points(self, start: int, end: int) -> tuple[Float64[np.ndarray, "H W 3"], Float64[np.ndarray, "H W 3"]]:
+    def _track_points(self, start: int, end: int) -> tuple[Float64[np.ndarray, "H W 3"], Float64[np.ndarray, "H W 3"]]:
         """Returns the world point of each pixel of frame `start`, and the position of the same point in frame `end`."""
         surfaces = self._find_surfaces(start)
         p_start = poses.transform(self._world_from_cam[start], poses.unproject(surfaces.z, self._k))
@@ -239,7 +239,7 @@ class _Scene(Scene):
             points[is_soft] = np.einsum("nk,nkc->nc", surfaces.weights[is_soft], corners)
         return p_start, p_end
 
-    def _pose(self, number: int) -> None:
+    def _restore_state(self, number: int) -> None:
         """Sets the bodies and the camera to their poses in this frame."""
         self._data.qpos[:] = self._states[number]
         pose = self._world_from_cam[number] @ poses.BLENDER_FROM_OPENCV
@@ -258,7 +258,7 @@ class _Scene(Scene):
 
     def _render_surfaces(self, number: int) -> _Surfaces:
         """Renders a frame's depth, and finds the rigid shape or soft-body triangle that each pixel shows."""
-        self._pose(number)
+        self._restore_state(number)
         z, ids, kinds = self.render_labels()
         geoms = np.where(kinds == int(self._mujoco.mjtObj.mjOBJ_GEOM), ids, -1)
         soft = np.where(kinds == int(self._mujoco.mjtObj.mjOBJ_FLEX), ids, -1)
@@ -373,7 +373,7 @@ def intersect(
     return faces, weights, np.where(faces >= 0, nearest, 0)
 
 
-def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[np.ndarray, "T 4 4"]:
+def _sample_camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[np.ndarray, "T 4 4"]:
     """Samples a lateral, orbiting, dolly, handheld or static camera that looks towards the middle of the room.
 
     Returns the camera-to-world pose of every frame. MuJoCo's z axis points up.
@@ -388,7 +388,7 @@ def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[n
     angle = azimuth + (speed * t if kind == "orbit" else 0 * t)
     radius = distance - (abs(speed) * t if kind == "dolly" else 0 * t)
     side = speed * 1.5 * t if kind == "lateral" else 0 * t
-    wobble = _wobble(rng, t) * (0.12 if kind == "handheld" else 0.0)
+    wobble = _sample_camera_shake(rng, t) * (0.12 if kind == "handheld" else 0.0)
 
     outward = np.stack((np.cos(angle), np.sin(angle)), 1)
     across = np.stack((-np.sin(angle), np.cos(angle)), 1)
@@ -400,7 +400,7 @@ def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[n
     return np.stack([look_at(p, a) for p, a in zip(position, aim)])
 
 
-def _wobble(rng: np.random.Generator, t: Float64[np.ndarray, " T"]) -> Float64[np.ndarray, "T 3"]:
+def _sample_camera_shake(rng: np.random.Generator, t: Float64[np.ndarray, " T"]) -> Float64[np.ndarray, "T 3"]:
     """Returns handheld camera shake: a slow sway plus small, fast oscillations."""
     rates = np.array([0.31, 0.7, 1.9])
     phases = rng.uniform(0, 2 * np.pi, (3, 3))
@@ -417,13 +417,17 @@ def look_at(position: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"])
     return poses.pose(np.stack((right, np.cross(ahead, right), ahead), axis=1), position)
 
 
-def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco) -> tuple[str, dict[str, bytes]]:
+def _sample_room_mjcf(
+    rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco
+) -> tuple[str, dict[str, bytes]]:
     """Samples a room with furniture, falling objects, pendulums, a cloth and soft bodies.
 
     Returns its MuJoCo XML (MJCF), and its PNG textures by file name. `k` holds the camera's intrinsics.
     """
     names = [f"t{i}" for i in range(8)]
-    textures = {f"{name}.png": (_pattern if config.patterned else _texture)(rng) for name in names}
+    textures = {
+        f"{name}.png": (_sample_pattern_texture if config.patterned else _sample_noise_texture)(rng) for name in names
+    }
     assets = "".join(
         f'<texture name="{n}" type="2d" file="{n}.png"/>'
         f'<material name="{n}" texture="{n}" texrepeat="{r} {r}" texuniform="true" specular="{s:.2f}" shininess=".4"/>'
@@ -441,11 +445,11 @@ def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco
         for i, (b, (x, y)) in enumerate(zip(brightness, rng.uniform(-2.5, 2.5, (3, 2))))
     )
 
-    bodies = "".join(_static_box(rng, names) for _ in range(rng.integers(2, 5)))
-    bodies += "".join(_free(rng, names) for _ in range(rng.integers(5, 11)))
-    bodies += "".join(_arm(rng, names) for _ in range(rng.integers(1, 3)))
-    bodies += _cloth(rng, names, hangs=bool(rng.random() < 0.6))
-    bodies += "".join(_jelly(rng, names, i) for i in range(rng.integers(1, 3)))
+    bodies = "".join(_sample_static_box(rng, names) for _ in range(rng.integers(2, 5)))
+    bodies += "".join(_sample_falling_body(rng, names) for _ in range(rng.integers(5, 11)))
+    bodies += "".join(_sample_pendulum(rng, names) for _ in range(rng.integers(1, 3)))
+    bodies += _sample_cloth(rng, names, hangs=bool(rng.random() < 0.6))
+    bodies += "".join(_sample_soft_body(rng, names, i) for i in range(rng.integers(1, 3)))
 
     fovy = 2 * np.degrees(np.arctan(config.height / 2 / k[1]))
     buffer_size = f'offwidth="{config.width * config.supersampling}" offheight="{config.height * config.supersampling}"'
@@ -458,7 +462,7 @@ def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco
     ), textures
 
 
-def _texture(rng: np.random.Generator) -> bytes:
+def _sample_noise_texture(rng: np.random.Generator) -> bytes:
     """Samples a texture of multi-scale colored noise, and returns it as PNG bytes."""
     import cv2
 
@@ -469,7 +473,7 @@ def _texture(rng: np.random.Generator) -> bytes:
     return png(image)
 
 
-def _pattern(rng: np.random.Generator) -> bytes:
+def _sample_pattern_texture(rng: np.random.Generator) -> bytes:
     """Samples a repetitive texture of bricks, tiles, checks or stripes, and returns it as PNG bytes."""
     import cv2
 
@@ -510,7 +514,7 @@ def _floor_position(rng: np.random.Generator, radius: float) -> tuple[float, flo
     return away * np.cos(angle), away * np.sin(angle)
 
 
-def _static_box(rng: np.random.Generator, names: list[str]) -> str:
+def _sample_static_box(rng: np.random.Generator, names: list[str]) -> str:
     x, y = _floor_position(rng, 1.9)
     a, b, c = rng.uniform(0.15, 0.45, 3)
     yaw = rng.uniform(0, 360)
@@ -519,7 +523,7 @@ def _static_box(rng: np.random.Generator, names: list[str]) -> str:
     return f'<geom type="box" size="{size}" pos="{position}" euler="0 0 {yaw:.1f}" material="{rng.choice(names)}"/>'
 
 
-def _free(rng: np.random.Generator, names: list[str]) -> str:
+def _sample_falling_body(rng: np.random.Generator, names: list[str]) -> str:
     """Returns the MuJoCo XML of a random rigid object that starts in the air, and then falls, rolls and collides."""
     x, y = _floor_position(rng, 1.5)
     z = rng.uniform(0.6, 2.4)
@@ -530,7 +534,7 @@ def _free(rng: np.random.Generator, names: list[str]) -> str:
     )
 
 
-def _arm(rng: np.random.Generator, names: list[str]) -> str:
+def _sample_pendulum(rng: np.random.Generator, names: list[str]) -> str:
     """Returns the MuJoCo XML of a random pendulum with two or three hinged links."""
     x, y = _floor_position(rng, 1.3)
     text = ""
@@ -551,7 +555,7 @@ def _arm(rng: np.random.Generator, names: list[str]) -> str:
     return text + closing_tags
 
 
-def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
+def _sample_cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
     """Returns the MuJoCo XML of a random cloth, which either `hangs` by one edge or falls onto the objects below."""
     count = int(rng.integers(10, 14))
     x, y = _floor_position(rng, 1.0)
@@ -567,7 +571,7 @@ def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
     )
 
 
-def _jelly(rng: np.random.Generator, names: list[str], number: int) -> str:
+def _sample_soft_body(rng: np.random.Generator, names: list[str], number: int) -> str:
     """Returns the MuJoCo XML of a random soft block or ball that falls, squashes and wobbles."""
     x, y = _floor_position(rng, 1.5)
     side = rng.uniform(0.1, 0.16)

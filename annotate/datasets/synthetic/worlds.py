@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from ....shared.clip import AnnotatedClip
-from .raycast import Body, Hits, World, annotated, cast, centers, poses
+from .raycast import Body, RayHits, World, build_annotated_clip, cast, centers, poses
 
 CAMERAS = {"stands still": 0.22, "pans": 0.16, "is carried": 0.27, "drives": 0.23, "orbits": 0.12}
 """The share of the worlds that have each kind of camera motion."""
@@ -60,7 +60,7 @@ def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96) -> 
     hits = [cast(world, t, uv) for t in range(frames)]
     rgb = np.stack([_paint(world, frame_hits) for frame_hits in hits])
     source = f"worlds://{number:08d}"
-    return annotated(world, hits, rgb, f"world-{number}", source, caption, dataset="worlds", sky_m=SKY_M)
+    return build_annotated_clip(world, hits, rgb, f"world-{number}", source, caption, dataset="worlds", sky_m=SKY_M)
 
 
 def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, str]:
@@ -78,7 +78,9 @@ def build(number: int, *, frames: int, height: int, width: int) -> tuple[World, 
     min_objects = 1 if shot.motion == "stands still" else 0
     for instance in range(1, 1 + rng.choice((min_objects, 1, 1, 1, 2, 3))):
         bodies += _sample_object(rng, shot, instance)
-    bodies = [replace(body, color=tuple(rng.uniform(0.2, 0.95, 3))) for body in bodies if _spares_camera(body, shot)]
+    bodies = [
+        replace(body, color=tuple(rng.uniform(0.2, 0.95, 3))) for body in bodies if _stays_clear_of_camera(body, shot)
+    ]
 
     focal = width / 2 / shot.half_view[0]
     world = World(
@@ -97,7 +99,7 @@ def _sample_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
     motion = str(rng.choice(list(CAMERAS), p=list(CAMERAS.values())))
     is_driving = motion == "drives"
     is_indoors = rng.random() < (0.15 if is_driving else 0.5)
-    distance_m = _spread(rng, 1.1, 6) if is_indoors else _spread(rng, 3, 20)
+    distance_m = _log_uniform(rng, 1.1, 6) if is_indoors else _log_uniform(rng, 3, 20)
 
     eye_m = rng.uniform(0.7, 2)
     if not is_indoors and rng.random() < 0.2:  # from a pole or a window
@@ -115,7 +117,7 @@ def _sample_shot(rng: Rng, frames: int, aspect: float) -> _Shot:
         is_indoors=is_indoors,
         distance_m=distance_m,
         half_view=np.tan(np.radians(fov_deg) / 2) * np.array((1, aspect)),
-        stage_from_cam=_place(frames, positions, angles_deg + np.array((yaw_deg, pitch_deg, rng.normal(0, 2)))),
+        stage_from_cam=_build_poses(frames, positions, angles_deg + np.array((yaw_deg, pitch_deg, rng.normal(0, 2)))),
     )
 
 
@@ -127,23 +129,23 @@ def _sample_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) ->
     """
     zeros = np.zeros((frames, 3))
     if motion == "pans":
-        return zeros, _wander(rng, frames, _spread(rng, 0.15, 3), 0.4) * (1, 0.35, 0.05)
+        return zeros, _sample_smooth_path(rng, frames, _log_uniform(rng, 0.15, 3), 0.4) * (1, 0.35, 0.05)
 
     if motion == "is carried":
-        shake_deg = rng.normal(0, _spread(rng, 0.01, 0.3), (frames, 3))
-        angles_deg = _wander(rng, frames, _spread(rng, 0.15, 2.5), 0.8) * (1, 0.6, 0.35) + shake_deg
-        return _wander(rng, frames, _spread(rng, 0.002, 0.03), 0.5) * (1, 0.4, 1), angles_deg
+        shake_deg = rng.normal(0, _log_uniform(rng, 0.01, 0.3), (frames, 3))
+        angles_deg = _sample_smooth_path(rng, frames, _log_uniform(rng, 0.15, 2.5), 0.8) * (1, 0.6, 0.35) + shake_deg
+        return _sample_smooth_path(rng, frames, _log_uniform(rng, 0.002, 0.03), 0.5) * (1, 0.4, 1), angles_deg
 
     if motion == "drives":
-        speed = _spread(rng, 0.008, 0.09) * rng.choice((1, -1), p=(0.85, 0.15))
-        positions = np.outer(np.arange(frames), (0, 0, speed)) + _wander(rng, frames, 0.05 * speed, 1)
-        return positions, _wander(rng, frames, _spread(rng, 0.03, 1), 0.7) * (1, 0.25, 0.15)
+        speed = _log_uniform(rng, 0.008, 0.09) * rng.choice((1, -1), p=(0.85, 0.15))
+        positions = np.outer(np.arange(frames), (0, 0, speed)) + _sample_smooth_path(rng, frames, 0.05 * speed, 1)
+        return positions, _sample_smooth_path(rng, frames, _log_uniform(rng, 0.03, 1), 0.7) * (1, 0.25, 0.15)
 
     if motion == "orbits":
-        angles_deg = _wander(rng, frames, _spread(rng, 0.3, 2.5), 0.3) * (1, 0.15, 0.1)
+        angles_deg = _sample_smooth_path(rng, frames, _log_uniform(rng, 0.3, 2.5), 0.3) * (1, 0.15, 0.1)
         heading = np.radians(yaw_deg + angles_deg[:, 0])
         ahead = np.stack((np.sin(heading), zeros[:, 1], np.cos(heading)), axis=1)
-        return (ahead[0] - ahead) * _spread(rng, 0.6, 2.5), angles_deg
+        return (ahead[0] - ahead) * _log_uniform(rng, 0.6, 2.5), angles_deg
     return zeros, zeros
 
 
@@ -156,10 +158,10 @@ def _sample_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
     low_margin = np.full(3, OPEN_M)
     high_margin = np.full(3, OPEN_M)
     if shot.is_indoors:
-        low_margin = np.array((shot.distance_m * _spread(rng, 0.6, 2), rng.uniform(0.6, 3), shot.distance_m))
-        high_margin = shot.distance_m * np.array((_spread(rng, 0.6, 2), 0, _spread(rng, 1.3, 3.5)))
+        low_margin = np.array((shot.distance_m * _log_uniform(rng, 0.6, 2), rng.uniform(0.6, 3), shot.distance_m))
+        high_margin = shot.distance_m * np.array((_log_uniform(rng, 0.6, 2), 0, _log_uniform(rng, 1.3, 3.5)))
     elif rng.random() < 0.55:
-        high_margin[2] = shot.distance_m * _spread(rng, 1.6, 8)
+        high_margin[2] = shot.distance_m * _log_uniform(rng, 1.6, 8)
     high = positions.max(0) + high_margin
     high[1] = 0
     return positions.min(0) - low_margin, high
@@ -169,15 +171,15 @@ def _sample_clutter(rng: Rng, shot: _Shot) -> list[Body]:
     """Samples static boxes and ellipsoids of many sizes in and around the camera's view. Most stand on the ground."""
     bodies = []
     for _ in range(rng.integers(2, 12)):
-        z = shot.distance_m * _spread(rng, 0.7, 2.5 if shot.is_indoors else 6)
-        half_m = z * np.array([_spread(rng, 0.02, 0.3) for _ in range(3)])
+        z = shot.distance_m * _log_uniform(rng, 0.7, 2.5 if shot.is_indoors else 6)
+        half_m = z * np.array([_log_uniform(rng, 0.02, 0.3) for _ in range(3)])
         position = shot.sample_point(rng, z, 1.4)[shot.frames // 2]
         if rng.random() < 0.75:
             position[1] = -half_m[1] * rng.uniform(0.2, 1)
         if shot.motion == "drives":  # off the road
             position[0] += np.sign(position[0]) * half_m[0]
         yaw_deg = rng.uniform(0, 90) * rng.integers(2)
-        pose = _place(shot.frames, position, np.array((yaw_deg, 0, 0)))
+        pose = _build_poses(shot.frames, position, np.array((yaw_deg, 0, 0)))
         bodies.append(Body(half_m=half_m, stage_from_body=pose, round=rng.random() < 0.4))
     return bodies
 
@@ -186,10 +188,12 @@ def _sample_landscape(rng: Rng, shot: _Shot) -> list[Body]:
     """Samples large static boxes and ellipsoids on both sides of a street, which stand for houses, trees and hills."""
     bodies = []
     for _ in range(rng.choice((0, 3, 6))):
-        half_m = np.array((_spread(rng, 2, 6), _spread(rng, 1.5, 10), _spread(rng, 3, 12)))
-        x = rng.choice((-1, 1)) * (half_m[0] + _spread(rng, 2.5, 12))
+        half_m = np.array((_log_uniform(rng, 2, 6), _log_uniform(rng, 1.5, 10), _log_uniform(rng, 3, 12)))
+        x = rng.choice((-1, 1)) * (half_m[0] + _log_uniform(rng, 2.5, 12))
         position = np.array((x, -half_m[1] * rng.uniform(0, 1), rng.uniform(5, 50)))
-        bodies.append(Body(half_m=half_m, stage_from_body=_place(shot.frames, position), round=rng.random() < 0.4))
+        bodies.append(
+            Body(half_m=half_m, stage_from_body=_build_poses(shot.frames, position), round=rng.random() < 0.4)
+        )
     return bodies
 
 
@@ -198,9 +202,9 @@ def _sample_object(rng: Rng, shot: _Shot, instance: int) -> list[Body]:
 
     Its path may be tied to the camera's, as for traffic or for a subject that the camera follows.
     """
-    z = shot.distance_m * _spread(rng, 0.6, 1.4)
+    z = shot.distance_m * _log_uniform(rng, 0.6, 1.4)
     in_view = shot.sample_point(rng, z, 0.65)
-    path = _wander(rng, shot.frames, z * _spread(rng, 0.002, 0.025), rng.random())
+    path = _sample_smooth_path(rng, shot.frames, z * _log_uniform(rng, 0.002, 0.025), rng.random())
     if shot.motion == "drives" and rng.random() < 0.65:
         path = 0.3 * path + shot.stage_from_cam[:, :3, 3] * rng.choice((rng.normal(1, 0.3), -1), p=(0.85, 0.15))
     elif shot.motion != "stands still" and instance == 1 and rng.random() < 0.45:
@@ -226,58 +230,58 @@ def _sample_person(rng: Rng, path: np.ndarray) -> list[Body]:
     frames = len(path)
     scale = rng.uniform(0.7, 1.2)
     girth = rng.uniform(1, 1.9)
-    bounce = _wander(rng, frames, _spread(rng, 0.002, 0.03), 2)
+    bounce = _sample_smooth_path(rng, frames, _log_uniform(rng, 0.002, 0.03), 2)
     positions = np.stack((path[:, 0], bounce[:, 1] - 0.9 * scale, path[:, 2]), axis=1)
-    hips = _place(frames, positions, _face_along(path) + _wander(rng, frames, 2.5, 0.5) * (1, 0, 0))
-    trunk = hips @ _place(frames, np.zeros(3), _wander(rng, frames, _spread(rng, 0.2, 3), 1))
+    hips = _build_poses(frames, positions, _face_along(path) + _sample_smooth_path(rng, frames, 2.5, 0.5) * (1, 0, 0))
+    trunk = hips @ _build_poses(frames, np.zeros(3), _sample_smooth_path(rng, frames, _log_uniform(rng, 0.2, 3), 1))
     phase = rng.uniform(0.2, 0.9) * np.arange(frames) + rng.uniform(0, 2 * np.pi)
     stride_deg = np.outer(rng.uniform(0, 30) * np.sin(phase), (0, 1, 0))
 
     def hang(parent: np.ndarray, joint: tuple[float, ...], half: tuple[float, ...], angles_deg: np.ndarray) -> Body:
         """A rounded part that hangs from a joint of its parent."""
         half_m = scale * np.array(half) * (girth, 1, girth)
-        parent_from_joint = _place(frames, scale * np.array(joint), angles_deg)
-        joint_from_part = _place(frames, np.array((0, 0.85 * half_m[1], 0)))
+        parent_from_joint = _build_poses(frames, scale * np.array(joint), angles_deg)
+        joint_from_part = _build_poses(frames, np.array((0, 0.85 * half_m[1], 0)))
         return Body(half_m=half_m, stage_from_body=parent @ parent_from_joint @ joint_from_part, round=True)
 
     parts = [hang(trunk, (0, -0.62, 0), (0.19, 0.44, 0.13), np.zeros(3))]
     parts.append(hang(trunk, (0, -0.86, 0), (0.08, 0.14, 0.09), np.zeros(3)))
     for side in (-1, 1):
-        raised_deg = np.array((0, rng.normal(0, 30), -side * _spread(rng, 5, 80)))
+        raised_deg = np.array((0, rng.normal(0, 30), -side * _log_uniform(rng, 5, 80)))
         parts.append(hang(hips, (0.1 * side, 0, 0), (0.085, 0.5, 0.085), side * stride_deg))
         parts.append(hang(trunk, (0.21 * side, -0.55, 0), (0.05, 0.37, 0.05), raised_deg - side * stride_deg))
     return parts
 
 
 def _sample_vehicle(rng: Rng, path: np.ndarray) -> Body:
-    half_m = _spread(rng, 0.6, 1.4) * np.array([side * _spread(rng, 0.7, 1.4) for side in (0.9, 0.8, 2)])
+    half_m = _log_uniform(rng, 0.6, 1.4) * np.array([side * _log_uniform(rng, 0.7, 1.4) for side in (0.9, 0.8, 2)])
     positions = path * (1, 0, 1) - (0, half_m[1], 0)
     return Body(
-        half_m=half_m, stage_from_body=_place(len(path), positions, _face_along(path)), round=rng.random() < 0.35
+        half_m=half_m, stage_from_body=_build_poses(len(path), positions, _face_along(path)), round=rng.random() < 0.35
     )
 
 
 def _sample_loose_object(rng: Rng, path: np.ndarray, half_view_m: float) -> Body:
     """A ball, a box or a board that tumbles through the air."""
-    shape = np.array((_spread(rng, 0.6, 1.5), _spread(rng, 0.6, 1.5), _spread(rng, 0.05, 1.2)))
-    angles_deg = rng.normal(0, 25, 3) + _wander(rng, len(path), _spread(rng, 0.2, 3), 1)
-    half_m = half_view_m * _spread(rng, 0.08, 0.5) * shape
-    return Body(half_m=half_m, stage_from_body=_place(len(path), path, angles_deg), round=rng.random() < 0.5)
+    shape = np.array((_log_uniform(rng, 0.6, 1.5), _log_uniform(rng, 0.6, 1.5), _log_uniform(rng, 0.05, 1.2)))
+    angles_deg = rng.normal(0, 25, 3) + _sample_smooth_path(rng, len(path), _log_uniform(rng, 0.2, 3), 1)
+    half_m = half_view_m * _log_uniform(rng, 0.08, 0.5) * shape
+    return Body(half_m=half_m, stage_from_body=_build_poses(len(path), path, angles_deg), round=rng.random() < 0.5)
 
 
-def _spares_camera(body: Body, shot: _Shot) -> bool:
+def _stays_clear_of_camera(body: Body, shot: _Shot) -> bool:
     """Whether the camera keeps its distance from a body in every frame."""
     cameras = (body.body_from_stage @ shot.stage_from_cam)[:, :3, 3]
     gaps = (np.abs(cameras) - body.half_m).max(1)
     return bool(gaps.min() > 0.15 * shot.distance_m)
 
 
-def _spread(rng: Rng, low: float, high: float) -> float:
+def _log_uniform(rng: Rng, low: float, high: float) -> float:
     """Samples a number between `low` and `high` whose logarithm is uniformly distributed."""
     return low * (high / low) ** rng.random()
 
 
-def _wander(rng: Rng, frames: int, speed: float, unsteadiness: float) -> np.ndarray:
+def _sample_smooth_path(rng: Rng, frames: int, speed: float, unsteadiness: float) -> np.ndarray:
     """Samples a smooth path (T 3) from 0. The typical step per axis is `speed`, varied by the share `unsteadiness`."""
     phases = np.outer(np.arange(frames), rng.uniform(0.1, 0.9, 3)) + rng.uniform(0, 2 * np.pi, 3)
     steps = speed * (rng.normal(size=3) + unsteadiness * rng.normal(size=3) * np.sin(phases))
@@ -290,13 +294,13 @@ def _face_along(path: np.ndarray) -> np.ndarray:
     return np.array((np.degrees(np.arctan2(x, z)), 0, 0))
 
 
-def _place(frames: int, positions: np.ndarray, angles_deg: np.ndarray | float = 0.0) -> np.ndarray:
+def _build_poses(frames: int, positions: np.ndarray, angles_deg: np.ndarray | float = 0.0) -> np.ndarray:
     """Builds T 4 4 poses from positions and from yaw, pitch and roll. Each is given once, or for every frame."""
     yaw, pitch, roll = np.broadcast_to(angles_deg, (frames, 3)).T
     return poses(*np.broadcast_to(positions, (frames, 3)).T, yaw_deg=yaw, pitch_deg=pitch, roll_deg=roll)
 
 
-def _paint(world: World, hits: Hits) -> np.ndarray:
+def _paint(world: World, hits: RayHits) -> np.ndarray:
     """H W 3: each body in its color, with checks of a meter that move with it."""
     colors = np.array([(0.7, 0.7, 0.7), *(body.color for body in world.bodies)])
     is_dark = np.floor(hits.local + 0.25).sum(0).astype(int) & 1

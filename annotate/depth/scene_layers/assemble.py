@@ -19,7 +19,7 @@ from .trust import EDGE_STEP, HALO_SHARE, measure_blur
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Layered:
+class AssembledDepth:
     """The final depth of all frames of a clip, combined from the static scene and the moving objects."""
 
     z: Float32[np.ndarray, "T H W"]
@@ -31,7 +31,9 @@ class Layered:
     scores: dict[str, float]
 
 
-def build(clip: AnnotatedClip, network_z: Float32[np.ndarray, "K H W"], triangulation: Triangulation) -> Layered:
+def assemble_depth(
+    clip: AnnotatedClip, network_z: Float32[np.ndarray, "K H W"], triangulation: Triangulation
+) -> AssembledDepth:
     """Builds temporally consistent depth for all frames of a clip, from a network's depth in some of them.
 
     The static scene is corrected by triangulation and fused across frames. Moving objects are then solved separately.
@@ -43,43 +45,45 @@ def build(clip: AnnotatedClip, network_z: Float32[np.ndarray, "K H W"], triangul
     frames = triangulation.frames
     grid = (triangulation.precision.shape[1], triangulation.precision.shape[2])
     size = clip.shape[1:]
-    views = PosedFrames.of(clip)
+    views = PosedFrames.from_clip(clip)
 
     # Separate the static scene from the moving objects.
-    ids = bodies.find_ids(clip.motion)
-    empty = _without_depth(clip, network_z, frames)
-    references = static.choose_anchors(len(frames))
+    ids = bodies.label_moving_objects(clip.motion)
+    empty = _find_pixels_without_depth(clip, network_z, frames)
+    references = static.choose_reference_frames(len(frames))
     blur = measure_blur(to_log(network_z[references]), ids[frames][references])
-    log_z = np.stack([_sharpen(to_log(frame)) for frame in network_z])
-    scene = np.stack([_cut_out(frame, ids[t] > 0, empty[t], blur) for frame, t in zip(log_z, frames)])
+    log_z = np.stack([_remove_flying_pixels(to_log(frame)) for frame in network_z])
+    scene = np.stack([_extract_static_scene(frame, ids[t] > 0, empty[t], blur) for frame, t in zip(log_z, frames)])
 
     # Correct and fuse the static scene on a coarse grid.
     coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
-    corrected = correction.correct(coarse, frames, triangulation, views.resize((2 * grid[0], 2 * grid[1])))
+    corrected = correction.correct_by_triangulation(
+        coarse, frames, triangulation, views.resize((2 * grid[0], 2 * grid[1]))
+    )
     coarse_views = views.resize(grid)
-    scores, contradiction = depth_scores.compare_views(corrected.log_z, frames, coarse_views)
-    merged, flicker = static.merge(corrected.log_z, frames, coarse_views)
+    scores, contradiction = depth_scores.score_multiview_consistency(corrected.log_z, frames, coarse_views)
+    merged, flicker = static.fuse_depth_maps(corrected.log_z, frames, coarse_views)
 
     # Apply only the change at full resolution, which keeps the network's detail.
     changes = merged - coarse
     for k, change in enumerate(changes):
-        scene[k] += cv2.resize(_fill(change, float(corrected.scales[k])), size[::-1])
-    z = np.stack(list(static.carry(scene, frames, views, (ids == 0) & ~empty)))
+        scene[k] += cv2.resize(_fill_nans(change, float(corrected.scales[k])), size[::-1])
+    z = np.stack(list(static.propagate_depth(scene, frames, views, (ids == 0) & ~empty)))
 
     # Add the moving objects, and convert log depth to depth.
-    evidence = bodies.Evidence(
+    evidence = bodies.DepthEvidence(
         frames=frames, network=log_z, scales=corrected.scales, gains=changes, blur=blur, flicker=flicker
     )
-    bodies.paint(z, ids, evidence, clip)
+    bodies.paint_object_depth(z, ids, evidence, clip)
     for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
 
-    sigma = _spread_sigma(np.maximum(corrected.sigma, contradiction), frames, clip)
+    sigma = _propagate_sigma(np.maximum(corrected.sigma, contradiction), frames, clip)
     sigma[warping.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
-    return Layered(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)), scores=scores)
+    return AssembledDepth(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)), scores=scores)
 
 
-def _without_depth(
+def _find_pixels_without_depth(
     clip: AnnotatedClip, network_z: Float32[np.ndarray, "K H W"], frames: Sequence[int]
 ) -> Bool[np.ndarray, "T H W"]:
     """Marks the pixels that get no depth: the sky, overlays such as logos, and those that the network left invalid."""
@@ -92,7 +96,7 @@ def _without_depth(
     return empty
 
 
-def _sharpen(log_z: Map) -> Map:
+def _remove_flying_pixels(log_z: Map) -> Map:
     """Sharpens the edges of a log depth map in place, by snapping each flying pixel to the neighbor closer in depth."""
     for rows in (log_z, log_z.T):  # along one axis at a time, or the corners where three surfaces meet would count too
         near = np.minimum(rows[:-2], rows[2:])
@@ -103,7 +107,9 @@ def _sharpen(log_z: Map) -> Map:
     return log_z
 
 
-def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"], blur: float) -> Map:
+def _extract_static_scene(
+    log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"], blur: float
+) -> Map:
     """Returns a log depth map of the static scene alone, with NaN on the `moving` objects and the `empty` pixels.
 
     The halo of background pixels that a blurry network pulls towards an object is removed too. `blur` (0 to 1) sets its
@@ -117,7 +123,7 @@ def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray
     return scene
 
 
-def _fill(values: Map, default: float) -> Map:
+def _fill_nans(values: Map, default: float) -> Map:
     """Gives each NaN the nearest value, or the default if there is none."""
     missing, source = nearest(np.isfinite(values), np.isnan(values))
     values = values.copy()
@@ -125,7 +131,7 @@ def _fill(values: Map, default: float) -> Map:
     return np.nan_to_num(values, nan=default)
 
 
-def _spread_sigma(
+def _propagate_sigma(
     sigma: Float32[np.ndarray, "K h w"], frames: list[int], clip: AnnotatedClip
 ) -> Float32[np.ndarray, "T h w"]:
     """Propagates the standard deviation of log depth along the optical flow, from `frames` to all frames."""

@@ -22,8 +22,8 @@ from ...flow import warping
 from ...instances.classes import DEFORMABLE
 from ..views import Map
 from . import distance, trust
-from .shape import smooth
-from .steps import measure_step
+from .shape import smooth_shapes
+from .steps import measure_distance_change
 
 MIN_PIXELS = 200
 """The fewest dynamic pixels outside all instances, connected in space and time, that count as a body."""
@@ -46,7 +46,7 @@ Mask = Bool[np.ndarray, "h w"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Evidence:
+class DepthEvidence:
     """A depth network's prediction and its measured errors, from which the depth of moving objects is solved."""
 
     frames: list[int]
@@ -62,7 +62,7 @@ class Evidence:
     """The standard deviation of the network's ln z on the static scene, from frame to frame."""
 
 
-def find_ids(motion: Motion) -> Int32[np.ndarray, "T H W"]:
+def label_moving_objects(motion: Motion) -> Int32[np.ndarray, "T H W"]:
     """Returns the ID of the moving object at each pixel, with 0 for the static scene.
 
     An instance keeps its ID if it moves at any time. Large connected dynamic regions outside all instances get new IDs.
@@ -85,7 +85,7 @@ def find_ids(motion: Motion) -> Int32[np.ndarray, "T H W"]:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _Patch:
+class _ObjectMask:
     """The mask of one moving object in frame `t`, cropped to its bounding box. `number` is the object's ID."""
 
     t: int
@@ -95,8 +95,8 @@ class _Patch:
     """The body's pixels within `box`."""
 
 
-def paint(
-    log_z: Float32[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], evidence: Evidence, clip: AnnotatedClip
+def paint_object_depth(
+    log_z: Float32[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], evidence: DepthEvidence, clip: AnnotatedClip
 ) -> None:
     """Solves the log depth of all moving objects, and writes it over that of the static scene in `log_z`, in place.
 
@@ -105,7 +105,7 @@ def paint(
     assert clip.cameras is not None
     assert clip.flow is not None
     assert clip.motion is not None
-    patches = list(_find_patches(ids))
+    patches = list(_crop_object_masks(ids))
     if not patches:
         return
 
@@ -116,11 +116,13 @@ def paint(
         sizes[patch.t, patch.number] = np.sqrt(patch.mask.sum()) / clip.cameras.intrinsics[patch.t, 0]
 
     # Smooth the shapes over time, as strongly as the network flickers.
-    medians, measured = _read_bodies(patches, evidence, np.where(deforms, MAX_RELIEF * sizes.astype(float), np.inf))
+    medians, measured = _split_object_depths(
+        patches, evidence, np.where(deforms, MAX_RELIEF * sizes.astype(float), np.inf)
+    )
     object_log_z = np.stack([shape + medians[t][ids[t]] for t, shape in zip(evidence.frames, measured)])
     flicker = trust.measure_flicker(object_log_z, evidence.frames, ids, clip, evidence.flicker)
     drift = (sizes * DRIFT_SIGMA) ** 2 / np.float32(clip.fps)
-    shapes, shifts = smooth(dict(zip(evidence.frames, measured)), flicker.shape, drift, ids, clip.flow)
+    shapes, shifts = smooth_shapes(dict(zip(evidence.frames, measured)), flicker.shape, drift, ids, clip.flow)
 
     # Collect all measurements of the distances.
     sightings: dict[int, dict[int, distance.Sighting]] = {}
@@ -129,9 +131,9 @@ def paint(
         shape[ids[t] > 0] = shapes[t]
         for patch in frame_patches:
             network = float(medians[t, patch.number] + shifts[t, patch.number])
-            sighting = _sight(patch, ids[t], log_z[t], network)
+            sighting = _observe_object(patch, ids[t], log_z[t], network)
             if t + 1 < len(ids):
-                step, sigma = measure_step(clip, ids, t, patch.number, shape)
+                step, sigma = measure_distance_change(clip, ids, t, patch.number, shape)
                 sigma = float(np.hypot(sigma, JOINT_SIGMA * deforms[patch.number]))
                 sighting = replace(sighting, step=step, step_sigma=sigma)
             sightings.setdefault(patch.number, {})[t] = sighting
@@ -143,8 +145,8 @@ def paint(
         log_z[t][ids[t] > 0] = distances[t][ids[t][ids[t] > 0]] + shape
 
 
-def _read_bodies(
-    patches: list[_Patch], evidence: Evidence, reliefs: Float64[np.ndarray, "T I"]
+def _split_object_depths(
+    patches: list[_ObjectMask], evidence: DepthEvidence, reliefs: Float64[np.ndarray, "T I"]
 ) -> tuple[Float32[np.ndarray, "T I"], Float32[np.ndarray, "K H W"]]:
     """Splits the network's log depth of every moving object into a distance (its median) and a shape (the remainder).
 
@@ -157,8 +159,8 @@ def _read_bodies(
         if patch.t in evidence.frames:
             k = evidence.frames.index(patch.t)
             relief = float(reliefs[patch.t, patch.number])
-            median, shape = _read_network(evidence.network[k][patch.box], patch.mask, relief, evidence.blur)
-            medians[patch.t, patch.number] = median + _local_gain(evidence, k, median, patch.box)
+            median, shape = _split_distance_and_shape(evidence.network[k][patch.box], patch.mask, relief, evidence.blur)
+            medians[patch.t, patch.number] = median + _average_nearby_correction(evidence, k, median, patch.box)
             shapes[k][patch.box][patch.mask] = shape[patch.mask]
     return medians, shapes
 
@@ -190,14 +192,14 @@ def _solve_distances(
     return solved | inferred
 
 
-def _find_patches(ids: Int32[np.ndarray, "T H W"]) -> Iterator[_Patch]:
+def _crop_object_masks(ids: Int32[np.ndarray, "T H W"]) -> Iterator[_ObjectMask]:
     for t, frame in enumerate(ids):
         for object_id, box in enumerate(ndimage.find_objects(frame), 1):
             if box is not None:
-                yield _Patch(t=t, number=object_id, box=box, mask=frame[box] == object_id)
+                yield _ObjectMask(t=t, number=object_id, box=box, mask=frame[box] == object_id)
 
 
-def _read_network(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[float, Map]:
+def _split_distance_and_shape(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[float, Map]:
     """Splits a network's log depth of one object into its median, and a map of the offsets from that median.
 
     For a blurry network (`blur` up to 1), only the mask's interior is read, smoothed, and clamped to `relief`. For a
@@ -225,7 +227,7 @@ def _read_network(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[f
     return median, shape
 
 
-def _local_gain(evidence: Evidence, k: int, log_z: float, box: tuple[slice, slice]) -> float:
+def _average_nearby_correction(evidence: DepthEvidence, k: int, log_z: float, box: tuple[slice, slice]) -> float:
     """Returns the mean log depth correction that the static scene received around an object, in the k-th depth map.
 
     The object gets the same correction, so that it stays on the ground. Points near its log depth `log_z` count most.
@@ -241,7 +243,7 @@ def _local_gain(evidence: Evidence, k: int, log_z: float, box: tuple[slice, slic
     return float(evidence.scales[k] + np.nansum(weights * gains[around]) / (np.nansum(weights) + 0.02 * weights.size))
 
 
-def _sight(patch: _Patch, ids: Int32[np.ndarray, "h w"], scene: Map, network: float) -> distance.Sighting:
+def _observe_object(patch: _ObjectMask, ids: Int32[np.ndarray, "h w"], scene: Map, network: float) -> distance.Sighting:
     """Collects the cues to a moving object's distance in one frame: its size, and the depth below and behind it.
 
     `scene` is the log depth of the static scene, and `network` is the object's log distance according to the depth

@@ -50,7 +50,7 @@ Every network errs as much in some regions.
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Corrected:
+class CorrectedDepth:
     """A network's log depth of the static scene, after its correction by triangulation."""
 
     log_z: Float32[np.ndarray, "K h w"]
@@ -61,7 +61,9 @@ class Corrected:
     """The offset of ln z that brings each frame to the unit of the cameras."""
 
 
-def correct(log_z: static.Maps, frames: Sequence[int], triangulation: Triangulation, views: PosedFrames) -> Corrected:
+def correct_by_triangulation(
+    log_z: static.Maps, frames: Sequence[int], triangulation: Triangulation, views: PosedFrames
+) -> CorrectedDepth:
     """Corrects a network's log depth maps by triangulation: first the scale of each frame, then local errors.
 
     `views` must have twice the resolution of `log_z`.
@@ -72,16 +74,16 @@ def correct(log_z: static.Maps, frames: Sequence[int], triangulation: Triangulat
     corrected = log_z + scales[:, None, None]
 
     sigma = np.full(log_z.shape, NETWORK_SIGMA, np.float32)
-    network_error = _measure_network(corrected, triangulation.inverse_depth, precision)
+    network_error = _measure_network_error(corrected, triangulation.inverse_depth, precision)
     # Flow has systematic errors too. So the better the network is, the more the frames must confirm a change.
     credit = 2 * network_error / POOR_NETWORK - 1
     for k in np.flatnonzero(certainty).tolist():
-        change, sigma[k] = _fuse(
+        change, sigma[k] = _fuse_with_triangulation(
             corrected[k], triangulation.inverse_depth[k], precision[k], max(network_error, POOR_NETWORK)
         )
-        gain = _photometric_gain(corrected[k], change, frames[k], views)
+        gain = _measure_photometric_gain(corrected[k], change, frames[k], views)
         corrected[k] += change * (credit + gain / CLEAR_GAIN).clip(0, 1)
-    return Corrected(log_z=corrected, sigma=sigma, scales=scales)
+    return CorrectedDepth(log_z=corrected, sigma=sigma, scales=scales)
 
 
 def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, views: PosedFrames) -> static.Maps:
@@ -129,7 +131,7 @@ def _solve_scales(
     # Measure the relative scale of each pair of overlapping frames.
     pair_weights = np.zeros((count, count))
     pair_offsets = np.zeros((count, count))
-    for k, other, pair in static.compare_pairs(log_z + np.float32(clip_scale), frames, views):
+    for k, other, pair in static.reproject_into_references(log_z + np.float32(clip_scale), frames, views):
         overlap = pair.agreement.mean()
         if overlap > 0.02:
             pair_offsets[k, other] = weighted_median(pair.offset[::2, ::2], pair.agreement[::2, ::2])
@@ -139,7 +141,9 @@ def _solve_scales(
     # Solve by iteratively reweighted least squares.
     pulls = pair_weights * pair_offsets
     both_ways = pair_weights + pair_weights.T
-    share = min(1.0, static.MAX_ANCHORS / count)  # the errors of frames that are close together are not independent
+    share = min(
+        1.0, static.MAX_REFERENCE_FRAMES / count
+    )  # the errors of frames that are close together are not independent
     scales = np.zeros(count)
     for _ in range(4):
         weights = (
@@ -153,7 +157,7 @@ def _solve_scales(
     return (clip_scale + scales).astype(np.float32)
 
 
-def _measure_network(log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps) -> float:
+def _measure_network_error(log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps) -> float:
     """Returns the depth network's mean relative error where triangulation is precise.
 
     Without parallax, the result tends to `NETWORK_SIGMA`.
@@ -164,7 +168,7 @@ def _measure_network(log_z: static.Maps, inverse_depth: static.Maps, precision: 
     return float((np.mean(weight * error) + 1 / NETWORK_SIGMA) / (np.mean(weight) + NETWORK_SIGMA**-2))
 
 
-def _fuse(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
+def _fuse_with_triangulation(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
     """Fuses triangulated inverse depth into a network's log depth map, from coarse to fine.
 
     Returns the change to add to `log_z`, and the standard deviation after it. The measurement is the ratio of the two
@@ -187,7 +191,7 @@ def _fuse(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) 
     return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
 
 
-def _photometric_gain(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
+def _measure_photometric_gain(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
     """Returns, per pixel, the relative drop in photometric error from adding `change` to the log depth of frame t.
 
     The error is measured by reprojection into the neighboring frames.

@@ -66,7 +66,7 @@ class Sighting:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _Rows:
+class _LinearConstraints:
     """A block of weighted equations `matrix @ unknowns = target` in the least-squares fit of an object's distance.
 
     The unknowns are the object's log depth in each frame, followed by the offset of the ground below it.
@@ -105,10 +105,12 @@ def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flick
 
     def constrain(
         where: np.ndarray, offset: np.ndarray | float, target: Vector, sigma: Vector | float, weight: float = 1
-    ) -> _Rows:
+    ) -> _LinearConstraints:
         neighbors = (np.abs(indices[where, None] - indices[where]) < CORRELATED_S * fps / 2).sum(1)
         sigmas = np.broadcast_to(sigma, where.shape)[where]
-        return _Rows(matrix=eye[indices[where]] + offset, target=target[where], sigma=sigmas, weight=weight / neighbors)
+        return _LinearConstraints(
+            matrix=eye[indices[where]] + offset, target=target[where], sigma=sigmas, weight=weight / neighbors
+        )
 
     # The ground counts only as far as the object seems to stand on it.
     is_ground = (cues["ground_slope"] > 0) & cues["is_whole"]
@@ -120,8 +122,8 @@ def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flick
     measured = [
         constrain(has_depth, 0, initial, sigma),
         constrain(is_ground, eye[-1], cues["ground"], np.hypot(GROUND_SIGMA * size, 2 * cues["ground_slope"]), contact),
-        _Rows(matrix=eye[-1:], target=np.zeros(1), sigma=CONTACT_SIGMA),
-        _Rows(
+        _LinearConstraints(matrix=eye[-1:], target=np.zeros(1), sigma=CONTACT_SIGMA),
+        _LinearConstraints(
             matrix=eye[indices[has_step] + 1] - eye[indices[has_step]],
             target=cues["step"][has_step],
             sigma=cues["step_sigma"][has_step],
@@ -135,7 +137,7 @@ def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flick
     return dict(zip(sightings, unknowns[indices].tolist()))
 
 
-def _minimize(unknowns: np.ndarray, measured: list[_Rows], motion: "_MotionPrior") -> np.ndarray:
+def _minimize(unknowns: np.ndarray, measured: list[_LinearConstraints], motion: "_MotionPrior") -> np.ndarray:
     """Refines an object's log distances by robust Gauss-Newton, to fit the measurements and the motion prior."""
     eye = np.eye(len(unknowns))
     for iteration in range(ITERATIONS):
@@ -172,20 +174,22 @@ class _MotionPrior:
         self._size = size
         self._fps = fps
 
-    def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, ...]:
+    def linearize(self, unknowns: np.ndarray) -> tuple[_LinearConstraints, ...]:
         """Returns the penalties on the object's acceleration and speed, linearized at the log distances `unknowns`."""
         # White noise: the steps of one correlated frame range add up to the variance of one.
         acceleration = ACCELERATION_SIGMA * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
         return (
-            self._difference(unknowns, 2, acceleration, 1.0),
-            self._difference(unknowns, 1, SPEED_SIGMA / self._fps, 1 / len(self._rays)),
+            self._penalize_derivative(unknowns, 2, acceleration, 1.0),
+            self._penalize_derivative(unknowns, 1, SPEED_SIGMA / self._fps, 1 / len(self._rays)),
         )
 
-    def _difference(self, unknowns: np.ndarray, order: int, sigma: float, weight: float) -> _Rows:
+    def _penalize_derivative(self, unknowns: np.ndarray, order: int, sigma: float, weight: float) -> _LinearConstraints:
         """Returns linear equations that pull the object's speed (order 1) or acceleration (order 2) in depth to 0."""
         offsets = np.exp(unknowns[:-1, None]) * self._rays
         difference = np.diff(np.eye(len(offsets)), order, axis=0)
         sight = self._sight[order // 2 :][: len(difference)]
         matrix = np.pad(difference * (sight @ offsets.T), ((0, 0), (0, 1)))
         derivative = np.sum(sight * (difference @ (self._origins + offsets)), 1)
-        return _Rows(matrix=matrix, target=matrix @ unknowns - derivative, sigma=sigma * self._size, weight=weight)
+        return _LinearConstraints(
+            matrix=matrix, target=matrix @ unknowns - derivative, sigma=sigma * self._size, weight=weight
+        )

@@ -24,7 +24,7 @@ Estimate = Float32[np.ndarray, "_ 2"]
 """For the pixels of a frame's bodies, row by row: the shape and its precision, which is 0 where nothing is known."""
 
 
-def smooth(
+def smooth_shapes(
     measured: Mapping[int, Float32[np.ndarray, "H W"]],
     noise: float,
     drift: Float32[np.ndarray, "T I"],
@@ -54,7 +54,7 @@ def smooth(
     for sign in (1, -1):
         filtered = observed[::sign][0]
         for t in range(len(ids))[::sign][1:]:
-            predicted = _carry(filtered, ids, flow, t, sign)
+            predicted = _warp_estimate(filtered, ids, flow, t, sign)
             pixel_ids = ids[t][ids[t] > 0]
             predicted[:, 1] /= 1 + predicted[:, 1] * drift[t][pixel_ids]
 
@@ -83,7 +83,7 @@ def _fuse(first: Estimate, second: Estimate) -> Estimate:
     return np.stack((first[:, 0] + (second[:, 0] - first[:, 0]) * second[:, 1] / (precision + 1e-9), precision), -1)
 
 
-def _carry(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
+def _warp_estimate(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
     """Warps the (value, precision) estimates of the object pixels from frame `t - sign` to frame t, along the flow.
 
     A pixel whose flow leaves its object copies the nearest pixel whose flow stays on it.

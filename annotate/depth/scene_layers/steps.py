@@ -36,7 +36,7 @@ Parts of it then enter and leave the view, so its median does not follow its poi
 """
 
 
-def measure_step(
+def measure_distance_change(
     clip: AnnotatedClip, ids: Int32[np.ndarray, "T H W"], t: int, object_id: int, shape: Float32[np.ndarray, "H W"]
 ) -> tuple[float, float]:
     """Measures how an object's log distance changes from frame t to t + 1, by fitting a rigid motion to its flow.
@@ -50,7 +50,7 @@ def measure_step(
     start = _sample_interior(mask)
     is_cut = np.count_nonzero(mask[2:-2, 2:-2]) < np.count_nonzero(mask)
 
-    end, trust = warping.followed(clip.flow, t, 1, start)
+    end, trust = warping.track_points(clip.flow, t, 1, start)
     is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == object_id)
     if is_followed.sum() < INDEPENDENT_POINTS:
         return np.nan, np.nan
@@ -60,7 +60,9 @@ def measure_step(
         for at, intrinsics in zip((start, end), clip.cameras.intrinsics[t:])
     )
     log_z = warping.nearest_values(shape, start)[is_followed]
-    moved, sigma = _fit_motion(before * np.exp(log_z)[:, None], after[:, :2], float(clip.cameras.intrinsics[t, 0]))
+    moved, sigma = _fit_rigid_motion(
+        before * np.exp(log_z)[:, None], after[:, :2], float(clip.cameras.intrinsics[t, 0])
+    )
     step = float(np.median(np.log(moved[:, 2]) - log_z))
     return step, float(np.hypot(sigma, is_cut * RELIEF_BIAS * step * log_z.std()))
 
@@ -74,7 +76,7 @@ def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
     return u + (left - 1), v + (top - 1)
 
 
-def _fit_motion(
+def _fit_rigid_motion(
     points: Float64[np.ndarray, "N 3"], target: Float64[np.ndarray, "N 2"], focal_px: float
 ) -> tuple[Float64[np.ndarray, "N 3"], float]:
     """Fits a rigid motion by robust Gauss-Newton, so that 3-D points project to the normalized coordinates `target`.

@@ -45,7 +45,7 @@ class Flicker:
     """The flicker of a body's parts around its distance."""
 
 
-def deviation(errors: np.ndarray) -> float:
+def estimate_noise_sigma(errors: np.ndarray) -> float:
     """Estimates the standard deviation of Gaussian noise from the smallest third of `errors`.
 
     The rest may be signal.
@@ -92,16 +92,18 @@ def measure_flicker(
     the result is derived from the noise on the static scene, `scene_flicker`.
     """
     windows = (slice(k, k + len(_HIGH_PASS)) for k in range(len(frames) - len(_HIGH_PASS) + 1))
-    noises = [noise for window in windows for noise in _follow(log_z[window], frames[window], ids, clip)]
+    noises = [noise for window in windows for noise in _track_depth_noise(log_z[window], frames[window], ids, clip)]
     if not noises:
         assumed = min(BODY_OVER_SCENE * scene_flicker, MAX_FLICKER)
         return Flicker(distance=assumed, shape=assumed)
 
-    shape = deviation(np.concatenate([noise - np.median(noise) for noise in noises]))
-    return Flicker(distance=min(deviation(np.concatenate(noises)), MAX_FLICKER), shape=min(shape, MAX_FLICKER))
+    shape = estimate_noise_sigma(np.concatenate([noise - np.median(noise) for noise in noises]))
+    return Flicker(
+        distance=min(estimate_noise_sigma(np.concatenate(noises)), MAX_FLICKER), shape=min(shape, MAX_FLICKER)
+    )
 
 
-def _follow(
+def _track_depth_noise(
     log_z: Float32[np.ndarray, "N H W"], frames: Sequence[int], ids: Int32[np.ndarray, "T H W"], clip: AnnotatedClip
 ) -> Iterator[np.ndarray]:
     """Yields, for each moving object, the relative depth noise of some of its points over consecutive `frames`.
@@ -120,7 +122,7 @@ def _follow(
     poses = clip.cameras.world_from_cam
     for t, depth_map in zip(frames, log_z):
         if t != frames[0]:
-            at = warping.moved(clip.flow, t - 1, 1, at)
+            at = warping.move_points(clip.flow, t - 1, 1, at)
         z = np.where(warping.nearest_values(ids[t], at) == point_ids, np.exp(read(depth_map, *at)), np.nan)
         rays = camera.rays(np.stack(at, -1).astype(float) + camera.CENTER, clip.cameras.intrinsics[t])
         points.append(camera.transform(poses[t], rays * z[..., None]))

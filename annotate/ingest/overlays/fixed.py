@@ -31,29 +31,29 @@ def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:
     They are recognized by staying in place while the scene moves. If the scene is static, only scrolling tickers are
     masked. `webcams` also looks for inset videos that hardly change.
     """
-    evidence = _Evidence(gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))])
+    evidence = _EdgeStatistics(gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))])
     mask = np.zeros(gray.shape[1:], bool)
     tickers = mask.copy()
-    for box in _rectangles(evidence):
+    for box in _find_banners_and_insets(evidence):
         mask[box] |= evidence.moves_around(box)
         tickers[box] |= box[1] == slice(0, evidence.width) and _scrolls(evidence.frames[(slice(None), *box)])
     if webcams:
-        for box in _webcams(evidence):
+        for box in _find_webcam_insets(evidence):
             mask[box] |= evidence.moves_around(box)
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
 
-    mask |= _hood(evidence, mask)
-    logo_candidates = regions.morphed(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
-    for box, region in regions.components(logo_candidates, min_area=40):
+    mask |= _find_car_hood(evidence, mask)
+    logo_candidates = regions.apply_morphology(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
+    for box, region in regions.find_components(logo_candidates, min_area=40):
         if _is_logo(evidence, box, region):
-            mask[box] |= regions.filled(region)
+            mask[box] |= regions.fill_holes(region)
 
     is_plausible = mask.mean() <= _MAX_AREA and evidence.scene_moves(mask, at_least=0.6)
     return mask | tickers if is_plausible else tickers
 
 
-class _Evidence:
+class _EdgeStatistics:
     """Measures which edges of a clip stay in place and which regions move, to tell overlays from scenery."""
 
     def __init__(self, frames: UInt8[np.ndarray, "N H W"]) -> None:
@@ -83,17 +83,17 @@ class _Evidence:
 
         Not all are required, because the scene beside an overlay is at times as dark as it.
         """
-        edge_share = self._cells(edges) / len(frames)
+        edge_share = self._average_per_cell(edges) / len(frames)
         self._textured = edge_share > 0.05
-        self._moving = self._textured & (self._cells(self.fixed) < 0.25 * edge_share)
+        self._moving = self._textured & (self._average_per_cell(self.fixed) < 0.25 * edge_share)
 
-    def _cells(self, image: np.ndarray) -> Image:
+    def _average_per_cell(self, image: np.ndarray) -> Image:
         size = max(self.width // _CELL_PX, 1), max(self.height // _CELL_PX, 1)
         return cv2.resize(image.astype(np.float32), size, interpolation=cv2.INTER_AREA)
 
     def scene_moves(self, overlay: Mask, at_least: float) -> bool:
         """Whether at least this share of the textured area outside the overlay moves."""
-        scene = self._textured & (self._cells(overlay) == 0)
+        scene = self._textured & (self._average_per_cell(overlay) == 0)
         return bool(scene.mean() > 0.1 and self._moving[scene].mean() >= at_least)
 
     def moves_around(self, box: Slices) -> bool:
@@ -102,8 +102,8 @@ class _Evidence:
         These may be far away, as for a logo on a plain sky.
         """
         inside = np.zeros((self.height, self.width), bool)
-        inside[regions.around(box, 1)] = True
-        distance = cv2.distanceTransform((self._cells(inside) == 0).view(np.uint8), cv2.DIST_C, 3)
+        inside[regions.expand_box(box, 1)] = True
+        distance = cv2.distanceTransform((self._average_per_cell(inside) == 0).view(np.uint8), cv2.DIST_C, 3)
         outside = self._textured & (distance > 0)
         if outside.sum() < 32:
             return False
@@ -112,7 +112,7 @@ class _Evidence:
         return bool(self._moving[nearest].mean() >= 0.75)
 
 
-def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
+def _is_logo(evidence: _EdgeStatistics, box: Slices, region: Mask) -> bool:
     """Checks whether a region is a logo: it has sharp edges and corners that stay in place while the scene moves.
 
     In the middle of the frame, only regions shaped like a line of text count, because a subject that the camera follows
@@ -132,12 +132,12 @@ def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
         and np.count_nonzero(evidence.strength[box][edges] > _SHARP) >= max(24, 0.1 * region.size)
         and regions.has_corners(evidence.gx[box][edges], evidence.gy[box][edges])
         and np.corrcoef(early.ravel(), late.ravel())[0, 1] > 0.75
-        and _drift_px(evidence, box, edges) < 0.3  # what is far away moves slowly, but it moves
+        and _measure_drift_px(evidence, box, edges) < 0.3  # what is far away moves slowly, but it moves
         and evidence.moves_around(box)
     )
 
 
-def _drift_px(evidence: _Evidence, box: Slices, edges: Mask) -> float:
+def _measure_drift_px(evidence: _EdgeStatistics, box: Slices, edges: Mask) -> float:
     """Estimates how many pixels these edges move from the first frames to the last, with one Lucas-Kanade step."""
     frames = evidence.frames[(slice(None), *box)][:, edges]
     change = frames[-3:].mean(0) - frames[:3].mean(0)
@@ -146,7 +146,7 @@ def _drift_px(evidence: _Evidence, box: Slices, edges: Mask) -> float:
     return float(np.hypot(*np.linalg.lstsq(terms, change)[0][:2]))
 
 
-def _hood(evidence: _Evidence, overlay: Mask) -> Mask:
+def _find_car_hood(evidence: _EdgeStatistics, overlay: Mask) -> Mask:
     """Returns a mask of the car's hood in dashcam footage, which is empty if there is no hood.
 
     A hood is everything below a wide, fixed boundary near the bottom, if it changes much less than the scene above it.
@@ -154,7 +154,7 @@ def _hood(evidence: _Evidence, overlay: Mask) -> Mask:
     height, width = evidence.height, evidence.width
     first = round(0.55 * height)
     change = np.abs(np.diff(evidence.frames[::2, first:].astype(np.int16), axis=0)).mean(0, dtype=np.float32)
-    edges = (evidence.mostly_fixed & ~regions.morphed(overlay, cv2.MORPH_DILATE, 5, 5))[first:]
+    edges = (evidence.mostly_fixed & ~regions.apply_morphology(overlay, cv2.MORPH_DILATE, 5, 5))[first:]
 
     # In each column, the boundary is the fixed edge at which the change drops most.
     sums = np.cumsum(cv2.blur(change, (9, 1)), axis=0)
@@ -177,7 +177,9 @@ def _hood(evidence: _Evidence, overlay: Mask) -> Mask:
         if np.count_nonzero(on_curve) < 0.45 * width:
             return hood
     across = np.clip(rows[on_curve] + np.arange(-4, 5)[:, None], 0, height - 1)
-    if not _is_exact(evidence.frames[:, across, columns[on_curve]], 4):  # the far edge of a plain floor moves slowly
+    if not _is_fixed_straight_edge(
+        evidence.frames[:, across, columns[on_curve]], 4
+    ):  # the far edge of a plain floor moves slowly
         return hood
 
     boundary = curve(np.clip(np.arange(width), *columns[on_curve][[0, -1]]))
@@ -187,34 +189,34 @@ def _hood(evidence: _Evidence, overlay: Mask) -> Mask:
     return hood & (is_calm and evidence.moves_around((slice(int(boundary.min()), height), slice(0, width))))
 
 
-def _rectangles(evidence: _Evidence) -> Iterator[Slices]:
+def _find_banners_and_insets(evidence: _EdgeStatistics) -> Iterator[Slices]:
     """Yields boxes with fixed, straight sides. Their content may move, as a ticker or a second video does."""
-    for box in _boxes(evidence.steps_x, evidence.steps_y, evidence.frames):
-        if box[1] != slice(0, evidence.width) or _is_strip(evidence, box):
+    for box in _find_boxes(evidence.steps_x, evidence.steps_y, evidence.frames):
+        if box[1] != slice(0, evidence.width) or _is_text_banner(evidence, box):
             yield box
 
 
-def _webcams(evidence: _Evidence) -> Iterator[Slices]:
+def _find_webcam_insets(evidence: _EdgeStatistics) -> Iterator[Slices]:
     """Yields possible webcam insets: boxes that contain fixed edges, and at whose sides the motion changes.
 
-    `_rectangles` can miss them, because the edges inside hide their sides.
+    `_find_banners_and_insets` can miss them, because the edges inside hide their sides.
     """
     activity = _ACTIVITY_GAIN * np.log1p(evidence.frames.std(0, dtype=np.float32))
     steps_x, steps_y = (np.abs(cv2.Sobel(activity, cv2.CV_32F, dx, 1 - dx, scale=0.25)) for dx in (1, 0))
-    for rows, columns in _boxes(steps_x, steps_y, None):
+    for rows, columns in _find_boxes(steps_x, steps_y, None):
         edges = evidence.fixed[rows, columns]
         if len(edges) >= _MIN_BOX_PX and columns != slice(0, evidence.width) and edges.mean() >= _WEBCAM_EDGES:
             yield rows, columns
 
 
-def _boxes(steps_x: Image, steps_y: Image, frames: UInt8[np.ndarray, "N H W"] | None) -> Iterator[Slices]:
+def _find_boxes(steps_x: Image, steps_y: Image, frames: UInt8[np.ndarray, "N H W"] | None) -> Iterator[Slices]:
     """Yields candidates for rectangular overlays: boxes whose sides are long straight edges or the frame's border.
 
     `steps_x` and `steps_y` are gradient magnitudes. If `frames` are given, each edge must also stay in place in them.
     """
     height, width = steps_x.shape
-    ys, along_rows = _seams(steps_y)
-    xs, along_columns = _seams(np.ascontiguousarray(steps_x.T))
+    ys, along_rows = _find_horizontal_edges(steps_y)
+    xs, along_columns = _find_horizontal_edges(np.ascontiguousarray(steps_x.T))
     transposed = None if frames is None else frames.swapaxes(1, 2)
 
     for left, right in itertools.combinations(xs, 2):
@@ -234,10 +236,10 @@ def _is_side(frames: UInt8[np.ndarray, "N h w"] | None, seams: Mask, row: int, c
     if row in (0, len(seams)):
         return True
     is_covered = np.count_nonzero(seams[row, columns]) >= 0.65 * (columns.stop - columns.start)
-    return bool(is_covered and (frames is None or _is_exact(frames[:, :, columns], row)))
+    return bool(is_covered and (frames is None or _is_fixed_straight_edge(frames[:, :, columns], row)))
 
 
-def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
+def _is_fixed_straight_edge(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
     """Checks whether the horizontal edge at `row` keeps its subpixel position across frames and along its length."""
     steps = np.abs(np.diff(frames[:, row - 4 : row + 5].astype(np.float32), axis=1))
     by_frame = steps.mean(2)
@@ -252,7 +254,7 @@ def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
     return bool((is_clear & (np.abs(centers - np.median(centers)) < 0.35)).mean() >= 0.85)
 
 
-def _seams(steps: Image) -> tuple[list[int], Mask]:
+def _find_horizontal_edges(steps: Image) -> tuple[list[int], Mask]:
     """Finds long, straight horizontal edges in an image of vertical gradient magnitudes.
 
     Returns the sorted rows of up to six of the strongest edges, preceded by 0 and followed by the image's height, and a
@@ -263,17 +265,17 @@ def _seams(steps: Image) -> tuple[list[int], Mask]:
     is_seam = steps > 1.4 * np.minimum(padded[:-8], padded[8:]) + 3
     is_seam &= steps >= 0.8 * np.maximum(np.maximum(padded[2:-6], padded[6:-2]), padded[3:-5])
     is_seam &= steps > 1.2 * np.maximum(padded[:-8], padded[8:])
-    lines = regions.morphed(regions.morphed(is_seam, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
+    lines = regions.apply_morphology(regions.apply_morphology(is_seam, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
 
-    lengths = (regions.morphed(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
+    lengths = (regions.apply_morphology(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
     rows: list[int] = []
     for row in np.argsort(-lengths)[:24].tolist():
         if lengths[row] > 0 and 4 <= row < height - 4 and len(rows) < 6 and all(abs(row - other) > 2 for other in rows):
             rows.append(row)
-    return [0, *sorted(rows), height], regions.morphed(lines, cv2.MORPH_DILATE, 3, 1)
+    return [0, *sorted(rows), height], regions.apply_morphology(lines, cv2.MORPH_DILATE, 3, 1)
 
 
-def _is_strip(evidence: _Evidence, box: Slices) -> bool:
+def _is_text_banner(evidence: _EdgeStatistics, box: Slices) -> bool:
     """Checks whether a band near the top or bottom of the frame is a banner, with text on a plain color.
 
     This rules out the sky, which has no text, and the ground, which has many colors.

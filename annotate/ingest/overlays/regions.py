@@ -10,13 +10,13 @@ Mask = Bool[np.ndarray, "_ _"]
 Slices = tuple[slice, slice]
 
 
-def morphed(mask: Mask, operation: int, height: int, width: int) -> Mask:
+def apply_morphology(mask: Mask, operation: int, height: int, width: int) -> Mask:
     """Applies one of OpenCV's morphological operations, with a rectangular kernel whose sides are rounded up to odd."""
     kernel = np.ones((height | 1, width | 1), np.uint8)
     return cv2.morphologyEx(np.ascontiguousarray(mask).view(np.uint8), operation, kernel).view(bool)
 
 
-def components(mask: Mask, min_area: int) -> Iterator[tuple[Slices, Mask]]:
+def find_components(mask: Mask, min_area: int) -> Iterator[tuple[Slices, Mask]]:
     """Yields the bounding box and the cropped mask of each connected component of at least `min_area` pixels."""
     if np.count_nonzero(mask) < min_area:
         return
@@ -27,7 +27,7 @@ def components(mask: Mask, min_area: int) -> Iterator[tuple[Slices, Mask]]:
             yield box, labels[box] == label
 
 
-def filled(region: Mask) -> Mask:
+def fill_holes(region: Mask) -> Mask:
     """Fills a mask's holes by adding each pixel that has mask pixels to its left and right, and above and below it."""
 
     def between(axis: int) -> Mask:
@@ -37,7 +37,7 @@ def filled(region: Mask) -> Mask:
     return between(0) & between(1)
 
 
-def around(box: Slices, margin: int) -> Slices:
+def expand_box(box: Slices, margin: int) -> Slices:
     rows, columns = (slice(max(side.start - margin, 0), side.stop + margin) for side in box)
     return rows, columns
 

@@ -31,14 +31,14 @@ def find(gray: UInt8[np.ndarray, "T H W"], fps: float, fixed_overlay: Mask) -> B
     masks = np.zeros(gray.shape, bool)
     window = min(max(round(_WINDOW_SECONDS * fps), 2), len(gray) - 1)
     starts = sorted({*range(0, len(gray) - window, window), len(gray) - 1 - window})
-    steady = [_steady(gray[start], gray[start + window // 2], gray[start + window]) for start in starts]
+    steady = [_find_unchanged_pixels(gray[start], gray[start + window // 2], gray[start + window]) for start in starts]
 
     for index, start in enumerate(starts):
         edges = (
             (cv2.morphologyEx(gray[start], cv2.MORPH_GRADIENT, _NEIGHBORS) > _CONTRAST) & ~fixed_overlay & ~masks[start]
         )
         steady_edges = edges & steady[index]
-        lines = list(_lines(steady_edges, gray[start])) if steady[index].mean() < 0.9 else []
+        lines = list(_find_text_lines(steady_edges, gray[start])) if steady[index].mean() < 0.9 else []
         lines_over_motion = [line for line in lines if _scene_moves(edges, steady_edges, line[0], lines)]
 
         # With a static camera, everything is steady. Text is then what differs from another steady moment.
@@ -47,19 +47,24 @@ def find(gray: UInt8[np.ndarray, "T H W"], fps: float, fixed_overlay: Mask) -> B
             if 0 <= other < len(starts):
                 switched |= steady[other] & (cv2.absdiff(gray[start], gray[starts[other]]) > _CONTRAST)
 
-        for candidates, is_static in ((lines_over_motion, False), (_lines(steady_edges & switched, gray[start]), True)):
+        for candidates, is_static in (
+            (lines_over_motion, False),
+            (_find_text_lines(steady_edges & switched, gray[start]), True),
+        ):
             for box, region, letters in candidates:
-                visibility = _matches(gray, start, box, letters)
-                if _ends_at_once(visibility, start) and (not is_static or _switches(gray, box, visibility)):
+                visibility = _measure_visibility(gray, start, box, letters)
+                if _starts_and_ends_abruptly(visibility, start) and (
+                    not is_static or _switches_like_subtitle(gray, box, visibility)
+                ):
                     masks[(visibility > _MIN_SHOWN_SHARE, *box)] |= region
     return masks
 
 
-def _steady(first: Gray, *others: Gray) -> Mask:
+def _find_unchanged_pixels(first: Gray, *others: Gray) -> Mask:
     return np.logical_and.reduce([cv2.absdiff(first, other) < _ENCODING_NOISE for other in others])
 
 
-def _lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
+def _find_text_lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
     """Finds lines of text in the edge mask `letters`: wide, dense groups of strokes that run in several directions.
 
     Yields each line's bounding box and two masks within that box: the area of the line, and its strokes.
@@ -68,7 +73,7 @@ def _lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
         return
 
     dense = cv2.boxFilter(letters.view(np.uint8), cv2.CV_16U, _LINE, normalize=False) > 0.15 * _LINE[0] * _LINE[1]
-    for box, region in regions.components(regions.morphed(dense, cv2.MORPH_CLOSE, 1, 15), 120):
+    for box, region in regions.find_components(regions.apply_morphology(dense, cv2.MORPH_CLOSE, 1, 15), 120):
         height, width = region.shape
         if width < 2.5 * height or not 6 <= height <= 0.25 * len(gray) or region.mean() < 0.5:
             continue
@@ -78,11 +83,11 @@ def _lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
         gradients = (cv2.Sobel(patch, cv2.CV_16S, dx, 1 - dx)[strokes] for dx in (1, 0))
         if strokes.any() and np.ptp(np.quantile(patch[region], (0.05, 0.95))) > 100 and regions.has_corners(*gradients):
             line_mask = np.zeros(gray.shape, bool)
-            line_mask[box] = regions.filled(region)
-            padded_box = regions.around(box, 4)  # ascenders and punctuation are not dense
+            line_mask[box] = regions.fill_holes(region)
+            padded_box = regions.expand_box(box, 4)  # ascenders and punctuation are not dense
             yield (
                 padded_box,
-                regions.morphed(line_mask[padded_box], cv2.MORPH_DILATE, 5, 9),
+                regions.apply_morphology(line_mask[padded_box], cv2.MORPH_DILATE, 5, 9),
                 (letters & line_mask)[padded_box],
             )
 
@@ -96,20 +101,20 @@ def _scene_moves(edges: Mask, steady_edges: Mask, box: Slices, lines: list[tuple
     for line_box, _, _ in lines:
         scene[line_box] = False
 
-    near = regions.around(box, 24)
+    near = regions.expand_box(box, 24)
     num_steady = np.count_nonzero(scene & steady_edges)
     num_edges = np.count_nonzero(scene)
     is_still_nearby = np.count_nonzero((scene & steady_edges)[near]) > 0.3 * np.count_nonzero(scene[near]) + 30
     return bool(num_steady < 0.25 * num_edges + 20 and not is_still_nearby)
 
 
-def _matches(gray: UInt8[np.ndarray, "T H W"], start: int, box: Slices, letters: Mask) -> np.ndarray:
+def _measure_visibility(gray: UInt8[np.ndarray, "T H W"], start: int, box: Slices, letters: Mask) -> np.ndarray:
     """Returns, for each frame, the share of the letter pixels of frame `start` that it shows too."""
     pixels = gray[(slice(None), *box)][:, letters].astype(np.int16)
     return (np.abs(pixels - pixels[start]) < 2 * _ENCODING_NOISE).mean(1)
 
 
-def _ends_at_once(visibility: np.ndarray, start: int) -> bool:
+def _starts_and_ends_abruptly(visibility: np.ndarray, start: int) -> bool:
     """Checks that a candidate for text does not fade gradually, as distant scenery does when it drifts out of place.
 
     `visibility` is the share of the letter pixels of frame `start` that each frame shows.
@@ -121,7 +126,7 @@ def _ends_at_once(visibility: np.ndarray, start: int) -> bool:
     return bool(np.median(visibility[visibility > _MIN_SHOWN_SHARE]) > 0.85)
 
 
-def _switches(gray: UInt8[np.ndarray, "T H W"], box: Slices, visibility: np.ndarray) -> bool:
+def _switches_like_subtitle(gray: UInt8[np.ndarray, "T H W"], box: Slices, visibility: np.ndarray) -> bool:
     """Checks whether the text in `box` appears or vanishes within one frame while its surroundings stay the same.
 
     This tells a subtitle from writing that a hand uncovers. `visibility` is the share of the text in each frame.

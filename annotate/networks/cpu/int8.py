@@ -51,19 +51,19 @@ def quantize(*nets: nn.Module) -> None:
         for name, layer in net.named_children():
             if type(layer) is nn.Linear and min(layer.weight.shape) >= MIN_CHANNELS:
                 setattr(net, name, Linear(layer))
-            elif type(layer) is nn.Conv2d and _is_worth_it(layer):
+            elif type(layer) is nn.Conv2d and _is_worth_quantizing(layer):
                 setattr(net, name, Conv2d(layer))
             else:
                 quantize(layer)
 
 
-def _is_worth_it(layer: nn.Conv2d) -> bool:
+def _is_worth_quantizing(layer: nn.Conv2d) -> bool:
     is_plain = layer.groups == 1 and layer.padding_mode == "zeros" and not isinstance(layer.padding, str)
     outputs_per_input = layer.out_channels * layer.kernel_size[0] * layer.kernel_size[1]
     return is_plain and min(layer.in_channels, outputs_per_input) >= MIN_CHANNELS
 
 
-class _Layer(nn.Module):
+class _QuantizedLayer(nn.Module):
     """The base class of layers with int8 weights.
 
     A quantized input `low + step * levels` gives the output `step * (weights @ levels) + low * sum(weights) + bias`.
@@ -80,7 +80,7 @@ class _Layer(nn.Module):
         return levels.to(torch.int8).view(layer.weight.shape)
 
 
-class Linear(_Layer):
+class Linear(_QuantizedLayer):
     """An int8 replacement for `nn.Linear` on the CPU, which dynamically quantizes each input token."""
 
     def __init__(self, layer: nn.Linear) -> None:
@@ -92,11 +92,11 @@ class Linear(_Layer):
         low = tokens.amin(1, keepdim=True)
         step = (tokens.amax(1, keepdim=True) - low).clamp_(min=1e-12) / MAX_INPUT
         weights = (self._packed, self._scales, self._zero_points)
-        y = torch.ops.onednn.qlinear_pointwise(_levels(tokens, low, step), 1.0, 0, *weights, None, *_AS_FLOAT)
+        y = torch.ops.onednn.qlinear_pointwise(_quantize_input(tokens, low, step), 1.0, 0, *weights, None, *_AS_FLOAT)
         return y.mul_(step).addcmul_(low, self._sums).add_(self._bias).view(*x.shape[:-1], -1)
 
 
-class Conv2d(_Layer):
+class Conv2d(_QuantizedLayer):
     """An int8 replacement for `nn.Conv2d` on the CPU, which dynamically quantizes each input image.
 
     Its output has the channels-last memory format.
@@ -123,7 +123,7 @@ class Conv2d(_Layer):
         low, high = image.amin().clamp(max=0), image.amax().clamp(min=0)
         step = (high - low).clamp(min=1e-12) / (MAX_INPUT - 1)  # one level is spare, so that 0 can have its own
         zero_point = (-low / step).ceil().nan_to_num()
-        levels = _levels(image, -zero_point * step, step)
+        levels = _quantize_input(image, -zero_point * step, step)
         if any(self._padding):  # oneDNN's own padding with a zero point is a fifth slower
             levels = F.pad(levels, self._padding, value=int(zero_point))
 
@@ -136,6 +136,6 @@ _AS_FLOAT = (1.0, 0, torch.float32, "none", [], "")
 """oneDNN's arguments for an output in float32 without an activation."""
 
 
-def _levels(x: Float32[Tensor, " *shape"], low: Tensor, step: Tensor) -> UInt8[Tensor, " *shape"]:
+def _quantize_input(x: Float32[Tensor, " *shape"], low: Tensor, step: Tensor) -> UInt8[Tensor, " *shape"]:
     """Rounds each value to its nearest quantization level. The cast truncates, so half a step is added."""
     return (x - (low - step / 2)).mul_(1 / step).to(torch.int16).to(torch.uint8)

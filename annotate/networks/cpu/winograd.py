@@ -34,13 +34,13 @@ def convert(*nets: nn.Module) -> None:
     """Replaces wide 3x3 convolutions with replicate padding by faster Winograd convolutions, which need a CPU."""
     for net in nets:
         for name, layer in net.named_children():
-            if type(layer) is nn.Conv2d and _fits(layer):
+            if type(layer) is nn.Conv2d and _can_convert(layer):
                 setattr(net, name, Conv2d(layer))
             else:
                 convert(layer)
 
 
-def _fits(layer: nn.Conv2d) -> bool:
+def _can_convert(layer: nn.Conv2d) -> bool:
     is_plain = layer.stride == layer.dilation == layer.padding == (1, 1) and layer.groups == 1
     is_wide = min(layer.in_channels, layer.out_channels) >= MIN_CHANNELS
     return is_plain and is_wide and layer.kernel_size == (3, 3) and layer.padding_mode == "replicate"

@@ -27,7 +27,7 @@ _BLURRED_DETAIL = 0.55
 """Sharpening does not explain a smaller share of the detail than this."""
 
 
-class Finder:
+class DuplicateFinder:
     """Collects the duplicates and the shared footage among clips. Clips of one `source` are not compared."""
 
     def __init__(
@@ -92,7 +92,7 @@ class Finder:
             if not is_withheld.any():
                 continue
             order = np.argsort(~is_withheld, kind="stable")
-            pairs = clips[order][proposals.with_leaders(group[order], 1)]
+            pairs = clips[order][proposals.pair_with_group_leaders(group[order], 1)]
             may_bar = self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] & bit > 0
             self.examine(pairs[may_bar], may_be_cropped=may_be_cropped)
 
@@ -106,14 +106,14 @@ class Finder:
         self.overlaps = np.concatenate([self.overlaps, pairs[results["is_shared"]]])
         self._comparisons = np.concatenate([self._comparisons, results[results["is_shared"]]])
 
-        self._demote_enlarged()
-        self._decide()
+        self._demote_upscaled()
+        self._mark_duplicates()
 
     def _set_ranks(self, source_pixels: np.ndarray) -> None:
         self._ranked = self._order_by(source_pixels)
         self._rank[self._ranked] = np.arange(len(self._ranked))
 
-    def _demote_enlarged(self) -> None:
+    def _demote_upscaled(self) -> None:
         """Ranks each upscaled copy as if its resolution were just below its original's, so it cannot win by size."""
         pixels = self._stored.source_pixels[self.overlaps]
         is_enlarged = (pixels > pixels[:, ::-1]) & _lacks_detail(self._comparisons["details"])
@@ -126,15 +126,15 @@ class Finder:
         def sketch_of(index: int) -> np.ndarray:
             return self._stored.sketch_of(int(clips[index]))
 
-        return clips[proposals.by_sketches(sketch_of, self._fps[clips], self._source[clips])]
+        return clips[proposals.propose_by_sketches(sketch_of, self._fps[clips], self._source[clips])]
 
-    def _decide(self) -> None:
+    def _mark_duplicates(self) -> None:
         """Marks a clip as a duplicate if better clips, which are not duplicates themselves, show over half of it.
 
         The clip that shows the most of it becomes its `original`.
         """
         self.original[:] = -1
-        self._bar()
+        self._mark_withheld_footage()
 
         is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
         worse = self.overlaps[is_worse]
@@ -151,7 +151,7 @@ class Finder:
             if _covered_share(spans) > 0.5:
                 self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
-    def _bar(self) -> None:
+    def _mark_withheld_footage(self) -> None:
         """Marks the clips that must be rejected because they share footage with a dropped or held-out clip.
 
         If several such clips match, the best one becomes the `original`.

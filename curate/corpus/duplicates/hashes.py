@@ -19,7 +19,7 @@ def group_alike(phash: Hashes, max_distance_bits: int) -> Int64[np.ndarray, " N"
     """Clusters perceptual hashes by Hamming distance, with single linkage, and returns each one's group number."""
     values, inverse = np.unique(phash, return_inverse=True)
     group = np.arange(len(values), dtype=_INDEX)
-    while not np.array_equal(lowest := _lowest_near(values, group, max_distance_bits), group):
+    while not np.array_equal(lowest := _min_rank_of_neighbors(values, group, max_distance_bits), group):
         group = follow_to_roots(lowest)
     return group[inverse].astype(np.int64)
 
@@ -31,7 +31,7 @@ def follow_to_roots(parent: np.ndarray) -> np.ndarray:
     return parent
 
 
-def _lowest_near(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:
+def _min_rank_of_neighbors(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:
     """Returns, for each hash, the lowest `rank` of all hashes within the Hamming `distance`, including itself.
 
     To avoid comparing all pairs, it compares only hashes that agree in three whole blocks of bits, as near ones must.

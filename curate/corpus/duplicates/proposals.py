@@ -30,7 +30,7 @@ _CHUNK = 256
 _HIT = np.dtype([("probe", np.int64), ("clip", np.int32), ("distance", np.float32)])
 
 
-def with_leaders(group: np.ndarray, count: int) -> Pairs:
+def pair_with_group_leaders(group: np.ndarray, count: int) -> Pairs:
     """Returns index pairs that match each clip with the first `count` clips of its group, if they come before it."""
     order = np.argsort(group, kind="stable")
     first = np.searchsorted(group[order], group[order])
@@ -41,15 +41,15 @@ def with_leaders(group: np.ndarray, count: int) -> Pairs:
     return np.concatenate(pairs)
 
 
-def by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.ndarray) -> Pairs:
+def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.ndarray) -> Pairs:
     """Proposes pairs of clips from different videos that may be duplicates, judging by tiny thumbnails (sketches).
 
     A pair needs a nearly identical frame, or similar frames and the same motion. `sketch_of` returns the thumbnails of
     the clip with an index.
     """
-    hits = _find_probes(sketch_of, source)
+    hits = _find_similar_frames(sketch_of, source)
     pairs = np.c_[hits["probe"] // _PROBES, hits["clip"]]
-    nearest = _lowest(pairs[:, 0], hits["distance"], 1)
+    nearest = _find_lowest_per_key(pairs[:, 0], hits["distance"], 1)
     alike = pairs[nearest[hits["distance"][nearest] <= _STILL_DISTANCE]]
 
     def mismatch(pair: list[int]) -> float:
@@ -60,11 +60,11 @@ def by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.
 
     pairs = np.unique(np.sort(pairs), axis=0)
     mismatches = np.array([mismatch(pair.tolist()) for pair in pairs])
-    best = _lowest(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
+    best = _find_lowest_per_key(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
     return np.concatenate([alike, pairs[best[np.isfinite(mismatches[best])]]])
 
 
-def _find_probes(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:
+def _find_similar_frames(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:
     """Takes a few frames of each clip as probes, and finds the clips of other videos with the most similar frames.
 
     Returns a structured array with the `probe`, the matching `clip` and their `distance`.
@@ -73,12 +73,12 @@ def _find_probes(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.n
 
     chunks = np.array_split(np.arange(len(source)), len(source) // _CHUNK + 1)
     probes = (np.concatenate([_choose_probes(sketch_of(clip)) for clip in clips.tolist()]) for clips in chunks)
-    tree = KDTree(np.concatenate([_describe(frames) for frames in probes]), leafsize=32)
+    tree = KDTree(np.concatenate([_compute_descriptors(frames) for frames in probes]), leafsize=32)
 
     chunk_hits = []
     for clips in chunks:
         sketches = [sketch_of(clip) for clip in clips.tolist()]
-        frames = _describe(np.concatenate(sketches))
+        frames = _compute_descriptors(np.concatenate(sketches))
         # An approximate search (`eps`) visits few leaves, so its time hardly grows with the tree.
         near = tree.query(frames, _NEIGHBORS, eps=5, distance_upper_bound=_MAX_DISTANCE, workers=limits.num_cores())
         hits = np.zeros((len(frames), _NEIGHBORS), _HIT)
@@ -88,17 +88,17 @@ def _find_probes(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.n
         # Keep only the nearest frame for each probe and clip of another video.
         hits = hits[np.isfinite(hits["distance"])]
         hits = hits[source[hits["probe"] // _PROBES] != source[hits["clip"]]]
-        chunk_hits.append(hits[_lowest(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
+        chunk_hits.append(hits[_find_lowest_per_key(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
 
     hits = np.concatenate(chunk_hits)
-    return hits[_lowest(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
+    return hits[_find_lowest_per_key(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
 
 
 def _choose_probes(sketch: Sketch) -> Sketch:
     return sketch[np.arange(_PROBES) * (len(sketch) - 1) // (_PROBES - 1)]
 
 
-def _describe(frames: Sketch) -> Float32[np.ndarray, "N D"]:
+def _compute_descriptors(frames: Sketch) -> Float32[np.ndarray, "N D"]:
     """Describes each frame by its lowest DCT frequencies, normalized to ignore brightness and contrast."""
     from scipy.fft import dctn
 
@@ -107,7 +107,7 @@ def _describe(frames: Sketch) -> Float32[np.ndarray, "N D"]:
     return low / np.maximum(np.linalg.norm(low, axis=1, keepdims=True), 1)
 
 
-def _lowest(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
+def _find_lowest_per_key(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
     """The indices of the `count` lowest values of each key."""
     order = np.lexsort((value, key))
     return order[np.arange(len(order)) - np.searchsorted(key[order], key[order]) < count]

@@ -64,7 +64,7 @@ class Footage:
     """Three measures of each frame's sharpness at its stored size; see `_measure_detail`."""
 
     @classmethod
-    def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
+    def from_frames(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
         """Downscales a clip's RGB frames for the comparison with duplicates, and measures their sharpness."""
         small = (cv2.resize(frame, SIZE, interpolation=cv2.INTER_AREA) for frame in rgb)
         frames = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2YCrCb) for frame in small])
@@ -105,7 +105,7 @@ def find_overlap(clip: Footage, other: Footage, *, may_be_cropped: bool = False)
     frames = clip.frames.astype(np.float32)
     other_frames = other.frames.astype(np.float32)
     step = other.fps / clip.fps
-    if overlap := _overlap(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
+    if overlap := _align_and_compare(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
         return overlap
 
     # Warp the clip onto the other one, and compare the area that both show.
@@ -114,7 +114,7 @@ def find_overlap(clip: Footage, other: Footage, *, may_be_cropped: bool = False)
     inside = cv2.warpAffine(np.ones(SIZE[::-1], np.float32), transform, SIZE) > 0.99
     inside = cv2.erode(inside.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
     warped = np.stack([cv2.warpAffine(frame, transform, SIZE, borderMode=cv2.BORDER_REPLICATE) for frame in frames])
-    return _overlap(warped, other_frames, step, inside) if inside.mean() > 0.25 else None
+    return _align_and_compare(warped, other_frames, step, inside) if inside.mean() > 0.25 else None
 
 
 def have_same_motion(clip: Footage, other: Footage) -> bool:
@@ -127,7 +127,9 @@ def have_same_motion(clip: Footage, other: Footage) -> bool:
     other_frames = fast.frames.astype(np.float32)
     everywhere = np.ones(SIZE[::-1], bool)
     step = fast.fps / slow.fps
-    alignment = align_motion(_cells(frames, everywhere), _cells(other_frames, everywhere), step, _MAX_MISMATCH)
+    alignment = align_motion(
+        _make_thumbnails(frames, everywhere), _make_thumbnails(other_frames, everywhere), step, _MAX_MISMATCH
+    )
     if alignment is None:
         return False
 
@@ -144,7 +146,7 @@ def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
     return details - details.mean(0)
 
 
-def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
+def _align_and_compare(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
     """Aligns two clips in time, and returns the span that they share in each, or None if their frames differ.
 
     `step` is the frame rate of `other` divided by that of `frames`. Only the pixels `inside` are compared.
@@ -153,8 +155,8 @@ def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> O
         np.stack([cv2.GaussianBlur(frame, (0, 0), _BLUR_SIGMA) for frame in clip]) for clip in (frames, other)
     )
 
-    moving = align_motion(_cells(frames, inside), _cells(other, inside), step, _MAX_MISMATCH)
-    if moving and _agree(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
+    moving = align_motion(_make_thumbnails(frames, inside), _make_thumbnails(other, inside), step, _MAX_MISMATCH)
+    if moving and _frames_match(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
         return [_span(moving.own, len(frames)), _span(moving.matched, len(other))]
 
     # If aligning the motion fails, as in a still scene, align the pixel values.
@@ -162,13 +164,13 @@ def _overlap(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> O
     if (
         _holds_motion(frames, indices)
         and _holds_motion(other, matched)
-        and _agree(frames[indices], other[matched], inside)
+        and _frames_match(frames[indices], other[matched], inside)
     ):
         return [_span(indices, len(frames)), _span(matched, len(other))]
     return None
 
 
-def _cells(frames: Frames, inside: Mask) -> Float32[np.ndarray, "T D"]:
+def _make_thumbnails(frames: Frames, inside: Mask) -> Float32[np.ndarray, "T D"]:
     return np.stack(
         [cv2.resize(luma, _MOTION_SIZE, interpolation=cv2.INTER_AREA).ravel() for luma in frames[..., 0] * inside]
     )
@@ -178,19 +180,19 @@ def _span(indices: np.ndarray, count: int) -> tuple[float, float]:
     return int(indices[0]) / count, int(indices[-1] + 1) / count
 
 
-def _agree(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 0.0) -> bool:
+def _frames_match(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 0.0) -> bool:
     """Returns whether two aligned clips show the same frames, apart from compression, color and timing differences.
 
     No still region may differ. If the clips were sampled at slightly different moments, up to `unsteady_share` of the
     moving pixels may. Only the pixels `inside` are compared.
     """
     frames = _match_colors(frames, other, inside)
-    difference = _regional(frames - other)
+    difference = _local_difference(frames - other)
 
     # Clips that were sampled at other moments differ where both of them change from frame to frame.
     changes = [_change_nearby(clip) for clip in (frames, other)]
     motion = np.minimum(*changes)
-    noise = _noise(difference[:, inside])
+    noise = _estimate_compression_noise(difference[:, inside])
 
     judged = np.repeat(inside[None], len(frames), axis=0)
     if len(frames) > 2:
@@ -218,20 +220,20 @@ def _differ_in_objects(frames: Frames, other: Frames, inside: Mask) -> bool:
     judged = cv2.erode(inside.astype(np.uint8), np.ones((7, 7), np.uint8), borderValue=(0,)) > 0
     verdicts = []
     for t in inner[:: len(inner) // _STEADIED_FRAMES + 1]:
-        difference = _steadied_difference(frames[t], other[t])
-        motion = np.minimum(_steadied_change(frames, t), _steadied_change(other, t))
-        verdicts.append((difference > _noise(difference[judged]) + 2 * motion)[judged].any())
+        difference = _stabilized_difference(frames[t], other[t])
+        motion = np.minimum(_stabilized_change(frames, t), _stabilized_change(other, t))
+        verdicts.append((difference > _estimate_compression_noise(difference[judged]) + 2 * motion)[judged].any())
     return bool(sum(verdicts) >= max(len(verdicts) / 4, 2))
 
 
-def _steadied_change(frames: Frames, t: int) -> Map:
+def _stabilized_change(frames: Frames, t: int) -> Map:
     """Like `_change_nearby` for one frame, without the camera's motion."""
-    before = _steadied_difference(frames[t - 1], frames[t])
-    after = _steadied_difference(frames[t + 1], frames[t])
+    before = _stabilized_difference(frames[t - 1], frames[t])
+    after = _stabilized_difference(frames[t + 1], frames[t])
     return cv2.dilate(np.maximum(before, after), np.ones(_NEARBY, np.uint8)).astype(np.float32)
 
 
-def _steadied_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[np.ndarray, "h w 3"]) -> Map:
+def _stabilized_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[np.ndarray, "h w 3"]) -> Map:
     """Warps a frame onto the target to remove the camera's motion, and returns the remaining local difference.
 
     The optical flow uses a large window, so that it follows the camera but no small object.
@@ -241,10 +243,10 @@ def _steadied_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[np
     cv2.calcOpticalFlowFarneback(target[..., 0], frame[..., 0], flow, winsize=_CAMERA_WINDOW_PX, **options)
     y, x = np.indices(frame.shape[:2], np.float32)
     moved = cv2.remap(frame, x + flow[..., 0], y + flow[..., 1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
-    return _regional((moved - target)[None])[0]
+    return _local_difference((moved - target)[None])[0]
 
 
-def _noise(differences: Float32[np.ndarray, "..."]) -> float:
+def _estimate_compression_noise(differences: Float32[np.ndarray, "..."]) -> float:
     """The difference that encoding explains: more if most of these differences are large, as after a strong compression."""
     return NOISE_LEVELS + 2 * min(float(np.median(differences)), NOISE_LEVELS / 2)
 
@@ -272,7 +274,7 @@ def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask
 
 def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
     """Whether a third of a clip's motion is in the overlap: different takes often begin or end with the same still scene."""
-    moves = _regional(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE_LEVELS
+    moves = _local_difference(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE_LEVELS
     return bool(3 * moves[overlap[0] : overlap[-1]].sum() >= moves.sum())
 
 
@@ -283,7 +285,7 @@ def _match_colors(frames: Frames, other: Frames, inside: Mask) -> Frames:
     return ((frames - colors.mean(0)) * gain + other_colors.mean(0)).astype(np.float32)
 
 
-def _regional(difference: Frames) -> Float32[np.ndarray, "T h w"]:
+def _local_difference(difference: Frames) -> Float32[np.ndarray, "T h w"]:
     """The mean around each pixel of the absolute difference in luma, or of half that in chroma if it is more."""
     luma, red, blue = np.moveaxis(np.abs(difference), -1, 0)
     return np.stack([cv2.blur(frame, _REGION) for frame in np.maximum(luma, np.maximum(red, blue) / 2)])
@@ -291,7 +293,7 @@ def _regional(difference: Frames) -> Float32[np.ndarray, "T h w"]:
 
 def _change_nearby(frames: Frames) -> Float32[np.ndarray, "T h w"]:
     """The largest change to the previous or the next frame around each pixel."""
-    steps = _regional(np.diff(frames, axis=0, prepend=frames[:1], append=frames[-1:]))
+    steps = _local_difference(np.diff(frames, axis=0, prepend=frames[:1], append=frames[-1:]))
     return np.stack([cv2.dilate(frame, np.ones(_NEARBY, np.uint8)) for frame in np.maximum(steps[:-1], steps[1:])])
 
 

@@ -13,7 +13,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.process import limits, system
 from ....shared.shards import sketch
-from ....shared.shards.memo import Answer, Memo
+from ....shared.shards.memo import Answer, DuplicateSearchCache
 from ....shared.shards.row_types import IndexRow
 from .proposals import Pairs
 from .same_footage import Footage, find_overlap, have_same_motion
@@ -44,8 +44,8 @@ class StoredClips:
     def __init__(self, dataset_folder: str, *, may_write: bool) -> None:
         self._folder = shards.folder_of(dataset_folder)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
-        self._known_sketches = Memo(dataset_folder, "sketches-1", may_write=may_write)
-        self._known_overlaps = Memo(dataset_folder, "overlaps-4", may_write=may_write)
+        self._known_sketches = DuplicateSearchCache(dataset_folder, "sketches-1", may_write=may_write)
+        self._known_overlaps = DuplicateSearchCache(dataset_folder, "overlaps-4", may_write=may_write)
         self._added_rows: list[pa.Table] = []
         self._added_facts: list[np.ndarray] = []
         self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
@@ -64,7 +64,7 @@ class StoredClips:
         facts["frames"] = table["num_frames"].fill_null(0).to_numpy()
         facts["pixels"] = table["source_pixels"].fill_null(-1).to_numpy()
         for clip, text in zip(with_frames, table["sketch"].take(with_frames).to_pylist()):
-            facts["sketch"][clip] = self._keep_sketch(text, int(facts["frames"][clip]))
+            facts["sketch"][clip] = self._store_sketch(text, int(facts["frames"][clip]))
 
         self._added_facts.append(facts)
         self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
@@ -83,7 +83,7 @@ class StoredClips:
             log.info(f"Decoding {len(lacking):,} clips to search for duplicates. Later runs reuse the result.")
         clips_by_key = {self._key(clip): clip for clip in lacking}
         for clip, columns in self._known_sketches.answer(clips_by_key, self._make_sketch):
-            self._facts["sketch"][clip] = self._keep_sketch(columns["sketch"], int(self._facts["frames"][clip]))
+            self._facts["sketch"][clip] = self._store_sketch(columns["sketch"], int(self._facts["frames"][clip]))
             self._facts["pixels"][clip] = columns["source_pixels"]
         self._sketches.flush()
 
@@ -141,7 +141,7 @@ class StoredClips:
                 results["details"][index] = answer["details"][::step]
         return results
 
-    def _keep_sketch(self, text: str | None, num_frames: int) -> int:
+    def _store_sketch(self, text: str | None, num_frames: int) -> int:
         """Decodes a clip's thumbnails into the temporary file, and returns their offset, or -1 if `text` has none."""
         cells = sketch.parse(text, num_frames)
         if cells is None:
@@ -171,7 +171,7 @@ class StoredClips:
 
     def _read_footage(self, clip: int) -> Footage | None:
         stored = self._read(clip)
-        return None if stored is None else Footage.of(stored.rgb, stored.fps)
+        return None if stored is None else Footage.from_frames(stored.rgb, stored.fps)
 
 
 def _video_parts(parts: pa.ListArray) -> pa.ListArray:

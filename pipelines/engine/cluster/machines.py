@@ -38,13 +38,13 @@ def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> di
             calls[name] = task.remote(*sizes[name], *arguments)
 
         ray.wait(list(calls.values()), num_returns=len(calls), timeout=_PATIENCE_S)
-        return {name: Answer(*sizes[name], lines=_answer(ray, call)) for name, call in calls.items()}
+        return {name: Answer(*sizes[name], lines=_fetch_answer(ray, call)) for name, call in calls.items()}
     finally:
         if must_shut_down:
             ray.shutdown()
 
 
-def _answer(ray: Any, call: Any) -> list[str]:
+def _fetch_answer(ray: Any, call: Any) -> list[str]:
     try:
         return ray.get(call, timeout=1)
     except ray.exceptions.GetTimeoutError:

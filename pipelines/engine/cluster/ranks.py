@@ -112,7 +112,7 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
 
     outcomes = multiprocessing.get_context("spawn").SimpleQueue()
     with signals.hidden_from_children(signal.SIGINT), spawning.parcel(train) as parcel:
-        started = multiprocessing.start_processes(_local_rank, (parcel, environment, outcomes), ranks, join=False)
+        started = multiprocessing.start_processes(_run_local_rank, (parcel, environment, outcomes), ranks, join=False)
     try:
         _join(started)
     except multiprocessing.ProcessExitedException as error:
@@ -126,7 +126,7 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
     return outcome
 
 
-def _local_rank(rank: int, train: Callable[[], Any], environment: dict[str, str], outcomes: Any) -> None:
+def _run_local_rank(rank: int, train: Callable[[], Any], environment: dict[str, str], outcomes: Any) -> None:
     """Runs one training rank in a spawned process.
 
     Puts an input or storage error, or rank 0's result, in `outcomes`.
@@ -209,7 +209,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
         calls = [
             actor.train.remote(environment, os.getcwd(), train) for actor, environment in zip(actors, environments)
         ]
-        return _wait_for(ray, calls, actors)
+        return _wait_for_ranks(ray, calls, actors)
     except ray.exceptions.RayActorError as error:
         raise InputError(_DIED.format(ray_pool.one_line(error))) from None
     finally:
@@ -249,7 +249,7 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
     ]
 
 
-def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
+def _wait_for_ranks(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
     """Waits for all training ranks on Ray, and returns the first result. A signal asks them to save and stop.
 
     If one rank fails, its error is raised at once, because the others would wait for it forever.

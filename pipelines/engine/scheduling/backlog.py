@@ -5,7 +5,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection
 from itertools import islice
 
-from ..tasks import Pending, Task, TaskKind
+from ..tasks import PendingTask, Task, TaskKind
 
 _NUM_CANDIDATES = 4
 """The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no others."""
@@ -23,16 +23,16 @@ class Backlog:
     def __init__(self, max_short: int) -> None:
         """A video is short if at most `max_short` of its clips wait."""
         self._max_short = max_short
-        self._packs: deque[Pending] = deque()
-        self._cuts: deque[Pending] = deque()
-        self._short = OrderedDict[str, deque[Pending]]()
-        self._long = OrderedDict[str, deque[Pending]]()
+        self._packs: deque[PendingTask] = deque()
+        self._cuts: deque[PendingTask] = deque()
+        self._short = OrderedDict[str, deque[PendingTask]]()
+        self._long = OrderedDict[str, deque[PendingTask]]()
         """The waiting clips of short and of long videos, by the URI of their video."""
         self._counts = Counter[TaskKind]()
         self._cut_lead_s = 0.0
         """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is labeled."""
 
-    def add(self, pending: Pending) -> None:
+    def add(self, pending: PendingTask) -> None:
         """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""
         kind = pending.task.kind
         self._counts[kind] += 1
@@ -59,7 +59,7 @@ class Backlog:
         """Whether a task of this kind may be taken now."""
         return self._counts[kind] > 0 and (kind != "cut" or self._counts["annotate"] < _MAX_CLIPS)
 
-    def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> Pending | None:
+    def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> PendingTask | None:
         """Removes and returns the most urgent waiting task that has one of these kinds and that `fits` accepts."""
         short_videos = list(islice(self._short.values(), _NUM_CANDIDATES))
         clips = random.choice(short_videos) if short_videos else min(self._long.values(), key=len, default=deque())

@@ -11,7 +11,7 @@ from .background import Background
 
 
 @dataclass
-class _Group:
+class _PendingChanges:
     reserved: list[str] = field(default_factory=list)
     results: dict[str, RecordEntry] = field(default_factory=dict)
     callbacks: list[Callable[[], None]] = field(default_factory=list)
@@ -26,7 +26,7 @@ class Commits:
     def __init__(self, tars: Tars, background: Background) -> None:
         self._tars = tars
         self._background = background
-        self._next = _Group()
+        self._next = _PendingChanges()
         self._is_writing = False
 
     def reserve(self, tar: str, then: Callable[[], None]) -> None:
@@ -52,19 +52,19 @@ class Commits:
 
     def _write_next(self) -> None:
         group = self._next
-        self._next = _Group()
+        self._next = _PendingChanges()
         self._is_writing = bool(group.callbacks)
         if self._is_writing:
             self._background.run(lambda: self._write(group), lambda _: self._confirm(group))
 
-    def _write(self, group: _Group) -> None:
+    def _write(self, group: _PendingChanges) -> None:
         target = self._tars.target
         target.commit(group.results)
         if group.reserved:
             target.reserve(group.reserved)
         target.snapshot_if_due()
 
-    def _confirm(self, group: _Group) -> None:
+    def _confirm(self, group: _PendingChanges) -> None:
         for callback in group.callbacks:
             callback()
         self._write_next()

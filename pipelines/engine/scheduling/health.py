@@ -12,7 +12,7 @@ import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 
-from ..tasks import RULES, Device, Failure, Pending
+from ..tasks import RULES, Device, Failure, PendingTask
 
 _MAX_STRIKES = 3
 _TRIALS = 2
@@ -62,7 +62,7 @@ class Health:
     def is_sound(self, device: Device) -> bool:
         return device in self._succeeded and not self._strikes[device]
 
-    def may_retry(self, worker: int, device: Device, pending: Pending) -> bool:
+    def may_retry(self, worker: int, device: Device, pending: PendingTask) -> bool:
         """Returns whether this worker may retry a task that has failed.
 
         While the hardware may be at fault, the task must go to another device, preferably on another machine. Once the
@@ -82,18 +82,18 @@ class Health:
         is_latest = device == next(reversed(self.workers))
         return is_latest and not self._num_trials and not self._awaits_others(device)
 
-    def begin(self, device: Device, pending: Pending) -> None:
+    def begin(self, device: Device, pending: PendingTask) -> None:
         """Registers the start of an attempt, and decides whether its failure would count against the task."""
         is_only = len(self.workers) == 1 and not self._awaits_others(device)
         pending.is_decisive = (is_only or self._is_suspect(pending)) and not self.is_faulty(device)
         self._num_trials += not pending.is_decisive
         self.running[device] += 1
 
-    def end(self, device: Device, pending: Pending) -> None:
+    def end(self, device: Device, pending: PendingTask) -> None:
         self._num_trials -= not pending.is_decisive
         self.running[device] -= 1
 
-    def count_success(self, worker: int, device: Device, pending: Pending) -> dict[Device, Failure]:
+    def count_success(self, worker: int, device: Device, pending: PendingTask) -> dict[Device, Failure]:
         """Records a task's success, and gives a strike to each device that failed it and has not succeeded since.
 
         Returns the devices that failed the task and now count as faulty, each with its failure.
@@ -105,7 +105,7 @@ class Health:
             self._strikes[other] += self._succeeded.get(other, 0.0) < failed_at
         return {other: failure for other, (_, failure) in pending.failed_on.items() if self.is_faulty(other)}
 
-    def _is_suspect(self, pending: Pending) -> bool:
+    def _is_suspect(self, pending: PendingTask) -> bool:
         """Returns whether a task has failed on enough machines or GPUs to suspect the task, not the hardware."""
         failed_devices = [device for device, (_, failure) in pending.failed_on.items() if RULES[failure.kind].blames]
         failed_nodes = {device.node for device in failed_devices}
@@ -116,7 +116,7 @@ class Health:
             return True
         return num_trials > 0 and self._has_failed_everywhere(pending)
 
-    def _has_failed_everywhere(self, pending: Pending) -> bool:
+    def _has_failed_everywhere(self, pending: PendingTask) -> bool:
         return self.workers.keys() <= pending.failed_on.keys()
 
     def _awaits_others(self, device: Device) -> bool:

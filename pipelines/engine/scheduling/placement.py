@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 
 from ..config import Fleet
-from ..tasks import TIME_LIMITS, Device, Pending, Task, TaskKind, Worker
+from ..tasks import TIME_LIMITS, Device, PendingTask, Task, TaskKind, Worker
 from ..workers.sizing import count_gpus
 from .backlog import Backlog
 from .health import Health
@@ -32,7 +32,7 @@ class Machine:
     blocked: set[int] = field(default_factory=set)
     """The idle workers that must wait until a task of this machine ends."""
 
-    def count(self, pending: Pending, change: int) -> None:
+    def count(self, pending: PendingTask, change: int) -> None:
         self.tasks[pending.task.kind] += change
         self.num_bytes += change * pending.task.num_bytes
         self.num_alone += change * pending.alone
@@ -52,11 +52,11 @@ class Placement:
         """The machine of each worker that has started."""
         self.health = {kind: Health(partial(self.expects_workers, kind)) for kind in TIME_LIMITS}
         self.backlog = Backlog(fleet.clips_per_shard)
-        self._alone = deque[Pending]()
+        self._alone = deque[PendingTask]()
         """Tasks that need a machine to themselves."""
         self._largest: dict[TaskKind, Device] = {}
         """The device for such tasks, by their kind."""
-        self._retries = defaultdict[TaskKind, deque[Pending]](deque)
+        self._retries = defaultdict[TaskKind, deque[PendingTask]](deque)
         """Tasks that may have failed by the fault of a device."""
         self._starting = defaultdict[TaskKind, OrderedDict[int, float]](OrderedDict)
         """For each kind of task, the workers that are starting, and since when."""
@@ -73,7 +73,7 @@ class Placement:
         """The device that a started worker uses for this kind of task."""
         return Device(self.machine_of[worker].name, self._gpu_of[worker] if kind == "annotate" else "")
 
-    def add(self, pending: Pending) -> None:
+    def add(self, pending: PendingTask) -> None:
         if pending.alone:
             self._alone.append(pending)
         elif pending.failed_on:
@@ -124,7 +124,7 @@ class Placement:
                 machine.idle.discard(worker)
         self.machine_of.pop(worker, None)
 
-    def release(self, worker: int, pending: Pending) -> None:
+    def release(self, worker: int, pending: PendingTask) -> None:
         """Marks a worker as idle after its task, and wakes the workers that were waiting for room on its machine."""
         machine = self.machine_of[worker]
         machine.count(pending, -1)
@@ -146,7 +146,7 @@ class Placement:
             self._to_ask |= machine.idle if asks_all else machine.blocked
             machine.blocked.clear()
 
-    def assign(self) -> Iterator[tuple[int, Pending]]:
+    def assign(self) -> Iterator[tuple[int, PendingTask]]:
         """Yields idle workers, each with a task that it accepts and for which its machine has the memory."""
         for worker in self._candidates():
             machine = self.machine_of.get(worker)
@@ -154,7 +154,7 @@ class Placement:
                 continue
 
             kinds = self.workers[worker].kinds
-            if (pending := self._next_task(worker, machine)) is not None:
+            if (pending := self._take_next_task(worker, machine)) is not None:
                 machine.idle.remove(worker)
                 machine.count(pending, 1)
                 self.health[pending.task.kind].begin(self.device_of(worker, pending.task.kind), pending)
@@ -171,7 +171,7 @@ class Placement:
             while resting and any(map(self.backlog.has, kinds)):
                 yield heapq.heappop(resting)
 
-    def _next_task(self, worker: int, machine: Machine) -> Pending | None:
+    def _take_next_task(self, worker: int, machine: Machine) -> PendingTask | None:
         """Takes the most urgent waiting task that this worker can run now, or returns None.
 
         A task that ran out of memory gets the largest machine to itself, once that machine labels no clip. Retries come

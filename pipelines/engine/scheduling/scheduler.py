@@ -24,14 +24,14 @@ from typing import Any
 
 from ....shared import files
 from ....shared.errors import InputError
-from ..batch import FindRows, FirstClips, Folders, Leftovers, OpenBatch
+from ..batch import FindRows, FirstClips, Folders, OpenBatch, SavedBatchState
 from ..config import Fleet
 from ..display import Display
 from ..journal import Journal
 from ..manifest import VideoBatch
 from ..progress import Progress, describe_left_out
 from ..tars import Tars
-from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, Pending, TaskKind, wait_before
+from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, PendingTask, TaskKind, wait_before
 from ..workers.pool import WorkerPool
 from .background import RESUME, Background
 from .commits import Commits
@@ -112,7 +112,7 @@ class Scheduler:
         """Why each task waits until the command is repeated: storage denies it, or it lost its machine every time."""
         self._doing: dict[int, str] = {}
         """A phrase for each busy worker."""
-        self._cutting = set[Pending]()
+        self._cutting = set[PendingTask]()
         self._searched = set[str]()
         """The batches in which first clips are being searched."""
         self._left_out: dict[TaskKind, str] = {}
@@ -137,8 +137,8 @@ class Scheduler:
         self._batches = batches
         patience_s = None
         try:
-            self._report()
-            self._look_around()
+            self._write_reports()
+            self._run_periodic_checks()
             while self._open or self._batches is not None or self.background.is_busy:
                 self._step()
         except KeyboardInterrupt:
@@ -152,15 +152,15 @@ class Scheduler:
     def _step(self) -> None:
         """Runs one iteration of the event loop: fetches videos, gives tasks to idle workers, and handles results."""
         self._timers.run(blocking=False)
-        for action in (self._fetch_batch, self._give_tasks):
+        for action in (self._fetch_batch, self._dispatch_tasks):
             # a single worker waits for storage, so that it does its tasks in the order of their priority
             if len(self._placement.workers) > 1 or not self.background.is_busy:
                 action()
 
-        if self._is_still():
+        if self._is_idle():
             self._placement.reconsider()
-            self._give_tasks()
-        if self._is_still():  # only tasks that were set aside are left
+            self._dispatch_tasks()
+        if self._is_idle():  # only tasks that were set aside are left
             self._check_workers()
             raise files.StorageError(RESUME.format(self._set_aside[0]) + f" (waiting tasks: {len(self._set_aside)})")
 
@@ -168,16 +168,16 @@ class Scheduler:
         if self._pool is not None or self._display.trouble:
             self._display.update(self._progress, self._doing.values(), len(self._placement.workers))
 
-    def _is_still(self) -> bool:
+    def _is_idle(self) -> bool:
         return not (self._doing or self._num_paused or self._placement.is_starting or self.background.is_busy)
 
-    def _look_around(self) -> None:
+    def _run_periodic_checks(self) -> None:
         """Updates the disk usage, looks for new clips, checks the workers, and schedules its own next call."""
         self._scratch_bytes = sum(batch.waiting_bytes for batch in self._open.values())
         self._placement.reconsider()
         self._search_first_clips()
         self._check_workers()
-        self._timers.enter(_POLL_S, 0, self._look_around)
+        self._timers.enter(_POLL_S, 0, self._run_periodic_checks)
 
     # Batches and their tasks
 
@@ -210,11 +210,11 @@ class Scheduler:
         opened = self._open[batch.name] = OpenBatch(batch, self._folders, self._fleet, self._clip_bytes, self._progress)
         self._opening_videos += len(batch.entries)
 
-        def read_saved_state() -> Leftovers:
+        def read_saved_state() -> SavedBatchState:
             self._tars.target.lock.check()
             return opened.read_leftovers(self._find_rows)
 
-        def queue_tasks(saved_state: Leftovers) -> None:
+        def queue_tasks(saved_state: SavedBatchState) -> None:
             self._opening_videos -= len(batch.entries)
             tasks = opened.open(saved_state)
             self._journal.write("opened", shard=batch.name, videos=len(batch.entries), tasks=len(tasks))
@@ -224,7 +224,7 @@ class Scheduler:
 
         self.background.run(read_saved_state, queue_tasks)
 
-    def _add_tasks(self, batch: OpenBatch, tasks: list[Pending]) -> None:
+    def _add_tasks(self, batch: OpenBatch, tasks: list[PendingTask]) -> None:
         """Queues tasks for a batch of videos.
 
         Also packs its next shard, or closes the batch, if that is now possible.
@@ -242,7 +242,7 @@ class Scheduler:
         self._journal.write("committed", shard=batch.name)
         self.background.run(lambda: files.remove_folder(batch.folder))
 
-    def _give_tasks(self) -> None:
+    def _dispatch_tasks(self) -> None:
         """Submits waiting tasks to idle workers, and registers a callback for each outcome."""
         for worker, pending in self._placement.assign():
             assert self._pool is not None
@@ -252,7 +252,7 @@ class Scheduler:
             self._doing[worker] = f"{_ACTIVITY[task.kind]} {subject}"
             if task.kind == "cut":
                 self._cutting.add(pending)
-            self.background.watch(self._pool.submit(worker, task), partial(self._handle, worker, pending))
+            self.background.watch(self._pool.submit(worker, task), partial(self._handle_outcome, worker, pending))
 
     def _search_first_clips(self) -> None:
         """Polls storage for clips of videos that are still being cut, so that their labeling can start early.
@@ -285,7 +285,7 @@ class Scheduler:
 
     # Outcomes
 
-    def _handle(self, worker: int, pending: Pending, outcome: Outcome) -> None:
+    def _handle_outcome(self, worker: int, pending: PendingTask, outcome: Outcome) -> None:
         """Frees a worker after its task, and handles the task's success or failure, or a failure to load the models."""
         del self._doing[worker]
         self._cutting.discard(pending)
@@ -296,8 +296,8 @@ class Scheduler:
             self._display.trouble = ""
             if pending.task.kind == "annotate":
                 del self._failed_loads[worker]
-            self._judge_devices(worker, pending)
-            self._finish(pending, outcome)
+            self._exclude_faulty_devices(worker, pending)
+            self._handle_success(pending, outcome)
         elif outcome.starting:
             self._failed_loads[worker] += RULES[outcome.kind].blames
             self._placement.add(pending)
@@ -305,7 +305,7 @@ class Scheduler:
         else:
             self._handle_failure(worker, pending, outcome)
 
-    def _handle_failure(self, worker: int, pending: Pending, failure: Failure) -> None:
+    def _handle_failure(self, worker: int, pending: PendingTask, failure: Failure) -> None:
         """Applies the retry policy to a failed task.
 
         If the worker's machine or GPU may be the cause, the task is tried elsewhere without using up an attempt.
@@ -318,7 +318,7 @@ class Scheduler:
         if not pending.is_decisive and failure.kind != "vanished":
             pending.failed_on[device] = time.monotonic(), failure
             if self._placement.health[task.kind].is_faulty(device):
-                self._leave_out(device, task.kind, failure)
+                self._exclude_device(device, task.kind, failure)
 
         pending.alone = rule.alone and (pending.is_decisive or not rule.blames)
         if failure.kind == "storage":
@@ -334,14 +334,14 @@ class Scheduler:
             self._journal.write("tried elsewhere", task=task.kind, key=task.key, **facts, log=failure.log)
             self._placement.add(pending)
 
-    def _finish(self, pending: Pending, outcome: Done) -> None:
+    def _handle_success(self, pending: PendingTask, outcome: Done) -> None:
         """Logs a successful task, and starts the next step: labeling after cutting, then packing, then committing."""
         task = pending.task
         value = outcome.value
         batch = self._open[task.batch]
         facts: dict[str, Any] = {name: fact for name, fact in value.items() if name not in ("clips", "sums")}
         self._journal.write("done", task=task.kind, key=task.key, seconds=round(outcome.seconds, 3), **facts)
-        self._count_failure("")
+        self._track_failure_rate("")
         self._progress.add_time(task.kind, outcome)
         self._placement.backlog.count_time(task.kind, outcome.seconds)
         self._display.warn_once(value.get("notes", ()))
@@ -362,7 +362,7 @@ class Scheduler:
     def _finish_pack(self, batch: OpenBatch, damaged: list[str]) -> None:
         self._add_tasks(batch, batch.finish_pack(damaged))
 
-    def _use_up_attempt(self, pending: Pending, failure: Failure) -> None:
+    def _use_up_attempt(self, pending: PendingTask, failure: Failure) -> None:
         """Stores a failed attempt of a video or clip, and then retries it or gives up. Failed packing stops the job."""
         self._storage_down_since = pending.waits_since = None
         if pending.task.kind == "pack":
@@ -371,7 +371,7 @@ class Scheduler:
         pending.failures = [*pending.failures, failure]
         self.background.run(partial(batch.record_failures, pending), partial(self._retry_or_give_up, batch, pending))
 
-    def _retry_or_give_up(self, batch: OpenBatch, pending: Pending, first_clips: list[FirstClips]) -> None:
+    def _retry_or_give_up(self, batch: OpenBatch, pending: PendingTask, first_clips: list[FirstClips]) -> None:
         """Queues a failed task again, or marks its video or clip as failed if it has no attempt left.
 
         `first_clips` has the clips that a video gave before its cutting failed. They are still labeled.
@@ -391,7 +391,7 @@ class Scheduler:
         self._journal.write(event, task=task.kind, key=task.key, **facts)
         self._add_tasks(batch, tasks if is_given_up else [*tasks, pending])
 
-        self._count_failure("" if failure.kind == "refused" else failure.kind)
+        self._track_failure_rate("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
             raise InputError(
@@ -399,7 +399,7 @@ class Scheduler:
                 "dataset folder to see why."
             )
 
-    def _retry_lost(self, pending: Pending, failure: Failure) -> None:
+    def _retry_lost(self, pending: PendingTask, failure: Failure) -> None:
         """Retries a task whose worker was killed or lost through no fault of the task.
 
         If that keeps happening, it counts as a crash, or the task is postponed until the command is repeated.
@@ -411,14 +411,14 @@ class Scheduler:
         self._journal.write("lost", task=task.kind, key=task.key, kind=failure.kind, message=failure.message)
 
         if rule.attempts is None or times < rule.attempts:
-            self._later(wait_before(failure.kind, times), lambda: self._placement.add(pending))
+            self._call_later(wait_before(failure.kind, times), lambda: self._placement.add(pending))
         elif rule.then:
             message = f"{failure.message}, {times} times"
             self._use_up_attempt(pending, replace(failure, kind=rule.then, message=message))
         else:
             self._set_aside.append(f"{failure.message}, {times} times")
 
-    def _wait_for_storage(self, pending: Pending, message: str) -> None:
+    def _wait_for_storage(self, pending: PendingTask, message: str) -> None:
         """Retries a task with backoff after a storage error.
 
         After `storage_patience_s`, it stops `annotate`. If storage works for other tasks, it only postpones this one
@@ -431,7 +431,9 @@ class Scheduler:
             self._set_aside.append(message)
             return
         pending.blameless_failures["storage"] += 1
-        self._later(wait_before("storage", pending.blameless_failures["storage"]), lambda: self._placement.add(pending))
+        self._call_later(
+            wait_before("storage", pending.blameless_failures["storage"]), lambda: self._placement.add(pending)
+        )
 
     def _check_patience(self, message: str) -> None:
         """Reports that storage is unavailable. Raises StorageError if nothing has succeeded for `storage_patience_s`."""
@@ -441,7 +443,7 @@ class Scheduler:
         if now - self._storage_down_since > self._fleet.storage_patience_s:
             raise files.StorageError(RESUME.format(message))
 
-    def _later(self, seconds: float, action: Callable[[], None]) -> None:
+    def _call_later(self, seconds: float, action: Callable[[], None]) -> None:
         """Calls `action` after a random delay of up to `seconds`, so that waiting tasks do not all retry at once."""
 
         def resume() -> None:
@@ -451,7 +453,7 @@ class Scheduler:
         self._num_paused += 1
         self._timers.enter(seconds * random.uniform(0.5, 1.0), 0, resume)
 
-    def _count_failure(self, kind: str) -> None:
+    def _track_failure_rate(self, kind: str) -> None:
         """Records a task's kind of failure ("" for none), and stops the job if too many recent tasks failed alike."""
         self._recent_failures.append(kind)
         if len(self._recent_failures) < _RECENT_TASKS:
@@ -508,7 +510,7 @@ class Scheduler:
 
         if may_be_device and times >= rule.starts:
             device = Device(outcome.node or socket.gethostname(), outcome.gpu)
-            self._leave_out_worker(worker, device, f"a worker cannot start: {outcome.message}")
+            self._exclude_worker(worker, device, f"a worker cannot start: {outcome.message}")
             return
         if outcome.kind == "storage":
             self._check_patience(outcome.message)
@@ -516,9 +518,9 @@ class Scheduler:
             why = f"a worker cannot start: {outcome.message} {outcome.log}".rstrip()
             raise InputError(outcome.message if outcome.kind == "refused" else why)
         self._placement.expect(worker)
-        self._later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
+        self._call_later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
 
-    def _judge_devices(self, worker: int, pending: Pending) -> None:
+    def _exclude_faulty_devices(self, worker: int, pending: PendingTask) -> None:
         """Records a task's success, and excludes the machines or GPUs that keep failing tasks which succeed elsewhere.
 
         The cause may have been temporary and common to all devices. So a device that is running a task again, or that
@@ -528,15 +530,15 @@ class Scheduler:
         health = self._placement.health[kind]
         for other, failure in health.count_success(worker, self._placement.device_of(worker, kind), pending).items():
             if RULES[failure.kind].blames and not health.running[other]:
-                self._leave_out(other, kind, failure)
+                self._exclude_device(other, kind, failure)
 
-    def _leave_out(self, device: Device, kind: TaskKind, failure: Failure) -> None:
+    def _exclude_device(self, device: Device, kind: TaskKind, failure: Failure) -> None:
         """Excludes a device's idle workers for this kind of task. The busy ones follow when they fail."""
         idle = self._placement.machines[device.node].idle
         for worker in idle & self._placement.health[kind].workers.get(device, set()):
-            self._leave_out_worker(worker, device, f"tasks fail there that succeed elsewhere: {failure.message}")
+            self._exclude_worker(worker, device, f"tasks fail there that succeed elsewhere: {failure.message}")
 
-    def _leave_out_worker(self, worker: int, device: Device, why: str) -> None:
+    def _exclude_worker(self, worker: int, device: Device, why: str) -> None:
         """Stops giving tasks to a worker on a faulty machine or GPU for a while, and warns the user.
 
         The worker keeps its resources in the cluster, so that Ray places no other worker there.
@@ -566,7 +568,7 @@ class Scheduler:
         self._journal.write("storage unavailable", message=message)
         self._display.trouble = f"storage is unavailable, retrying: {message}"
 
-    def _report(self) -> None:
+    def _write_reports(self) -> None:
         """Saves the event log and the progress in the background when due, and schedules its next call."""
         progress = None
         if self._pool is not None and time.monotonic() > self._report_due:
@@ -578,4 +580,4 @@ class Scheduler:
             if progress is not None:
                 progress.write(self._folders.out)
 
-        self.background.run(write, lambda _: self._timers.enter(_POLL_S, 0, self._report))
+        self.background.run(write, lambda _: self._timers.enter(_POLL_S, 0, self._write_reports))

@@ -34,12 +34,12 @@ class Caller:
     def __call__(self, request: Any) -> Any:
         """Sends a request and returns the answer. If the request fails, this worker is killed instead."""
         with self._lock:
-            _put(self._mailbox, request)
+            _write_message(self._mailbox, request)
             began = time.perf_counter()
             self._pipe.send(Call(mailbox=self._mailbox))
             seconds = self._pipe.recv().value
             self.seconds.update(seconds, queued=time.perf_counter() - began - seconds["wall"])
-            answer = _get(self._mailbox)
+            answer = _read_message(self._mailbox)
             os.ftruncate(self._mailbox, KEPT_BYTES)
             return answer
 
@@ -58,7 +58,7 @@ class Callee:
         """Lets `host` answer a request. Returns the time that this took, and the idle time before it."""
         idle = time.perf_counter() - self._idle_since if self._idle_since else 0.0
         clock = Clock()
-        _put(call.mailbox, host(call.mailbox, _get(call.mailbox)))
+        _write_message(call.mailbox, host(call.mailbox, _read_message(call.mailbox)))
         clock.lap("call")
         self._idle_since = time.perf_counter()
         return Done(value={"idle": idle} | {name: laps["call"] for name, laps in clock.seconds().items()})
@@ -72,10 +72,10 @@ class CallerClock(Clock):
 
     def __init__(self, caller: Caller) -> None:
         super().__init__()
-        self._of_stage = caller.seconds
+        self._call_seconds = caller.seconds
         self._total = Counter[str]()
         self._network_wall: dict[str, float] = {}
-        self._of_stage.clear()
+        self._call_seconds.clear()
 
     def lap(self, stage: str) -> None:
         """Ends the timing of a stage.
@@ -83,7 +83,7 @@ class CallerClock(Clock):
         Adds the CPU time of its remote network calls, and subtracts their queuing time.
         """
         super().lap(stage)
-        calls = self._of_stage
+        calls = self._call_seconds
         self.wall[stage] = round(self.wall[stage] - calls["queued"], 4)
         self.cpu[stage] = round(self.cpu[stage] + calls["cpu"], 4)
         self.network_cpu[stage] = round(self.network_cpu[stage] + calls["network_cpu"], 4)
@@ -102,13 +102,13 @@ def new_mailbox() -> int:
     return system.anonymous_file()
 
 
-def _put(mailbox: int, message: Any) -> None:
+def _write_message(mailbox: int, message: Any) -> None:
     with open(mailbox, "wb", closefd=False) as file:
         file.seek(0)
         pickle.dump(message, file, protocol=5)  # it writes arrays without copying them first
 
 
-def _get(mailbox: int) -> Any:
+def _read_message(mailbox: int) -> Any:
     with open(mailbox, "rb", closefd=False) as file:
         file.seek(0)
         return pickle.load(file)

@@ -61,7 +61,7 @@ class _Attempt:
 
 
 @dataclasses.dataclass(order=True)
-class _Waiting:
+class _QueuedCall:
     """An inference request that waits for the process with the shared networks. The oldest task's request goes first.
 
     If requests were served in order of arrival, the workers would stay in step: all would wait for the networks, and
@@ -93,7 +93,7 @@ class Guard:
         if networks is not None:
             self._mailboxes.append(calls.new_mailbox())
             networks._mailboxes.append(self._mailboxes[0])
-        self._waiting = queue.PriorityQueue[_Waiting]()
+        self._waiting = queue.PriorityQueue[_QueuedCall]()
         self._process: subprocess.Popen[bytes] | None = None
         self._loaded = worker
         """The description of the current process."""
@@ -122,7 +122,7 @@ class Guard:
         if self._process is None:
             self._spawn()
         self._loaded = worker
-        outcome = self._ask(worker, _Attempt("loading", worker.limits.start_timeout_s, "start_timeout_s"))
+        outcome = self._send_and_wait(worker, _Attempt("loading", worker.limits.start_timeout_s, "start_timeout_s"))
         if isinstance(outcome, Done):
             return dataclasses.replace(outcome, value=describe_machine())
         self._kill()
@@ -142,7 +142,7 @@ class Guard:
                 return outcome
         self._num_tasks += 1
         began = time.monotonic()
-        outcome = self._ask(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
+        outcome = self._send_and_wait(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
         if isinstance(outcome, Failure) and outcome.unloaded_stages:
             self._add_stages(outcome.unloaded_stages)
             return self.run(task)
@@ -160,7 +160,7 @@ class Guard:
 
     def _wait_for_turn(self, call: Call, attempt: _Attempt) -> Outcome:
         """Runs a call in this network process when its turn comes. Any thread may use this."""
-        waiting = _Waiting(attempt.began, call, attempt)
+        waiting = _QueuedCall(attempt.began, call, attempt)
         self._waiting.put(waiting)
         self.thread.submit(self._serve_oldest)
         return waiting.outcome.result()
@@ -188,7 +188,7 @@ class Guard:
                 return outcome
         self._num_tasks += is_new_task
         attempt.num_calls += 1
-        return self._ask(call, attempt)
+        return self._send_and_wait(call, attempt)
 
     def close(self) -> None:
         """Kills the supervised process, and closes the files that it shared with this one."""
@@ -236,7 +236,7 @@ class Guard:
         worker_end.close()
         self._num_tasks = self._held_mib = 0
 
-    def _ask(self, message: Worker | Task | Call, attempt: _Attempt) -> Outcome:
+    def _send_and_wait(self, message: Worker | Task | Call, attempt: _Attempt) -> Outcome:
         """Sends a message to the worker process and waits for its answer, while enforcing the time and memory limits.
 
         Returns a `Failure` if the process dies or exceeds a limit. Its calls to shared networks are forwarded

@@ -22,7 +22,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.labels import occlusion
 from ..thresholds import edits
-from .evidence import MEDIUM_GAP, MIN_PIXELS, OUTLIER_SHARE, UNMARKED_SHARE, EdgeMatch, Flow, Pair
+from .evidence import MEDIUM_GAP, MIN_PIXELS, OUTLIER_SHARE, UNMARKED_SHARE, EdgeMatch, Flow, FramePair
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
 Verdict = Literal["sound", "not determined", "doubtful", "wrong"]
@@ -82,7 +82,7 @@ class Finding:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Audit:
+class AuditResult:
     """The result of checking one clip's labels against its frames: a verdict, and the errors that were found."""
 
     verdict: Verdict
@@ -94,7 +94,7 @@ class Audit:
     """Why a clip is doubtful or not determined."""
 
 
-def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit:
+def audit(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: EdgeMatch) -> AuditResult:
     """Checks a clip's labels against the motion measured in its frames, and returns a verdict with the errors found.
 
     Args:
@@ -103,20 +103,20 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
     """
     has_geometry = clip.depth is not None and clip.cameras is not None
     if not pairs or not (has_geometry or clip.flow is not None):
-        return Audit(
+        return AuditResult(
             verdict="not determined", remark="nothing to compare: expected two frames with flow, or depth and cameras"
         )
 
     # Each step between adjacent frames is scored by the label that disagrees most there.
-    by_label = [] if clip.flow is None else [_disagreement_of_flow(clip, pairs)]
+    by_label = [] if clip.flow is None else [_measure_flow_disagreement(clip, pairs)]
     if has_geometry:
-        by_label.append(_disagreement_of_geometry(clip, pairs, of_sensor=True))
-    by_step = np.fmax.reduce([_by_step(values, pairs) for values in by_label])
-    unexamined_steps = np.flatnonzero(np.isnan(_by_step(by_label[-1], pairs)))
+        by_label.append(_measure_geometry_disagreement(clip, pairs, of_sensor=True))
+    by_step = np.fmax.reduce([_average_per_step(values, pairs) for values in by_label])
+    unexamined_steps = np.flatnonzero(np.isnan(_average_per_step(by_label[-1], pairs)))
     agreement = None if np.isnan(by_step).all() else 1 - float(np.nanmax(by_step))
 
     if shift := _find_frame_shift(clip, pairs, edges):  # the other tests would take a shift for their own error
-        return Audit(verdict="wrong", findings=(shift,), agreement=agreement)
+        return AuditResult(verdict="wrong", findings=(shift,), agreement=agreement)
 
     # Each error is repaired before the next search, so that it is not reported again under another cause.
     findings: list[Finding] = []
@@ -126,18 +126,18 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit
             if finding.repair:
                 clip = finding.repair(clip)
     if findings:
-        return Audit(verdict="wrong", findings=tuple(findings), agreement=agreement)
+        return AuditResult(verdict="wrong", findings=tuple(findings), agreement=agreement)
 
     if agreement is not None and 1 - agreement > MAX_DISAGREEMENT:
         remark = f"labels disagree with the frames: most after frame {np.nanargmax(by_step)}, and no cause was found"
-        return Audit(verdict="doubtful", agreement=agreement, remark=remark)
+        return AuditResult(verdict="doubtful", agreement=agreement, remark=remark)
     if len(unexamined_steps):
         remark = (
             f"too little texture: no flow is reliable in {len(unexamined_steps)} of {len(by_step)} steps, "
             f"first after frame {unexamined_steps[0]}"
         )
-        return Audit(verdict="not determined", agreement=agreement, remark=remark)
-    return Audit(verdict="sound", agreement=agreement)
+        return AuditResult(verdict="not determined", agreement=agreement, remark=remark)
+    return AuditResult(verdict="sound", agreement=agreement)
 
 
 def find_object_behind_scene(clip: AnnotatedClip) -> Finding | None:
@@ -166,9 +166,9 @@ def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> Annotated
     return clip
 
 
-def _disagreement_of_geometry(
+def _measure_geometry_disagreement(
     clip: AnnotatedClip,
-    pairs: Sequence[Pair],
+    pairs: Sequence[FramePair],
     correct: Correction = lambda geometry: geometry,
     *,
     of_sensor: bool = False,
@@ -183,11 +183,11 @@ def _disagreement_of_geometry(
     """
     geometry = correct(edits.geometry_of(clip))
     outlier_share = UNMARKED_SHARE if of_sensor and clip.motion is None else OUTLIER_SHARE
-    measure = partial(Pair.mean_disagreement, of_sensor=of_sensor, outlier_share=outlier_share)
-    return np.array([measure(pair, pair.rigid_flow(geometry), _static(clip, pair)) for pair in pairs])
+    measure = partial(FramePair.mean_disagreement, of_sensor=of_sensor, outlier_share=outlier_share)
+    return np.array([measure(pair, pair.rigid_flow(geometry), _find_static_pixels(clip, pair)) for pair in pairs])
 
 
-def _static(clip: AnnotatedClip, pair: Pair) -> Bool[np.ndarray, "H W"]:
+def _find_static_pixels(clip: AnnotatedClip, pair: FramePair) -> Bool[np.ndarray, "H W"]:
     """Marks the pixels of the pair's first frame that have depth and are not near a moving object in either frame.
 
     Measured flow bleeds over an object's boundary, and into the background that the object hides in the other frame.
@@ -195,21 +195,21 @@ def _static(clip: AnnotatedClip, pair: Pair) -> Bool[np.ndarray, "H W"]:
     assert clip.depth is not None
     if clip.motion is None:
         return clip.depth.valid[pair.first]
-    return clip.depth.valid[pair.first] & ~_widen(clip.motion.dynamic[pair.first] | clip.motion.dynamic[pair.second])
+    return clip.depth.valid[pair.first] & ~_dilate(clip.motion.dynamic[pair.first] | clip.motion.dynamic[pair.second])
 
 
-def _widen(mask: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
+def _dilate(mask: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
     return cv2.dilate(mask.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
 
 
-def _disagreement_of_flow(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Float64[np.ndarray, " N"]:
+def _measure_flow_disagreement(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Float64[np.ndarray, " N"]:
     """Measures how much the flow label contradicts the measured flow of each pair. Non-adjacent pairs get NaN."""
     assert clip.flow is not None
     flows = (clip.flow.forward[pair.first] if pair.second == pair.first + 1 else None for pair in pairs)
     return np.array([np.nan if flow is None else pair.mean_disagreement(flow) for pair, flow in zip(pairs, flows)])
 
 
-def _by_step(pair_scores: np.ndarray, pairs: Sequence[Pair]) -> Float64[np.ndarray, " S"]:
+def _average_per_step(pair_scores: np.ndarray, pairs: Sequence[FramePair]) -> Float64[np.ndarray, " S"]:
     """Converts scores of frame pairs into one score for each step from a frame to the next.
 
     A step gets the mean of the pairs that span it and are at most `MEDIUM_GAP` frames apart, or NaN if none has a
@@ -223,19 +223,19 @@ def _by_step(pair_scores: np.ndarray, pairs: Sequence[Pair]) -> Float64[np.ndarr
     return sums / np.where(counts > 0, counts, np.nan)
 
 
-def _adjacent(pairs: Sequence[Pair]) -> list[Pair]:
+def _select_adjacent_pairs(pairs: Sequence[FramePair]) -> list[FramePair]:
     return [pair for pair in pairs if pair.second == pair.first + 1]
 
 
-def _far(pairs: Sequence[Pair]) -> list[Pair]:
+def _select_medium_gap_pairs(pairs: Sequence[FramePair]) -> list[FramePair]:
     return [pair for pair in pairs if 1 < abs(pair.second - pair.first) <= MEDIUM_GAP]
 
 
-def _since(frame: int) -> str:
+def _describe_start(frame: int) -> str:
     return f", from frame {frame} on" if frame else ""
 
 
-def _find_geometry_error(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+def _find_geometry_error(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding | None:
     """Diagnoses wrong depth or cameras: a jump in depth scale, or a wrong convention, depth unit or focal length."""
     if clip.depth is None or clip.cameras is None:
         return None
@@ -249,12 +249,12 @@ def _find_geometry_error(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding 
     return correction if removes_jump and not correction.cause.startswith("unit of depth") else jump
 
 
-def _find_correction(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+def _find_correction(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding | None:
     """Searches for a correction of depth or cameras, such as inverting the poses, that explains the measured flow.
 
     Returns None if the labels already agree with that flow, or if no correction improves them enough.
     """
-    before = np.nan_to_num(_disagreement_of_geometry(clip, pairs))
+    before = np.nan_to_num(_measure_geometry_disagreement(clip, pairs))
     if before.max() < MIN_DISAGREEMENT:
         return None
 
@@ -262,18 +262,20 @@ def _find_correction(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     adjacent = before[: len(clip.rgb) - 1]
     starts = {0, int(np.argmax(adjacent >= adjacent.max() / 2)) + 1}
     worst_pairs = [pairs[index] for index in np.argsort(-before)[:NUM_TRIAL_PAIRS] if before[index] > 0]
-    candidates = (_best_correction(clip, worst_pairs, start) for start in sorted(starts))
-    trials = [(np.nan_to_num(_disagreement_of_geometry(clip, pairs, fix)), cause, fix) for cause, fix in candidates]
+    candidates = (_choose_correction(clip, worst_pairs, start) for start in sorted(starts))
+    trials = [
+        (np.nan_to_num(_measure_geometry_disagreement(clip, pairs, fix)), cause, fix) for cause, fix in candidates
+    ]
     after, cause, correct = min(trials, key=lambda trial: trial[0].mean())
 
     evidence = _describe_gain(before, after)
     if evidence is None:  # the sensor's own errors may hide the gain
-        before = np.nan_to_num(_disagreement_of_geometry(clip, pairs, of_sensor=True))
-        after = np.nan_to_num(_disagreement_of_geometry(clip, pairs, correct, of_sensor=True))
+        before = np.nan_to_num(_measure_geometry_disagreement(clip, pairs, of_sensor=True))
+        after = np.nan_to_num(_measure_geometry_disagreement(clip, pairs, correct, of_sensor=True))
         evidence = _describe_gain(before, after) if before.mean() >= MIN_DISAGREEMENT else None
     if evidence is None:
         return None
-    return Finding(cause=cause, evidence=evidence, repair=partial(edits.corrected, correct=correct))
+    return Finding(cause=cause, evidence=evidence, repair=partial(edits.apply_correction, correct=correct))
 
 
 def _describe_gain(before: Float64[np.ndarray, " N"], after: Float64[np.ndarray, " N"]) -> str | None:
@@ -289,7 +291,7 @@ def _describe_gain(before: Float64[np.ndarray, " N"], after: Float64[np.ndarray,
     return f"agreement with the frames rises from {1 - mean_before:.2f} to {1 - mean_after:.2f} when it is repaired"
 
 
-def _best_correction(clip: AnnotatedClip, pairs: Sequence[Pair], start: int) -> tuple[str, Correction]:
+def _choose_correction(clip: AnnotatedClip, pairs: Sequence[FramePair], start: int) -> tuple[str, Correction]:
     """Chooses the correction of depth or cameras that best explains the measured flow, applied from frame `start` on.
 
     The candidates are the known convention errors, a wrong depth unit and a wrong focal length. Returns a description
@@ -297,17 +299,19 @@ def _best_correction(clip: AnnotatedClip, pairs: Sequence[Pair], start: int) -> 
     """
 
     def misfit(correct: Correction) -> float:
-        return float(np.nanmean(_disagreement_of_geometry(clip, pairs, partial(_correct_from, start, correct))))
+        return float(np.nanmean(_measure_geometry_disagreement(clip, pairs, partial(_correct_from, start, correct))))
 
     candidates = {f"{name}: {how}": correct for (name, how), correct in conventions.CORRECTIONS.items()}
     for name, scale in (("unit of depth", conventions.scale_depth), ("focal length", conventions.scale_focal)):
-        factor = _lowest(FACTORS, np.array([misfit(partial(scale, factor=1 / factor)) for factor in FACTORS]))
+        factor = _interpolate_best_factor(
+            FACTORS, np.array([misfit(partial(scale, factor=1 / factor)) for factor in FACTORS])
+        )
         if abs(factor - 1) > MIN_FACTOR_ERROR:
             candidates[f"{name}: {factor:.2f} times what the frames show"] = partial(scale, factor=1 / factor)
 
     # A camera that only translates cannot tell a wrong focal length from a wrong unit, and the former is more common.
     cause = min(candidates, key=lambda cause: misfit(candidates[cause]) - 0.01 * cause.startswith("focal"))
-    return cause + _since(start), partial(_correct_from, start, candidates[cause])
+    return cause + _describe_start(start), partial(_correct_from, start, candidates[cause])
 
 
 def _correct_from(start: int, correct: Correction, geometry: Geometry) -> Geometry:
@@ -322,7 +326,7 @@ def _correct_from(start: int, correct: Correction, geometry: Geometry) -> Geomet
     return Geometry(**arrays)
 
 
-def _lowest(factors: Float64[np.ndarray, " F"], errors: Float64[np.ndarray, " F"]) -> float:
+def _interpolate_best_factor(factors: Float64[np.ndarray, " F"], errors: Float64[np.ndarray, " F"]) -> float:
     """Returns the factor with the lowest error on a geometric grid, refined by a parabola through its neighbors."""
     best = int(errors.argmin())
     if 0 < best < len(errors) - 1:
@@ -332,14 +336,14 @@ def _lowest(factors: Float64[np.ndarray, " F"], errors: Float64[np.ndarray, " F"
     return float(factors[best])
 
 
-def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding | None:
     """Detects jumps in depth scale, where the whole scene gets nearer or farther from one frame to the next."""
     # Points are matched by reprojection. With measured flow, labels of the wrong frames would look like a jump.
     geometry = edits.geometry_of(clip)
     changes = np.zeros(len(clip.rgb))
     spreads = np.zeros(len(clip.rgb))
-    for pair in _adjacent(pairs):
-        ends, z = geometry.reproject(pair.first, pair.second, pair.is_consistent & _static(clip, pair))
+    for pair in _select_adjacent_pairs(pairs):
+        ends, z = geometry.reproject(pair.first, pair.second, pair.is_consistent & _find_static_pixels(clip, pair))
         if len(ratios := geometry.depth_ratios(pair.second, ends, z)) >= MIN_PIXELS:
             low, changes[pair.second], high = np.percentile(ratios.log().numpy(), (25, 50, 75))
             spreads[pair.second] = high - low
@@ -362,17 +366,17 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | N
     )
 
 
-def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Finding | None:
+def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: EdgeMatch) -> Finding | None:
     """Detects labels that are off by one frame, and so belong to the previous or the next image.
 
     In each frame, the depth edges and the motion each cast a vote from -1 to 1. Exact edges reveal a shift even in
     steady motion. Other labels reveal it only where the motion changes.
     """
-    steps = _adjacent(pairs)
+    steps = _select_adjacent_pairs(pairs)
     if clip.flow is None:
         geometry = edits.geometry_of(clip)
         flows = [pair.rigid_flow(geometry) for pair in steps]
-        is_usable = [_static(clip, pair) for pair in steps]
+        is_usable = [_find_static_pixels(clip, pair) for pair in steps]
     else:
         flows = clip.flow.forward
         is_usable = np.ones(clip.shape, bool)
@@ -389,10 +393,10 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMat
         by_edges = (edges[:, 1 + shift] - edges[:, 1]) / CLEAR_EDGE_GAIN
         votes = np.array([by_edges, [vote_by_motion(t, t + shift) for t in range(len(edges))]]).clip(-1, 1)
         votes = np.where(np.isnan(votes).all(0), np.nan, np.nansum(votes, 0))
-        if np.nansum(votes[_onset(votes - 0.5) :] - 0.5) > 0.75:  # two clear votes, or more that exceed a half
-            start = _onset(votes)
+        if np.nansum(votes[_find_onset(votes - 0.5) :] - 0.5) > 0.75:  # two clear votes, or more that exceed a half
+            start = _find_onset(votes)
             return Finding(
-                cause=f"shifted frames: labels belong to the frame one {word}{_since(start)}",
+                cause=f"shifted frames: labels belong to the frame one {word}{_describe_start(start)}",
                 evidence=f"depth edges and motion match that frame better in {(votes[start:] > 0).sum()} frames",
                 repair=None if start else partial(edits.shift_labels, by=shift),
             )
@@ -400,24 +404,24 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMat
 
 
 def _is_smooth(flow: Flow) -> Bool[np.ndarray, "H W"]:
-    return ~_widen(cv2.morphologyEx(flow, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1) > MAX_SMOOTH_RANGE_PX)
+    return ~_dilate(cv2.morphologyEx(flow, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1) > MAX_SMOOTH_RANGE_PX)
 
 
-def _onset(gains: Float64[np.ndarray, " S"]) -> int:
+def _find_onset(gains: Float64[np.ndarray, " S"]) -> int:
     """Returns the step from which a correction should apply, so that the sum of its gains is largest."""
     return int(np.nancumsum(gains[::-1])[::-1].argmax())
 
 
-def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding | None:
     """Detects flow labels that are too long, too short or reversed, compared with the flow measured in the frames."""
     if clip.flow is None:
         return None
 
     # For each step, take the quartiles of the ratio between labeled and measured flow.
-    steps = _adjacent(pairs)
+    steps = _select_adjacent_pairs(pairs)
     flows = clip.flow.forward
     low, ratios, high = quartiles = np.full((3, len(steps)), np.nan)
-    moving_masks = [_moving_in_both(pair, flow) for pair, flow in zip(steps, flows)]
+    moving_masks = [_find_moving_pixels(pair, flow) for pair, flow in zip(steps, flows)]
     for t, (pair, moving) in enumerate(zip(steps, moving_masks)):
         if moving.sum() >= MIN_PIXELS:
             length_ratios = (flows[t] * pair.flow).sum(-1)[moving] / np.square(pair.length[moving])
@@ -425,7 +429,7 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
 
     # Find where the error begins, and estimate one factor from there on.
     errors = np.abs(ratios - 1) * ((low > 1) | (high < 1))  # an error within the spread may be the measured flow's
-    start = _onset(errors.clip(max=2 * MIN_FLOW_ERROR) - MIN_FLOW_ERROR)
+    start = _find_onset(errors.clip(max=2 * MIN_FLOW_ERROR) - MIN_FLOW_ERROR)
     if np.isnan(ratios[start:]).all():
         return None
     factor = float(np.nanmedian(ratios[start:]))
@@ -442,16 +446,16 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     is_repairable = abs(factor) > 0.02
     if is_repairable:  # measured flow is too short on small objects, so the colors refine the factor
         factors = factor * np.geomspace(0.75, 1 / 0.75, 7)
-        factor = _lowest(factors, np.array([misfit(candidate) for candidate in factors]))
+        factor = _interpolate_best_factor(factors, np.array([misfit(candidate) for candidate in factors]))
     if abs(factor - 1) < MIN_FLOW_ERROR or misfit(1) - (misfit(factor) if is_repairable else 0) < CLEAR_COLOR_GAIN:
         return None
 
     repair = partial(edits.scale_flow, factor=1 / factor, start=start) if is_repairable else None
-    cause = f"flow length: {factor:.2f} times that in the frames{_since(start)}"
+    cause = f"flow length: {factor:.2f} times that in the frames{_describe_start(start)}"
     return Finding(cause=cause, evidence=f"half of the pixels lie within {spread:.2f} of that", repair=repair)
 
 
-def _moving_in_both(pair: Pair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
+def _find_moving_pixels(pair: FramePair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
     """Marks the pixels that move in both the measured and the labeled flow, which leaves out moving shadows.
 
     If nothing moves in the labels, the measured flow alone decides.
@@ -461,7 +465,7 @@ def _moving_in_both(pair: Pair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
     return moving & is_labeled if is_labeled.any() else moving
 
 
-def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding | None:
     """Detects a motion mask that marks static objects and misses the moving ones, as the mask of another clip would.
 
     A pixel counts as moving if depth and cameras do not explain its measured flow.
@@ -471,12 +475,12 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
 
     geometry = edits.geometry_of(clip)
     wrong_frames = set[int]()
-    for pair in (*_adjacent(pairs), *_far(pairs)):
+    for pair in (*_select_adjacent_pairs(pairs), *_select_medium_gap_pairs(pairs)):
         rigid_flow = pair.rigid_flow(geometry)
         is_seen = pair.is_reliable & clip.depth.valid[pair.first]
         disagreement = pair.disagreement(rigid_flow)
         moving = cv2.medianBlur((is_seen & (disagreement > 0.8)).view(np.uint8), 5) > 0
-        missed = moving & ~_widen(clip.motion.dynamic[pair.first])
+        missed = moving & ~_dilate(clip.motion.dynamic[pair.first])
         marked = is_seen & clip.motion.dynamic[pair.first]
         if not MIN_MOVING_AREA * missed.size <= missed.sum() <= 0.7 * is_seen.sum():  # if all moves, cameras are wrong
             continue
@@ -497,14 +501,16 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     )
 
 
-def _find_wrong_caption(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+def _find_wrong_caption(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding | None:
     """Detects a caption such as "the camera pans left" on a clip whose optical flow shows the opposite direction."""
     if (match := CAMERA_PHRASE.search(clip.caption)) is None:
         return None
 
     axis, sign = FLOW_BY_DIRECTION[match[1].lower()]
     reliable_pairs = [
-        pair for pair in _far(pairs) if pair.first < pair.second and pair.is_reliable.mean() > MIN_CAPTION_AREA
+        pair
+        for pair in _select_medium_gap_pairs(pairs)
+        if pair.first < pair.second and pair.is_reliable.mean() > MIN_CAPTION_AREA
     ]
     flow = sign * np.array([np.median(pair.flow[pair.is_reliable, axis]) for pair in reliable_pairs])
     if not len(flow) or np.median(flow) > -MIN_CAPTION_FLOW_PX or (flow < 0).mean() < 0.8:

@@ -47,7 +47,7 @@ them."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Pair:
+class FramePair:
     """Two frames of a clip with the optical flow measured between them, against which labels are checked."""
 
     first: int
@@ -80,7 +80,7 @@ class Pair:
 
     def color_difference(self, flow: Flow) -> Map:
         """Returns the photometric error of warping the second frame by `flow`, averaged over 5 x 5 pixels."""
-        warped = _sample(self.rgb[self.second], flow)
+        warped = _warp(self.rgb[self.second], flow)
         return cv2.blur(cv2.transform(cv2.absdiff(warped, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow, *, of_sensor: bool = False) -> Map:
@@ -129,7 +129,7 @@ class Pair:
         return (self.color_difference(flow) - self.residual) / (self.residual + COLOR_NOISE)
 
 
-def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
+def measure_flow(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[FramePair]:
     """Estimates optical flow between pairs of frames with DIS, as independent evidence for checking labels.
 
     Every frame is paired with the next one and with one `MEDIUM_GAP` frames away, and some frames with one `LONG_GAP`
@@ -157,7 +157,7 @@ def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
         chained = reduce(_chain, (flows[t, t + step] for t in range(first, second, step)))
         is_consistent = warp.cycle_ok(torch.from_numpy(forward)[None], torch.from_numpy(backward)[None])[0].numpy()
         is_consistent &= _length(forward - chained) < 2 * _tolerance(_length(chained))  # both may be off by a tolerance
-        pairs.append(Pair(first=first, second=second, rgb=colors, flow=forward, is_consistent=is_consistent))
+        pairs.append(FramePair(first=first, second=second, rgb=colors, flow=forward, is_consistent=is_consistent))
     return pairs
 
 
@@ -188,14 +188,14 @@ def _find_edges(image: Float32[np.ndarray, "H W C"], min_step: float) -> Bool[np
     return np.concatenate([(step[1:-1] > np.maximum(step[:-2], step[2:]) + min_step).ravel() for step in steps])
 
 
-def _sample(image: Float32[np.ndarray, "H W C"], flow: Flow) -> Float32[np.ndarray, "H W C"]:
+def _warp(image: Float32[np.ndarray, "H W C"], flow: Flow) -> Float32[np.ndarray, "H W C"]:
     """Samples the image at the positions that `flow` points to."""
     ends = _pixel_indices(*flow.shape[:2]) + flow.clip(-1e4, 1e4)
     return cv2.remap(image, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
 
 
 def _chain(first: Flow, second: Flow) -> Flow:
-    return first + _sample(second, first)
+    return first + _warp(second, first)
 
 
 def _tolerance(length: Map) -> Map:

@@ -36,7 +36,7 @@ Reader = tuple[str, dict[str, Any], Callable[[], AnnotatedClip]]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Part:
+class AuditPart:
     """A group of clips that one worker task audits: one scene of a dataset, or some clips of one tar shard.
 
     The results go into one shard of the report, which a later audit reuses if `fingerprint` is unchanged.
@@ -64,7 +64,7 @@ class Part:
     def readers(self) -> Iterator[Reader]:
         """Yields each clip's name, its extra index columns, and a function that loads the clip."""
         if (parsed_source := sources.parse_dataset(self.source)) is not None:
-            yield from _scene_readers(parsed_source[0], self.place)
+            yield from _make_scene_readers(parsed_source[0], self.place)
             return
 
         folder = shards.folder_of(self.source)
@@ -74,7 +74,7 @@ class Part:
                 yield f"{row['shard']}/{row['clip_id']}", columns, partial(shards.read_clip, folder, row)
 
 
-def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
+def divide_into_parts(source: str, sample: int | None) -> tuple[list[AuditPart], str]:
     """Divides a dataset into the groups of clips that worker tasks audit, optionally only for a fixed sample.
 
     Returns the groups, and a phrase for the report such as "every frame of all 20 clips". Raises InputError if `source`
@@ -89,15 +89,16 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
         noun = "scenes"
         # The labels of a scene may lie anywhere in the dataset.
         stamp = lists.stamp_tree(root) if (root := sources.place(source)) else ""
-        uris = (names[index] for index in _choose(names, sample))
+        uris = (names[index] for index in _sample_indices(names, sample))
         parts = [
-            Part(source=source, place=uri, fingerprint=digest([VERSION, parsed_source[0], uri, stamp])) for uri in uris
+            AuditPart(source=source, place=uri, fingerprint=digest([VERSION, parsed_source[0], uri, stamp]))
+            for uri in uris
         ]
     else:
         rows = [(row["shard"], row["clip_id"]) for row in annotated_rows(source)]
         names = [clip for _, clip in rows]
         noun = "clips"
-        parts = list(_parts_of_folder(source, [rows[index] for index in _choose(names, sample)]))
+        parts = list(_group_clips_by_shard(source, [rows[index] for index in _sample_indices(names, sample)]))
     if not parts:
         raise InputError(f"{source}: holds no labels to audit")
 
@@ -106,12 +107,12 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
     return parts, f"every frame of {amount} {len(names):,} {noun}"
 
 
-def _choose(names: Sequence[str], sample: int | None) -> list[int]:
+def _sample_indices(names: Sequence[str], sample: int | None) -> list[int]:
     """Returns the sorted indices of `sample` names. They are chosen by hash, and so are always the same."""
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
-def _parts_of_folder(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[Part]:
+def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[AuditPart]:
     """Groups clips, given as (tar name, clip ID), into work units of at most `CLIPS_PER_PART` clips from one tar."""
     indexes = current.list_current(shards.folder_of(source))
     for tar, group in itertools.groupby(rows, key=lambda row: row[0]):
@@ -120,10 +121,10 @@ def _parts_of_folder(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[P
         index_hash = hashlib.sha256(files.read_bytes(indexes[tar.removesuffix(".tar")].index)).hexdigest()
         for first in range(0, len(ids_in_tar), CLIPS_PER_PART):
             ids = ids_in_tar[first : first + CLIPS_PER_PART]
-            yield Part(source=source, place=tar, clip_ids=ids, fingerprint=digest([VERSION, index_hash, ids]))
+            yield AuditPart(source=source, place=tar, clip_ids=ids, fingerprint=digest([VERSION, index_hash, ids]))
 
 
-def _scene_readers(kind: str, uri: str) -> list[Reader]:
+def _make_scene_readers(kind: str, uri: str) -> list[Reader]:
     """Cuts a dataset's scene into overlapping clips that cover all its frames, and returns a lazy reader for each.
 
     A scene that cannot be opened gets a single reader, which raises that error when it is called.
@@ -144,7 +145,7 @@ def _scene_readers(kind: str, uri: str) -> list[Reader]:
             for first in (*range(0, last, SCENE_CLIP_FRAMES - 1), last):
                 frames = frame_range[first : first + SCENE_CLIP_FRAMES]
                 columns = {"dataset": kind, "unused": scene.facts.unused}
-                readers.append((f"{uri}#{frames[0]}", columns, partial(_load, scene, frames, kind)))
+                readers.append((f"{uri}#{frames[0]}", columns, partial(_load_scene_clip, scene, frames, kind)))
     return readers
 
 
@@ -152,7 +153,7 @@ def _fail(error: ValueError) -> NoReturn:
     raise error
 
 
-def _load(scene: Scene, frames: np.ndarray, kind: str) -> AnnotatedClip:
+def _load_scene_clip(scene: Scene, frames: np.ndarray, kind: str) -> AnnotatedClip:
     """Loads some frames of a dataset's scene as a labeled clip. Large frames are reduced to the default clip size."""
     if len(frames) == 1:
         raise InputError(f"{scene.facts.uri}: frame {frames[0]} has no neighboring frame to compare it with")

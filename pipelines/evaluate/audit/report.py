@@ -16,8 +16,8 @@ from ....shared.output import Output
 from ....shared.process import messages
 from ....shared.process.terminal import number
 from ....shared.shards import selection
-from .diagnose import Audit
-from .parts import Part
+from .diagnose import AuditResult
+from .parts import AuditPart
 
 _OUTCOMES = {"sound": "pass", "not determined": "flag", "doubtful": "flag", "wrong": "fail"}
 _KEPT = ("sound", "not determined")
@@ -27,7 +27,7 @@ PAGE = "report/index.html"
 _SEPARATOR = " | "
 
 
-class Verdict(NamedTuple):
+class StoredVerdict(NamedTuple):
     """The audit's verdict on one clip, such as "sound" or "wrong", with its reasons as text.
 
     It is stored in the index column `reason`, where people and resumed audits read it.
@@ -37,16 +37,16 @@ class Verdict(NamedTuple):
     reasons: list[str]
 
     @staticmethod
-    def of(audit: Audit) -> "Verdict":
+    def from_audit(audit: AuditResult) -> "StoredVerdict":
         reasons = [f"{finding.cause} ({finding.evidence})" for finding in audit.findings]
         if not reasons and audit.remark:
             reasons = [audit.remark]
-        return Verdict(audit.verdict, reasons)
+        return StoredVerdict(audit.verdict, reasons)
 
     @staticmethod
-    def from_columns(row: dict[str, Any]) -> "Verdict":
+    def from_columns(row: dict[str, Any]) -> "StoredVerdict":
         name, *reasons = row["reason"].split(_SEPARATOR)
-        return Verdict(name, reasons)
+        return StoredVerdict(name, reasons)
 
     def to_columns(self) -> dict[str, str]:
         return {"reason": _SEPARATOR.join((self.name, *self.reasons))}
@@ -60,7 +60,7 @@ class Verdict(NamedTuple):
         return self.name in _KEPT
 
 
-def write(target: Output, audited: Sequence[Part], extent: str) -> tuple[Summary, Counter[str]]:
+def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Summary, Counter[str]]:
     """Writes the audit's HTML report, and a selection file that keeps the clips that are neither wrong nor doubtful.
 
     `extent` says what was examined, such as "every frame of all 20 clips". Returns the summary statistics, and the
@@ -72,7 +72,7 @@ def write(target: Output, audited: Sequence[Part], extent: str) -> tuple[Summary
 
     staging = target.staging()
     indexes = (shards.read_index(target.uri(f"{part.key}.tar")) for part in audited)
-    selection.write_selection(staging, (_select(index, summary, verdicts) for index in indexes))
+    selection.write_selection(staging, (_build_selection_rows(index, summary, verdicts) for index in indexes))
     target.put(selection.FILE_NAME, fingerprint, output.staged_files(staging))
 
     facts = [(f"{verdicts[name]:,}", name) for name in _OUTCOMES]
@@ -82,7 +82,7 @@ def write(target: Output, audited: Sequence[Part], extent: str) -> tuple[Summary
     return summary, verdicts
 
 
-def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Table:
+def _build_selection_rows(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Table:
     """Turns the index of one audited shard into selection rows, which say whether each clip is kept and why.
 
     Also adds the clips to the running counts in `summary` and `verdicts`.
@@ -97,7 +97,7 @@ def _select(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Tab
             summary.not_annotated = summary.not_annotated or row["reason"]
             continue
 
-        verdict = Verdict.from_columns(row)
+        verdict = StoredVerdict.from_columns(row)
         causes = summary.failed_by if verdict.outcome == "fail" else summary.flagged_by
         causes.update(reason.partition(":")[0] for reason in verdict.reasons)
         summary.outcome[verdict.outcome] += 1

@@ -17,10 +17,10 @@ from ....shared.shards import absent, current, selection
 from ... import sources
 from ...engine import tasks as engine_tasks
 from ...engine.cpu_workers import CpuWorkers, make_task
-from ...export.origin import Origin
+from ...export.origin import SourceDataset
 from ...export.withdrawal import withdraw_on_refusal
 from . import parts, report, worker
-from .parts import Part
+from .parts import AuditPart
 from .worker import Task
 
 _PARTS_PER_RESERVATION = 512
@@ -54,11 +54,11 @@ def audit(
     repair = None if repair is None else files.absolute(repair)
     _check_folders(source, to, repair)
 
-    origin = Origin(source) if sources.parse_dataset(source) is None else None
+    origin = SourceDataset(source) if sources.parse_dataset(source) is None else None
     with contextlib.ExitStack() as stack:
         if origin is not None and repair is not None:
             stack.enter_context(withdraw_on_refusal(origin, repair, kinds.REPAIR))
-        planned_parts, extent = parts.divide(source, sample)
+        planned_parts, extent = parts.divide_into_parts(source, sample)
         report_output = stack.enter_context(output.write(to, kinds.AUDIT))
         report_output.check_names((selection.FILE_NAME, report.PAGE))
         repair_output = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
@@ -89,7 +89,7 @@ def _check_folders(source: str, to: str, repair: str | None) -> None:
 
 
 def _check_repaired_clips_stay(
-    repair_output: Output, planned_parts: Sequence[Part], origin: Origin | None, *, is_sample: bool
+    repair_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None, *, is_sample: bool
 ) -> None:
     """Raises InputError if a partial audit would delete or degrade clips that an earlier `--repair` wrote.
 
@@ -123,7 +123,7 @@ def _check_repaired_clips_stay(
 
 def _audit_parts(
     source: str,
-    planned_parts: Sequence[Part],
+    planned_parts: Sequence[AuditPart],
     report_output: Output,
     repair_output: Output | None,
     *,
@@ -184,15 +184,15 @@ def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterato
             yield make_task(task.part.name, task._asdict(), num_clips=task.part.size)
 
 
-def _folder_if_stale(part: Part, target: Output | None) -> str | None:
+def _folder_if_stale(part: AuditPart, target: Output | None) -> str | None:
     return None if target is None or target.is_up_to_date(part.key, part.fingerprint) else target.folder
 
 
-def _parts_for(target: Output, tasks: Sequence[Task]) -> list[Part]:
+def _parts_for(target: Output, tasks: Sequence[Task]) -> list[AuditPart]:
     """Returns the parts for which these tasks write a shard into `target`."""
     return [task.part for task in tasks if target.folder in (task.report, task.repair)]
 
 
-def _commit_finished(target: Output, finished: Sequence[Part]) -> None:
+def _commit_finished(target: Output, finished: Sequence[AuditPart]) -> None:
     """Records the shards of these parts, so that a resumed audit keeps them. Readers do not see them yet."""
     target.commit({part.key: current.result_of(part.name, part.fingerprint, is_current=False) for part in finished})

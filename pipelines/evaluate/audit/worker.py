@@ -15,9 +15,9 @@ from ....shared.config import digest
 from ....shared.process import heartbeat
 from ...engine import tasks as engine_tasks
 from . import diagnose, evidence, parts
-from .diagnose import Audit
-from .parts import Part
-from .report import Verdict
+from .diagnose import AuditResult
+from .parts import AuditPart
+from .report import StoredVerdict
 
 WIDTH = 160
 """Frames and labels are reduced to about this width in pixels."""
@@ -27,34 +27,34 @@ _Item = tuple[str, dict[str, bytes], dict[str, Any]]
 """The ID, the members and the index row of a clip in a shard."""
 
 
-class _Examined(NamedTuple):
+class _AuditedClip(NamedTuple):
     """A clip with its audit."""
 
     clip: AnnotatedClip
     columns: dict[str, Any]
     """The columns of its index row that the clip does not hold itself."""
-    audit: Audit
+    audit: AuditResult
 
 
 class Task(NamedTuple):
     """A group of clips to audit, with the output folders to write to. A folder that needs no shard is None."""
 
-    part: Part
+    part: AuditPart
     report: str | None
     repair: str | None = None
 
 
-def examine(clip: AnnotatedClip) -> Audit:
+def examine(clip: AnnotatedClip) -> AuditResult:
     """Audits one clip: checks its labels against its frames, and returns a verdict with the errors found.
 
     Optical flow is measured and compared at a reduced resolution.
     """
-    small = _reduce(clip)
-    audit = diagnose.audit(small, evidence.measure(small.rgb), evidence.match_edges(clip))
+    small = _downsample_clip(clip)
+    audit = diagnose.audit(small, evidence.measure_flow(small.rgb), evidence.match_edges(clip))
 
     # Other errors, such as a jump in the scale of depth, also put objects behind the scene, and are the better cause.
-    if Verdict.of(audit).is_kept and (finding := diagnose.find_object_behind_scene(clip)):
-        return Audit(verdict="wrong", findings=(finding,), agreement=audit.agreement)
+    if StoredVerdict.from_audit(audit).is_kept and (finding := diagnose.find_object_behind_scene(clip)):
+        return AuditResult(verdict="wrong", findings=(finding,), agreement=audit.agreement)
     return audit
 
 
@@ -74,16 +74,16 @@ def audit_part(task: Task) -> None:
     """
     cv2.setNumThreads(1)
     report_items: list[_Item] = []
-    examined = _examine_all(task.part, report_items)
+    examined = _audit_clips(task.part, report_items)
     if task.repair is None:
         deque(examined, maxlen=0)  # exhausts the generator, which fills `report_items`
     else:
-        shards.write_shard(files.join(task.repair, "shards"), task.part.name, _repair_all(examined))
+        shards.write_shard(files.join(task.repair, "shards"), task.part.name, _repair_clips(examined))
     if task.report is not None:
         shards.write_shard(files.join(task.report, "shards"), task.part.name, report_items)
 
 
-def _examine_all(part: Part, report_items: list[_Item]) -> Iterator[_Examined]:
+def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_AuditedClip]:
     """Loads and audits each clip of a group, and yields the readable clips with their results.
 
     Also appends an entry for every clip, readable or not, to `report_items`.
@@ -100,7 +100,7 @@ def _examine_all(part: Part, report_items: list[_Item]) -> Iterator[_Examined]:
 
         result = examine(clip)
         scored = clip.with_(scores={} if result.agreement is None else {"audit_agreement": result.agreement})
-        row = shards.index_row(scored) | columns | Verdict.of(result).to_columns()
+        row = shards.index_row(scored) | columns | StoredVerdict.from_audit(result).to_columns()
 
         # Frames and labels are stored only for suspect clips and a few examples, up to a limit for long scenes.
         is_shown = result.verdict != "sound" or number < _NUM_SOUND_SHOWN
@@ -109,16 +109,16 @@ def _examine_all(part: Part, report_items: list[_Item]) -> Iterator[_Examined]:
             members = shards.encode(scored, shards.Store())
             num_stored += 1
         report_items.append((clip.id, members, row))
-        yield _Examined(clip, columns, result)
+        yield _AuditedClip(clip, columns, result)
 
 
-def _repair_all(examined: Iterable[_Examined]) -> Iterator[_Item]:
+def _repair_clips(examined: Iterable[_AuditedClip]) -> Iterator[_Item]:
     """Yields the encoded clips of the repaired dataset: those without errors, and those whose repair worked.
 
     A repair has worked if a second audit finds the clip sound.
     """
     for clip, columns, result in examined:
-        is_kept = Verdict.of(result).is_kept
+        is_kept = StoredVerdict.from_audit(result).is_kept
         if result.findings and all(finding.repair for finding in result.findings):
             clip = diagnose.apply_repairs(clip, result.findings)
             is_kept = examine(clip).verdict == "sound"
@@ -126,7 +126,7 @@ def _repair_all(examined: Iterable[_Examined]) -> Iterator[_Item]:
             yield clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip) | columns
 
 
-def _reduce(clip: AnnotatedClip) -> AnnotatedClip:
+def _downsample_clip(clip: AnnotatedClip) -> AnnotatedClip:
     """Shrinks a clip to a width of about `WIDTH` pixels, and drops the labels that the audit does not read.
 
     Colors are averaged, while depth, flow and masks keep every n-th pixel.

@@ -37,8 +37,8 @@ from ...recipes import AnnotateRecipe
 from ...train import rooms
 from ...train.run import STOPPED_STATUS
 from ..model.decoder import read_batches
-from ..model.judge import Judge, Networks, fingerprint
-from ..model.measures import Gaussian, frechet
+from ..model.judge import Judge, MetricNetworkPaths, fingerprint
+from ..model.measures import FeatureStatistics, frechet
 from ..model.report import QUALITY, count_measured
 from . import ablation_baselines, ablation_report, arms
 from .ablation_report import BASELINE, HOW, RENDERING, RENDERING_COLUMNS
@@ -63,7 +63,7 @@ def ablate(
     clips: int,
     steps: int | None = None,
     at_once: int = 1,
-    options: Networks | None = None,
+    options: MetricNetworkPaths | None = None,
 ) -> dict[str, Any]:
     """Trains and evaluates each variant (arm) of the ablation with each seed, and returns the result rows.
 
@@ -82,9 +82,9 @@ def ablate(
         InputError: If a variant is unknown, or no clip is held out.
     """
     folder = Path(to)
-    options = (options or Networks()).with_fetched()
+    options = (options or MetricNetworkPaths()).with_fetched()
     recipe = _with_saved_options(folder, recipe)
-    runs = {(arm, seed): arms.recipe_of(recipe, arm, seed) for seed in seeds for arm in names}
+    runs = {(arm, seed): arms.make_arm_recipe(recipe, arm, seed) for seed in seeds for arm in names}
     keys = {(arm, seed): f"{arm}-{seed}" for arm, seed in runs}
     working = [*_PAGES, *(f"{key}/{name}" for key in keys.values() for name in (RESULT, "maps.png"))]
 
@@ -120,13 +120,15 @@ def ablate(
         for (arm, seed), result in _run_tasks(runs, tasks, at_once):
             if not target.is_up_to_date(key := keys[arm, seed], judge_hash):
                 target.put(key, judge_hash, {f"{key}/{RESULT}": json.dumps(result | setup, indent=1).encode()})
-            rows.append(_as_row((arm, seed), result, references))
+            rows.append(_make_result_row((arm, seed), result, references))
             ablation_report.write(folder, rows + references, names, clips)
     ablation_report.show(folder, rows + references)
     return {"rows": rows + references}
 
 
-def _as_row(run: Run, result: Mapping[str, Any], references: Sequence[ablation_report.ArmResult]) -> dict[str, Any]:
+def _make_result_row(
+    run: Run, result: Mapping[str, Any], references: Sequence[ablation_report.ArmResult]
+) -> dict[str, Any]:
     """Turns the stored result of a run into its row of ablation.json."""
     arm, seed = run
     return {
@@ -135,7 +137,7 @@ def _as_row(run: Run, result: Mapping[str, Any], references: Sequence[ablation_r
         "measures": result["measures"],
         "clips": len(result["each"]),
         "clips_measured": count_measured(result["each"], "made "),
-        "worse_than_repeated_frame": bool(ablation_report.find_defeats(result, references)),
+        "worse_than_repeated_frame": bool(ablation_report.describe_worse_metrics(result, references)),
     }
 
 
@@ -148,22 +150,22 @@ def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
         if saved is None or arm not in ARMS or not seed.isdecimal():
             continue
         try:
-            arm_recipe = arms.recipe_of(recipe, arm, int(seed))
+            arm_recipe = arms.make_arm_recipe(recipe, arm, int(seed))
         except InputError:  # this recipe lacks a stage of that arm
             continue
 
         if (result_path := path.with_name(RESULT)).exists():
-            saved = _recipe_of_result(result_path)
+            saved = _read_result_recipe(result_path)
         else:
             arm_recipe = origin.inherit(arm_recipe)  # as the run's own recipe has
-        recipe = load(TrainRecipe, recipe, list(_find_kept_options(recipe, arm_recipe, saved)))
+        recipe = load(TrainRecipe, recipe, list(_find_saved_overrides(recipe, arm_recipe, saved)))
 
     if note := precedence.describe_kept(str(folder), requested_recipe, recipe):
         messages.note(note)
     return recipe
 
 
-def _find_kept_options(recipe: TrainRecipe, arm_recipe: TrainRecipe, saved: TrainRecipe) -> Iterator[str]:
+def _find_saved_overrides(recipe: TrainRecipe, arm_recipe: TrainRecipe, saved: TrainRecipe) -> Iterator[str]:
     """Yields `path=value` overrides that copy the options of a saved run into the ablation's base recipe.
 
     `arm_recipe` is the variant of `recipe` that the run trains, and only its unset options are copied. A variant may
@@ -211,7 +213,7 @@ def _train_and_measure(
     run_folder: Path,
     recipe: TrainRecipe,
     annotators: AnnotateRecipe,
-    options: Networks,
+    options: MetricNetworkPaths,
     clips: int,
     steps: int | None,
 ) -> dict[str, Any]:
@@ -235,7 +237,7 @@ def _train_and_measure(
     # Generate a video from the first frame of each held-out clip, and score it.
     judge = Judge(annotators, options)
     per_clip = []
-    true_features, generated_features = (judge.new_features() | {"latent FVD": Gaussian()} for _ in range(2))
+    true_features, generated_features = (judge.new_features() | {"latent FVD": FeatureStatistics()} for _ in range(2))
     for index, batch in enumerate(batches):
         clip = arms.generate_from(models, batch, steps=steps, seed=index)
         generate.save_clip(clip, str(run_folder / "generated"))
@@ -302,14 +304,14 @@ def _check_earlier_result(path: Path, recipe: TrainRecipe, settings: dict[str, A
     """
     if path.exists():
         stored = settings | json.loads(path.read_text())
-        if stored | settings != stored or _recipe_of_result(path) != recipe:
+        if stored | settings != stored or _read_result_recipe(path) != recipe:
             raise InputError(
                 f"{path}: this variant of the ablation was measured with another recipe, other clips or other --steps. "
                 "Use a new folder."
             )
 
 
-def _recipe_of_result(path: Path) -> TrainRecipe:
+def _read_result_recipe(path: Path) -> TrainRecipe:
     return load(TrainRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"]))
 
 
@@ -323,7 +325,7 @@ def _copy_shared_stages(run_folder: Path, recipe: TrainRecipe) -> None:
 
     num_stages = {}
     for result in run_folder.parent.glob(f"*/{RESULT}"):
-        finished_recipe = _recipe_of_result(result)
+        finished_recipe = _read_result_recipe(result)
         if arms.begins_with(recipe, finished_recipe):
             num_stages[result.parent] = len(finished_recipe.phases)
     if not num_stages:

@@ -27,7 +27,7 @@ def measure(batches: Sequence[Batch], judge: Judge, fps: float) -> list[dict[str
     repeated_features = judge.new_features()
     true_features = judge.new_features()
     for batch in batches:
-        true_clip = _as_clip(batch, fps)
+        true_clip = _batch_to_clip(batch, fps)
         image = true_clip.rgb[0]
         repeated = baselines.repeat_frame(true_clip, image)
         repeated_scores.append(
@@ -48,7 +48,7 @@ def measure(batches: Sequence[Batch], judge: Judge, fps: float) -> list[dict[str
     ]
 
 
-def _as_clip(batch: Batch, fps: float) -> AnnotatedClip:
+def _batch_to_clip(batch: Batch, fps: float) -> AnnotatedClip:
     """Converts a training batch of one sample into a clip with its frames and, if it has both, depth and cameras."""
     rgb = batch.rgb[0].numpy()
     clip = AnnotatedClip(id=batch.ids[0], rgb=rgb, fps=fps, source=_SOURCE, frames=np.arange(len(rgb)))

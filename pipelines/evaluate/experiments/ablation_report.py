@@ -44,13 +44,13 @@ BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
 
 
-def find_defeats(row: ArmResult, rows: Sequence[ArmResult]) -> list[str]:
+def describe_worse_metrics(row: ArmResult, rows: Sequence[ArmResult]) -> list[str]:
     """Describes the measures by which one row is worse than the row of the repeated first frame."""
     repeated = next(other for other in rows if other["arm"] == baselines.REPEATED)
-    return baselines.find_defeats(_of_generated(row), _of_generated(repeated))
+    return baselines.describe_worse_metrics(_strip_generated_prefix(row), _strip_generated_prefix(repeated))
 
 
-def _of_generated(row: ArmResult) -> Measures:
+def _strip_generated_prefix(row: ArmResult) -> Measures:
     return {name.removeprefix("made "): value for name, value in row["measures"].items()}
 
 
@@ -74,7 +74,7 @@ def show(folder: Path, rows: Sequence[ArmResult]) -> None:
     messages.result("", f"Tables: {folder / 'ablation.md'}", f"Plot: {folder / 'ablation.png'}")
     for row in rows:
         if row["seed"] is not None:
-            baselines.warn_of_defeats(f"{row['arm']}-{row['seed']}", find_defeats(row, rows))
+            baselines.warn_if_worse_than_baseline(f"{row['arm']}-{row['seed']}", describe_worse_metrics(row, rows))
 
 
 def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> str:

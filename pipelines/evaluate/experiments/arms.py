@@ -14,7 +14,7 @@ from ....shared.geometry import metrics, warp
 from ....shared.labels import visualize
 from ....train.config import ARMS, Decoder, Generator, Joint, Phase, Stage, TrainRecipe
 from ....train.data.noise import Noise
-from ....train.data.sample import Batch, Predicted, unit
+from ....train.data.sample import Batch, Predicted, normalize_rgb
 from ....train.encoding import latents
 from ....train.generate.sampling import generate
 from ....train.models.world_model import Models
@@ -28,7 +28,7 @@ NUM_TIMES = 9
 """The number of diffusion times from which each clip is denoised."""
 
 
-def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
+def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     """Builds the training recipe of the ablation variant (arm) `name` from a base recipe.
 
     Each stage takes its steps, learning rate and options from the base's phase of the same kind. Only the options that
@@ -40,7 +40,7 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
         raise InputError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
 
     arm = ARMS[name]
-    phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
+    phases = tuple(phase for stage in arm.stages for phase in _make_stage_phases(base, stage, name))
     if arm.split_joint:
         phases = tuple(part for phase in phases for part in _split_joint(phase))
 
@@ -162,7 +162,7 @@ def latent_features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[
 
     The latents after the first frame are average-pooled to a grid of 2 x 3, and flattened.
     """
-    latent = latents.encode(models.vae, unit(torch.tensor(rgb, device=models.device))[None]).mean[:, 1:]
+    latent = latents.encode(models.vae, normalize_rgb(torch.tensor(rgb, device=models.device))[None]).mean[:, 1:]
     return F.adaptive_avg_pool2d(latent.flatten(0, 1), (2, 3)).flatten()[None].cpu()
 
 
@@ -215,7 +215,7 @@ def _split_joint(phase: Phase) -> list[Phase]:
     return [phase.changed(stage=generator), phase.changed(stage=Decoder(decoding=phase.stage.decoding))]
 
 
-def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
+def _make_stage_phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
     """Returns the base recipe's phases of the same kind as `stage`, overridden with the options that `stage` sets.
 
     Raises InputError, which names the ablation variant `name`, if the recipe has no suitable phase.

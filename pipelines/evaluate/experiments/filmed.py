@@ -14,7 +14,7 @@ from ....train.data.targets import from_clip
 from ..ground_truth import filmed, layouts
 from ..model.decoder import Predict, measure_prediction
 from .seeds import Measures
-from .tracks import TrueSteps
+from .tracks import SparseSceneFlow
 
 TRACK_ERROR = "scene flow of tracks"
 """The error of scene flow at tracked points, relative to their motion. Predicting none gives 1."""
@@ -26,7 +26,7 @@ _WITHOUT_UNIT = ("depth log-RMSE scaled", "d1.25 scaled", "camera angle", "mask 
 class _Window(NamedTuple):
     labels: Batch
     true: Batch
-    steps: TrueSteps | None
+    steps: SparseSceneFlow | None
 
 
 class RealWindows:
@@ -55,7 +55,7 @@ class RealWindows:
                 labels, target = (
                     collate([from_clip(version, **size.model_dump(), start=start)]) for version in (clip, true)
                 )
-                steps = TrueSteps.of_window(clip_truth, start, size)
+                steps = SparseSceneFlow.from_tracks(clip_truth, start, size)
                 if true.depth or true.cameras or true.motion or steps:
                     self.by_clip[clip.id].append(_Window(labels, target, steps))
             if clip.id not in self.by_clip:

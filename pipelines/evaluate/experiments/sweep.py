@@ -39,7 +39,7 @@ from .. import tables
 from ..model import decoder
 from .filmed import TRACK_ERROR, RealWindows
 from .seeds import Measures, format_mean, plot
-from .sweep_points import NO_CHECKS, Point, SweepRecipe, curate_recipe, points
+from .sweep_points import NO_CHECKS, SweepPoint, SweepRecipe, curate_recipe, list_points
 
 MEASURES = {
     "depth log-RMSE scaled": "↓",
@@ -56,7 +56,7 @@ TRIVIAL = "trivial prediction"
 
 
 @dataclass(frozen=True, kw_only=True)
-class _HeldOut:
+class _EvaluationSet:
     """The held-out clips on which all models of a sweep are compared, and the function that scores a model on them."""
 
     sources: Collection[str]
@@ -77,7 +77,7 @@ def sweep(dataset_folder: str, folder: str, recipe: SweepRecipe) -> list[dict[st
     working = ["points", "held_out", "sweep.json", "sweep.yaml", "table.md", "sweep.png"]
     with output.write(folder, kinds.SWEEP, working=working, inputs=[dataset_folder, recipe.held_out or dataset_folder]):
         device.announce(is_large=True)
-        recipe = _with_saved_options(sweep_folder, _with_public_lists(recipe))
+        recipe = _with_saved_options(sweep_folder, _strip_url_secrets(recipe))
         definition = _check_definition(sweep_folder, dataset_folder, recipe)
         held_out = (
             _hold_out_real(dataset_folder, recipe)
@@ -89,7 +89,7 @@ def sweep(dataset_folder: str, folder: str, recipe: SweepRecipe) -> list[dict[st
         files.write_whole(str(sweep_folder / "sweep.yaml"), definition["recipe"].encode())
 
         results: list[dict[str, Any]] = []
-        for number, point in enumerate(points(recipe)):
+        for number, point in enumerate(list_points(recipe)):
             point_folder = sweep_folder / "points" / f"{number:03d}"
             if not (point_folder / "result.json").exists():
                 result = _run_point(dataset_folder, point_folder, point, recipe, held_out, results)
@@ -102,7 +102,7 @@ def sweep(dataset_folder: str, folder: str, recipe: SweepRecipe) -> list[dict[st
     return results
 
 
-def _with_public_lists(recipe: SweepRecipe) -> SweepRecipe:
+def _strip_url_secrets(recipe: SweepRecipe) -> SweepRecipe:
     """Removes the signatures from the URLs of clip lists and reviews, so that the recipe can be stored."""
     uris = {option: getattr(recipe.curate, option) for option in ("reviews", *clip_lists.OPTIONS)}
     public_uris = {option: url_secrets.remember(uri) for option, uri in uris.items() if uri}
@@ -125,9 +125,9 @@ def _check_definition(sweep_folder: Path, dataset_folder: str, recipe: SweepReci
 
     Returns the recipe and the hashes of the data, which the caller stores in sweep.json.
     """
-    definition = {"recipe": dump(recipe), "indexes": _fingerprint(dataset_folder)}
+    definition = {"recipe": dump(recipe), "indexes": _hash_dataset(dataset_folder)}
     if recipe.held_out:
-        definition["held_out_indexes"] = _fingerprint(recipe.held_out)
+        definition["held_out_indexes"] = _hash_dataset(recipe.held_out)
     if recipe.filmed:
         definition["held_out_indexes"] = lists.stamp_tree(recipe.filmed)
 
@@ -145,7 +145,7 @@ def _check_definition(sweep_folder: Path, dataset_folder: str, recipe: SweepReci
     return definition
 
 
-def _fingerprint(dataset_folder: str) -> str:
+def _hash_dataset(dataset_folder: str) -> str:
     """Returns a hash that changes whenever a dataset folder's shards or manual reviews change."""
     folder = shards.folder_of(dataset_folder)
     lines = [
@@ -156,12 +156,12 @@ def _fingerprint(dataset_folder: str) -> str:
     return hashlib.blake2b("".join((*lines, *marks)).encode(), digest_size=16).hexdigest()
 
 
-def _hold_out_real(dataset_folder: str, recipe: SweepRecipe) -> _HeldOut:
+def _hold_out_real(dataset_folder: str, recipe: SweepRecipe) -> _EvaluationSet:
     """Builds the sweep's evaluation set from real sequences with ground truth, and warns about unusable ones."""
     windows = RealWindows(dataset_folder, recipe.filmed, recipe.held_out_sequences, recipe.train.sizes[0])
     for note in windows.notes:
         messages.warning(note)
-    return _HeldOut(
+    return _EvaluationSet(
         sources=windows.sources,
         validation=CURATED.empty_table(),
         num_clips=len(windows.by_clip),
@@ -169,15 +169,15 @@ def _hold_out_real(dataset_folder: str, recipe: SweepRecipe) -> _HeldOut:
     )
 
 
-def _hold_out_annotated(dataset_folder: str, sweep_folder: Path, recipe: SweepRecipe) -> _HeldOut:
+def _hold_out_annotated(dataset_folder: str, sweep_folder: Path, recipe: SweepRecipe) -> _EvaluationSet:
     """Builds the sweep's evaluation set from the dataset `recipe.held_out`, or else from the validation split.
 
     Models are scored against the stored labels of these clips. Raises InputError if there are none.
     """
     if recipe.held_out:
-        rows = _select(recipe.held_out, CurateRecipe(checks=NO_CHECKS, duplicates=None), sweep_folder / "held_out")
+        rows = _curate_into(recipe.held_out, CurateRecipe(checks=NO_CHECKS, duplicates=None), sweep_folder / "held_out")
     else:
-        rows = _select(dataset_folder, recipe.curate, sweep_folder / "held_out").filter(
+        rows = _curate_into(dataset_folder, recipe.curate, sweep_folder / "held_out").filter(
             pc.field("split") == "validation"
         )
     kept = _with_split(rows.filter(rows["keep"]), "validation")
@@ -194,10 +194,10 @@ def _hold_out_annotated(dataset_folder: str, sweep_folder: Path, recipe: SweepRe
     def measure(predict: decoder.Predict) -> Measures:
         return metrics.average([decoder.measure_prediction(predict(batch), batch) for batch in batches])
 
-    return _HeldOut(sources=kept["source"].to_pylist(), validation=kept, num_clips=len(batches), measure=measure)
+    return _EvaluationSet(sources=kept["source"].to_pylist(), validation=kept, num_clips=len(batches), measure=measure)
 
 
-def _select(dataset_folder: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
+def _curate_into(dataset_folder: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
     """Curates a dataset, writes the selection into `folder`, and returns all rows with their verdicts."""
     select.curate(dataset_folder, recipe, to=str(folder))
     return _read_rows(str(folder), dataset_folder, CURATED)
@@ -219,9 +219,9 @@ def _with_split(table: pa.Table, split: str) -> pa.Table:
 def _run_point(
     dataset_folder: str,
     point_folder: Path,
-    point: Point,
+    point: SweepPoint,
     recipe: SweepRecipe,
-    held_out: _HeldOut,
+    held_out: _EvaluationSet,
     done: list[dict[str, Any]],
 ) -> dict[str, Any]:
     """Curates the data with one setting of the sweep, trains a model on it, and returns the model's row of results.
@@ -236,7 +236,7 @@ def _run_point(
 
     kept = CURATED.empty_table()
     if not point.only_rooms:
-        kept = _for_training(_select(dataset_folder, curate, point_folder / "curated"), held_out, training)
+        kept = _select_training_rows(_curate_into(dataset_folder, curate, point_folder / "curated"), held_out, training)
     if point.control:
         original = point.changed(control=False).label, point.seed
         num_clips = next(row["clips"] for row in done if (row["label"], row["seed"]) == original)
@@ -250,7 +250,7 @@ def _run_point(
         synthetic = rooms.render(
             str(recipe.rooms or recipe.worlds), sweep_folder / source.name, training.sizes[0], source=source
         )
-        training = training.changed(mixture=_shares(kept, training) | {source.name: 1.0})
+        training = training.changed(mixture=_compute_dataset_shares(kept, training) | {source.name: 1.0})
         kept = pa.concat_tables([kept, _read_rows(synthetic, synthetic, SELECTION)], promote_options="default")
     kept = kept.replace_schema_metadata(curate.pixels.metadata())
     write_selection(point_folder, [kept, held_out.validation], kept.schema)
@@ -272,22 +272,22 @@ def _run_point(
     }
 
 
-def _for_training(rows: pa.Table, held_out: _HeldOut, recipe: TrainRecipe) -> pa.Table:
+def _select_training_rows(rows: pa.Table, held_out: _EvaluationSet, recipe: TrainRecipe) -> pa.Table:
     """Returns the rows that training can sample, without held-out videos and their duplicates (same `split_key`)."""
     keys = rows.filter(pc.field("source").isin(list(held_out.sources)))["split_key"]
     rows = rows.filter(~pc.field("split_key").isin(keys))
-    return _with_split(rows.filter(_weights(rows, recipe) > 0), "train")
+    return _with_split(rows.filter(_compute_sampling_weights(rows, recipe) > 0), "train")
 
 
-def _weights(rows: pa.Table, recipe: TrainRecipe) -> np.ndarray:
+def _compute_sampling_weights(rows: pa.Table, recipe: TrainRecipe) -> np.ndarray:
     min_frames = min(size.frames for size in recipe.sizes)
     weights = (sampling_weights(batch, recipe.partial_clips, min_frames) for batch in rows.to_batches() if len(batch))
     return np.concatenate([np.zeros(0), *weights])
 
 
-def _shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, float]:
+def _compute_dataset_shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, float]:
     """Returns the share of the training samples that each dataset among these rows would supply."""
-    weights = _weights(rows, recipe)
+    weights = _compute_sampling_weights(rows, recipe)
     shares = defaultdict[str, float](float)
     for dataset, share in zip(rows["dataset"].to_pylist(), (weights / weights.sum()).tolist()):
         shares[dataset] += share

@@ -68,7 +68,7 @@ class SweepRecipe(Config):
     }
 
     @model_validator(mode="after")
-    def _points_exist(self) -> "SweepRecipe":
+    def _check_options(self) -> "SweepRecipe":
         """Rejects options that contradict each other, and entries of `vary` that `curate` would not accept."""
         if self.train.splits != ("train",):
             raise InputError(
@@ -84,7 +84,7 @@ class SweepRecipe(Config):
             )
         if self.rooms and self.worlds:
             raise InputError("the options rooms and worlds both choose the synthetic training data; set only one")
-        points(self)
+        list_points(self)
         return self
 
     @property
@@ -102,7 +102,7 @@ def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
     )
 
 
-class Point(Config):
+class SweepPoint(Config):
     """One training run of a sweep over curation settings: how strictly its data is filtered, and its seed."""
 
     strictness: float | None
@@ -130,7 +130,7 @@ class Point(Config):
         return ", ".join(phrases)
 
 
-def points(recipe: SweepRecipe) -> list[Point]:
+def list_points(recipe: SweepRecipe) -> list[SweepPoint]:
     """Lists the sweep's training runs: every combination of strictness, varied options and seed, in recipe order.
 
     Runs on synthetic data alone come first, and a control run follows the run that it matches. Raises InputError if
@@ -139,11 +139,11 @@ def points(recipe: SweepRecipe) -> list[Point]:
     sweep_points = []
     if rendered := recipe.synthetic.partition(":")[0]:
         for seed in recipe.seeds:
-            sweep_points.append(Point(strictness=None, varied={}, seed=seed, only_rooms=True, rendered=rendered))
+            sweep_points.append(SweepPoint(strictness=None, varied={}, seed=seed, only_rooms=True, rendered=rendered))
 
     combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)
     for strictness, values, seed in combinations:
-        point = Point(strictness=strictness, varied=dict(zip(recipe.vary, values)), seed=seed)
+        point = SweepPoint(strictness=strictness, varied=dict(zip(recipe.vary, values)), seed=seed)
         curate_recipe(recipe, point)  # validates the varied options
         sweep_points.append(point)
         if recipe.control and strictness:
@@ -151,7 +151,7 @@ def points(recipe: SweepRecipe) -> list[Point]:
     return sweep_points
 
 
-def curate_recipe(recipe: SweepRecipe, point: Point) -> CurateRecipe:
+def curate_recipe(recipe: SweepRecipe, point: SweepPoint) -> CurateRecipe:
     overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
     chosen = load(CurateRecipe, recipe.curate, overrides)
     if point.strictness is None:

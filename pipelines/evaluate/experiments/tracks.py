@@ -15,7 +15,7 @@ from ..ground_truth.truth import GroundTruth
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class TrueSteps:
+class SparseSceneFlow:
     """Ground-truth scene flow at tracked points: their 3-D displacements from each latent frame to the next."""
 
     pixels: Int64[np.ndarray, "N 3"]
@@ -25,7 +25,7 @@ class TrueSteps:
     """The displacements, in the coordinates of the window's first camera."""
 
     @classmethod
-    def of_window(cls, truth: GroundTruth, start: int, size: Size) -> "TrueSteps | None":
+    def from_tracks(cls, truth: GroundTruth, start: int, size: Size) -> "SparseSceneFlow | None":
         """Extracts the 3-D displacements of a clip's ground-truth tracks, in the window that begins at frame `start`.
 
         Returns None if no visible point moves. If the ground truth has no poses, the camera is taken to be fixed.

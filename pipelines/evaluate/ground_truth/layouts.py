@@ -15,7 +15,7 @@ from ....shared.geometry import poses
 from ...sources import VIDEO_SUFFIXES
 from . import npz, trajectories
 from .filmed import RealSequence
-from .truth import GroundTruth, OnDemand
+from .truth import GroundTruth, LazyFrames
 
 TUM_INTRINSICS = {
     "1": (517.3, 516.5, 319.1, 255.8),
@@ -115,8 +115,8 @@ def _find_davis(folder: Path) -> Iterator[RealSequence]:
 
 
 def _read_davis(images: Sequence[Path], annotations: Path) -> GroundTruth:
-    masks = _number_existing([annotations / f"{image.stem}.png" for image in images])
-    return GroundTruth(frames=range(len(images)), size=_read_size(images), dynamic=OnDemand(reading.mask, masks))
+    masks = _index_existing_files([annotations / f"{image.stem}.png" for image in images])
+    return GroundTruth(frames=range(len(images)), size=_read_size(images), dynamic=LazyFrames(reading.read_mask, masks))
 
 
 def _read_tum(folder: Path) -> GroundTruth:
@@ -139,7 +139,7 @@ def _read_tum(folder: Path) -> GroundTruth:
         size=_read_size(images),
         world_from_cam=world_from_cam,
         intrinsics=dict.fromkeys(frames, np.array(TUM_INTRINSICS[camera[1]])) if camera else {},
-        depth=OnDemand(
+        depth=LazyFrames(
             _read_tum_depth, {number: depths[index] for number, index in _match_times(seconds, depth_seconds).items()}
         ),
         static=camera is not None and not any(word in folder.name for word in TUM_DYNAMIC),
@@ -154,7 +154,7 @@ def _read_tum_list(path: Path) -> tuple[np.ndarray, list[Path]]:
 
 
 def _read_tum_depth(path: Path) -> np.ndarray:
-    return reading.uint16(str(path)) / 5000
+    return reading.read_uint16(str(path)) / 5000
 
 
 def _match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
@@ -168,7 +168,7 @@ def _read_seven_scenes(images: Sequence[Path]) -> GroundTruth:
     """Reads a 7-Scenes sequence, and moves its poses and depth from the depth camera to the color camera."""
     frames = range(len(images))
     pose_files, depth_files = (
-        _number_existing([image.with_name(image.name.replace("color.png", suffix)) for image in images])
+        _index_existing_files([image.with_name(image.name.replace("color.png", suffix)) for image in images])
         for suffix in ("pose.txt", "depth.png")
     )
     return GroundTruth(
@@ -176,7 +176,7 @@ def _read_seven_scenes(images: Sequence[Path]) -> GroundTruth:
         size=_read_size(images),
         world_from_cam={number: _read_kinect_pose(uri) for number, uri in pose_files.items()},
         intrinsics=dict.fromkeys(frames, KINECT_COLOR_MATRIX[(0, 1, 0, 1), (0, 1, 2, 2)]),
-        depth=OnDemand(_read_kinect_depth, depth_files),
+        depth=LazyFrames(_read_kinect_depth, depth_files),
         static=True,
     )
 
@@ -187,7 +187,7 @@ def _read_kinect_pose(uri: str) -> np.ndarray:
 
 
 def _read_kinect_depth(uri: str) -> np.ndarray:
-    millimeters = reading.uint16(uri)
+    millimeters = reading.read_uint16(uri)
     is_valid = (millimeters > 0) & (millimeters < 65535)
     points = poses.unproject((millimeters / 1000).astype(np.float32), KINECT_DEPTH_INTRINSICS)[is_valid]
     return _project_depth(points, KINECT_COLOR_MATRIX @ KINECT_COLOR_FROM_DEPTH[:3], *millimeters.shape)
@@ -202,7 +202,7 @@ def _read_kitti(images: Sequence[Path]) -> GroundTruth:
     """Reads the poses, intrinsics and lidar depth of a KITTI odometry sequence, for the camera that took `images`."""
     folder = images[0].parents[1]
     height, width = _read_size(images)
-    scans = _number_existing([folder / "velodyne" / f"{image.stem}.bin" for image in images])
+    scans = _index_existing_files([folder / "velodyne" / f"{image.stem}.bin" for image in images])
 
     # The poses and the projection matrices P0 to P3 refer to camera 0. `Tr` maps lidar points to that camera.
     calibration = str(folder / "calib.txt")
@@ -225,7 +225,7 @@ def _read_kitti(images: Sequence[Path]) -> GroundTruth:
         size=(height, width),
         world_from_cam=world_from_cam,
         intrinsics=dict.fromkeys(range(len(images)), npz.intrinsics_of(projection)),
-        depth=OnDemand(lambda uri: _read_lidar_depth(uri, to_pixels, height, width), scans),
+        depth=LazyFrames(lambda uri: _read_lidar_depth(uri, to_pixels, height, width), scans),
     )
 
 
@@ -246,7 +246,7 @@ def _project_depth(points: np.ndarray, projection: np.ndarray, height: int, widt
     return np.where(np.isfinite(depth), depth, 0)
 
 
-def _number_existing(paths: Sequence[Path]) -> dict[int, str]:
+def _index_existing_files(paths: Sequence[Path]) -> dict[int, str]:
     return {number: str(path) for number, path in enumerate(paths) if path.exists()}
 
 

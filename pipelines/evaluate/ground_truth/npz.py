@@ -95,14 +95,14 @@ def read_packed(path: str | Path) -> GroundTruth:
     data = files.read_bytes(str(path))
     try:
         with zipfile.ZipFile(io.BytesIO(data)), np.load(io.BytesIO(data), allow_pickle=False) as arrays:
-            return _unpack(dict(arrays))
+            return _decode_packed_arrays(dict(arrays))
     except KeyError as missing:
         raise InputError(f"{path}: holds no array {missing}, expected a ground-truth file") from None
     except (ValueError, zipfile.BadZipFile, zlib.error) as error:
         raise InputError(f"{path}: not a ground-truth file: {error}") from None
 
 
-def _unpack(arrays: dict[str, np.ndarray]) -> GroundTruth:
+def _decode_packed_arrays(arrays: dict[str, np.ndarray]) -> GroundTruth:
     """Decodes a ground-truth file's bit-packed masks and delta-coded depth, and checks the shapes of all arrays."""
     shape = tuple(arrays["shape"].tolist())
     starts = arrays["frames"].astype(int).tolist()

@@ -23,7 +23,7 @@ from ....shared.shards.row_types import ClipRow, IndexRow
 from ... import sources
 from ...sources import datasets
 from . import layouts, npz, trajectories
-from .truth import GroundTruth, OnDemand, PerFrame, video_name
+from .truth import GroundTruth, LazyFrames, PerFrame, video_name
 
 _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
 """Preferred names of trajectory files, because datasets also list images and measurements in text files."""
@@ -32,16 +32,16 @@ Readers = dict[str, list[Callable[[], GroundTruth]]]
 """By the name of a video, the functions that read its labels: one, or in a dataset folder one for each clip."""
 
 
-def find_files_or_run(uri: str) -> Readers:
+def find_ground_truth(uri: str) -> Readers:
     """Finds the ground truth at `uri`, and returns functions that load it, by video name.
 
     It looks for .npz files first, then for the clips of a dataset folder, and then for benchmark sequences such as
     those of TUM RGB-D. Raises InputError if there is none of these.
     """
     packed = (path for path in files.list_files(uri, (".npz",)) if _is_packed(path))
-    readers = _by_name((path, partial(npz.read_packed, path)) for path in packed)
+    readers = _group_by_video_name((path, partial(npz.read_packed, path)) for path in packed)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
-        readers = _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
+        readers = _group_by_video_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
     if not readers and Path(uri).is_dir():
         sequences = layouts.find_all(Path(uri))
         readers = {name: [sequence.ground_truth] for name, sequence in sequences.items() if sequence.ground_truth}
@@ -70,12 +70,14 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
         dataset = datasets.DATASETS[parsed_source[0]]
         if not isinstance(dataset, Dataset):
             raise InputError(f"{uri}: {parsed_source[0]} has no ground truth")
-        return _by_name((entry.uri, partial(_read_scene, dataset, entry.uri)) for entry in sources.entries(uri))
+        return _group_by_video_name(
+            (entry.uri, partial(_read_scene, dataset, entry.uri)) for entry in sources.entries(uri)
+        )
 
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
         raise InputError(f"{uri}: holds neither annotated clips nor a folder of labels for each video")
-    return {name: [partial(_read_folder, files.join(uri, name), values_per_unit)] for name in folders}
+    return {name: [partial(_read_label_folder, files.join(uri, name), values_per_unit)] for name in folders}
 
 
 def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
@@ -84,16 +86,16 @@ def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
     return next((truth for truth in candidates if truth.covers(clip)), None)
 
 
-def is_run(uri: str) -> bool:
+def is_dataset_folder(uri: str) -> bool:
     return sources.parse_dataset(uri) is None and any(files.list_files(uri, (".parquet",)))
 
 
-def is_files_or_run(uri: str) -> bool:
+def is_npz_or_dataset_folder(uri: str) -> bool:
     """Returns whether `uri` is a dataset folder or has top-level .npz files. Deeper ones are other tools' depth."""
     if sources.parse_dataset(uri) is not None:
         return False
     names = reading.folder(uri) if files.is_folder(uri) else [uri]
-    return any(name.endswith(".npz") for name in names) or is_run(uri)
+    return any(name.endswith(".npz") for name in names) or is_dataset_folder(uri)
 
 
 def annotated_rows(dataset_folder: str) -> Iterator[IndexRow]:
@@ -110,7 +112,7 @@ def _is_packed(uri: str) -> bool:
     return not is_in_sequence or (zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists())
 
 
-def _by_name(uris_and_readers: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
+def _group_by_video_name(uris_and_readers: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
     """Groups ground-truth readers by the name of their video. Raises InputError if two videos share a name."""
     readers = Readers()
     uri_by_name = dict[str, str]()
@@ -148,13 +150,13 @@ def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
         return (
             {}
             if getattr(first, label_name) is None
-            else OnDemand(partial(read, label_name), dict(zip(numbers, numbers)))
+            else LazyFrames(partial(read, label_name), dict(zip(numbers, numbers)))
         )
 
     return GroundTruth(frames=numbers, depth=load_lazily("z"), world_from_cam=load_lazily("world_from_cam"))
 
 
-def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
+def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
     """Reads the depth maps, motion masks and camera trajectory that another tool wrote for one video.
 
     Depth in 16-bit PNG files is divided by `values_per_unit`. Raises InputError if the folder has no labels, several
@@ -164,10 +166,10 @@ def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
         depth_files = _list_files(files.join(folder, "depth"), r"\.(npy|npz|exr|png)$")
     else:
         depth_files = _list_files(folder, r"\.(npy|npz|exr)$")
-    if len(depth_files) == 1 and (array := reading.array(depth_files[0])).ndim > 2:
-        depth = OnDemand(_squeeze, dict(enumerate(array)))
+    if len(depth_files) == 1 and (array := reading.read_array(depth_files[0])).ndim > 2:
+        depth = LazyFrames(_squeeze, dict(enumerate(array)))
     else:
-        depth = OnDemand(partial(_read_depth, values_per_unit=values_per_unit), dict(enumerate(depth_files)))
+        depth = LazyFrames(partial(_read_depth, values_per_unit=values_per_unit), dict(enumerate(depth_files)))
     masks = _list_files(folder, r"dynamic_mask.*\.png$") or _list_files(files.join(folder, "masks"), r"\.png$")
 
     pose_files = _list_files(folder, _TRAJECTORY)
@@ -189,7 +191,7 @@ def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
                 "All labels must have the same number of frames."
             )
 
-    dynamic = OnDemand(lambda uri: reading.pixels(uri) > 0, dict(enumerate(masks)))
+    dynamic = LazyFrames(lambda uri: reading.read_pixels(uri) > 0, dict(enumerate(masks)))
     return GroundTruth(frames=range(num_frames), world_from_cam=poses, depth=depth, dynamic=dynamic)
 
 
@@ -201,8 +203,10 @@ def _list_files(folder: str, pattern: str) -> list[str]:
 
 def _read_depth(uri: str, values_per_unit: float) -> Float32[np.ndarray, "H W"]:
     if uri.endswith(".png"):
-        return (reading.uint16(uri) / values_per_unit).astype(np.float32)
-    return _squeeze(reading.exr_channel(uri, ("Z", "depth", "R")) if uri.endswith(".exr") else reading.array(uri))
+        return (reading.read_uint16(uri) / values_per_unit).astype(np.float32)
+    return _squeeze(
+        reading.read_exr_channel(uri, ("Z", "depth", "R")) if uri.endswith(".exr") else reading.read_array(uri)
+    )
 
 
 def _squeeze(values: np.ndarray) -> Float32[np.ndarray, "H W"]:

@@ -18,7 +18,7 @@ _SOURCE = "ground truth"
 _OF_STEPS = ("flow", "visible", "scene_flow", "scene_flow_valid")
 
 
-class OnDemand(PerFrame):
+class LazyFrames(PerFrame):
     """A mapping from frame numbers to arrays that loads them on access, so that a long video need not fit in memory.
 
     Looking up a frame calls `read(sources[number])`.

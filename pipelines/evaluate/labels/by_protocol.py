@@ -106,7 +106,7 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
 
 
 def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
-    if sources.is_run(uri):
+    if sources.is_dataset_folder(uri):
         for clip in shards.read_clips(uri):
             yield _Prediction(video_name(clip.source), GroundTruth.from_clip(clip), clip)
     else:
@@ -122,8 +122,8 @@ def _match_videos(
     The names of all other videos are added to `left_out`, under the reason. Ground truth in third-party formats is
     never resized.
     """
-    is_published = not sources.is_files_or_run(true)
-    readers = sources.find_published(true, options.true_png) if is_published else sources.find_files_or_run(true)
+    is_published = not sources.is_npz_or_dataset_folder(true)
+    readers = sources.find_published(true, options.true_png) if is_published else sources.find_ground_truth(true)
     scored_names = set(protocol.sequences) if readers.keys() & set(protocol.sequences) else set(readers)
 
     predicted_names = set()
@@ -179,7 +179,7 @@ def _score_video(
         for frame, true_frame in zip(frames, true_frames):
             z = labels.depth[frame]
             score.add(z, truth.depth[true_frame], z > 0 if prediction.clip else None, disparity=options.disparity)
-        scores["depth"] = score.numbers()
+        scores["depth"] = score.compute_metrics()
 
     if protocol.cameras is not None and labels.world_from_cam and truth.world_from_cam:
         poses = stack(labels.world_from_cam, frames), stack(truth.world_from_cam, true_frames)

@@ -19,7 +19,7 @@ AFFINE_PIXELS = 1 << 18
 Errors = dict[str, float]
 
 
-class _Depths(NamedTuple):
+class _PairedDepths(NamedTuple):
     """Predicted and true depth in the frames that have ground truth."""
 
     times: list[int]
@@ -58,7 +58,7 @@ def _measure_coverage(clip: AnnotatedClip) -> float:
     return _share(clip.depth.valid & expected, expected)
 
 
-def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
+def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _PairedDepths | None:
     """Stacks the predicted and true depth maps of the frames with ground truth. Returns None if either is missing."""
     if clip.depth is not None:
         z = clip.depth.z
@@ -74,10 +74,10 @@ def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
     times = list(truth.depth)
     true = _stack(truth.depth)
     predicted = torch.tensor(z[times])
-    return _Depths(times, predicted, true, torch.tensor(valid[times]) & (predicted > 0) & (true > 0))
+    return _PairedDepths(times, predicted, true, torch.tensor(valid[times]) & (predicted > 0) & (true > 0))
 
 
-def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
+def _compare_depth(truth: GroundTruth, depths: _PairedDepths | None) -> Errors:
     """Computes depth coverage, and depth errors after aligning by a median scale, an L1 scale, and scale and shift.
 
     If the ground truth has motion masks, the static pixels are also scored on their own.
@@ -103,7 +103,7 @@ def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
     return errors
 
 
-def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> Errors:
+def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _PairedDepths | None) -> Errors:
     """Computes the errors of the camera trajectory, such as ATE and relative pose errors, against the true poses."""
     if clip.cameras is None or len(truth.world_from_cam) < 2:
         return {}
@@ -134,7 +134,7 @@ def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     }
 
 
-def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> tuple[Errors, float]:
+def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _PairedDepths | None) -> tuple[Errors, float]:
     """Compares the clip's pointmap with the true 3-D points, in the frame of the first camera.
 
     Returns the errors, and the least-squares scale that aligns the two, which is 1 if they cannot be compared.

@@ -218,7 +218,7 @@ class DepthScore:
             estimate = _invert(estimate)
         self._frames.append((_clip(estimate, rule.clip_before), torch.from_numpy(truth[valid])))
 
-    def numbers(self) -> dict[str, float]:
+    def compute_metrics(self) -> dict[str, float]:
         """Aligns the predicted depth with the ground truth, and returns the depth metrics of the sequence.
 
         `pixels` is the number of scored pixels, and `coverage` their share of those with ground truth. Raises
@@ -242,7 +242,7 @@ class DepthScore:
     def _align(self, frame: tuple[Values, Values]) -> tuple[Values, Values]:
         estimate, true = (values.double() for values in frame)
         in_disparity = self._rule.space == "disparity"
-        scale, shift = _fit(self._rule.fit, estimate, 1 / (true + 1e-8) if in_disparity else true)
+        scale, shift = _fit_scale_and_shift(self._rule.fit, estimate, 1 / (true + 1e-8) if in_disparity else true)
         aligned = scale * estimate + shift
         return _clip(_invert(aligned.clamp(min=1e-3)) if in_disparity else aligned, self._rule.clip_after), true
 
@@ -294,7 +294,7 @@ def _boundary_pixels(mask: Bool[np.ndarray, "H W"]) -> np.ndarray:
     return ((mask ^ padded[:-1, 1:]) | (mask ^ padded[1:, :-1]) | (mask ^ padded[1:, 1:])).astype(np.uint8)
 
 
-def _fit(method: str, estimate: Values, true: Values) -> tuple[float, float]:
+def _fit_scale_and_shift(method: str, estimate: Values, true: Values) -> tuple[float, float]:
     """Returns the (scale, shift) that align `estimate` with `true`."""
     if method == "none":
         return 1.0, 0.0

@@ -135,7 +135,7 @@ def evaluate_labels(
     Returns a text table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. Raises InputError
     if no clip has ground truth.
     """
-    readers = sources.find_files_or_run(truth_uri)
+    readers = sources.find_ground_truth(truth_uri)
     videos = {source for table in shards.iter_index(dataset_folder) for source in table["source"].to_pylist()}
     names = {source: sources.match_name(readers, source) for source in videos}
     by_name = any(name in readers for name in names.values())

@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float64
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.geometry import metrics
-from ....shared.labels.tracks.surfaces import find_missing
+from ....shared.labels.tracks.surfaces import find_missing_label
 from ....shared.labels.tracks.tracker import track
 from ..ground_truth.truth import GroundTruth, stack
 from .compare import sample_patch_medians
@@ -21,7 +21,7 @@ _MIN_SCALE_PIXELS = 100
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class TruePoints:
+class GroundTruthTracks:
     """The ground-truth point tracks of a clip: 3-D positions, depths, pixel coordinates and visibility.
 
     The world frame is that of the clip's first camera. Unknown values are NaN.
@@ -33,7 +33,7 @@ class TruePoints:
     is_seen: Bool[np.ndarray, "T N"]
 
     @classmethod
-    def of(cls, truth: GroundTruth) -> "TruePoints | None":
+    def from_ground_truth(cls, truth: GroundTruth) -> "GroundTruthTracks | None":
         """Collects the tracks of the points that are visible in at least two frames, or returns None if none is.
 
         If the ground truth has no poses, the camera is taken to be fixed.
@@ -64,14 +64,14 @@ class TruePoints:
 
 def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, float]:
     """Scores the clip's point tracks and scene flow against ground truth, and returns the available metrics by name."""
-    if truth is None or clip.depth is None or find_missing(clip):
+    if truth is None or clip.depth is None or find_missing_label(clip):
         return {}
 
     truth = truth.for_clip(clip)
     errors = {"dynamic.taught_still": _measure_false_static(clip, truth)}
-    if (true := TruePoints.of(truth)) is not None:
+    if (true := GroundTruthTracks.from_ground_truth(truth)) is not None:
         scale = _find_scale(clip, truth, true)
-        errors |= metrics.prefixed("tracks.", _follow(clip, true, scale))
+        errors |= metrics.prefixed("tracks.", _track_and_score(clip, true, scale))
         if truth.tracks:  # `compare` measures the scene flow of a single point
             errors["tracks.scene_flow_error"] = _measure_steps(clip, true, scale)
     return {name: value for name, value in errors.items() if math.isfinite(value)}
@@ -87,7 +87,7 @@ def _measure_false_static(clip: AnnotatedClip, truth: GroundTruth) -> float:
     return float(is_still[moves].mean()) if moves.any() else math.nan
 
 
-def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: TruePoints) -> float:
+def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: GroundTruthTracks) -> float:
     """Estimates the factor that converts the clip's unit of length to meters, preferably from the static scene.
 
     The depth of the tracked points is only a fallback, because an object at a wrong distance must count as an error.
@@ -122,7 +122,7 @@ def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
     return None
 
 
-def _follow(clip: AnnotatedClip, true: TruePoints, scale: float) -> dict[str, float]:
+def _track_and_score(clip: AnnotatedClip, true: GroundTruthTracks, scale: float) -> dict[str, float]:
     """Tracks each ground-truth point from its first visible frame, and scores the track in the later visible frames.
 
     Returns TAP-Vid's position accuracy (`near`), the share of supposedly visible positions that are far off (`astray`),
@@ -151,7 +151,7 @@ def _follow(clip: AnnotatedClip, true: TruePoints, scale: float) -> dict[str, fl
     }
 
 
-def _measure_steps(clip: AnnotatedClip, true: TruePoints, scale: float) -> float:
+def _measure_steps(clip: AnnotatedClip, true: GroundTruthTracks, scale: float) -> float:
     """Returns the scene flow error at the tracked points, relative to their true motion. Invalid flow counts as 0."""
     assert clip.motion is not None
     true_steps = np.diff(true.p_world, axis=0)
@@ -161,6 +161,6 @@ def _measure_steps(clip: AnnotatedClip, true: TruePoints, scale: float) -> float
     return metrics.scene_flow_error(scale * steps.reshape(-1, 3), true_steps[is_scored]).relative
 
 
-def _list_locations(true: TruePoints, mask: Bool[np.ndarray, "K N"]) -> list[tuple[int, np.ndarray]]:
+def _list_locations(true: GroundTruthTracks, mask: Bool[np.ndarray, "K N"]) -> list[tuple[int, np.ndarray]]:
     """Lists (frame, pixel coordinates) for each frame and tracked point that `mask` selects."""
     return [(int(t), true.uv[t, point]) for t, point in np.argwhere(mask)]

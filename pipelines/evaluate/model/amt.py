@@ -41,9 +41,9 @@ class AMT(nn.Module):
         self.decoder3 = Decoder(3 * eighth + 4, 3 * eighth, quarter + 4)
         self.decoder2 = Decoder(3 * quarter + 4, 3 * quarter, half + 4)
         self.decoder1 = Decoder(3 * half + 4, 3 * half, 8 * FLOWS)
-        self.update4 = Update(eighth)
-        self.update3 = Update(quarter)
-        self.update2 = Update(half)
+        self.update4 = UpdateBlock(eighth)
+        self.update3 = UpdateBlock(quarter)
+        self.update2 = UpdateBlock(half)
         self.comb_block = nn.Sequential(
             nn.Conv2d(3 * FLOWS, 6 * FLOWS, 3, padding=1), nn.PReLU(6 * FLOWS), nn.Conv2d(6 * FLOWS, 3, 3, padding=1)
         )
@@ -80,12 +80,12 @@ class AMT(nn.Module):
         coarsest = torch.cat([pyramid[3] for pyramid in pyramids], 1)
         time = torch.full_like(coarsest[:, :1], 0.5)
         flows, features = self.decoder4(torch.cat((coarsest, time), 1)).split((4, CHANNELS[2]), 1)
-        flows, features = _correct(self.update4, correlations, flows, features, 1)
+        flows, features = _refine_with_correlation(self.update4, correlations, flows, features, 1)
         for level, decoder, update in ((2, self.decoder3, self.update3), (1, self.decoder2, self.update2)):
             decoded = decoder(_decoder_input(features, pyramids, level, flows))
             change, features = decoded.split((4, CHANNELS[level - 1]), 1)
             flows = change + 2 * _resize(flows, 2)
-            flows, features = _correct(update, correlations, flows, features, 2 ** (3 - level))
+            flows, features = _refine_with_correlation(update, correlations, flows, features, 2 ** (3 - level))
 
         # The finest level predicts several flows. Each gives a candidate frame, and the candidates are merged.
         decoded = self.decoder1(_decoder_input(features, pyramids, 0, flows))
@@ -105,8 +105,8 @@ def _decoder_input(features: Tensor, pyramids: list[list[Tensor]], level: int, f
     return torch.cat((features, *warped, flows), 1)
 
 
-def _correct(
-    update: "Update", correlations: tuple[Correlation, Correlation], flows: Tensor, features: Tensor, factor: int
+def _refine_with_correlation(
+    update: "UpdateBlock", correlations: tuple[Correlation, Correlation], flows: Tensor, features: Tensor, factor: int
 ) -> tuple[Tensor, Tensor]:
     """Refines the flows and features of one decoder level with a RAFT-style lookup in the correlation volumes.
 
@@ -130,7 +130,7 @@ def _warp(image: Float[Tensor, "B C h w"], flow: Float[Tensor, "B 2 h w"]) -> Fl
     return warp.sample(image.movedim(1, -1), warp.targets(flow.movedim(1, -1))).movedim(-1, 1)
 
 
-class Update(nn.Module):
+class UpdateBlock(nn.Module):
     """AMT's update block, which predicts residuals for the flows and the features from correlation lookups."""
 
     def __init__(self, features: int) -> None:

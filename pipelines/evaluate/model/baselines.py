@@ -39,7 +39,7 @@ def measure_psnr(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
     return {"PSNR": metrics.psnr(torch.tensor(clip.rgb[is_compared]), expected)}
 
 
-def find_defeats(model: Mapping[str, float], repeated: Mapping[str, float]) -> list[str]:
+def describe_worse_metrics(model: Mapping[str, float], repeated: Mapping[str, float]) -> list[str]:
     """Lists, as text, the metrics on which a model is worse than the baseline that repeats the first frame.
 
     Only PSNR and FVD count, because they compare with real videos. A still image wins most other metrics by definition.
@@ -53,7 +53,7 @@ def find_defeats(model: Mapping[str, float], repeated: Mapping[str, float]) -> l
     return descriptions
 
 
-def warn_of_defeats(model: str, worse_metrics: Sequence[str]) -> None:
+def warn_if_worse_than_baseline(model: str, worse_metrics: Sequence[str]) -> None:
     """Warns that the model is worse than a repeated first frame, if `worse_metrics` is not empty."""
     if worse_metrics:
         messages.warning(

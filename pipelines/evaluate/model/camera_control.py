@@ -37,10 +37,10 @@ def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float
     are those of the last frame.
     """
     scores = []
-    other_request = _request(rooms.clip(HELD_OUT[count], **size.model_dump(), path=0))
+    other_request = _make_camera_condition(rooms.clip(HELD_OUT[count], **size.model_dump(), path=0))
     for number in HELD_OUT[:count]:
         true = rooms.clip(number, **size.model_dump(), path=0)
-        request = _request(true)
+        request = _make_camera_condition(true)
         generated = generate(true.rgb[0], true.caption, request)
         control = generate(true.rgb[0], true.caption, other_request)
         true_last_pose = true.cameras.world_from_cam[-1]
@@ -57,8 +57,8 @@ def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float
     return {name: float(np.mean([score[name] for score in scores])) for name in scores[0]}
 
 
-def _request(true: AnnotatedClip) -> dict[str, np.ndarray]:
-    return {"camera": paths.fit(paths.CameraPath.of(true), *true.shape)}
+def _make_camera_condition(true: AnnotatedClip) -> dict[str, np.ndarray]:
+    return {"camera": paths.fit(paths.CameraPath.from_clip(true), *true.shape)}
 
 
 def _psnr(generated: AnnotatedClip, true: AnnotatedClip) -> float:

@@ -79,7 +79,7 @@ class DreamSim(nn.Module):
             state, _ = read_state_dict(folder / file)
             states[kind] = dict(state.get("state_dict", state))
             self.register_buffer(f"to_{kind}", states[kind].pop("proj"))
-        _add_adapters(list(states.values()), folder / "ensemble_lora")
+        _merge_lora_adapters(list(states.values()), folder / "ensemble_lora")
         self.parts = nn.ModuleDict(
             {kind: load_strictly(ViT(kind), state, f"{folder}, {kind}") for kind, state in states.items()}
         )
@@ -93,7 +93,7 @@ class DreamSim(nn.Module):
         return F.normalize(joined - joined.mean(1, keepdim=True), dim=1)
 
 
-def _add_adapters(states: list[dict[str, Tensor]], folder: Path) -> None:
+def _merge_lora_adapters(states: list[dict[str, Tensor]], folder: Path) -> None:
     """Merges DreamSim's LoRA adapters from `folder` into the state dicts of its three ViTs, in place."""
     options = json.loads((folder / "adapter_config.json").read_text())
     names = ("adapter_model.safetensors", "adapter_model.bin")

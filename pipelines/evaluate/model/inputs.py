@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Reader:
+class ClipReader:
     """A named clip that is loaded only when this object is called.
 
     `parts` selects what to load from a shard, such as `("rgb",)`. None loads everything.
@@ -38,7 +38,7 @@ class Reader:
         return self.read(parts)
 
 
-def list_clips(folder: str) -> list[Reader]:
+def list_clips(folder: str) -> list[ClipReader]:
     """Returns a lazy reader for each clip in a folder's shards or, if it has no shards, for each of its videos.
 
     Warns about files that are ignored. Raises InputError if there is no clip.
@@ -47,7 +47,7 @@ def list_clips(folder: str) -> list[Reader]:
     videos = [uri for uri in uris if uri.lower().endswith(video.SUFFIXES)]
     if any(uri.endswith(".tar") for uri in uris):
         rows = (row for table in shards.iter_index(folder) for row in table.to_pylist() if row["status"] == "annotated")
-        readers = [Reader(row["clip_id"], partial(shards.read_clip, shards.folder_of(folder), row)) for row in rows]
+        readers = [ClipReader(row["clip_id"], partial(shards.read_clip, shards.folder_of(folder), row)) for row in rows]
         # `generate` writes each of its clips to videos/ too
         left_out = [uri for uri in videos if Path(uri).parent.name != "videos"]
         reason = "beside its shards"
@@ -64,7 +64,7 @@ def list_clips(folder: str) -> list[Reader]:
     return readers
 
 
-def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
+def list_real(real: str, names: Collection[str]) -> tuple[str, list[ClipReader]]:
     """Chooses the real clips to compare generated ones with. Returns a description of them, and their readers.
 
     From a curated dataset folder, it takes the test set that contains the most of the generated clips' `names`, or the
@@ -78,7 +78,7 @@ def list_real(real: str, names: Collection[str]) -> tuple[str, list[Reader]]:
         return f"all in {real}, because it has no test set ({error})", list_clips(real)
 
     name = max(sets, key=lambda name: sum(row["clip_id"] in names for row in sets[name]))
-    readers = [Reader(row["clip_id"], partial(read_kept, real, row)) for row in sets[name]]
+    readers = [ClipReader(row["clip_id"], partial(read_kept, real, row)) for row in sets[name]]
     return f"the {name} test set of {real}", readers
 
 
@@ -115,8 +115,8 @@ def _unique_ids(videos: list[str]) -> list[str]:
     return ids if len(set(ids)) == len(ids) else [uri.replace("%", "%25").replace(".", "%2E") for uri in videos]
 
 
-def _video_reader(uri: str, clip_id: str) -> Reader:
-    return Reader(Path(uri).stem, lambda _: _read_video(uri, clip_id))
+def _video_reader(uri: str, clip_id: str) -> ClipReader:
+    return ClipReader(Path(uri).stem, lambda _: _read_video(uri, clip_id))
 
 
 def _read_video(uri: str, clip_id: str) -> AnnotatedClip:

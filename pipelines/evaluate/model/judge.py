@@ -28,7 +28,7 @@ _BACKBONES: dict[str, tuple[str, networks.View]] = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class Networks:
+class MetricNetworkPaths:
     """The paths of the pretrained networks that the video metrics need: those of VBench, Inception (FID), I3D (FVD).
 
     A metric is skipped if its path is None.
@@ -43,7 +43,7 @@ class Networks:
     fvd_frames: int = 16
     """FVD uses this many first frames of each clip."""
 
-    def with_fetched(self) -> "Networks":
+    def with_fetched(self) -> "MetricNetworkPaths":
         """Returns a copy in which unset paths point to the VBench networks that have been downloaded."""
         paths = {name: getattr(self, name) or network.find() for name, network in vbench_weights.NETWORKS.items()}
         return replace(self, **paths)
@@ -53,7 +53,7 @@ class Networks:
         return {name: networks.weight_hash(path) for name, path in vars(self).items() if isinstance(path, str)}
 
 
-def fingerprint(recipe: AnnotateRecipe, options: Networks) -> str:
+def fingerprint(recipe: AnnotateRecipe, options: MetricNetworkPaths) -> str:
     """Hashes the annotators, networks and settings that determine a clip's metrics."""
     return digest([VERSION, recipe.plan.keys(), options.hashes(), options.fvd_frames])
 
@@ -64,18 +64,18 @@ class Judge:
     Raises InputError if one of these cannot be loaded.
     """
 
-    def __init__(self, recipe: AnnotateRecipe, options: Networks) -> None:
+    def __init__(self, recipe: AnnotateRecipe, options: MetricNetworkPaths) -> None:
         loaded = {
             name: vbench_weights.load(name, path)
             for name in vbench_weights.NETWORKS
             if (path := getattr(options, name))
         }
         self._backbones = {
-            column: networks.backbone(loaded[name], view)
+            column: networks.load_backbone(loaded[name], view)
             for column, (name, view) in _BACKBONES.items()
             if name in loaded
         }
-        self._interpolate = networks.interpolator(loaded["interpolator"]) if options.interpolator else None
+        self._interpolate = networks.load_interpolator(loaded["interpolator"]) if options.interpolator else None
 
         self._features: dict[str, Callable[[measures.Frames], Tensor]] = {}
         if options.fvd is not None:
@@ -85,11 +85,11 @@ class Judge:
             self._features["FID"] = networks.frame_features(options.fid)
         self._labeler = Labeler(recipe, threads=1)
 
-    def new_features(self) -> dict[str, measures.Gaussian]:
+    def new_features(self) -> dict[str, measures.FeatureStatistics]:
         """Returns an empty feature accumulator for each of FID and FVD whose network is given."""
-        return {name: measures.Gaussian() for name in self._features}
+        return {name: measures.FeatureStatistics() for name in self._features}
 
-    def add_features(self, features: dict[str, measures.Gaussian], rgb: measures.Frames) -> None:
+    def add_features(self, features: dict[str, measures.FeatureStatistics], rgb: measures.Frames) -> None:
         for name, compute in self._features.items():
             features[name].add(compute(rgb))
 
@@ -127,7 +127,7 @@ class Judge:
         except InputError as error:
             refused["geometry"] = str(error)
         try:
-            values |= measures.find_signatures(clip)
+            values |= measures.detect_failure_modes(clip)
         except InputError as error:
             refused["signatures"] = str(error)
 

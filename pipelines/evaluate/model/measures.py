@@ -108,7 +108,7 @@ def smoothness(rgb: Frames, interpolate: Interpolator) -> float:
     return float((255 - np.abs(interpolate(even).astype(np.float64) - odd.astype(np.float64)).mean()) / 255)
 
 
-class Gaussian:
+class FeatureStatistics:
     """The running mean and covariance of feature vectors, for FID and FVD. The vectors themselves are not stored."""
 
     def __init__(self) -> None:
@@ -134,7 +134,7 @@ class Gaussian:
         return self.scatter / (self.count - 1)
 
 
-def frechet(real: Gaussian, generated: Gaussian) -> float:
+def frechet(real: FeatureStatistics, generated: FeatureStatistics) -> float:
     """Computes the Fréchet distance (FID, FVD) of two feature sets: |μ - μ'|² + Tr(Σ + Σ' - 2 (Σ Σ')^½).
 
     Few samples bias it upwards, so report their number.
@@ -213,7 +213,7 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
     }
 
 
-def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
+def detect_failure_modes(clip: AnnotatedClip) -> dict[str, float]:
     """Checks a generated clip's own labels for three known failure modes, and returns 1 or 0 for each.
 
     The modes are that nothing moves, that the geometry contradicts the flow or itself, and that static pixels have
@@ -227,7 +227,7 @@ def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
     if not clip.depth.valid.any():
         raise InputError(f"{clip.id}: has no pixel with valid depth, so the scale of the scene is unknown")
 
-    flow_gap, depth_gap = _key_gaps(clip)
+    flow_gap, depth_gap = _measure_geometric_consistency(clip)
     median_depth = float(np.median(clip.depth.z[clip.depth.valid]))
     dynamic = is_dynamic(sampled_flow(clip.flow.forward, clip.fps))
     length = metrics.path_length(torch.tensor(clip.cameras.world_from_cam)) / median_depth
@@ -279,7 +279,7 @@ def measure_quality(
     return scores
 
 
-def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
+def _measure_geometric_consistency(clip: AnnotatedClip) -> tuple[float, float]:
     """Measures how well a clip's depth, cameras, scene flow and optical flow agree between its latent frames.
 
     Returns the median distance between projected scene flow and optical flow, in image diagonals, and the median

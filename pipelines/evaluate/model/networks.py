@@ -51,7 +51,7 @@ class _Embedder(NamedTuple):
     side: int
 
 
-def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
+def load_backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     """Loads an image encoder, and returns a function that computes one feature vector for each video frame.
 
     Args:
@@ -65,13 +65,13 @@ def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     if isinstance(source, nn.Module):
         embedder = _Embedder(source.to(DEVICE), (0, 0, 0), (1, 1, 1), SIDE)
     elif (Path(source) / "config.json").is_file():
-        embedder = _transformer(Path(source))
+        embedder = _load_transformers_encoder(Path(source))
     else:
-        embedder = _Embedder(_script(source), IMAGENET_MEAN, IMAGENET_STD, SIDE)
+        embedder = _Embedder(_load_torchscript(source), IMAGENET_MEAN, IMAGENET_STD, SIDE)
 
     @torch.no_grad()
     def compute_features(rgb: Frames) -> Features:
-        pixels = _fit(_pixels(rgb) / 255, embedder.side, view)
+        pixels = _resize_and_crop(_pixels(rgb) / 255, embedder.side, view)
         pixels = pixels - pixels.new_tensor(embedder.mean)[:, None, None]
         pixels = pixels / pixels.new_tensor(embedder.std)[:, None, None]
         return torch.cat([embedder.network(batch).flatten(1).float().cpu() for batch in pixels.split(FRAMES_AT_ONCE)])
@@ -79,7 +79,7 @@ def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     return compute_features
 
 
-def _fit(pixels: Float[Tensor, "T 3 H W"], side: int, view: View) -> Float[Tensor, "T 3 h w"]:
+def _resize_and_crop(pixels: Float[Tensor, "T 3 H W"], side: int, view: View) -> Float[Tensor, "T 3 h w"]:
     """Fits frames to a network's input size `side`, in the one of VBench's four ways that `view` names.
 
     `squeezed` ignores the aspect ratio, `whole` resizes the shorter side, `middle` also crops the central square, and
@@ -103,12 +103,12 @@ def _resize(pixels: Float[Tensor, "T 3 H W"], size: tuple[int, int], mode: str) 
     return (F.interpolate(pixels, size, mode=mode, antialias=True) * 255).round().clamp(0, 255) / 255
 
 
-def interpolator(source: str | nn.Module) -> Interpolator:
+def load_interpolator(source: str | nn.Module) -> Interpolator:
     """Loads a frame interpolation network, and returns a function that predicts the frame between each adjacent pair.
 
     The network takes two batches N 3 H W in 0..1 and returns one. Its output is rounded down to 8 bits, as in VBench.
     """
-    network = source.to(DEVICE) if isinstance(source, nn.Module) else _script(source)
+    network = source.to(DEVICE) if isinstance(source, nn.Module) else _load_torchscript(source)
 
     @torch.no_grad()
     def interpolate(rgb: Frames) -> UInt8[np.ndarray, "N H W 3"]:
@@ -145,7 +145,7 @@ def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
     return torch.tensor(rgb, device=DEVICE).permute(0, 3, 1, 2).float()
 
 
-def _script(path: str) -> Any:
+def _load_torchscript(path: str) -> Any:
     """Loads a TorchScript file for inference. Raises InputError if it is missing or cannot be loaded."""
     if not Path(path).is_file():
         raise InputError(
@@ -168,7 +168,7 @@ def _script(path: str) -> Any:
 
 def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
     """Loads the TorchScript network of FID or FVD, set to return features and to leave its input unscaled."""
-    network = _script(path)
+    network = _load_torchscript(path)
     wanted = {"return_features": True, "rescale": False, "resize": False}
     options = {
         argument.name: wanted[argument.name] for argument in network.forward.schema.arguments if argument.name in wanted
@@ -176,7 +176,7 @@ def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
     return torch.no_grad()(lambda pixels: network(pixels, **options).flatten(1).double().cpu())
 
 
-def _transformer(folder: Path) -> _Embedder:
+def _load_transformers_encoder(folder: Path) -> _Embedder:
     """Loads an image encoder from a local `transformers` model folder, with its input size and normalization.
 
     The encoder returns the image embedding of a CLIP-like model, and otherwise the class token.

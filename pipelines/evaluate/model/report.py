@@ -10,7 +10,7 @@ from ....shared.process.terminal import number
 from ...recipes import AnnotateRecipe
 from .. import tables
 from . import baselines, measures, vbench_weights
-from .judge import Networks
+from .judge import MetricNetworkPaths
 
 QUALITY = ("dynamic", "object dynamic", "m.s.", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID")
 """The columns of the paper's Tables 1 and 3, with two that it does not have: `object dynamic` and `b.c.`."""
@@ -46,7 +46,7 @@ def print_results(results: Results, references: Mapping[str, Results]) -> None:
 
     for folder, result in results.items():
         repeated = references[folder][baselines.REPEATED]["total"]
-        baselines.warn_of_defeats(folder, baselines.find_defeats(result["total"], repeated))
+        baselines.warn_if_worse_than_baseline(folder, baselines.describe_worse_metrics(result["total"], repeated))
         if not repeated.keys() & {"PSNR", "FVD"}:
             messages.note(
                 f"These figures cannot tell whether {folder} beats a repeated first frame, "
@@ -117,7 +117,7 @@ def _report_missing_measures(results: Results) -> None:
         messages.note(f"The {kind} of {number(count, 'clip')} could not be measured: {why}.")
 
 
-def print_setup(options: Networks, recipe: AnnotateRecipe) -> None:
+def print_setup(options: MetricNetworkPaths, recipe: AnnotateRecipe) -> None:
     """Prints which annotators and networks computed the metrics, and how to enable the metrics that were skipped."""
     plan = recipe.plan
     kinds = {label: stage.kind for stage in reversed(plan.stages) for label in plan.outputs(stage)}

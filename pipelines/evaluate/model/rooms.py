@@ -39,7 +39,7 @@ _FILES = ("scores.json", "clips.png", "clips.webp")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Score:
+class RoomScores:
     """The metrics of a generated clip of a synthetic room, compared with the rendered ground truth.
 
     The first four are the PSNR in dB of each half of the video, without the input frame.
@@ -81,7 +81,9 @@ class Score:
     """How many pixels the static scene deviates over the clip when the caption reverses one object."""
 
 
-def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:
+def score(
+    generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None
+) -> RoomScores:
     """Compares the video, depth, masks, scene flow and camera of a generated synthetic room with the ground truth.
 
     `opposite` tests whether the model follows its prompt. It holds the frames generated from a caption with the
@@ -100,12 +102,12 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
         frames, true_opposite = opposite
         obeys = float(_psnr(frames[1:], true_opposite.rgb[1:]) > _psnr(frames[1:], true.rgb[1:]))
 
-    return Score(
+    return RoomScores(
         first_half=_psnr(generated.rgb[1:half], true.rgb[1:half]),
         second_half=_psnr(generated.rgb[half:], true.rgb[half:]),
         copied_first_half=_psnr(copied[1:half], true.rgb[1:half]),
         copied_second_half=_psnr(copied[half:], true.rgb[half:]),
-        edges=_edges(generated.rgb[1:]) / _edges(true.rgb[1:]),
+        edges=_measure_sharpness(generated.rgb[1:]) / _measure_sharpness(true.rgb[1:]),
         mask_iou=_iou(generated.motion.dynamic[keys], true.motion.dynamic[keys]),
         mask_iou_of_all=_iou(generated.motion.dynamic, true.motion.dynamic),
         depth_log_rmse=float(np.sqrt(np.mean((log_error - np.median(log_error)) ** 2))),
@@ -162,7 +164,7 @@ def _psnr(generated: UInt8[np.ndarray, "T H W 3"], true: UInt8[np.ndarray, "T H 
     return metrics.psnr(torch.tensor(generated), torch.tensor(true))
 
 
-def _edges(video: UInt8[np.ndarray, "T H W 3"]) -> float:
+def _measure_sharpness(video: UInt8[np.ndarray, "T H W 3"]) -> float:
     return float(sum(np.abs(np.diff(video.astype(np.float32), axis=axis)).mean() for axis in (1, 2)))
 
 
@@ -220,11 +222,11 @@ def _score_rooms(
         if len(shown) < NUM_SHOWN:
             shown.append((generated, true))
     return {
-        f.name: _mean_of_known([getattr(room_scores, f.name) for room_scores in scores]) for f in fields(Score)
+        f.name: _nanmean([getattr(room_scores, f.name) for room_scores in scores]) for f in fields(RoomScores)
     }, shown
 
 
-def _mean_of_known(values: list[float]) -> float:
+def _nanmean(values: list[float]) -> float:
     return float("nan") if np.isnan(values).all() else float(np.nanmean(values))
 
 

@@ -22,14 +22,14 @@ from ....train.models import world_model
 from ...engine import progress
 from ...recipes import AnnotateRecipe
 from . import baselines, decoder, inputs, measures, report
-from .judge import Judge, Networks, fingerprint
+from .judge import Judge, MetricNetworkPaths, fingerprint
 from .report import Result
 
 _JSON_PREFIXES = {baselines.REPEATED: "repeated_frame.", baselines.TRUE: "true_clips."}
 """The means of a folder's baselines are stored in its `total`, under names with these prefixes."""
 _FRAMES_ONLY = ("rgb",)
 
-_Features = dict[str, measures.Gaussian]
+_Features = dict[str, measures.FeatureStatistics]
 
 
 def evaluate_model(
@@ -37,7 +37,7 @@ def evaluate_model(
     recipe: AnnotateRecipe,
     json_: str | None = None,
     *,
-    options: Networks | None = None,
+    options: MetricNetworkPaths | None = None,
     real: str | None = None,
     images: str | None = None,
 ) -> dict[str, Any]:
@@ -54,12 +54,12 @@ def evaluate_model(
         InputError: If a folder holds no clip.
     """
     device.announce(is_large=True)
-    options = (options or Networks()).with_fetched()
+    options = (options or MetricNetworkPaths()).with_fetched()
     if (options.fid or options.fvd) and real is None:
         raise InputError("FID and FVD compare with real clips: give their shards with --real")
 
     # All paths are opened before the first clip is measured, so that a wrong one is refused at once.
-    cache = _Saved(json_, fingerprint(recipe, options))
+    cache = _MetricsCache(json_, fingerprint(recipe, options))
     readers = {folder: inputs.list_clips(folder) for folder in generated}
     if real is not None:
         inputs.list_real(real, ())
@@ -99,14 +99,14 @@ def evaluate_latents(dataset_folder: str, recipe: TrainRecipe, clips: int) -> di
 class _Evaluation:
     """Measures folders of clips, each with its baselines. What several folders share is measured once."""
 
-    def __init__(self, judge: Judge, saved: "_Saved", real: str | None, images: str | None) -> None:
+    def __init__(self, judge: Judge, saved: "_MetricsCache", real: str | None, images: str | None) -> None:
         self._judge = judge
         self._saved = saved
         self._real = real
         self._images = images
         self._real_features: dict[str, _Features] = {}
 
-    def measure_folder(self, folder: str, readers: Sequence[inputs.Reader]) -> tuple[Result, dict[str, Result]]:
+    def measure_folder(self, folder: str, readers: Sequence[inputs.ClipReader]) -> tuple[Result, dict[str, Result]]:
         """Scores a folder of generated clips, and as baselines the repeated first frame and any real clips.
 
         Returns the folder's result, and the result of each baseline by name.
@@ -154,11 +154,13 @@ class _Evaluation:
             result if true is None else result | {"measures": result["measures"] | baselines.measure_psnr(clip, true)}
         )
 
-    def _measure_true(self, readers: Sequence[inputs.Reader]) -> Result:
+    def _measure_true(self, readers: Sequence[inputs.ClipReader]) -> Result:
         clips = _with_progress("the true clips", readers)
         return _summarize({clip.id: self._measure(self._judge.measure, clip, clip.rgb[0]) for clip in clips}, {})
 
-    def _distances(self, features: _Features, real_set_name: str, real: Sequence[inputs.Reader]) -> dict[str, float]:
+    def _distances(
+        self, features: _Features, real_set_name: str, real: Sequence[inputs.ClipReader]
+    ) -> dict[str, float]:
         """Computes FID and FVD against the real clips, whose features are cached under `real_set_name`."""
         if features and real_set_name not in self._real_features:
             self._real_features[real_set_name] = self._judge.new_features()
@@ -167,7 +169,7 @@ class _Evaluation:
         return {name: measures.frechet(self._real_features[real_set_name][name], features[name]) for name in features}
 
 
-def _match_by_name(names: Collection[str], real: Sequence[inputs.Reader]) -> dict[str, inputs.Reader]:
+def _match_by_name(names: Collection[str], real: Sequence[inputs.ClipReader]) -> dict[str, inputs.ClipReader]:
     """Finds the real clip of each name. A name that several real clips have matches none of them."""
     counts = Counter(read.name for read in real)
     unique = {read.name: read for read in real if counts[read.name] == 1}
@@ -178,7 +180,7 @@ def _summarize(clips: Mapping[str, Any], distances: dict[str, float]) -> Result:
     return {"clips": clips, "total": metrics.average([clip["measures"] for clip in clips.values()]) | distances}
 
 
-class _Saved:
+class _MetricsCache:
     """Caches each clip's metrics in a temporary file, so that an interrupted evaluation can resume.
 
     `finish` writes the final results to `json_`, and deletes that file. Without `json_`, the cache stays in memory.
@@ -220,7 +222,7 @@ class _Saved:
 
 
 def _with_progress(
-    subject: str, readers: Sequence[inputs.Reader], parts: Collection[str] | None = None
+    subject: str, readers: Sequence[inputs.ClipReader], parts: Collection[str] | None = None
 ) -> Iterator[AnnotatedClip]:
     """Loads and yields the clips one at a time, and shows a progress bar with the remaining time."""
     started = time.monotonic()

@@ -149,7 +149,7 @@ def check() -> None:
         if (path := network.find()) is None:
             raise InputError(f"{network.name}: not on this machine, run `{FETCH}`")
         if isinstance(load(option, path), str):
-            networks.backbone(path)
+            networks.load_backbone(path)
 
 
 def rows(*, fetched: bool = False) -> list[dict[str, Any]]:

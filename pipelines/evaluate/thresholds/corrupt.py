@@ -34,10 +34,10 @@ class Corruption:
 
 def labels_differ(clip: AnnotatedClip, other: AnnotatedClip) -> bool:
     """Whether any label differs by more than rounding."""
-    return any(np.abs(a - b).max(initial=0) > 1e-9 for a, b in zip(_arrays(clip), _arrays(other)))
+    return any(np.abs(a - b).max(initial=0) > 1e-9 for a, b in zip(_list_label_arrays(clip), _list_label_arrays(other)))
 
 
-def _arrays(clip: AnnotatedClip) -> list[np.ndarray]:
+def _list_label_arrays(clip: AnnotatedClip) -> list[np.ndarray]:
     """Lists the arrays of the clip's depth, cameras, optical flow and motion labels, in a fixed order."""
     arrays: list[np.ndarray] = []
     if clip.depth is not None:
@@ -109,7 +109,7 @@ def _add_flow_noise(clip: AnnotatedClip, strength: float, rng: np.random.Generat
     def noisy(flow: Flow | None) -> Flow | None:
         if flow is None:
             return None
-        forward, backward = (field + error * _patches(field, rng) for field in (flow.forward, flow.backward))
+        forward, backward = (field + error * _make_flow_noise(field, rng) for field in (flow.forward, flow.backward))
         return replace(flow, forward=forward.astype(np.float32), backward=backward.astype(np.float32))
 
     return clip.with_(flow=noisy(clip.flow), key_flow=noisy(clip.key_flow))
@@ -190,7 +190,7 @@ def _median_depth(clip: AnnotatedClip) -> float:
     return float(np.median(clip.depth.z[clip.depth.valid]))
 
 
-def _patches(like: Float32[np.ndarray, "P H W 2"], rng: np.random.Generator) -> np.ndarray:
+def _make_flow_noise(like: Float32[np.ndarray, "P H W 2"], rng: np.random.Generator) -> np.ndarray:
     noise = np.empty(like.shape)
     for pair, axis in np.ndindex(len(like), 2):
         noise[pair, ..., axis] = _smooth_noise(like.shape[1:3], 0.03, rng)

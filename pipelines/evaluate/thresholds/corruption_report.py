@@ -50,7 +50,7 @@ Scores = dict[str, float]
 
 
 @dataclass(kw_only=True, eq=False)
-class Observations:
+class CorruptionScores:
     """The quality scores of clips with ground-truth labels, before and after artificial errors are added to them.
 
     `true` holds the scores of the untouched clips. `mild` and `harmful` hold, by the name of the corruption, the scores
@@ -70,12 +70,12 @@ class Observations:
         return [row for rows in self.mild.values() for row in rows]
 
 
-def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
+def score_corruptions(clips: Iterable[AnnotatedClip], seed: int = 0) -> CorruptionScores:
     """Computes the quality scores of each clip, first untouched and then with every corruption at every strength.
 
     A corruption that leaves the labels unchanged is skipped. Raises InputError if a clip lacks a ground-truth label.
     """
-    observations = Observations()
+    observations = CorruptionScores()
     for number, clip in enumerate(clips):
         if None in (clip.depth, clip.cameras, clip.flow, clip.motion):
             raise InputError(f"{clip.id}: lacks a label, but calibration needs true depth, cameras, flow and motion")
@@ -85,7 +85,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
         observations.true.append(measure.scores(clip))
         observations.sources.append(clip.source)
         for index, corruption in enumerate(CORRUPTIONS):
-            for strength, rows in _strengths(observations, corruption):
+            for strength, rows in _list_strengths(observations, corruption):
                 corrupted = corruption.apply(clip, strength, np.random.default_rng([seed, number, index]))
                 if labels_differ(clip, corrupted):
                     rows.append(measure.scores(corrupted))
@@ -95,7 +95,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
     return observations
 
 
-def _strengths(observations: Observations, corruption: Corruption) -> list[tuple[float, list[Scores]]]:
+def _list_strengths(observations: CorruptionScores, corruption: Corruption) -> list[tuple[float, list[Scores]]]:
     """Lists the strengths at which to apply a corruption, from mild to harmful.
 
     Each strength is paired with the list in `observations` to which the caller appends the resulting scores.
@@ -111,9 +111,9 @@ def _strengths(observations: Observations, corruption: Corruption) -> list[tuple
     return [mild, *((strength, between.setdefault(strength, [])) for strength in steps), harmful]
 
 
-def page(observations: Observations, checks: Checks, command: str) -> str:
+def format_report(observations: CorruptionScores, checks: Checks, command: str) -> str:
     """Formats a Markdown report of how often the quality checks reject clips with artificially corrupted labels."""
-    recall = recall_of(observations, checks)
+    recall = compute_recall(observations, checks)
     missed = ", ".join(name for name, by_score in recall.items() if by_score["any"] < TARGET_SHARE) or "none"
     true_kept, mild_kept = (
         tables.percent(1 - rejected_share(rows, checks)) for rows in (observations.true, observations.all_mild)
@@ -129,7 +129,7 @@ Of untouched clips {true_kept} are kept; of those with a mild error {mild_kept}.
 
 ## Which errors are caught
 
-{tables.markdown(_ERROR_HEAD, _error_rows(observations, checks, recall))}
+{tables.markdown(_ERROR_HEAD, _format_corruption_rows(observations, checks, recall))}
 
 Each error is tried at its harmful strength, and at {NUM_BETWEEN} strengths between mild and harmful. *95 % rejected from* is the
 smallest strength from which 95 % of the clips are rejected, so weaker errors may pass. Not caught at 95 %: {missed}.
@@ -145,8 +145,8 @@ The default thresholds lie nearer to the loose end, because real labels have mor
 """
 
 
-def _error_rows(
-    observations: Observations, checks: Checks, recall: dict[str, dict[str, float]]
+def _format_corruption_rows(
+    observations: CorruptionScores, checks: Checks, recall: dict[str, dict[str, float]]
 ) -> Iterator[tuple[str, ...]]:
     """Yields a table row for each kind of corruption: its strengths, how often it is rejected, and by which scores.
 
@@ -156,7 +156,7 @@ def _error_rows(
         if corruption.name not in recall:
             continue
         by_score = recall[corruption.name]
-        weakest_rejected = rejected_from(observations, corruption, checks)
+        weakest_rejected = find_weakest_rejected(observations, corruption, checks)
         mild = observations.mild.get(corruption.name)
         caught = sorted(
             (-share, score) for score, share in by_score.items() if score != "any" and share >= MIN_NAMED_SHARE
@@ -172,7 +172,7 @@ def _error_rows(
         )
 
 
-def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tuple[str, ...]]:
+def rate_thresholds(observations: CorruptionScores, checks: Checks) -> Iterator[tuple[str, ...]]:
     """Yields a table row for each rejection threshold, with its precision and recall on the corrupted clips.
 
     A score is rated only on the corruptions that it is meant to detect, and is skipped if there are none.
@@ -184,9 +184,9 @@ def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tupl
     for _, score, side, threshold in rejecting_thresholds(checks):
         if score not in targets:
             continue
-        true = _values(observations.true, score)
-        mild = _values(observations.all_mild, score)
-        harmful = _values([row for name in targets[score] for row in observations.harmful.get(name, [])], score)
+        true = _collect_score(observations.true, score)
+        mild = _collect_score(observations.all_mild, score)
+        harmful = _collect_score([row for name in targets[score] for row in observations.harmful.get(name, [])], score)
         good, bad = (values[np.isfinite(values)] for values in (np.concatenate((true, mild)), harmful))
 
         recall, false_alarms, true_rejected, mild_rejected = (
@@ -194,11 +194,13 @@ def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tupl
         )
         precision = recall / (recall + false_alarms) if recall + false_alarms else 1.0
         shares = precision, recall, 1 - true_rejected, 1 - mild_rejected
-        thresholds = map(tables.number, (_strictest_threshold(good, bad, side), _loosest_threshold(bad, side)))
+        thresholds = map(
+            tables.number, (_find_strictest_threshold(good, bad, side), _find_loosest_threshold(bad, side))
+        )
         yield score, f"{side} {threshold:g}", ", ".join(targets[score]), *map(tables.percent, shares), *thresholds
 
 
-def rejected_from(observations: Observations, corruption: Corruption, checks: Checks) -> float | None:
+def find_weakest_rejected(observations: CorruptionScores, corruption: Corruption, checks: Checks) -> float | None:
     """Finds the strength of a corruption from which on the checks reject at least `TARGET_SHARE` of the clips.
 
     Returns None if they reject fewer even at the highest strength.
@@ -214,7 +216,7 @@ def rejected_from(observations: Observations, corruption: Corruption, checks: Ch
     return smallest
 
 
-def recall_of(observations: Observations, checks: Checks) -> dict[str, dict[str, float]]:
+def compute_recall(observations: CorruptionScores, checks: Checks) -> dict[str, dict[str, float]]:
     """Returns the share of harmfully corrupted clips that are rejected, by corruption and by score (or `any`)."""
     return {name: _rejected_shares(rows, checks) for name, rows in observations.harmful.items() if rows}
 
@@ -227,13 +229,13 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
     rejected = {"any": np.zeros(len(rows), bool)}
     for _, score, side, threshold in rejecting_thresholds(checks):
-        beyond = is_beyond(derive(score, lambda stored: _values(rows, stored)), side, threshold)
+        beyond = is_beyond(derive(score, lambda stored: _collect_score(rows, stored)), side, threshold)
         rejected[score] = rejected.get(score, False) | beyond
         rejected["any"] = rejected["any"] | beyond
     return {score: float(clips.mean()) for score, clips in rejected.items()}
 
 
-def _strictest_threshold(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
+def _find_strictest_threshold(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
     """Finds the strictest threshold that rejects bad clips with a precision of `TARGET_SHARE`, or returns None.
 
     `good` and `bad` hold the scores of the two classes of clips, which are weighted equally.
@@ -247,7 +249,7 @@ def _strictest_threshold(good: np.ndarray, bad: np.ndarray, side: Side) -> float
     return None
 
 
-def _loosest_threshold(bad: np.ndarray, side: Side) -> float | None:
+def _find_loosest_threshold(bad: np.ndarray, side: Side) -> float | None:
     """Finds the loosest threshold that still rejects `TARGET_SHARE` of the bad clips."""
     if not len(bad):
         return None
@@ -256,5 +258,5 @@ def _loosest_threshold(bad: np.ndarray, side: Side) -> float | None:
     return float(np.nextafter(from_good[missed], -np.inf if side == "above" else np.inf))
 
 
-def _values(rows: list[Scores], score: str) -> np.ndarray:
+def _collect_score(rows: list[Scores], score: str) -> np.ndarray:
     return np.array([row.get(score, np.nan) for row in rows], np.float64)

@@ -19,7 +19,7 @@ def geometry_of(clip: AnnotatedClip) -> Geometry:
     return Geometry(z=clip.depth.z, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
 
 
-def corrected(clip: AnnotatedClip, correct: Correction) -> AnnotatedClip:
+def apply_correction(clip: AnnotatedClip, correct: Correction) -> AnnotatedClip:
     """Returns a copy of the clip whose depth and cameras have been transformed by the function `correct`."""
     assert clip.depth is not None
     assert clip.cameras is not None
@@ -32,19 +32,19 @@ def corrected(clip: AnnotatedClip, correct: Correction) -> AnnotatedClip:
 
 
 def scale_depth(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
-    return corrected(clip, partial(conventions.scale_depth, factor=factor))
+    return apply_correction(clip, partial(conventions.scale_depth, factor=factor))
 
 
 def scale_focal(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
-    return corrected(clip, partial(conventions.scale_focal, factor=factor))
+    return apply_correction(clip, partial(conventions.scale_focal, factor=factor))
 
 
 def with_poses(clip: AnnotatedClip, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> AnnotatedClip:
-    return corrected(clip, partial(replace, world_from_cam=world_from_cam))
+    return apply_correction(clip, partial(replace, world_from_cam=world_from_cam))
 
 
-invert_poses = partial(corrected, correct=conventions.invert_poses)
-flip_axes = partial(corrected, correct=conventions.flip_axes)
+invert_poses = partial(apply_correction, correct=conventions.invert_poses)
+flip_axes = partial(apply_correction, correct=conventions.flip_axes)
 
 
 def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:

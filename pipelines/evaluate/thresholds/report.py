@@ -40,7 +40,7 @@ _THRESHOLDS = ("score", "rejects", "clips", "wrong", "right, alone", "95 % of ri
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Reference:
+class ReferenceVerdicts:
     """Says which clips really have correct labels, according to a human reviewer or to ground truth.
 
     The automatic verdicts of `curate` are evaluated against these. The clips are in the same order in both.
@@ -55,7 +55,7 @@ class Reference:
     """The rule by which the marks follow from `errors`."""
 
     @classmethod
-    def from_errors(cls, errors: Sequence[Mapping[str, float]], rule: Rule) -> "Reference":
+    def from_errors(cls, errors: Sequence[Mapping[str, float]], rule: Rule) -> "ReferenceVerdicts":
         """Marks each clip as `keep`, or else by the first label whose error against ground truth violates `rule`."""
         marks = []
         for clip_errors in errors:
@@ -71,8 +71,8 @@ class Reference:
         return self.marks == "keep"
 
 
-def page(
-    judged: JudgedTable, reference: Reference, recipe: CurateRecipe, command: str, held_out: Clips | None = None
+def format_report(
+    judged: JudgedTable, reference: ReferenceVerdicts, recipe: CurateRecipe, command: str, held_out: Clips | None = None
 ) -> str:
     """Formats a Markdown report of how well the verdicts of `curate` agree with ground truth or a human reviewer.
 
@@ -141,7 +141,7 @@ def _auc(right_scores: np.ndarray, wrong_scores: np.ndarray) -> float | None:
     return float(stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")[0]) / pairs if pairs else None
 
 
-def _count_labels(judged: JudgedTable, reference: Reference, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
+def _count_labels(judged: JudgedTable, reference: ReferenceVerdicts, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
     """Yields a table row for each kind of label, with the precision and recall of curation's decision to use it."""
     assert reference.rule is not None
     clips = [reference.rule.labels(errors) for errors in reference.errors]
@@ -152,7 +152,9 @@ def _count_labels(judged: JudgedTable, reference: Reference, recipe: CurateRecip
             yield label, _format_count(right[is_usable]), _format_count(is_usable[right])
 
 
-def _count_failures(criteria: Sequence[Criterion], reference: Reference, kept: Clips) -> Iterator[Sequence[object]]:
+def _count_failures(
+    criteria: Sequence[Criterion], reference: ReferenceVerdicts, kept: Clips
+) -> Iterator[Sequence[object]]:
     for criterion in criteria:
         fails = np.array([criterion.fails(clip) for clip in reference.errors])
         also = " and {} above {:g}".format(*criterion.unless) if criterion.unless else ""
@@ -179,7 +181,7 @@ def _count_rejected(
 
 
 def _rate_thresholds(
-    judged: JudgedTable, reference: Reference, recipe: CurateRecipe, criteria: Sequence[Criterion]
+    judged: JudgedTable, reference: ReferenceVerdicts, recipe: CurateRecipe, criteria: Sequence[Criterion]
 ) -> Iterator[Sequence[object]]:
     """Yields a table row for each rejection threshold, which shows how well it separates right from wrong clips.
 
@@ -205,7 +207,9 @@ def _rate_thresholds(
         yield score, f"{side} {threshold:g}", *counts, *map(tables.number, (within, *correlations))
 
 
-def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Reference, error: Criterion) -> float | None:
+def _correlate(
+    scores: Float64[np.ndarray, " N"], side: Side, reference: ReferenceVerdicts, error: Criterion
+) -> float | None:
     """Returns Spearman's correlation between a quality score and a true error, or None if it cannot be estimated.
 
     It is positive if a worse score goes with a worse error.
@@ -275,7 +279,7 @@ def fit_thresholds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: C
             if threshold in thresholds:
                 continue
             _, _, side = threshold
-            for value in _candidates(values):
+            for value in _list_candidate_thresholds(values):
                 would_reject = rejected | is_beyond(values, side, value)
                 trials.append((int((would_reject == bad).sum()), threshold, value))
 
@@ -294,7 +298,7 @@ def is_rejected(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], threshold
     return rejected
 
 
-def _candidates(values: Float64[np.ndarray, " N"]) -> list[float]:
+def _list_candidate_thresholds(values: Float64[np.ndarray, " N"]) -> list[float]:
     """Lists up to 50 midpoints between neighboring scores."""
     distinct = np.unique(values[np.isfinite(values)])
     midpoints = (distinct[1:] + distinct[:-1]) / 2

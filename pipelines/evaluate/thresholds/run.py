@@ -20,7 +20,7 @@ from ..labels import criteria
 from ..labels.compare import compare
 from ..labels.run import evaluate_labels
 from . import corruption_report, report
-from .report import Reference
+from .report import ReferenceVerdicts
 
 
 def corrupt_and_measure(dataset_folder: str, recipe: CurateRecipe, to: str | None) -> str:
@@ -41,9 +41,9 @@ def corrupt_and_measure(dataset_folder: str, recipe: CurateRecipe, to: str | Non
                     "to judge estimated labels, give --truth FOLDER or --filmed FOLDER"
                 )
 
-    observed = corruption_report.observe(shards.read_clips(dataset_folder))
+    observed = corruption_report.score_corruptions(shards.read_clips(dataset_folder))
     return _print_page(
-        corruption_report.page(observed, recipe.checks, f"worldreel evaluate calibrate {dataset_folder}"), to
+        corruption_report.format_report(observed, recipe.checks, f"worldreel evaluate calibrate {dataset_folder}"), to
     )
 
 
@@ -58,9 +58,12 @@ def compare_with_truth(dataset_folder: str, truth: str, recipe: CurateRecipe, to
 
     judged, ids = _judge(dataset_folder, result["clips"], recipe)
     errors = [{name: value for name, value in result["clips"][i].items() if isinstance(value, float)} for i in ids]
-    reference = Reference.from_errors(errors, criteria.EXACT)
+    reference = ReferenceVerdicts.from_errors(errors, criteria.EXACT)
     return _print_page(
-        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --truth {truth}"), to
+        report.format_report(
+            judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --truth {truth}"
+        ),
+        to,
     )
 
 
@@ -105,9 +108,11 @@ def compare_with_real(
         messages.warning(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
 
     judged, ids = _judge(dataset_folder, errors, recipe)
-    reference = Reference.from_errors([errors[clip_id] for clip_id in ids], criteria.REAL)
+    reference = ReferenceVerdicts.from_errors([errors[clip_id] for clip_id in ids], criteria.REAL)
     command = f"worldreel evaluate calibrate {dataset_folder} --filmed {folder}"
-    return _print_page(report.page(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to)
+    return _print_page(
+        report.format_report(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to
+    )
 
 
 def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
@@ -125,9 +130,12 @@ def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, t
             f"Reviews that are ignored, because their clips are not in the dataset folder: {len(marks) - len(ids)}"
         )
 
-    reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
+    reference = ReferenceVerdicts(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
     return _print_page(
-        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --reviews {file}"), to
+        report.format_report(
+            judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --reviews {file}"
+        ),
+        to,
     )
 
 

@@ -47,8 +47,8 @@ def write_image_and_mask(frame: Frame, folder: Path) -> None:
     """
     name = image_name(frame.number)
     mask = ~(frame.may_move | frame.overlay) * np.uint8(255)
-    writers.new_file(folder / "images" / name).write_bytes(writers.png(frame.rgb))
-    writers.new_file(folder / "masks" / name).write_bytes(writers.png(mask))
+    writers.new_file(folder / "images" / name).write_bytes(writers.encode_png(frame.rgb))
+    writers.new_file(folder / "masks" / name).write_bytes(writers.encode_png(mask))
 
 
 def write_model(sequence: ExportSequence, folder: Path) -> None:
@@ -81,7 +81,7 @@ def _write_clips(
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
             image_id = first_image + t
             seen = slice(starts[t], starts[t + 1])
-            intrinsics = writers.numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
+            intrinsics = writers.format_numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
             if sequence.k1:
                 cameras.write(f"{image_id} OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0\n")
             else:
@@ -89,7 +89,7 @@ def _write_clips(
 
             quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
             images.write(
-                f"{image_id} {writers.numbers((*quaternion, *cam_from_world[:3, 3]))} {image_id} {image_name(image_id - 1)}\n"
+                f"{image_id} {writers.format_numbers((*quaternion, *cam_from_world[:3, 3]))} {image_id} {image_name(image_id - 1)}\n"
             )
             observed = zip(tracked.uv[seen].tolist(), (first_point + tracked.point[seen]).tolist())
             images.write(" ".join(f"{u:.2f} {v:.2f} {point}" for (u, v), point in observed) + "\n")
@@ -102,7 +102,7 @@ def _write_clips(
         rows = zip(tracked.p_world.tolist(), tracked.color.tolist(), errors.tolist(), tracks)
         for point, (p_world, (red, green, blue), error, track) in enumerate(rows, first_point):
             pairs = " ".join(map(str, track.ravel().tolist()))
-            points_3d.write(f"{point} {writers.numbers(p_world)} {red} {green} {blue} {error:.3f} {pairs}\n")
+            points_3d.write(f"{point} {writers.format_numbers(p_world)} {red} {green} {blue} {error:.3f} {pairs}\n")
 
         first_image = first_image + len(clip.rgb)
         first_point = first_point + len(tracked.p_world)

@@ -30,14 +30,14 @@ def write(sequence: ExportSequence, root: Path) -> None:
     far, near = _inverse_depth_range(sequence)
     with ExitStack() as stack:
         add_rgb, add_masked, add_depth, add_flow, add_mask = (
-            stack.enter_context(writers.video(folder / f"{name}.mp4", sequence))
+            stack.enter_context(writers.open_video(folder / f"{name}.mp4", sequence))
             for name in ("video", "masked", "depth", "flow", "mask")
         )
         arriving = None
         for frame in sequence.frames():
             add_rgb(frame.rgb)
             add_masked(np.where(frame.may_move[..., None], np.uint8(MISSING_GRAY), frame.rgb))
-            add_depth(np.rint(255 * ((_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
+            add_depth(np.rint(255 * ((_fill_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
             add_mask(frame.may_move * np.uint8(255))
 
             # As in VACE, a frame shows the flow that arrives at it. A clip's first frame shows the outgoing flow.
@@ -81,7 +81,7 @@ def _inverse_depth_range(sequence: ExportSequence) -> tuple[float, float]:
     return min(far, 0.9 * near), near
 
 
-def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
+def _fill_inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
     """Returns a frame's inverse depth with all holes filled, because a control video cannot mark missing values.
 
     The sky and large holes are infinitely far, because depth networks leave the sky empty. Small holes take the nearest
@@ -93,7 +93,7 @@ def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
     z = depth.z[frame.t]
     valid = depth.valid[frame.t]
 
-    is_far = _large_parts(~valid)
+    is_far = _find_large_holes(~valid)
     if motion is not None and motion.sky is not None:
         is_far |= motion.sky[frame.t]
 
@@ -102,7 +102,7 @@ def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
     return frame.view.linear(inverse[tuple(np.asarray(nearest))])
 
 
-def _large_parts(holes: Bool[np.ndarray, "h w"]) -> Bool[np.ndarray, "h w"]:
+def _find_large_holes(holes: Bool[np.ndarray, "h w"]) -> Bool[np.ndarray, "h w"]:
     side = 2 * math.ceil(MAX_HOLE_WIDTH * min(holes.shape) / 2) + 1
     return cv2.morphologyEx(holes.astype(np.uint8), cv2.MORPH_OPEN, np.ones((side, side), np.uint8)).astype(bool)
 

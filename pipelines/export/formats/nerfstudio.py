@@ -34,7 +34,7 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
         if has_depth:
             scaled_depth = np.rint(frame.depth * DEPTH_PNG_SCALE)
             depth = np.where(scaled_depth <= np.iinfo(np.uint16).max, scaled_depth, 0).astype(np.uint16)
-            writers.new_file(folder / "depth" / name).write_bytes(writers.png(depth))
+            writers.new_file(folder / "depth" / name).write_bytes(writers.encode_png(depth))
             entry["depth_file_path"] = f"depth/{name}"
         if has_cameras:
             entry["transform_matrix"] = (frame.world_from_cam @ OPENCV_FROM_OPENGL).tolist()

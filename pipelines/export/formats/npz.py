@@ -27,9 +27,9 @@ def write(sequence: ExportSequence, root: Path, *, with_motion: bool) -> None:
         array_folder = Path(folder)
         previous_frame = None
         for frame in sequence.frames(_MOTION_PARTS if with_motion else PARTS):
-            _append(array_folder, _of_frame(frame), sequence.num_frames)
+            _append(array_folder, _collect_frame_arrays(frame), sequence.num_frames)
             if with_motion and previous_frame is not None:
-                _append(array_folder, _of_step(sequence, previous_frame, frame), sequence.num_frames - 1)
+                _append(array_folder, _collect_flow_arrays(sequence, previous_frame, frame), sequence.num_frames - 1)
             previous_frame = frame
 
         sequence_values: dict[str, Any] = {
@@ -84,7 +84,7 @@ def _append(folder: Path, arrays: dict[str, Any], length: int) -> None:
             file.write(array.tobytes())
 
 
-def _of_frame(frame: Frame) -> dict[str, Any]:
+def _collect_frame_arrays(frame: Frame) -> dict[str, Any]:
     """Returns a frame's image and labels under the names that they have in the `.npz` file."""
     return {
         "video": frame.rgb,
@@ -99,7 +99,7 @@ def _of_frame(frame: Frame) -> dict[str, Any]:
     }
 
 
-def _of_step(sequence: ExportSequence, frame: Frame, next_frame: Frame) -> dict[str, Any]:
+def _collect_flow_arrays(sequence: ExportSequence, frame: Frame, next_frame: Frame) -> dict[str, Any]:
     """Returns the optical flow and scene flow from a frame to the next, also across the boundary of two clips."""
     view = frame.view
     flow = frame.flow

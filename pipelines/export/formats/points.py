@@ -19,7 +19,7 @@ MAX_ERROR_PX = 1.0
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Tracked:
+class SparsePointCloud:
     """A sparse point cloud as in COLMAP: N colored 3-D points and their M 2-D observations.
 
     The observations are sorted by frame, and given in pixels of the exported images.
@@ -33,7 +33,7 @@ class Tracked:
     error_px: Float64[np.ndarray, " M"]
 
 
-def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Tracked:
+def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> SparsePointCloud:
     """Builds a sparse point cloud of a clip's static scene, with the 2-D observations of each point.
 
     Points are unprojected from depth on a grid, and followed by optical flow while their reprojection error is small.
@@ -83,7 +83,7 @@ def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Tracked:
     kept = np.bincount(point, minlength=len(p_world)) > 1
     is_kept_observation = kept[point]
     new_number = np.cumsum(kept) - 1
-    return Tracked(
+    return SparsePointCloud(
         p_world=p_world[kept],
         color=color[kept],
         point=new_number[point[is_kept_observation]],

@@ -25,11 +25,11 @@ def write(sequence: ExportSequence, root: Path) -> None:
     """
     lines = [VIDEO.format(sequence.name)]
     size = np.tile(sequence.view.size[::-1], 2)
-    with writers.video(root / VIDEO.format(sequence.name), sequence) as append:
+    with writers.open_video(root / VIDEO.format(sequence.name), sequence) as append:
         for frame in sequence.frames(("rgb", "cameras")):
             append(frame.rgb)
             values = (*frame.intrinsics / size, 0, 0, *camera.invert(frame.world_from_cam)[:3].ravel())
-            lines.append(f"{round(1e6 * frame.number / sequence.fps)} {writers.numbers(values)}")
+            lines.append(f"{round(1e6 * frame.number / sequence.fps)} {writers.format_numbers(values)}")
     writers.new_file(root / POSES.format(sequence.name)).write_text("".join(f"{line}\n" for line in lines), "utf-8")
 
 

@@ -13,14 +13,14 @@ from . import colmap, nerfstudio, writers
 
 def write(sequence: ExportSequence, folder: Path) -> None:
     """Writes the labels that the sequence has."""
-    nerfstudio.write_frames(sequence, (_with_labels_written(frame, folder) for frame in sequence.frames()), folder)
+    nerfstudio.write_frames(sequence, (_write_label_files(frame, folder) for frame in sequence.frames()), folder)
     if sequence.has("cameras"):
         colmap.write_model(sequence, folder)
         colmap.note_fixed_camera(sequence)
     upgrade.copy_old_folders(folder)
 
 
-def _with_labels_written(frame: Frame, folder: Path) -> Frame:
+def _write_label_files(frame: Frame, folder: Path) -> Frame:
     """Writes a frame's depth (EXR), optical flow (.flo) and instance IDs (PNG), and returns the frame unchanged."""
 
     def path(label: str, ending: str) -> Path:
@@ -31,5 +31,5 @@ def _with_labels_written(frame: Frame, folder: Path) -> Frame:
     if (flow := frame.flow) is not None:
         cv2.writeOpticalFlow(str(path("flow", "flo")), flow)
     if frame.clip.motion is not None and frame.clip.motion.instances is not None:
-        path("instances", "png").write_bytes(writers.png(frame.instances.astype(np.uint16)))
+        path("instances", "png").write_bytes(writers.encode_png(frame.instances.astype(np.uint16)))
     return frame

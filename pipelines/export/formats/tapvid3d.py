@@ -37,7 +37,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
         is_moving[starts_here] = frame.dynamic[query_y[starts_here], query_x[starts_here]]
 
     cam_from_world = camera.invert(np.stack(poses))
-    p_cam = camera.transform(cam_from_world[:, None], _hold_lost(tracks))
+    p_cam = camera.transform(cam_from_world[:, None], _fill_lost_positions(tracks))
 
     # The layout has one set of intrinsics. Under it, each point keeps its pixel and its depth.
     intrinsics = np.stack(frame_intrinsics)[:, None]
@@ -94,7 +94,7 @@ def _describe_partial_tracks(
     return text
 
 
-def _hold_lost(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
+def _fill_lost_positions(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
     """Returns world positions in which a lost point stays where it was last known. Readers project every point."""
     num_frames, num_points = tracks.valid.shape
     known_frames = np.where(tracks.valid, np.arange(num_frames)[:, None], tracks.valid.argmax(0))

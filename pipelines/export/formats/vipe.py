@@ -34,7 +34,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
     classes = ()
     highest_value = 0
     with (
-        writers.video(path("rgb", ".mp4"), sequence) as append,
+        writers.open_video(path("rgb", ".mp4"), sequence) as append,
         zipfile.ZipFile(path("depth", ".zip"), "w") as depths,
         zipfile.ZipFile(path("mask", ".zip"), "w") as masks,
     ):
@@ -48,8 +48,8 @@ def write(sequence: ExportSequence, root: Path) -> None:
             half = depth.clip(max=np.finfo(np.float16).max).astype(np.float16)  # readers assume half floats
             depths.writestr(zipfile.ZipInfo(f"{frame.number:05d}.exr"), exr.write({"Z": half}))
 
-            mask = _mask(frame)
-            masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.png(mask))
+            mask = _encode_mask(frame)
+            masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.encode_png(mask))
             classes = frame.clip.motion.classes if frame.clip.motion else classes
             highest_value = max(highest_value, int(mask.max()))
 
@@ -67,7 +67,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
     path("mask", ".txt").write_text("".join(f"{value}: {phrase or 'object'}\n" for value, phrase in phrases), "utf-8")
 
 
-def _mask(frame: Frame) -> np.ndarray:
+def _encode_mask(frame: Frame) -> np.ndarray:
     ids = frame.instances
     values = np.select((ids > 0, frame.may_move, frame.sky), (ids + len(_FIRST_PHRASES) - 1, 2, 1))
     return values.astype(np.uint8 if values.max() < 256 else np.uint16)

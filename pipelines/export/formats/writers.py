@@ -25,7 +25,7 @@ def new_file(path: Path) -> Path:
 
 
 @contextmanager
-def video(path: Path, sequence: ExportSequence) -> Iterator[Callable[[np.ndarray], None]]:
+def open_video(path: Path, sequence: ExportSequence) -> Iterator[Callable[[np.ndarray], None]]:
     """Opens an H.264 video for writing, and yields a function that appends an RGB or gray frame.
 
     The color space is BT.601, which readers assume.
@@ -49,7 +49,7 @@ def video(path: Path, sequence: ExportSequence) -> Iterator[Callable[[np.ndarray
         container.mux(stream.encode(None))
 
 
-def png(image: np.ndarray) -> bytes:
+def encode_png(image: np.ndarray) -> bytes:
     """Encodes an RGB image, or one channel with 8 or 16 bits."""
     return cv2.imencode(".png", image[..., ::-1] if image.ndim == 3 else image)[1].tobytes()
 
@@ -58,5 +58,5 @@ def write_json(path: Path, value: Any) -> None:
     new_file(path).write_text(json.dumps(value, indent=1))
 
 
-def numbers(values: Iterable[Any]) -> str:
+def format_numbers(values: Iterable[Any]) -> str:
     return " ".join(f"{value:.9g}" for value in values)

@@ -24,25 +24,25 @@ from ...common import hub, upgrade
 from ...common.clip_filter import ALL_CLIPS, ClipFilter
 from ...engine import journal
 from ...maintain.publications import discard_unfinished
-from ..origin import Origin
+from ..origin import SourceDataset
 from ..withdrawal import withdraw_on_refusal
 from . import existing, plan
 from .content import Codec
-from .data_card import PREVIEWS, READER, Published
+from .data_card import PREVIEWS, READER, PublicationSummary
 from .shard_jobs import write_shards
 
 _PREVIEW_WIDTH = 960
 
 
-def describe(dataset_folder: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
+def describe(dataset_folder: str, dest: str, which: ClipFilter, codec: Codec) -> PublicationSummary:
     """Does a dry run of `publish`, and returns the statistics for the dataset card.
 
     Nothing is written, and the Hugging Face Hub is not contacted. Raises InputError if no clip passes the filters, or
     if `dest` holds another kind of output.
     """
-    origin = Origin(dataset_folder)
-    published = Published(dest=dest, codec=codec)
-    output.check(_local_folder(dataset_folder, dest), kinds.PUBLICATION, inputs=[origin.folder])
+    origin = SourceDataset(dataset_folder)
+    published = PublicationSummary(dest=dest, codec=codec)
+    output.check(_choose_output_folder(dataset_folder, dest), kinds.PUBLICATION, inputs=[origin.folder])
     for _ in plan.group_rows(origin, which, published):
         pass
     return published
@@ -58,7 +58,7 @@ def publish(
     redo: bool = False,
     workers: int | None = None,
     address: str | None = None,
-) -> Published:
+) -> PublicationSummary:
     """Writes or updates the shards, the card and the previews of a publication.
 
     New shards replace the old ones in one commit, together with the card. An interrupted call resumes when it is
@@ -77,10 +77,10 @@ def publish(
     Raises:
         InputError: If no clip is left, if `dest` holds other clips or a README.md of the user's, or if the hub refuses.
     """
-    origin = Origin(dataset_folder)
-    published = Published(dest=dest, codec=codec)
-    folder = _local_folder(dataset_folder, dest)
-    repository = hub.repository(dest, "dataset")
+    origin = SourceDataset(dataset_folder)
+    published = PublicationSummary(dest=dest, codec=codec)
+    folder = _choose_output_folder(dataset_folder, dest)
+    repository = hub.parse_repository(dest, "dataset")
 
     with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _discard_on_refusal(origin, folder):
         groups = _start_grouping(origin, which, published)
@@ -102,7 +102,7 @@ def publish(
     return published
 
 
-def raise_if_incomplete(published: Published) -> None:
+def raise_if_incomplete(published: PublicationSummary) -> None:
     """Lists the clips that failed, and raises InputError if there are any."""
     if not published.failures:
         return
@@ -121,7 +121,7 @@ def raise_if_incomplete(published: Published) -> None:
 
 
 @contextlib.contextmanager
-def _discard_on_refusal(origin: Origin, folder: str) -> Iterator[None]:
+def _discard_on_refusal(origin: SourceDataset, folder: str) -> Iterator[None]:
     """Cleans up after an earlier, interrupted `publish` if the `with` block raises InputError.
 
     It deletes the unfinished files that hold clips which have since been removed from the dataset.
@@ -134,13 +134,13 @@ def _discard_on_refusal(origin: Origin, folder: str) -> Iterator[None]:
         raise
 
 
-def _start_grouping(origin: Origin, which: ClipFilter, published: Published) -> Iterable[plan.RowGroup]:
+def _start_grouping(origin: SourceDataset, which: ClipFilter, published: PublicationSummary) -> Iterable[plan.RowGroup]:
     """Returns the rows of each shard lazily, but refuses at once if no clip is left, before any folder is made."""
     groups = plan.group_rows(origin, which, published)
     return itertools.chain([next(groups)], groups)
 
 
-def _check_update(target: Output, origin: Origin, *, is_for_hub: bool, redo: bool) -> None:
+def _check_update(target: Output, origin: SourceDataset, *, is_for_hub: bool, redo: bool) -> None:
     """Raises InputError if publishing would overwrite a user's file or, without `redo`, lose published data."""
     upgrade.check_card(target, hub.CARD)
     target.check_names([hub.CARD, READER, PREVIEWS])
@@ -154,7 +154,7 @@ def _check_update(target: Output, origin: Origin, *, is_for_hub: bool, redo: boo
 
 
 def _plan_shards(
-    target: Output, origin: Origin, groups: Iterable[plan.RowGroup], published: Published
+    target: Output, origin: SourceDataset, groups: Iterable[plan.RowGroup], published: PublicationSummary
 ) -> list[plan.PlannedShard]:
     """Plans one output shard for each group of clips, and shows a progress bar for large datasets."""
     plan_shard = functools.partial(plan.plan_shard, target, origin, published.codec)
@@ -167,7 +167,9 @@ def _plan_shards(
     return planned
 
 
-def _commit(target: Output, origin: Origin, shard_keys: list[str], published: Published, *, is_for_hub: bool) -> None:
+def _commit(
+    target: Output, origin: SourceDataset, shard_keys: list[str], published: PublicationSummary, *, is_for_hub: bool
+) -> None:
     """Switches a published dataset to the new shards in one atomic commit, and deletes all other shards.
 
     The same commit writes the dataset card, its preview image and the standalone reader script.
@@ -188,7 +190,7 @@ def _commit(target: Output, origin: Origin, shard_keys: list[str], published: Pu
     target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
 
 
-def _draw_previews(origin: Origin, rows: list[IndexRow]) -> bytes | None:
+def _draw_previews(origin: SourceDataset, rows: list[IndexRow]) -> bytes | None:
     """Draws the dataset card's preview JPEG, with one row of images per clip. Returns None if no clip can be read."""
     lines = []
     for row in rows:
@@ -202,7 +204,7 @@ def _draw_previews(origin: Origin, rows: list[IndexRow]) -> bytes | None:
     return cv2.imencode(".jpg", np.concatenate(lines)[..., ::-1], [cv2.IMWRITE_JPEG_QUALITY, 85])[1].tobytes()
 
 
-def _draw_preview(origin: Origin, row: IndexRow) -> np.ndarray:
+def _draw_preview(origin: SourceDataset, row: IndexRow) -> np.ndarray:
     """Draws the middle frame of a clip beside its depth and its dynamic pixels."""
     clip = read_kept(origin.shards, row, ("rgb", "depth.z", "motion.dynamic"))
     assert clip.depth and clip.motion  # noqa: PT018
@@ -215,12 +217,12 @@ def _draw_preview(origin: Origin, row: IndexRow) -> np.ndarray:
     return cv2.resize(line, (_PREVIEW_WIDTH, height), interpolation=cv2.INTER_AREA)
 
 
-def _local_folder(dataset_folder: str, dest: str) -> str:
+def _choose_output_folder(dataset_folder: str, dest: str) -> str:
     """Returns the folder that `publish` writes: `dest` itself or, for the Hub, an upload folder inside the dataset.
 
     Raises InputError if a dataset for the Hub is in a bucket, or is only a partial copy.
     """
-    if (repository := hub.repository(dest, "dataset")) is None:
+    if (repository := hub.parse_repository(dest, "dataset")) is None:
         return dest
 
     if files.is_remote(dataset_folder):

@@ -33,7 +33,7 @@ _ARRAYS = {
 
 
 @dataclass(kw_only=True)
-class Published:
+class PublicationSummary:
     """The statistics of a published dataset, from which its Hugging Face dataset card is written."""
 
     dest: str
@@ -96,7 +96,7 @@ class Published:
     @property
     def card(self) -> str:
         """Renders the README.md of the dataset, with the YAML metadata that the Hugging Face Hub reads."""
-        repository = hub.repository(self.dest, "dataset")
+        repository = hub.parse_repository(self.dest, "dataset")
         configs = {name: [] for name in self.tables.values()}
         for name, split in sorted(self.splits, key=lambda pair: (pair[1] != "train", pair)):
             configs[name].append({"split": split, "path": f"shards/{_prefix(name, split)}-0*.tar"})
@@ -129,7 +129,7 @@ Plain arrays take about ten times as much.
 
 ## Load it
 
-{_usage(self, first_split, repository)}
+{_render_usage(self, first_split, repository)}
 
 ## Units
 
@@ -180,7 +180,7 @@ def _prefix(name: str, split: str) -> str:
     return name if split == "train" else f"{name}-{split}"
 
 
-def _usage(published: Published, split: str, repository: str | None) -> str:
+def _render_usage(published: PublicationSummary, split: str, repository: str | None) -> str:
     """Renders the dataset card's examples, which load the clips with `datasets` and with `webdataset`."""
     labels = next(iter(published.tables))
     reader = f'"{READER}"'

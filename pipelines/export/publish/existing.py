@@ -8,13 +8,13 @@ from ....shared.output import Output, RecordEntry
 from ....shared.shards import absent, current
 from ....shared.shards.read_ahead import map_ahead
 from ....shared.shards.row_types import IndexRow
-from ..origin import Origin, has_index
+from ..origin import SourceDataset, has_index
 from ..provenance import ABSENT_SELECTION, ABSENT_SHARD, OTHER_DATASET
 from ..report import REDO_ADVICE
 from .content import without_paths
 
 
-def check_same_clips(target: Output, origin: Origin) -> None:
+def check_same_clips(target: Output, origin: SourceDataset) -> None:
     """Raises InputError if publishing would delete an unrelated dataset, or clips that a partial copy lacks.
 
     Datasets are related if they share a clip ID, a video checksum or a video path. Any one is enough, because
@@ -41,7 +41,7 @@ def check_same_clips(target: Output, origin: Origin) -> None:
         )
 
 
-def check_same_labels(target: Output, origin: Origin) -> None:
+def check_same_labels(target: Output, origin: SourceDataset) -> None:
     """Raises InputError if another dataset was published here, with labels that this dataset does not have."""
     publisher = target.results.get("card", RecordEntry()).facts.get("dataset")  # earlier releases did not record it
     if publisher is None or origin.has_identity(publisher):
@@ -58,7 +58,7 @@ def check_same_labels(target: Output, origin: Origin) -> None:
         raise InputError(f"{target.folder}: was not updated, because {OTHER_DATASET}, {REDO_ADVICE}.")
 
 
-def check_inputs(target: Output, origin: Origin) -> None:
+def check_inputs(target: Output, origin: SourceDataset) -> None:
     """Raises InputError if publishing again would lose metadata, because a shard index or the selection is missing.
 
     The index holds corrected captions and licences, and the selection of `curate` holds the splits.

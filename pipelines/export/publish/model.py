@@ -26,7 +26,7 @@ from ....train.config.model import SHIPPED
 from ....train.data import sample
 from ....train.models import integrity, upgrade, world_model
 from ....train.run.checkpoint import export, lineage, record
-from ....train.run.checkpoint.lineage import Licensed
+from ....train.run.checkpoint.lineage import LicenceCounts
 from ....train.run.checkpoint.record import Ancestry, EarlierRun, TrainingHistory
 from ...common import hub
 from . import model_licence
@@ -55,7 +55,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     Raises:
         InputError: If one of the model's files is missing or damaged.
     """
-    repository = hub.repository(dest, "model")
+    repository = hub.parse_repository(dest, "model")
     if not repository:
         output.check(dest, kinds.MODEL, inputs=[run])
 
@@ -66,10 +66,10 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
 
-    with _in_todays_layout(folder) as model:
+    with _open_in_current_layout(folder) as model:
         ancestry, clips = lineage.find_licences(history, run_folder)
-        licence = model_licence.of_base(model, ancestry)
-        card = _card(model, history, clips, ancestry, licence, Path(dest).name, repository)
+        licence = model_licence.find_inherited_licence(model, ancestry)
+        card = _render_model_card(model, history, clips, ancestry, licence, Path(dest).name, repository)
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
 
@@ -104,10 +104,10 @@ def _copy(path: Path, to: BinaryIO) -> None:
         shutil.copyfileobj(file, to)
 
 
-def _card(
+def _render_model_card(
     model: Path,
     history: TrainingHistory,
-    clips: Licensed,
+    clips: LicenceCounts,
     ancestry: Ancestry,
     licence: Licence,
     folder: str,
@@ -140,11 +140,11 @@ scene flow and a motion mask. It was trained with worldreel from `{base}`, for {
 ## Use it
 
 ```bash
-{_commands(repository)}
+{_render_shell_example(repository)}
 ```
 
 This generates the video with all labels, and a page that shows it in 3-D.
-{_in_diffusers(index, recipe, repository) if index.exists() else ""}
+{_render_diffusers_example(index, recipe, repository) if index.exists() else ""}
 ## What it was trained on
 
 {_describe_run(history.describe(), clips)}
@@ -157,14 +157,14 @@ This generates the video with all labels, and a page that shows it in 3-D.
 """
 
 
-def _commands(repository: str | None) -> str:
+def _render_shell_example(repository: str | None) -> str:
     generate = f'worldreel generate {repository or "."} new --image {_IMAGE} --prompt "{_PROMPT}"'
     if repository:
         return f"hf download {repository} {_IMAGE} --local-dir .\n{generate}"
     return f"{generate}  # in this folder"
 
 
-def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
+def _render_diffusers_example(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
     """Renders the section of the model card that shows how to run the model with diffusers alone."""
     size = recipe.sizes[-1]
     model = load(ModelConfig, index.with_name("model.yaml"))
@@ -204,7 +204,7 @@ made = pipeline(
 """
 
 
-def _describe_run(steps: list[str], clips: Licensed) -> str:
+def _describe_run(steps: list[str], clips: LicenceCounts) -> str:
     """Renders the model card's summary of a training run: its history, and a table of its videos' licences."""
     licences = Counter[str]()
     for group in filter(None, clips):
@@ -222,7 +222,7 @@ def _describe_earlier_run(run: EarlierRun) -> str:
     return f"\n### Before that: {as_markdown(run.model)}\n\n{_describe_run(run.steps, run.clips)}\n"
 
 
-def _describe_restrictions(clips: Licensed) -> str:
+def _describe_restrictions(clips: LicenceCounts) -> str:
     """Renders the model card's warning about non-commercial training data, or "" if all of it allows commercial use."""
     reasons = Counter[str]()
     for group in filter(None, clips):
@@ -236,7 +236,7 @@ def _describe_restrictions(clips: Licensed) -> str:
 
 
 @contextmanager
-def _in_todays_layout(folder: Path) -> Iterator[Path]:
+def _open_in_current_layout(folder: Path) -> Iterator[Path]:
     """Yields a model's folder. A model in the layout of an earlier release is converted to a temporary folder first."""
     if not upgrade.has_old_layout(folder):
         yield folder

@@ -42,7 +42,7 @@ class Licence:
         )
 
 
-def of_base(model: Path, ancestry: Ancestry) -> Licence:
+def find_inherited_licence(model: Path, ancestry: Ancestry) -> Licence:
     """Returns the licence that a model inherits from the base model at the start of its fine-tuning history."""
     texts = snapshot.read_licences(model)
     name = ancestry.licence

@@ -8,12 +8,12 @@ from typing import cast
 from ....shared.output import Output
 from ....shared.shards import current
 from ....shared.shards.row_types import IndexRow
-from ...common.clip_filter import ClipFilter, why_none
-from ..origin import Origin
+from ...common.clip_filter import ClipFilter, describe_left_out
+from ..origin import SourceDataset
 from ..request import NoClipPasses
 from . import content
 from .content import Codec
-from .data_card import Published
+from .data_card import PublicationSummary
 from .staged_rows import PlannedClip, encode_rows
 
 CLIPS_PER_SHARD = 256
@@ -39,7 +39,7 @@ class PlannedShard:
     pixels_to_convert: int = 0
 
 
-def group_rows(origin: Origin, which: ClipFilter, published: Published) -> Iterator[RowGroup]:
+def group_rows(origin: SourceDataset, which: ClipFilter, published: PublicationSummary) -> Iterator[RowGroup]:
     """Divides the clips to publish into shards, and yields each shard's base name with its index rows.
 
     The clips of a shard have the same split and the same kinds of labels. Each clip is counted in `published`.
@@ -60,11 +60,11 @@ def group_rows(origin: Origin, which: ClipFilter, published: Published) -> Itera
             yield stem, unfilled_shards.pop(stem)
 
     if not published.clips:
-        raise NoClipPasses(f"{origin.out}: no clip can be published ({why_none(published.left_out)})")
+        raise NoClipPasses(f"{origin.out}: no clip can be published ({describe_left_out(published.left_out)})")
     yield from unfilled_shards.items()
 
 
-def plan_shard(target: Output, origin: Origin, codec: Codec, group: RowGroup) -> PlannedShard:
+def plan_shard(target: Output, origin: SourceDataset, codec: Codec, group: RowGroup) -> PlannedShard:
     """Plans one shard of a published dataset, and writes its index rows to a temporary file for the workers.
 
     If an earlier command has already written the same shard, the plan has no clips.

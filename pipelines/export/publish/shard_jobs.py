@@ -18,9 +18,9 @@ from ....shared.shards import current
 from ...engine.cpu_workers import CpuWorkers, make_task
 from ...engine.tasks import Done, Failure, Task
 from ...maintain.publications import conversions_folder
-from ..origin import Origin
+from ..origin import SourceDataset
 from . import existing, plan
-from .data_card import Published
+from .data_card import PublicationSummary
 from .plan import PlannedShard
 from .staged_rows import PlannedClip, read_rows
 from .worker import PublishArguments, Publisher, conversion_name
@@ -32,9 +32,9 @@ _MAX_INLINE_PIXELS = 4_000_000
 
 def write_shards(
     target: Output,
-    origin: Origin,
+    origin: SourceDataset,
     planned: list[PlannedShard],
-    published: Published,
+    published: PublicationSummary,
     *,
     workers: int | None,
     address: str | None,
@@ -140,7 +140,7 @@ class _ShardJob:
         }
         return make_task(f"{step} {self.name} {clips[0].id}", arguments, num_clips=num_counted)
 
-    def report_failures(self, published: Published) -> None:
+    def report_failures(self, published: PublicationSummary) -> None:
         """Adds the shard's failed clips to the summary, and subtracts the unpublished ones from its statistics."""
         published.failures |= dict(sorted(self.failures.items()))
         published.carried_over.update(self.published_tars)

@@ -53,7 +53,9 @@ def link_instances(motions: Iterable[Motion | None], flow_after: Callable[[int],
         # Match the masks greedily, beginning with the highest IoU.
         if last_ids is not None:
             first_ids = _find_first_masks(motion.instances)
-            for iou, shot_id, clip_id in sorted(_overlaps(last_ids, first_ids, flow_after(index - 1)), reverse=True):
+            for iou, shot_id, clip_id in sorted(
+                _measure_overlaps(last_ids, first_ids, flow_after(index - 1)), reverse=True
+            ):
                 names = {shot_classes[shot_id - 1], clip_classes[clip_id - 1]} - {""}
                 min_iou = MIN_IOU_ACROSS_CLASSES if len(names) > 1 else MIN_IOU
                 if iou >= min_iou and not id_table[clip_id] and shot_id not in id_table:
@@ -79,7 +81,7 @@ def _find_first_masks(ids: Int32[np.ndarray, "T H W"]) -> IdMap:
     return first_ids
 
 
-def _overlaps(last_ids: IdMap, first_ids: IdMap, flow: Flow) -> Iterator[tuple[float, int, int]]:
+def _measure_overlaps(last_ids: IdMap, first_ids: IdMap, flow: Flow) -> Iterator[tuple[float, int, int]]:
     """Warps one frame's instance masks to the next frame, and yields (IoU, old ID, new ID) for each overlap."""
     origins = camera.pixel_centers(*first_ids.shape).numpy() + flow.backward[0]
     before = sample_nearest(last_ids, origins.reshape(-1, 2))

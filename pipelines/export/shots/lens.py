@@ -14,7 +14,7 @@ from jaxtyping import Float, Float32, Float64, UInt8
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Flow
 from ....shared.geometry import distortion
-from ....shared.labels.tracks.surfaces import Corners
+from ....shared.labels.tracks.surfaces import BilinearCorners
 from ....shared.source_map import Size, SourceMap
 
 Intrinsics = Float64[np.ndarray, " 4"]
@@ -62,7 +62,7 @@ class Undistortion:
 
     def straighten_points(self, uv: Float[np.ndarray, "N 2"]) -> Float[np.ndarray, "N 2"]:
         """Does what `undistort_pixels` does, but many times faster, because it interpolates a table."""
-        corners = Corners.around(uv.astype(np.float32), *self._size)
+        corners = BilinearCorners.around(uv.astype(np.float32), *self._size)
         return uv + corners.mean(corners.read(self._offsets))
 
     def apply(self, clip: AnnotatedClip) -> AnnotatedClip:

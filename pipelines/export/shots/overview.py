@@ -33,7 +33,7 @@ def join_tracks(parts: Sequence[tuple[int, Tracks]], num_frames: int, stride: in
     return Tracks(p_world=p_world, visible=visible, valid=valid, source=tracker.SOURCE)
 
 
-def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
+def make_overview(shot: Shot, max_frames: int) -> AnnotatedClip:
     """Concatenates a shot's clips into one clip for the 3-D viewer, subsampled to at most `max_frames` frames.
 
     Optical flow still leads to the next frame of the full shot, and is 0 between clips. Scene flow is scaled to the
@@ -47,7 +47,7 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
         if (tracks := tracker.find_trails(clip)) is not None:
             trails.append((start, tracks))
         kept_frames = np.arange(-start % stride, len(clip.rgb), stride)
-        samples.append({name: array[kept_frames] for name, array in _per_frame(clip).items()})
+        samples.append({name: array[kept_frames] for name, array in _collect_frame_arrays(clip).items()})
         start += len(clip.rgb)
 
     arrays = {name: np.concatenate([sample.pop(name) for sample in samples]) for name in list(samples[0])}
@@ -78,7 +78,7 @@ def overview(shot: Shot, max_frames: int) -> AnnotatedClip:
     )
 
 
-def _per_frame(clip: AnnotatedClip) -> dict[str, np.ndarray]:
+def _collect_frame_arrays(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     """Returns a clip's frames and labels by name, as arrays with one entry for each frame.
 
     Missing labels, and the flow of the last frame, are filled with zeros.

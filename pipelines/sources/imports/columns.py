@@ -70,10 +70,10 @@ class PoseColumns:
         if _normalize(column) not in _FILE_COLUMNS:
             return False
         if column not in self._names_label_files:
-            self._names_label_files[column] = self._examine(column)
+            self._names_label_files[column] = self._holds_pose_files(column)
         return self._names_label_files[column]
 
-    def _examine(self, column: str) -> bool:
+    def _holds_pose_files(self, column: str) -> bool:
         """Checks by its first cells whether a column names camera pose files, and warns about other files."""
         cells = (row.cells[column] for row in self._read_rows() if isinstance(row, tables.Row) and column in row.cells)
         paths = [cell for cell in itertools.islice(cells, _CELLS_EXAMINED) if isinstance(cell, str)]

@@ -18,7 +18,7 @@ _REQUESTS = 32
 _FILES_EXAMINED = 8
 
 
-def complete(entries: Iterator[Entry]) -> Iterator[Entry]:
+def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
     """Adds metadata to the entries of videos that come with a file of cameras or depth from another tool.
 
     Each gets the files' stamps (hashes of size and modification time) and the signed URL, if there is one. Files from

@@ -43,7 +43,7 @@ class ExportRecords:
         first_clip_id = name.partition("-")[0]
         uri = f"{descriptions}/{first_clip_id}.json"
         # If a shot was split, its later sequences are in the description of the first one.
-        sequences = _read(uri) if files.exists(uri) else self._read_all(descriptions)
+        sequences = _read_export_metadata(uri) if files.exists(uri) else self._read_all(descriptions)
         return sequences.get(name)
 
     def describe(self, entry: Entry) -> Entry:
@@ -74,13 +74,13 @@ def _read_all(folder: str) -> dict[str, ExportedSequence]:
     sequences = {}
     for uri in files.list_files(folder, (".json",)):
         try:
-            sequences |= _read(uri)
+            sequences |= _read_export_metadata(uri)
         except InputError:  # the folder may be a user's own
             continue
     return sequences
 
 
-def _read(uri: str) -> dict[str, ExportedSequence]:
+def _read_export_metadata(uri: str) -> dict[str, ExportedSequence]:
     """Parses a JSON file of `worldreel export`, and returns the metadata of each exported sequence by its name."""
     sequences = {}
     with reading.expect(uri, "a record of `worldreel export`"):

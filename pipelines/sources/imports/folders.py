@@ -75,7 +75,7 @@ def _list_npz(root: str, left_out: LeftOut) -> Iterator[Entry]:
     An intermediate result of MegaSaM or Depth Anything 3 is skipped if the complete result exists too.
     """
     stamp_by_uri = dict(files.list_stamped(root, (".npz",), _without_record, left_out.add))
-    superseded = [uri for uri in stamp_by_uri if any(better in stamp_by_uri for better in _better_results(uri))]
+    superseded = [uri for uri in stamp_by_uri if any(better in stamp_by_uri for better in _superseding_uris(uri))]
     for uri in superseded:
         left_out.add(uri, _SUPERSEDED)
         del stamp_by_uri[uri]
@@ -94,7 +94,7 @@ def _without_record(folder: str, names: Collection[str]) -> list[str]:
     return [name for name in names if name.rstrip("/") != record.FOLDER]
 
 
-def _better_results(uri: str) -> list[str]:
+def _superseding_uris(uri: str) -> list[str]:
     """Returns the paths at which a more complete version of this npz file may exist.
 
     MegaSaM's final result supersedes its `_droid.npz`, and Depth Anything 3's `npz` supersedes its `mini_npz`, which

@@ -28,7 +28,7 @@ _MAX_ROWS = 30_000
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Comparison:
+class PatchComparison:
     """Compares the color patches of tracked points in one frame (`found`) with those in their query frames (`wanted`).
 
     It tells whether a point still looks the same, and by how much its track has drifted.
@@ -68,7 +68,7 @@ class Comparison:
         return shift[..., 0], variance * np.trace(remaining, axis1=1, axis2=2) / 2
 
 
-class Appearance:
+class PatchTemplates:
     """Stores the color patch around each tracked point in its query frame, as a template to match in other frames.
 
     Only the pixels of a patch that show the same object as the point get a weight.
@@ -90,10 +90,10 @@ class Appearance:
         self._weights[points] = is_same_object / is_same_object.sum(1, keepdims=True).clip(min=1)
         self._pixel_sizes[points] = z / self._surfaces.intrinsics[t, 0]
 
-    def compare(self, t: int, points: Int[np.ndarray, " N"], uv: Pixels, z: Values) -> Comparison:
+    def compare(self, t: int, points: Int[np.ndarray, " N"], uv: Pixels, z: Values) -> PatchComparison:
         zoom = self._pixel_sizes[points] * self._surfaces.intrinsics[t, 0] / z
         patches = self._sample(t, uv, zoom)
-        return Comparison(wanted=self._patches[points], found=patches, weights=self._weights[points], zoom=zoom)
+        return PatchComparison(wanted=self._patches[points], found=patches, weights=self._weights[points], zoom=zoom)
 
     def _sample(self, t: int, uv: Pixels, zoom: Values) -> Patches:
         x, y = (uv[:, axis, None] - camera.CENTER + zoom[:, None] * _OFFSETS[:, axis] for axis in (0, 1))

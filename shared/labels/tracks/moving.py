@@ -6,8 +6,8 @@ import numpy as np
 from jaxtyping import Int
 
 from ...clip import Tracks
-from .appearance import Appearance
-from .neighbors import Neighbors
+from .appearance import PatchTemplates
+from .neighbors import NeighborMotion
 from .surfaces import STATIC, Mask, Owners, Points, Surfaces
 
 Indices = Int[np.ndarray, " N"]
@@ -20,7 +20,7 @@ _REAPPEARS = 0.02
 """The largest relative difference between a carried point's depth and that of the surface on which it is seen again."""
 
 
-class Follower:
+class MovingPointTracker:
     """Tracks points on objects from frame to frame by optical flow, and by their neighbors where the flow fails.
 
     It extends `tracks` in place. At the start, each track is valid only in its query frame `first`, or in none.
@@ -34,8 +34,8 @@ class Follower:
         self._is_wanted = tracks.valid.any(0) & (owners != STATIC)
         self._variance = np.zeros(len(first), np.float32)
         """How far each point may have drifted from its query, in square pixels."""
-        self._neighbors = Neighbors(surfaces)
-        self._appearance = Appearance(surfaces, len(first))
+        self._neighbors = NeighborMotion(surfaces)
+        self._appearance = PatchTemplates(surfaces, len(first))
         for t in np.unique(first[self._is_wanted]).tolist():
             points = np.flatnonzero(self._is_wanted & (first == t))
             self._appearance.remember(t, points, tracks.p_world[t, points], owners[points])
@@ -59,7 +59,7 @@ class Follower:
             num_carried = (num_carried + 1) * has_no_flow
             is_carried = has_no_flow & (num_carried <= MAX_CARRIED)
             if is_carried.any():
-                self._carry(t, later, np.flatnonzero(is_carried))
+                self._follow_neighbors(t, later, np.flatnonzero(is_carried))
 
     def _follow_flow(self, t: int, later: int, points: Indices) -> None:
         """Extends tracks from frame `t` to the adjacent frame `later` by optical flow, and corrects their drift.
@@ -80,7 +80,7 @@ class Follower:
         p_world = self._surfaces.unproject(later, uv + shift, z)
         self._extend(later, points[comparison.is_alike], p_world[comparison.is_alike], True)
 
-    def _carry(self, t: int, later: int, points: Indices) -> None:
+    def _follow_neighbors(self, t: int, later: int, points: Indices) -> None:
         """Extends tracks that have no usable flow to the frame `later`, by the motion of nearby points of their object.
 
         A point becomes visible again if it lands on its object at the right depth, and looks as in its query frame.

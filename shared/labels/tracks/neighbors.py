@@ -32,7 +32,7 @@ class _Sample:
     """Their positions in the two adjacent frames; NaN where flow does not lead there."""
 
 
-class Neighbors:
+class NeighborMotion:
     """Predicts the motion of a tracked point that is occluded, or whose flow fails, from nearby points of its object.
 
     The neighbors are pixels, not other tracks, so that no track depends on which others were asked for.
@@ -40,7 +40,7 @@ class Neighbors:
 
     def __init__(self, surfaces: Surfaces) -> None:
         self._surfaces = surfaces
-        self._sample = functools.cache(functools.partial(_take_sample, surfaces))
+        self._sample = functools.cache(functools.partial(_sample_object_points, surfaces))
 
     def carry(self, t: int, later: int, p_world: Points, before: Points, owners: Owners) -> Points:
         """Moves points from frame `t` to the adjacent frame `later`, by a rigid motion fitted to their neighbors.
@@ -79,7 +79,7 @@ class Neighbors:
         return carried
 
 
-def _take_sample(surfaces: Surfaces, t: int) -> _Sample:
+def _sample_object_points(surfaces: Surfaces, t: int) -> _Sample:
     """Samples random 3-D points on each object of frame `t`, and follows their flow into both adjacent frames."""
     owners = surfaces.owners[t]
     index = np.flatnonzero((owners != STATIC) & (owners != OVERLAY) & surfaces.has_depth[t])

@@ -30,14 +30,14 @@ _NEAR = 1e-6
 
 
 @dataclass(frozen=True)
-class Corners:
+class BilinearCorners:
     """Interpolates maps bilinearly at N positions, and can ignore some of the four pixels around each position."""
 
     index: Int[np.ndarray, "4 N"]
     weights: Float32[np.ndarray, "4 N"]
 
     @classmethod
-    def around(cls, uv: Pixels, height: int, width: int) -> "Corners":
+    def around(cls, uv: Pixels, height: int, width: int) -> "BilinearCorners":
         """Finds the four pixels around each position, and their bilinear weights.
 
         Positions are clamped to the image.
@@ -55,8 +55,8 @@ class Corners:
         """Reads a map at the four pixels around each position, into an array of the shape (4, N, ...)."""
         return image.reshape(-1, *image.shape[2:]).take(self.index, axis=0)
 
-    def only(self, wanted: Bool[np.ndarray, "4 N"]) -> "Corners":
-        return Corners(self.index, self.weights * wanted)
+    def only(self, wanted: Bool[np.ndarray, "4 N"]) -> "BilinearCorners":
+        return BilinearCorners(self.index, self.weights * wanted)
 
     @property
     def share(self) -> Values:
@@ -69,7 +69,7 @@ class Corners:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Step:
+class FlowStep:
     """The pixel positions and depths to which optical flow takes some points in an adjacent frame."""
 
     uv: Pixels
@@ -84,7 +84,7 @@ class Surfaces:
     """Looks up a clip's depth, object IDs and flow for point tracking. Raises InputError if a label is missing."""
 
     def __init__(self, clip: AnnotatedClip) -> None:
-        if missing := find_missing(clip):
+        if missing := find_missing_label(clip):
             raise InputError(f"clip {clip.id}: has no {missing}, which tracks are derived from")
         assert clip.cameras is not None
         assert clip.motion is not None
@@ -125,20 +125,20 @@ class Surfaces:
         """Looks up the depth of frame `t` at flat pixel indices. Invalid depth is 0."""
         return self._z[t].take(index) * self.has_depth[t].take(index)
 
-    def corners_on(self, t: int, uv: Pixels, owners: Owners) -> Corners:
+    def corners_on(self, t: int, uv: Pixels, owners: Owners) -> BilinearCorners:
         """Finds the pixels around each position that show the point's own object and have depth."""
-        corners = Corners.around(uv, *self.size)
+        corners = BilinearCorners.around(uv, *self.size)
         shown = corners.read(self.owners[t])
         # Without an instance, the mask of an object comes and goes.
         is_own = (shown == owners) | ((owners == UNNAMED) & (shown == STATIC))
         return corners.only(is_own & corners.read(self.has_depth[t]) & self.is_inside(uv))
 
-    def corners_at_depth(self, t: int, uv: Pixels, z: Values, owners: Owners) -> Corners:
+    def corners_at_depth(self, t: int, uv: Pixels, z: Values, owners: Owners) -> BilinearCorners:
         """Finds the pixels around each position that show the point's own object at about the depth `z`."""
         corners = self.corners_on(t, uv, owners)
         return corners.only(np.abs(self.depth(t, corners.index) - z) < SAME_SURFACE * z)
 
-    def follow_flow(self, t: int, later: int, p_world: Points, owners: Owners) -> Step:
+    def follow_flow(self, t: int, later: int, p_world: Points, owners: Owners) -> FlowStep:
         """Follows the optical flow of visible points from frame `t` to the adjacent frame `later`.
 
         `owners` has each point's object ID. Only pixels of the point's own surface are interpolated, so that it is not
@@ -156,7 +156,7 @@ class Surfaces:
         end = self.corners_on(later, uv + step, owners)
         errors = end.read(reverse_flow) + step
         end = end.only(errors[..., 0] ** 2 + errors[..., 1] ** 2 < CYCLE_PX**2)
-        return Step(
+        return FlowStep(
             uv=uv + step,
             z=end.mean(self.depth(later, end.index)),
             error_px=np.hypot(*end.mean(errors).T),
@@ -164,7 +164,7 @@ class Surfaces:
         )
 
 
-def find_missing(clip: AnnotatedClip) -> str:
+def find_missing_label(clip: AnnotatedClip) -> str:
     """Returns the name of a label that point tracking needs and the clip lacks, or "" if nothing is missing."""
     geometry = clip.depth or clip.points
     if geometry is None or not geometry.valid.any():

@@ -5,9 +5,9 @@ from numpy.typing import ArrayLike
 
 from ...clip import AnnotatedClip, Tracks
 from . import resting
-from .moving import Follower
+from .moving import MovingPointTracker
 from .queries import Queries, check_queries, choose_queries
-from .surfaces import OVERLAY, STATIC, UNNAMED, Mask, Owners, Points, Surfaces, find_missing
+from .surfaces import OVERLAY, STATIC, UNNAMED, Mask, Owners, Points, Surfaces, find_missing_label
 
 SOURCE = "derived"
 TRAILS = 64
@@ -38,7 +38,7 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
     )
 
     query_frames = queries[:, 0].astype(np.intp)
-    p_world, owners, is_known = _locate(surfaces, queries)
+    p_world, owners, is_known = _unproject_queries(surfaces, queries)
     at_query = query_frames[is_known], np.flatnonzero(is_known)
     tracks.p_world[at_query] = p_world[is_known]
     tracks.valid[at_query] = tracks.visible[at_query] = True
@@ -48,7 +48,7 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
     # Without an instance mask, an object that rests in the query frame is labeled like the background.
     is_suspect = (owners == STATIC) & at_rest.may_have_moved
     if clip.flow is not None:
-        follower = Follower(surfaces, tracks, query_frames, np.where(is_suspect, UNNAMED, owners))
+        follower = MovingPointTracker(surfaces, tracks, query_frames, np.where(is_suspect, UNNAMED, owners))
         follower.follow(1)
         follower.follow(-1)
 
@@ -63,10 +63,10 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
 
 def find_trails(clip: AnnotatedClip) -> Tracks | None:
     """Tracks a few points on dynamic objects for a viewer. Returns None if the clip lacks a required label."""
-    return None if find_missing(clip) else track(clip, choose_queries(clip, scene=0, moving=TRAILS))
+    return None if find_missing_label(clip) else track(clip, choose_queries(clip, scene=0, moving=TRAILS))
 
 
-def _locate(surfaces: Surfaces, queries: Queries) -> tuple[Points, Owners, Mask]:
+def _unproject_queries(surfaces: Surfaces, queries: Queries) -> tuple[Points, Owners, Mask]:
     """Unprojects the start points of tracks, given as rows of (frame, x, y).
 
     Returns their world positions, their object IDs, and a mask of those that have depth and are not on an overlay.

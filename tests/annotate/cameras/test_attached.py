@@ -6,12 +6,12 @@ from functools import cache
 import numpy as np
 import pytest
 
-from tests.annotate.cameras.test_flow_ba import labeled, off_path
+from tests.annotate.cameras.test_flow_ba import labeled, path_error
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
-from worldreel.annotate.datasets.synthetic.raycast import Body, annotated, cast, centers, poses
+from worldreel.annotate.datasets.synthetic.raycast import Body, build_annotated_clip, cast, centers, poses
 from worldreel.annotate.instances.tracking import iou
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
@@ -49,7 +49,9 @@ def rendered(objects: str, kind: str) -> AnnotatedClip:
     carried = [replace(one, stage_from_body=cameras @ one.stage_from_body) for one in OBJECTS[objects]]
     world = replace(world, stage_from_cam=cameras, bodies=(*furniture, *carried))
     hits = [cast(world, t, centers(*SIZE)) for t in range(FRAMES)]
-    return annotated(world, hits, scene.record(scene.render(world, *SIZE)), name=objects, source=objects, caption="")
+    return build_annotated_clip(
+        world, hits, scene.record(scene.render(world, *SIZE)), name=objects, source=objects, caption=""
+    )
 
 
 def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
@@ -75,7 +77,7 @@ def test_camera_motion_is_recovered_despite_a_car_hood_or_selfie_face_in_view(
 
     assert set(cameras.flags) <= {"focal_weak", "low_parallax"}
     assert rotation_deg(cameras.world_from_cam, clip.cameras.world_from_cam).max() < 1
-    assert off_path(cameras, clip.cameras) < 0.06
+    assert path_error(cameras, clip.cameras) < 0.06
 
 
 def test_car_hood_is_labeled_as_moving_even_if_the_motion_network_misses_it() -> None:

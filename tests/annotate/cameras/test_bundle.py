@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from worldreel.annotate.cameras import bundle, epipolar, estimate, keyframes
-from worldreel.annotate.cameras.bundle import Depths, Problem, SchurSparsity, Solve, State
+from worldreel.annotate.cameras.bundle import DepthBlocks, Problem, SchurSparsity, SolverSettings, State
 
 EDGES = torch.tensor([(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)])
 
@@ -39,7 +39,7 @@ def problem(state: State) -> Problem:
     return Problem(**{**vars(blank), "target": projected + 0.1 * torch.randn_like(projected)})
 
 
-def moved(state: State, step: torch.Tensor, depth_step: torch.Tensor) -> State:
+def apply_update(state: State, step: torch.Tensor, depth_step: torch.Tensor) -> State:
     """Applies a camera and depth update to a state, independently of the solver's own implementation."""
     update = torch.linalg.matrix_exp(bundle.cross_matrix(step[:-1].view(-1, 7)[:, 3:6]))
     shift = step[:-1].view(-1, 7)[:, :3]
@@ -58,7 +58,7 @@ def jacobian(problem: Problem, state: State) -> torch.Tensor:
 
     def residual(unknowns: torch.Tensor) -> torch.Tensor:
         depth = unknowns[7 * num_keys + 1 :].view(num_keys, num_points)
-        return bundle.predict(problem, moved(state, unknowns[: 7 * num_keys + 1], depth)).residual.flatten()
+        return bundle.predict(problem, apply_update(state, unknowns[: 7 * num_keys + 1], depth)).residual.flatten()
 
     eye = 1e-6 * torch.eye(count, dtype=torch.float64)
     return torch.stack([(residual(-e) - residual(e)) / 2e-6 for e in eye], 1)
@@ -70,7 +70,7 @@ def dense_weight(problem: Problem, state: State, sigma: float) -> torch.Tensor:
     return weight[:, None].expand(-1, 2, -1).flatten()
 
 
-def mixed(depths: Depths) -> torch.Tensor:
+def mixed(depths: DepthBlocks) -> torch.Tensor:
     """Expands the sparse camera-depth block of the normal equations to a dense M x K N matrix."""
     num_keys, width, num_points = depths.mixed.shape
     full = torch.zeros(7 * num_keys + 2, num_keys, num_points, dtype=torch.float64)
@@ -154,11 +154,19 @@ def test_bundle_adjustment_recovers_perturbed_cameras_from_exact_flow(problem: P
     projected = problem.target + bundle.predict(problem, state).residual.mT * -1
     exact = Problem(**{**vars(problem), "target": projected})
     step = 0.01 * torch.randn(22, dtype=torch.float64)
-    start = moved(state, step, torch.zeros_like(state.inverse_depth))
-    start = State(**{**vars(start), "rotation": _first(start.rotation, state), "log_focal": start.log_focal + 0.05})
+    start = apply_update(state, step, torch.zeros_like(state.inverse_depth))
+    start = State(
+        **{
+            **vars(start),
+            "rotation": _with_true_first_rotation(start.rotation, state),
+            "log_focal": start.log_focal + 0.05,
+        }
+    )
     start.translation[0] = state.translation[0]
 
-    settings = Solve(iterations=60, focal_prior=(3.0, 100.0), tolerance=0.0, smoothing=0.0, zoom_frames=[0, 32, 62])
+    settings = SolverSettings(
+        iterations=60, focal_prior=(3.0, 100.0), tolerance=0.0, smoothing=0.0, zoom_frames=[0, 32, 62]
+    )
     solved, _ = bundle.solve(exact, start, settings)
 
     assert (solved.log_focal - state.log_focal).abs().max() < 1e-3
@@ -173,7 +181,7 @@ def test_depth_prior_dominates_without_parallax_and_fades_with_parallax(problem:
     def share_of_prior(baseline: float) -> float:
         true = replace(state, translation=baseline * state.translation)
         exact = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT, prior=prior)
-        settings = Solve(iterations=10, free=torch.zeros(3, dtype=torch.bool), prior_sigma=0.1, tolerance=0.0)
+        settings = SolverSettings(iterations=10, free=torch.zeros(3, dtype=torch.bool), prior_sigma=0.1, tolerance=0.0)
         ratio = bundle.solve(exact, true, settings)[0].inverse_depth / state.inverse_depth
         return float(ratio[:, 1::2].mean() / ratio[:, ::2].mean() - 1) / 0.2
 
@@ -181,7 +189,7 @@ def test_depth_prior_dominates_without_parallax_and_fades_with_parallax(problem:
     assert share_of_prior(2.0) < 0.1
 
 
-def _first(rotation: torch.Tensor, state: State) -> torch.Tensor:
+def _with_true_first_rotation(rotation: torch.Tensor, state: State) -> torch.Tensor:
     rotation = rotation.clone()
     rotation[0] = state.rotation[0]
     return rotation
@@ -191,7 +199,7 @@ def test_bundle_adjustment_keeps_all_tensors_on_the_input_device(problem: Proble
     """The `meta` device stands in for a GPU, because it also refuses to be mixed with CPU tensors."""
     meta_problem = replace(problem, prior=state.inverse_depth).to("meta")
     start = State.start(meta_problem, len(state.rotation), 30.0)
-    settings = Solve(iterations=1, focal_prior=(3.0, 0.5), prior_sigma=0.1, zoom_frames=[0, 2, 4])
+    settings = SolverSettings(iterations=1, focal_prior=(3.0, 0.5), prior_sigma=0.1, zoom_frames=[0, 2, 4])
     sparsity = SchurSparsity.of(problem.edges, len(state.rotation))
     sparsity = SchurSparsity(columns=sparsity.columns.to("meta"), rank=sparsity.rank.to("meta"))
 

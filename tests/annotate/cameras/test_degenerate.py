@@ -15,7 +15,7 @@ SIZE = (240, 320)
 GRID, POINTS = keyframes.point_grid(SIZE, 20)
 
 
-def seen(flow: np.ndarray) -> Problem:
+def problem_with_flow(flow: np.ndarray) -> Problem:
     """Builds a bundle adjustment problem of one keyframe pair, with this horizontal flow at its grid points."""
     moved = torch.from_numpy(flow).flatten()[:, None] * POINTS.new_tensor([1.0, 0.0])
     return Problem(
@@ -42,7 +42,7 @@ def test_camera_counts_as_static_if_enough_of_the_image_border_has_no_flow(
 ) -> None:
     flow = np.zeros(GRID)
     flow[moves] = 5
-    problem = seen(flow)
+    problem = problem_with_flow(flow)
 
     assert degenerate.is_static(problem) is static
 
@@ -50,9 +50,9 @@ def test_camera_counts_as_static_if_enough_of_the_image_border_has_no_flow(
 def test_object_that_keeps_pace_with_the_camera_does_not_make_it_look_static() -> None:
     flow = np.full(GRID, 5.0)
     flow[4:13, 3:17] = 0
-    problem = seen(flow)
+    problem = problem_with_flow(flow)
     assert degenerate.median_flow(problem) == pytest.approx(5)
-    assert degenerate.still_border(problem) == 0
+    assert degenerate.measure_still_border(problem) == 0
 
 
 @pytest.mark.parametrize(
@@ -75,9 +75,9 @@ def test_inlier_statistics_match_the_planted_small_and_large_flow_errors() -> No
     flow = np.zeros(GRID)
     flow[4:, 3:10] = 1.5  # half explained
     flow[4:, 10:17] = 9.0
-    still = State.start(seen(flow), 3, 300.0, inverse_depth=0.0)
+    still = State.start(problem_with_flow(flow), 3, 300.0, inverse_depth=0.0)
 
-    agreement = degenerate.agreement(seen(flow), still, 0.15)
+    agreement = degenerate.measure_agreement(problem_with_flow(flow), still, 0.15)
 
     points = len(POINTS)
     moving = (GRID[0] - 4) * 7
@@ -129,6 +129,6 @@ def test_camera_stays_static_when_a_moving_person_fills_the_frame() -> None:
 @pytest.mark.parametrize(("travel_px", "steady_camera"), [(0.0, True), (2.0, False)])
 def test_a_background_is_steady_if_its_border_stays_in_place(travel_px: float, steady_camera: bool) -> None:
     frames = restless_person(25, travel_px)[::3]
-    unchanged_rate, border_share = steady.background(frames, POINTS, GRID)
+    unchanged_rate, border_share = steady.find_still_background(frames, POINTS, GRID)
     assert (border_share > steady.MIN_BORDER_SHARE) is steady_camera
     assert unchanged_rate.reshape(GRID)[4:, 6:14].mean() < 0.2

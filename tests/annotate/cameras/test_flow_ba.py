@@ -26,7 +26,7 @@ def network(clip: AnnotatedClip, focal_px: float | None = None) -> RawDepth:
     return RawDepth.of_frames(z, [0, len(clip.rgb) - 1], len(clip.rgb), metric=False, source="net", focal_px=focal_px)
 
 
-def off_path(estimated: Cameras, ground_truth: Cameras) -> float:
+def path_error(estimated: Cameras, ground_truth: Cameras) -> float:
     """Returns the largest position error after scale alignment, as a share of the true path's length."""
     center = estimated.world_from_cam[:, :3, 3]
     true_center = ground_truth.world_from_cam[:, :3, 3]
@@ -41,7 +41,7 @@ def test_moving_object_in_a_telephoto_shot_does_not_bend_the_camera_path(is_clea
     clip = (scene.clip if is_clean else scene.recorded)("orbit", focal=430.0)
     cameras = labeled(clip)
     assert cameras.degenerate is None
-    assert off_path(cameras, clip.cameras) < tolerance
+    assert path_error(cameras, clip.cameras) < tolerance
 
 
 def test_static_camera_gets_identity_poses_and_the_static_flag() -> None:
@@ -96,8 +96,8 @@ def test_instance_masks_let_camera_estimation_ignore_an_object_that_fills_most_o
 
     masked, unmasked = (labeled(ground_truth, **inputs, **more) for more in ({"instances": masks}, {}))
 
-    assert off_path(masked, ground_truth.cameras) < 0.33
-    assert not unmasked.world_from_cam[:, :3, 3].any() or off_path(unmasked, ground_truth.cameras) > 0.5
+    assert path_error(masked, ground_truth.cameras) < 0.33
+    assert not unmasked.world_from_cam[:, :3, 3].any() or path_error(unmasked, ground_truth.cameras) > 0.5
 
 
 @pytest.mark.slow
@@ -108,7 +108,7 @@ def test_overlay_mask_keeps_static_banners_from_hiding_the_camera_motion() -> No
     covered = ground_truth.with_(rgb=np.where(overlay[..., None], ground_truth.rgb[0], ground_truth.rgb))
 
     assert "static_camera" in labeled(covered).flags
-    assert off_path(labeled(covered, overlay=overlay), ground_truth.cameras) < 0.03
+    assert path_error(labeled(covered, overlay=overlay), ground_truth.cameras) < 0.03
 
 
 @pytest.mark.slow
@@ -123,7 +123,7 @@ def test_camera_estimation_uses_known_intrinsics_with_an_off_center_principal_po
 
     assert (cameras.intrinsics == intrinsics).all()
     assert rotation_deg(cameras.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.3
-    assert off_path(cameras, ground_truth.cameras) < 0.03
+    assert path_error(cameras, ground_truth.cameras) < 0.03
 
 
 @pytest.mark.parametrize(
@@ -177,7 +177,7 @@ def test_cameras_are_accurate_when_a_telephoto_shot_follows_a_large_object() -> 
 
     assert cameras.degenerate is None
     assert cameras.intrinsics[0, 0] == pytest.approx(215, rel=0.045)
-    assert off_path(cameras, ground_truth.cameras) < 0.01
+    assert path_error(cameras, ground_truth.cameras) < 0.01
 
 
 @pytest.mark.slow
@@ -189,7 +189,7 @@ def test_orbit_cameras_are_accurate_and_their_intrinsics_scale_with_the_frame_si
     assert cameras.degenerate is None
     assert cameras.intrinsics[0, 0] == pytest.approx(225, rel=0.06)
     assert rotation_deg(cameras.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.7
-    assert off_path(cameras, ground_truth.cameras) < 0.01
+    assert path_error(cameras, ground_truth.cameras) < 0.01
 
     # The solver downscales the enlarged clip to the original size.
     enlarged_rgb = np.stack(
@@ -202,13 +202,13 @@ def test_orbit_cameras_are_accurate_and_their_intrinsics_scale_with_the_frame_si
 
 def test_frames_are_compared_with_keyframes_around_them() -> None:
     keys = [0, 5, 10, 15, 20]
-    assert keyframes.around(keys, 7) == [1, 2, 0, 3]
-    assert keyframes.around(keys, 10) == [0, 1, 3, 4]
-    assert keyframes.around([0, 2], 1) == [0, 1]
+    assert keyframes.find_neighbors(keys, 7) == [1, 2, 0, 3]
+    assert keyframes.find_neighbors(keys, 10) == [0, 1, 3, 4]
+    assert keyframes.find_neighbors([0, 2], 1) == [0, 1]
 
 
 @pytest.mark.slow
 def test_cameras_stay_accurate_if_the_depth_network_swaps_near_and_far() -> None:
     ground_truth = scene.recorded("orbit", **SMALL | {"frames": 33})
     inverted = ground_truth.with_(depth=replace(ground_truth.depth, z=1 / ground_truth.depth.z))
-    assert off_path(labeled(ground_truth, raw_depth=network(inverted)), ground_truth.cameras) < 0.03
+    assert path_error(labeled(ground_truth, raw_depth=network(inverted)), ground_truth.cameras) < 0.03

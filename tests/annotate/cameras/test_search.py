@@ -9,7 +9,7 @@ import torch
 
 from tests.support.labeling import rotation_deg
 from worldreel.annotate.cameras import bundle, initialization, keyframes, search
-from worldreel.annotate.cameras.bundle import Fit, Problem, Solve, State
+from worldreel.annotate.cameras.bundle import Fit, Problem, SolverSettings, State
 from worldreel.annotate.cameras.focal import Focal
 from worldreel.annotate.cameras.search import Solution
 from worldreel.annotate.cameras.views import COARSE
@@ -77,14 +77,14 @@ def test_solution_ranking_is_not_fooled_by_a_poor_fit_with_a_wide_inlier_thresho
     small = solution(problem, moving)
     good = solution(problem, room)
 
-    assert search.area(problem, poor.static) > search.area(problem, small.static)
+    assert search.static_share(problem, poor.static) > search.static_share(problem, small.static)
     assert search.best_of(problem, [poor, small]) is small
     assert search.best_of(problem, [small, poor, good]) is good
 
 
 def assert_is_the_room(problem: Problem, result: Solution, room: State) -> None:
     """Asserts that a solution has the camera motion of the static room, and not that of the moving object."""
-    assert search.area(problem, result.static) == pytest.approx(0.6, abs=0.1)
+    assert search.static_share(problem, result.static) == pytest.approx(0.6, abs=0.1)
     pose, ground_truth = (camera.world_from_cam(s.cam_from_world().numpy()) for s in (result.state, room))
     assert rotation_deg(pose, ground_truth).max() < 0.1
     ahead, true_ahead = (
@@ -98,9 +98,9 @@ def test_camera_search_recovers_the_background_after_locking_onto_a_moving_objec
     problem: Problem, room: State, moving: State
 ) -> None:
     object_fit = solution(problem, moving)
-    assert search.area(problem, object_fit.static) == pytest.approx(0.4, abs=0.1)
+    assert search.static_share(problem, object_fit.static) == pytest.approx(0.4, abs=0.1)
 
-    best = search.best_of(problem, [object_fit, *search.solve_parts(problem, object_fit, GUESS)])
+    best = search.best_of(problem, [object_fit, *search.solve_point_subsets(problem, object_fit, GUESS)])
 
     assert_is_the_room(problem, best, room)
 
@@ -108,7 +108,7 @@ def test_camera_search_recovers_the_background_after_locking_onto_a_moving_objec
 @pytest.mark.slow
 def test_camera_search_also_restarts_from_the_points_with_the_least_flow(problem: Problem, room: State) -> None:
     """The outliers of the room's solution lie on the object, so only the slow points can lead back to the room."""
-    best = search.best_of(problem, search.solve_parts(problem, solution(problem, room), GUESS))
+    best = search.best_of(problem, search.solve_point_subsets(problem, solution(problem, room), GUESS))
     assert_is_the_room(problem, best, room)
 
 
@@ -142,7 +142,7 @@ def test_focal_length_is_self_calibrated_only_if_the_camera_rotates(
     true = trajectory((-0.06, 0.01, -0.01), yaw_deg, seed=0)
     problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT)
 
-    state, _, focal = Focal.known(None, 330.0, max(SIZE)).solve(problem, true, Solve(iterations=12))
+    state, _, focal = Focal.known(None, 330.0, max(SIZE)).solve(problem, true, SolverSettings(iterations=12))
 
     assert focal.source == source
     assert state.focal == pytest.approx(300 if yaw_deg else 330, rel=0.02 if yaw_deg else 1e-6)

@@ -65,11 +65,11 @@ def test_bedlam_depth_is_invalid_on_motion_blurred_object_outlines(tmp_path: Pat
 def test_bedlam_with_depth_in_every_second_frame_gives_clips_only_at_half_the_frame_rate(tmp_path: Path) -> None:
     miniature.write(tmp_path, depth_every=2)
     scene = imported.only_scene(Bedlam(), tmp_path)
-    (refused,) = importing.spans(scene, imported.cut(30.0, frames=3).changed(max_fps=30.0), {})
+    (refused,) = importing.cut_scene(scene, imported.cut(30.0, frames=3).changed(max_fps=30.0), {})
 
     assert "too slow" in refused.reason
 
-    (span,) = importing.spans(scene, imported.cut(15.0, frames=3), {})
+    (span,) = importing.cut_scene(scene, imported.cut(15.0, frames=3), {})
     assert span.frames.tolist() == [0, 2, 4]
 
 

@@ -20,7 +20,7 @@ from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
 
-def edit(root: Path, change: Callable[[dict[str, Any]], object]) -> None:
+def edit_transforms(root: Path, change: Callable[[dict[str, Any]], object]) -> None:
     content = json.loads((root / "transforms.json").read_text())
     change(content)
     (root / "transforms.json").write_text(json.dumps(content))
@@ -29,7 +29,7 @@ def edit(root: Path, change: Callable[[dict[str, Any]], object]) -> None:
 GRID = np.stack(np.meshgrid(np.arange(drawing.WIDTH), np.arange(drawing.HEIGHT)), -1) + 0.5
 
 
-def spot(pixel: np.ndarray) -> np.ndarray:
+def draw_spot(pixel: np.ndarray) -> np.ndarray:
     return (255 * np.exp(-((GRID - pixel) ** 2).sum(-1) / 4)).astype(np.uint8)
 
 
@@ -40,7 +40,7 @@ def find_spot(rgb: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
 
 def undistorted(root: Path, pixel: np.ndarray) -> np.ndarray:
     """Draws a spot at a pixel of the first image, and returns its normalized coordinates after undistortion."""
-    drawing.image(root / "rgb/8.png", spot(pixel))
+    drawing.image(root / "rgb/8.png", draw_spot(pixel))
     frame = imported.only_scene(Capture(), root).frame(0)
     return find_spot(frame.rgb, frame.intrinsics)
 
@@ -70,7 +70,7 @@ def test_blender_style_transforms_json_is_read_with_half_resolution_depth(tmp_pa
             frame.update(file_path=f".\\rgb\\{t + 8}", depth_file_path=f"{t}.npy")
             np.save(tmp_path / f"{t}.npy", truth.z[t, ::2, ::2])
 
-    edit(tmp_path, as_blender)
+    edit_transforms(tmp_path, as_blender)
 
     frame = imported.only_scene(Capture(), tmp_path).frame(2)
 
@@ -91,7 +91,7 @@ def test_undistortion_follows_the_radial_formulas_of_nerfstudio_and_opencv(
     tmp_path: Path, lens: dict[str, Any], radial: Callable
 ) -> None:
     truth = capture.write(tmp_path)
-    edit(tmp_path, lambda content: content.update(lens))
+    edit_transforms(tmp_path, lambda content: content.update(lens))
     point = np.array([0.35, 0.25])
     pixel = point * radial(point @ point) * truth.k.diagonal()[:2] + truth.k[:2, 2]
 
@@ -107,8 +107,12 @@ def test_missing_image_and_depth_folders_fall_back_to_their_largest_downscaled_c
     (tmp_path / "depth").rename(tmp_path / "depths_4")
     for t, rgb in enumerate(truth.clip.rgb):
         drawing.image(tmp_path / f"rgb_16/{t + 8}.png", rgb[::4, ::4])
-    edit(tmp_path, lambda content: content.update({name: 4 * content[name] for name in ("fl_x", "fl_y", "cx", "cy")}))
-    edit(tmp_path, lambda content: content.update({name: 4 * content[name] if has_size else None for name in "wh"}))
+    edit_transforms(
+        tmp_path, lambda content: content.update({name: 4 * content[name] for name in ("fl_x", "fl_y", "cx", "cy")})
+    )
+    edit_transforms(
+        tmp_path, lambda content: content.update({name: 4 * content[name] if has_size else None for name in "wh"})
+    )
 
     clip = imported.clip(Capture(), tmp_path, 8)
 
@@ -165,7 +169,7 @@ def test_colmap_undistorted_images_of_different_sizes_are_resized_with_correct_i
     write_model(tmp_path / "model", truth, range(5), lambda t: -0.1 * t)
     for t in range(5):
         pixel = point * (1 - 0.1 * t * (point @ point)) * truth.k[0, 0] + truth.k[:2, 2]
-        drawing.image(tmp_path / f"images/{t}.png", spot(pixel))
+        drawing.image(tmp_path / f"images/{t}.png", draw_spot(pixel))
     pycolmap.undistort_images(tmp_path / "dense", tmp_path / "model", tmp_path / "images")
 
     assert len({cv2.imread(str(path)).shape for path in (tmp_path / "dense/images").iterdir()}) > 1
@@ -177,7 +181,7 @@ def test_colmap_undistorted_images_of_different_sizes_are_resized_with_correct_i
 
 def test_image_without_a_camera_leaves_a_gap_in_the_frame_numbers(tmp_path: Path) -> None:
     capture.write(tmp_path)
-    edit(tmp_path, lambda content: content["frames"].pop(1))
+    edit_transforms(tmp_path, lambda content: content["frames"].pop(1))
 
     assert imported.only_scene(Capture(), tmp_path).facts.shots[0].tolist() == [0, 1, 2, 4]
 
@@ -196,7 +200,7 @@ def test_invalid_value_in_transforms_json_raises_an_error_that_names_the_frame(
     tmp_path: Path, change: dict[str, Any], message: str
 ) -> None:
     capture.write(tmp_path)
-    edit(tmp_path, lambda content: content["frames"][1].update(change))
+    edit_transforms(tmp_path, lambda content: content["frames"][1].update(change))
 
     with pytest.raises(InputError, match=f"transforms.json, frame 1: .*{message}"):
         Capture().open(str(tmp_path))
@@ -261,7 +265,7 @@ def test_images_with_a_resolution_suffix_in_their_names_form_one_sequence(tmp_pa
     truth = capture.write(tmp_path)
     for image in list((tmp_path / "rgb").iterdir()):
         image.rename(image.with_stem(f"{image.stem}_64x48"))
-    edit(
+    edit_transforms(
         tmp_path,
         lambda content: [
             frame.update(file_path=frame["file_path"].replace(".png", "_64x48.png")) for frame in content["frames"]
@@ -304,6 +308,6 @@ def test_imported_cameras_and_depth_count_as_estimates_unless_declared_metric(
 ) -> None:
     capture.write(tmp_path / "room")
 
-    provided_labels = labels.brought(imported.clip(Capture(metric=metric), tmp_path, 8))
+    provided_labels = labels.extract_dataset_labels(imported.clip(Capture(metric=metric), tmp_path, 8))
 
-    assert labels.present(provided_labels).isdisjoint({"camera_flags", "depth"}) == is_judged
+    assert labels.list_present(provided_labels).isdisjoint({"camera_flags", "depth"}) == is_judged

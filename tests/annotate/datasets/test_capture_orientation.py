@@ -13,7 +13,7 @@ from tests.support.miniatures import capture, drawing, imported
 from worldreel.annotate.datasets.dataset import Frame
 from worldreel.annotate.datasets.readers.capture import Capture
 from worldreel.annotate.datasets.readers.capture_orientation import Orientation
-from worldreel.pipelines.annotate.worker import clip_source
+from worldreel.pipelines.annotate.worker import create_clip_source
 from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.pipelines.sources import Entry
 from worldreel.shared.clip import AnnotatedClip
@@ -50,7 +50,7 @@ def read_frame(folder: Path, number: int) -> Frame:
 
 def load_clip(folder: Path, **cut_options: bool) -> AnnotatedClip:
     """Cuts and loads the capture as a worker of `annotate` does."""
-    source = clip_source("capture", AnnotateRecipe(cut=imported.cut(8).changed(**cut_options)))
+    source = create_clip_source("capture", AnnotateRecipe(cut=imported.cut(8).changed(**cut_options)))
     cut_list = str(folder / f"cut-{len(list(folder.iterdir()))}")
     source.cut(Entry(uri=str(folder), dataset="capture"), cut_list, lambda span: True)
     return source.load(cut_list, 0)

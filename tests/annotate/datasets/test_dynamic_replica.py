@@ -13,7 +13,7 @@ from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import dynamic_replica as miniature
 from worldreel.annotate.datasets import reading
 from worldreel.annotate.datasets.importing import selfcheck
-from worldreel.annotate.datasets.readers.dynamic_replica import DynamicReplica, camera_of
+from worldreel.annotate.datasets.readers.dynamic_replica import DynamicReplica, convert_pytorch3d_camera
 from worldreel.shared.errors import InputError
 
 LEFT = DynamicReplica(cameras=("left",))
@@ -51,7 +51,7 @@ def test_dynamic_replica_flow_matches_the_ground_truth_and_masked_pixels_are_unc
 def test_converted_camera_projects_a_point_to_the_same_pixel_as_the_pytorch3d_formula() -> None:
     truth = drawing.true()
     view = miniature.viewpoint(truth, 2, "ndc_isotropic")
-    world_from_cam, (fx, fy, cx, cy) = camera_of("", view, drawing.HEIGHT, drawing.WIDTH)
+    world_from_cam, (fx, fy, cx, cy) = convert_pytorch3d_camera("", view, drawing.HEIGHT, drawing.WIDTH)
     point = truth.p_world[2, 10, 20]
 
     x, y, z = point @ np.array(view["R"]) + np.array(view["T"])
@@ -102,8 +102,8 @@ def test_dynamic_replica_annotation_file_is_cached_until_it_changes(
     """The real file has 145,200 frames, and takes seconds to read."""
     miniature.write(tmp_path)
     reads = []
-    read = reading.gzipped_items
-    monkeypatch.setattr(reading, "gzipped_items", lambda uri: reads.append(uri) or read(uri))
+    read = reading.stream_gzipped_json_list
+    monkeypatch.setattr(reading, "stream_gzipped_json_list", lambda uri: reads.append(uri) or read(uri))
     uris = list(DynamicReplica().scenes(str(tmp_path)))
 
     assert [len(DynamicReplica().open(uri).facts.shots[0]) for uri in uris] == [drawing.FRAMES] * 2
@@ -124,7 +124,7 @@ def test_flow_with_swapped_u_and_v_is_rejected_with_its_error_in_pixels(tmp_path
         drawing.image(path, drawing.half_bits(swapped))
 
     with pytest.raises(InputError, match=r"flow is \d\.\d+ px away from the rigid flow of its depth and cameras"):
-        selfcheck.check(imported.only_scene(LEFT, tmp_path))
+        selfcheck.check_scene(imported.only_scene(LEFT, tmp_path))
 
 
 def test_track_files_with_arbitrary_pickled_objects_are_rejected(tmp_path: Path) -> None:
@@ -133,7 +133,7 @@ def test_track_files_with_arbitrary_pickled_objects_are_rejected(tmp_path: Path)
     torch.save({"traj_3d_world": Path("x")}, path)
 
     with pytest.raises(InputError, match=r"0000.pth: cannot be read as tracks without running code from the file"):
-        selfcheck.check(imported.only_scene(LEFT, tmp_path))
+        selfcheck.check_scene(imported.only_scene(LEFT, tmp_path))
 
 
 def test_dynamic_replica_tracks_match_the_ground_truth_in_the_first_camera_frame(tmp_path: Path) -> None:

@@ -160,7 +160,7 @@ def test_kubric_flow_with_swapped_channels_is_rejected(tmp_path: Path) -> None:
     """Kubric stores flow as (rows, columns), and this scene has (columns, rows)."""
     extras.kubric(tmp_path, swapped=False)
     with pytest.raises(InputError, match=r"flow is \d\.\d+ px away"):
-        selfcheck.check(imported.only_scene(Kubric(), tmp_path))
+        selfcheck.check_scene(imported.only_scene(Kubric(), tmp_path))
 
 
 def test_kubric_scene_with_z_depth_instead_of_ray_lengths_is_rejected(tmp_path: Path) -> None:

@@ -7,11 +7,11 @@ from jaxtyping import Int64
 from tests.support.miniatures import drawing, imported
 from worldreel.annotate.datasets.dataset import Facts, Field, Frame, Scene
 from worldreel.annotate.datasets.importing import clips as importing
-from worldreel.annotate.datasets.importing.fitting import Fit
+from worldreel.annotate.datasets.importing.fitting import LabelResizer
 from worldreel.shared.clip import AnnotatedClip
 
 
-class Rendered(Scene):
+class RenderedScene(Scene):
     """A synthetic dataset scene with exact labels, rendered at the given resolution."""
 
     def __init__(self, height: int, width: int) -> None:
@@ -43,13 +43,13 @@ class Rendered(Scene):
         return Field(values=values, valid=np.ones(values.shape[:2], bool))
 
 
-def _clip(scene: Scene, height: int, width: int) -> AnnotatedClip:
+def _import_clip(scene: Scene, height: int, width: int) -> AnnotatedClip:
     cut = imported.cut(8.0, height=height, width=width)
-    (span,) = importing.spans(scene, cut, {})
+    (span,) = importing.cut_scene(scene, cut, {})
     return importing.load(scene, span, cut, "x")
 
 
-def _inside(ids: Int64[np.ndarray, "T H W"], z: np.ndarray) -> np.ndarray:
+def _find_interior_pixels(ids: Int64[np.ndarray, "T H W"], z: np.ndarray) -> np.ndarray:
     """Marks the pixels whose four neighbors have the same instance ID and nearly the same depth."""
     same = np.ones(z.shape, bool)
     for axis in (1, 2):
@@ -62,12 +62,12 @@ def _inside(ids: Int64[np.ndarray, "T H W"], z: np.ndarray) -> np.ndarray:
 
 @pytest.mark.parametrize(("height", "width"), [(96, 128), (72, 96), (36, 48), (144, 192)])
 def test_resized_labels_match_labels_rendered_directly_at_the_target_size(height: int, width: int) -> None:
-    clip = _clip(Rendered(height, width), 48, 64)
+    clip = _import_clip(RenderedScene(height, width), 48, 64)
     truth = drawing.true().clip
 
     np.testing.assert_allclose(clip.cameras.intrinsics, truth.cameras.intrinsics, rtol=1e-9)
 
-    inside = _inside(truth.motion.instances.astype(np.int64), truth.depth.z)
+    inside = _find_interior_pixels(truth.motion.instances.astype(np.int64), truth.depth.z)
     point_error = np.linalg.norm(clip.pointmap() - truth.pointmap(), axis=-1)[inside]
     assert np.percentile(point_error, 95) < 0.002, "1 / z is linear on planes"
 
@@ -82,7 +82,7 @@ def test_resized_labels_match_labels_rendered_directly_at_the_target_size(height
 
 
 def test_cropping_shifts_the_principal_point_and_preserves_world_points() -> None:
-    clip = _clip(Rendered(48, 64), 48, 40)
+    clip = _import_clip(RenderedScene(48, 64), 48, 40)
     truth = drawing.true().clip
 
     np.testing.assert_array_equal(clip.rgb, truth.rgb[:, :, 12:52])
@@ -96,6 +96,6 @@ def test_resizing_never_blends_depth_across_an_edge() -> None:
     z[:, 4:] = 8.0
     z[0] = 0
 
-    resized = Fit.between((8, 8), (5, 5)).depth(z)
+    resized = LabelResizer.between((8, 8), (5, 5)).depth(z)
 
     assert set(np.unique(resized)) <= {0.0, 2.0, 8.0}

@@ -21,7 +21,7 @@ def _fields(flow: Flow, *, ahead: bool = True) -> list[Field]:
     return [Field(values=field, valid=np.ones(field.shape[:2], bool)) for field in fields]
 
 
-def _bare(clip: AnnotatedClip) -> AnnotatedClip:
+def _without_flow_and_motion(clip: AnnotatedClip) -> AnnotatedClip:
     return replace(clip, flow=None, key_flow=None, motion=None)
 
 
@@ -30,7 +30,7 @@ def _bare(clip: AnnotatedClip) -> AnnotatedClip:
 def test_flow_chained_over_four_frames_matches_the_true_long_range_flow(kind: str, ahead: bool) -> None:
     clip = drawing.true(kind, **SIZE).clip
     flows = Flows(_fields(clip.flow), _fields(clip.flow, ahead=False), [None] * 2, [None] * 2)
-    completed = flows.complete(clip, static=False).store(_bare(clip), "x").key_flow
+    completed = flows.complete(clip, static=False).store(_without_flow_and_motion(clip), "x").key_flow
     truth = clip.key_flow.forward if ahead else clip.key_flow.backward
     derived = completed.forward if ahead else completed.backward
     is_certain = completed.uncertainty == 0
@@ -51,7 +51,7 @@ def test_flow_is_not_chained_across_a_frame_without_flow() -> None:
     forward = _fields(clip.flow)
     flows = Flows([*forward[:3], None, *forward[4:]], [None] * 8, [None] * 2, [None] * 2)
 
-    completed = flows.complete(clip, static=False).store(_bare(clip), "x")
+    completed = flows.complete(clip, static=False).store(_without_flow_and_motion(clip), "x")
 
     assert completed.flow is None
     assert completed.key_flow is None
@@ -64,7 +64,7 @@ def test_occluded_pixels_keep_their_flow_but_are_marked_uncertain() -> None:
     forward = [replace(field, hidden=hidden) for field in _fields(clip.flow)]
     flows = Flows(forward, _fields(clip.flow, ahead=False), [None] * 2, [None] * 2)
 
-    completed = flows.complete(clip, static=False).store(_bare(clip), "x")
+    completed = flows.complete(clip, static=False).store(_without_flow_and_motion(clip), "x")
 
     np.testing.assert_array_equal(completed.flow.forward, clip.flow.forward)
     np.testing.assert_array_equal(completed.flow.uncertainty > 0, np.broadcast_to(hidden, (8, *hidden.shape)))
@@ -74,7 +74,7 @@ def test_occluded_pixels_keep_their_flow_but_are_marked_uncertain() -> None:
 def test_missing_flow_of_a_static_scene_is_derived_from_depth_and_cameras() -> None:
     truth = drawing.true("dolly", **SIZE).clip
     no_flows = Flows([None] * 8, [None] * 8, [None] * 2, [None] * 2)
-    completed = no_flows.complete(truth, static=True).store(_bare(truth), "x")
+    completed = no_flows.complete(truth, static=True).store(_without_flow_and_motion(truth), "x")
     background = truth.motion.instances == 0
 
     for derived, expected, is_static in (
@@ -90,7 +90,7 @@ def test_missing_flow_of_a_static_scene_is_derived_from_depth_and_cameras() -> N
 @pytest.mark.parametrize(("kind", "min_iou"), [("orbit", 0.8), ("many_moving", 0.55)])
 def test_motion_mask_estimated_with_true_depth_and_cameras_overlaps_the_true_mask(kind: str, min_iou: float) -> None:
     clip = scene.clip(kind, frames=9, height=120, width=184)
-    mask = label(_bare(clip), until="dynamic").motion.dynamic
+    mask = label(_without_flow_and_motion(clip), until="dynamic").motion.dynamic
 
     assert (mask & clip.motion.dynamic).sum() > min_iou * (mask | clip.motion.dynamic).sum()
 
@@ -99,7 +99,7 @@ def test_points_that_vanish_from_the_depth_of_other_frames_lie_on_moving_objects
     """A point has vanished if another frame sees a farther surface through its position."""
     clip = drawing.true("many_moving", **SIZE).clip
 
-    vanished = measured.vanished(clip)
+    vanished = measured.find_vanished_points(clip)
 
     assert (vanished & ~clip.motion.dynamic).sum() < 0.01 * vanished.sum()
     assert (vanished & clip.motion.dynamic).sum() > 0.3 * clip.motion.dynamic.sum()
@@ -108,4 +108,4 @@ def test_points_that_vanish_from_the_depth_of_other_frames_lie_on_moving_objects
 def test_no_static_point_vanishes_under_pure_camera_rotation() -> None:
     clip = scene.clip("pure_rotation", **SIZE)
 
-    assert not measured.vanished(clip)[~clip.motion.dynamic].any()
+    assert not measured.find_vanished_points(clip)[~clip.motion.dynamic].any()

@@ -21,7 +21,7 @@ from worldreel.shared.errors import InputError, UnreadInput
 from worldreel.shared.geometry import poses
 
 
-def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128, **options) -> AnnotatedClip:
+def _import_clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128, **options) -> AnnotatedClip:
     cut = Cut(frames=frames, fps=fps, max_fps=fps, height=height, width=width)
     spans = cutting.screen_and_cut(video.probe(uri), cut, Screen())
     clip = AnnotatedClip.of(cutting.load_clip(spans[0], cut))
@@ -30,7 +30,7 @@ def _clip(uri: str, fps: float, frames: int, height: int = 96, width: int = 128,
 
 def test_spatialvid_video_is_imported_with_its_cameras_depth_masks_caption_and_scores(tmp_path: Path) -> None:
     (uri,) = SpatialVID().scenes(str((miniature.write(tmp_path)).parents[2]))
-    clip = _clip(uri, 30.0, drawing.FRAMES)
+    clip = _import_clip(uri, 30.0, drawing.FRAMES)
     truth = drawing.true(height=96, width=128)
     error = np.linalg.norm(clip.pointmap() - truth.clip.pointmap(), axis=-1)
 
@@ -48,7 +48,7 @@ def test_spatialvid_video_is_imported_with_its_cameras_depth_masks_caption_and_s
 def test_spatialvid_depth_at_half_resolution_stays_aligned_with_the_image(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, depth_size=2))
     truth = drawing.true(height=96, width=128)
-    clip = _clip(uri, 30.0, drawing.FRAMES, 48, 64)
+    clip = _import_clip(uri, 30.0, drawing.FRAMES, 48, 64)
     small = drawing.true()
 
     np.testing.assert_allclose(clip.cameras.intrinsics, small.clip.cameras.intrinsics)
@@ -62,7 +62,7 @@ def test_spatialvid_interpolates_cameras_but_not_depth_or_masks_between_annotate
     truth = drawing.true(frames=25, height=96, width=128).clip
 
     with pytest.warns(UnreadInput, match="between the annotated ones .* the depth and masks are estimated"):
-        clip = _clip(uri, 30.0, 25)
+        clip = _import_clip(uri, 30.0, 25)
     assert clip.depth is None, "most frames have none of their own"
     assert clip.motion is None
 
@@ -70,7 +70,7 @@ def test_spatialvid_interpolates_cameras_but_not_depth_or_masks_between_annotate
     assert error[::6].max() < 1e-9
     assert 0 < error.max() < 3e-3
 
-    clip_at_5_fps = _clip(uri, 5.0, 5)
+    clip_at_5_fps = _import_clip(uri, 5.0, 5)
     assert clip_at_5_fps.frames.tolist() == [0, 6, 12, 18, 24]
     assert clip_at_5_fps.depth is not None
     assert clip_at_5_fps.motion is not None
@@ -82,7 +82,7 @@ def test_spatialvid_warns_about_a_missing_label_file(tmp_path: Path, name: str, 
     next(tmp_path.rglob(name)).unlink()
 
     with pytest.warns(UnreadInput, match=f"videos without a {name.removeprefix('*.')}"):
-        assert getattr(_clip(uri, 30.0, drawing.FRAMES), label) is None
+        assert getattr(_import_clip(uri, 30.0, drawing.FRAMES), label) is None
 
 
 @pytest.mark.slow
@@ -90,11 +90,11 @@ def test_spatialvid_infers_the_annotated_frames_from_the_frame_rate_if_indexes_t
     uri = str(miniature.write(tmp_path, every=6))
     indexes = next(tmp_path.rglob("indexes.txt"))
     indexes.write_text("# total 5 indexes\n" + indexes.read_text())
-    listed = _clip(uri, 5.0, 5)
+    listed = _import_clip(uri, 5.0, 5)
 
     indexes.unlink()
 
-    clip = _clip(uri, 5.0, 5)
+    clip = _import_clip(uri, 5.0, 5)
 
     np.testing.assert_array_equal(clip.pointmap(), listed.pointmap())
 
@@ -111,12 +111,12 @@ def test_spatialvid_warns_about_a_clip_beyond_the_annotated_frames(tmp_path: Pat
     next(tmp_path.rglob("indexes.txt")).write_text("".join(f"{k} {k + 1}\n" for k in range(drawing.FRAMES)))
 
     with pytest.warns(UnreadInput, match="reach beyond the annotated frames"):
-        assert _clip(uri, 30.0, drawing.FRAMES).cameras is None
+        assert _import_clip(uri, 30.0, drawing.FRAMES).cameras is None
 
 
 def test_an_unreadable_depth_map_does_not_shift_the_others(tmp_path: Path) -> None:
     with pytest.warns(UnreadInput, match="has damaged maps"):
-        clip = _clip(str(miniature.write(tmp_path, torn=2)), 30.0, drawing.FRAMES)
+        clip = _import_clip(str(miniature.write(tmp_path, torn=2)), 30.0, drawing.FRAMES)
     assert clip.depth.valid.any(axis=(1, 2)).tolist() == [True, True, False, True, True]
 
 
@@ -130,7 +130,7 @@ def test_spatialvid_depth_outside_the_clamping_range_is_invalid(tmp_path: Path) 
         for k in range(drawing.FRAMES):
             file.write(tmp_path / "part.exr", f"{k:05d}.exr")
 
-    depth = _clip(uri, 30.0, drawing.FRAMES).depth
+    depth = _import_clip(uri, 30.0, drawing.FRAMES).depth
 
     assert not depth.valid[:, 0, :5].any()
     assert depth.valid[:, 0, 5:].all()
@@ -143,7 +143,7 @@ def test_spatialvid_rejects_different_numbers_of_poses_and_frame_indexes(tmp_pat
     indexes.write_text("0 0\n1 1\n")
 
     with pytest.raises(InputError, match=r"5, 7\) poses, .* and 2 indexes, expected one pose"):
-        _clip(str(uri), 30.0, drawing.FRAMES)
+        _import_clip(str(uri), 30.0, drawing.FRAMES)
 
 
 def test_pose_interpolation_is_linear_in_rotation_angle_and_translation() -> None:
@@ -198,6 +198,6 @@ def test_panda70m_reads_a_null_caption_as_empty(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("refine", [False, True])
 def test_the_depth_of_spatialvid_may_be_corrected_only_on_request(tmp_path: Path, refine: bool) -> None:
-    clip = _clip(str(miniature.write(tmp_path)), 30.0, drawing.FRAMES, refine=refine)
+    clip = _import_clip(str(miniature.write(tmp_path)), 30.0, drawing.FRAMES, refine=refine)
 
-    assert labels.brought(clip).raw_depth.in_unit_of_cameras != refine
+    assert labels.extract_dataset_labels(clip).raw_depth.in_unit_of_cameras != refine

@@ -26,7 +26,7 @@ INDOORS = World(ceiling=True)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Case:
+class ImportCase:
     """One dataset format to test: how to write a tiny copy of it, and the error tolerance of each imported label."""
 
     kind: str
@@ -43,11 +43,11 @@ class Case:
 
 
 CASES = [
-    Case(kind="pointodyssey", write=paper_sets.point_odyssey, fps=30, points_mm=20, scene_flow_mm=20),
-    Case(kind="bedlam", write=paper_sets.bedlam, fps=30, points_mm=0.01, valid_share=0.85),
-    Case(kind="bedlam2", write=paper_sets.bedlam2, fps=30, points_mm=4.5),
-    Case(kind="dynamic_replica", write=paper_sets.dynamic_replica, fps=30, points_mm=4.5, flow_px=0.005),
-    Case(
+    ImportCase(kind="pointodyssey", write=paper_sets.point_odyssey, fps=30, points_mm=20, scene_flow_mm=20),
+    ImportCase(kind="bedlam", write=paper_sets.bedlam, fps=30, points_mm=0.01, valid_share=0.85),
+    ImportCase(kind="bedlam2", write=paper_sets.bedlam2, fps=30, points_mm=4.5),
+    ImportCase(kind="dynamic_replica", write=paper_sets.dynamic_replica, fps=30, points_mm=4.5, flow_px=0.005),
+    ImportCase(
         kind="dynamic_replica",
         write=paper_sets.dynamic_replica,
         fps=30,
@@ -55,10 +55,10 @@ CASES = [
         flow_px=0.005,
         config={"ndc": "ndc_norm_image_bounds", "tracks": False},
     ),
-    Case(kind="omniworld", write=paper_sets.omniworld, fps=24, points_mm=0.5),
-    Case(kind="tartanair", write=extra_sets.tartanair, fps=10, points_mm=0.01, world=STILL, flow_px=1e-4),
-    Case(kind="tartanair_v2", write=extra_sets.tartanair_v2, fps=10, points_mm=0.01, world=STILL, flow_px=0.02),
-    Case(
+    ImportCase(kind="omniworld", write=paper_sets.omniworld, fps=24, points_mm=0.5),
+    ImportCase(kind="tartanair", write=extra_sets.tartanair, fps=10, points_mm=0.01, world=STILL, flow_px=1e-4),
+    ImportCase(kind="tartanair_v2", write=extra_sets.tartanair_v2, fps=10, points_mm=0.01, world=STILL, flow_px=0.02),
+    ImportCase(
         kind="tartanair_v2",
         write=extra_sets.tartanair_v2,
         fps=10,
@@ -67,10 +67,12 @@ CASES = [
         flow_px=1e-4,
         config={"npz": True},
     ),
-    Case(kind="kubric", write=extra_sets.kubric, fps=12, points_mm=0.06, flow_px=0.001, scene_flow_mm=0.05),
-    Case(kind="kubric", write=movi.write, fps=12, points_mm=0.06, world=INDOORS, flow_px=0.001, scene_flow_mm=0.05),
-    Case(kind="spring", write=extra_sets.spring, fps=24, points_mm=0.01, flow_px=1e-4, scene_flow_mm=0.05),
-    Case(
+    ImportCase(kind="kubric", write=extra_sets.kubric, fps=12, points_mm=0.06, flow_px=0.001, scene_flow_mm=0.05),
+    ImportCase(
+        kind="kubric", write=movi.write, fps=12, points_mm=0.06, world=INDOORS, flow_px=0.001, scene_flow_mm=0.05
+    ),
+    ImportCase(kind="spring", write=extra_sets.spring, fps=24, points_mm=0.01, flow_px=1e-4, scene_flow_mm=0.05),
+    ImportCase(
         kind="virtual_kitti2",
         write=extra_sets.virtual_kitti2,
         fps=10,
@@ -78,15 +80,15 @@ CASES = [
         flow_px=0.0024,
         scene_flow_mm=0.35,
     ),
-    Case(kind="sintel", write=extra_sets.sintel, fps=24, points_mm=0.01, flow_px=1e-4, dynamic=False),
-    Case(kind="realestate10k", write=extra_sets.realestate10k, fps=10, points_mm=0, world=STILL),
+    ImportCase(kind="sintel", write=extra_sets.sintel, fps=24, points_mm=0.01, flow_px=1e-4, dynamic=False),
+    ImportCase(kind="realestate10k", write=extra_sets.realestate10k, fps=10, points_mm=0, world=STILL),
 ]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=lambda case: "-".join([case.kind, *case.config]))
 def test_each_dataset_import_matches_the_ground_truth_before_and_after_shard_encoding(
-    case: Case, tmp_path: Path
+    case: ImportCase, tmp_path: Path
 ) -> None:
     case.write(tmp_path, case.world, **case.config)
     dataset = DATASETS[case.kind]
@@ -96,16 +98,18 @@ def test_each_dataset_import_matches_the_ground_truth_before_and_after_shard_enc
 
     clip = imported.clip(dataset, tmp_path, case.fps, dataset.open(uri), **size)
 
-    _assert_true(clip, case)
+    _assert_matches_ground_truth(clip, case)
 
     stored = shards.decode(clip.id, shards.encode(clip, Store(codec="plain")))
-    _assert_true(stored, case)
+    _assert_matches_ground_truth(stored, case)
 
     stored = shards.decode(clip.id, shards.encode(clip, Store(), truth=case.kind))
-    _assert_true(stored, case, codec_error_mm=0.1, codec_error_px=1e-3)
+    _assert_matches_ground_truth(stored, case, codec_error_mm=0.1, codec_error_px=1e-3)
 
 
-def _assert_true(clip: AnnotatedClip, case: Case, codec_error_mm: float = 0.0, codec_error_px: float = 0.0) -> None:
+def _assert_matches_ground_truth(
+    clip: AnnotatedClip, case: ImportCase, codec_error_mm: float = 0.0, codec_error_px: float = 0.0
+) -> None:
     """Asserts that a clip's labels match the ground truth, within the dataset's tolerance plus the codec's error."""
     world = case.world
     first_from_world = case.world.cam_from_world[0]
@@ -121,7 +125,7 @@ def _assert_true(clip: AnnotatedClip, case: Case, codec_error_mm: float = 0.0, c
         _assert_scene_flow(clip, case, first_from_world, codec_error_mm)
 
 
-def _assert_points(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, codec_error_mm: float) -> None:
+def _assert_points(clip: AnnotatedClip, case: ImportCase, first_from_world: np.ndarray, codec_error_mm: float) -> None:
     """Asserts that the clip's pointmap matches the true 3-D points, and that the sky has no valid depth."""
     world = case.world
     valid = clip.depth.valid
@@ -133,7 +137,7 @@ def _assert_points(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray
         np.testing.assert_array_equal(clip.motion.sky, world.sky)
 
 
-def _assert_flow(clip: AnnotatedClip, case: Case, codec_error_px: float) -> None:
+def _assert_flow(clip: AnnotatedClip, case: ImportCase, codec_error_px: float) -> None:
     """Asserts that flow matches the ground truth at unoccluded pixels, also backward if the dataset stores that."""
     both_ways = case.kind not in ("tartanair", "sintel") and not (case.kind == "tartanair_v2" and not case.config)
     for t in range(case.world.num_frames - 1):
@@ -144,7 +148,9 @@ def _assert_flow(clip: AnnotatedClip, case: Case, codec_error_px: float) -> None
             assert np.linalg.norm(clip.flow.backward[t] - flow, axis=-1)[visible].max() < case.flow_px + codec_error_px
 
 
-def _assert_scene_flow(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray, codec_error_mm: float) -> None:
+def _assert_scene_flow(
+    clip: AnnotatedClip, case: ImportCase, first_from_world: np.ndarray, codec_error_mm: float
+) -> None:
     """Asserts that scene flow is 0 on static pixels and, if the dataset has any, correct on moving ones."""
     valid = clip.motion.scene_flow_valid
     assert not clip.motion.scene_flow[~clip.motion.dynamic[:-1]].any()
@@ -222,11 +228,11 @@ def test_one_missing_frame_splits_a_scene_instead_of_lowering_its_frame_rate(tmp
     paper_sets.bedlam(tmp_path, WORLD)
     next(tmp_path.rglob("*_0003_depth.exr")).unlink()
     scene = imported.only_scene(DATASETS["bedlam"], tmp_path)
-    (span,) = importing.spans(scene, imported.cut(30, frames=WORLD.num_frames), {})
+    (span,) = importing.cut_scene(scene, imported.cut(30, frames=WORLD.num_frames), {})
 
     assert span.reason.endswith("without a gap (cut.min_frames)")
 
-    span, rest = importing.spans(scene, imported.cut(30, frames=3), {})
+    span, rest = importing.cut_scene(scene, imported.cut(30, frames=3), {})
     assert (span.frames.tolist(), span.reason) == ([0, 1, 2], "")
     assert rest.frames.tolist() == [4, 5]
     assert rest.reason.startswith("too short")

@@ -28,7 +28,7 @@ def golden() -> str:
 
 def test_kubric_record_written_by_tensorflow_datasets_is_imported_with_true_labels(golden: str) -> None:
     scene = Kubric().open(golden)
-    scores = selfcheck.check(scene)
+    scores = selfcheck.check_scene(scene)
 
     assert scores["selfcheck_reprojection"] < 1e-4
     assert scores["selfcheck_half_pixel_px"] == 0
@@ -57,7 +57,7 @@ def test_kubric_record_written_by_tensorflow_datasets_is_imported_with_true_labe
 def test_tfrecord_test_writer_produces_the_same_features_as_tensorflow_datasets(golden: str) -> None:
     """Images are only counted, as their compression differs. The sign of a quaternion depends on the machine."""
     shard = golden.rpartition("/")[0]
-    example = tfrecord.Example(tfrecord.record(shard, 0), "the golden record")
+    example = tfrecord.Example(tfrecord.read_record(shard, 0), "the golden record")
 
     for name, values in movi.features(WORLD).items():
         if name.startswith("instances/bboxes"):
@@ -187,7 +187,7 @@ def test_kubric_depth_with_the_wrong_bit_depth_or_size_is_rejected(
 ) -> None:
     shard = movi.write(tmp_path, WORLD, change=_with("depth", [movi.png(image)] * 4))
     with pytest.raises(InputError, match=f"record 0: {message}"):
-        selfcheck.check(Kubric().open(f"{shard}/0"))
+        selfcheck.check_scene(Kubric().open(f"{shard}/0"))
 
 
 def test_kubric_depth_is_rejected_if_the_sky_makes_its_quantization_too_coarse(tmp_path: Path) -> None:
@@ -229,6 +229,6 @@ def test_kubric_reads_flow_in_one_direction_if_the_other_is_missing(direction: i
 def test_kubric_reader_does_not_keep_the_raw_record_in_memory(tmp_path: Path) -> None:
     """The raw record is large, because it has normals, and flow as 64-bit integers."""
     shard = movi.write(tmp_path, WORLD, change=_with("normal", [bytes(1000)] * 4))
-    record = kubric_records.Record(f"{shard}/0")
+    record = kubric_records.MoviRecord(f"{shard}/0")
 
     assert not any(isinstance(value, (memoryview, tfrecord.Example)) for value in vars(record).values())

@@ -61,7 +61,7 @@ def test_omniworld_depth_at_a_tenth_of_the_pose_scale_is_rejected_with_its_repro
     miniature.write(tmp_path, trans=trans.tolist())
 
     with pytest.raises(InputError, match=r"static points of one frame are \d+\.\d% away from the depth of another"):
-        selfcheck.check(imported.only_scene(OmniWorld(), tmp_path))
+        selfcheck.check_scene(imported.only_scene(OmniWorld(), tmp_path))
 
 
 def test_omniworld_inverted_poses_are_rejected(tmp_path: Path) -> None:
@@ -70,7 +70,7 @@ def test_omniworld_inverted_poses_are_rejected(tmp_path: Path) -> None:
     miniature.write(tmp_path, quats=quats, trans=(pose[:, :3, 3] / miniature.METERS_A_UNIT).tolist())
 
     with pytest.raises(InputError, match=r"away from the depth of another"):
-        selfcheck.check(imported.only_scene(OmniWorld(), tmp_path))
+        selfcheck.check_scene(imported.only_scene(OmniWorld(), tmp_path))
 
 
 def test_omniworld_skips_frames_whose_quaternion_is_not_of_unit_length(tmp_path: Path) -> None:
@@ -79,7 +79,7 @@ def test_omniworld_skips_frames_whose_quaternion_is_not_of_unit_length(tmp_path:
     miniature.write(tmp_path, quats=quats.tolist())
     scene = imported.only_scene(OmniWorld(), tmp_path)
 
-    spans = importing.spans(scene, imported.cut(24.0, frames=2), {})
+    spans = importing.cut_scene(scene, imported.cut(24.0, frames=2), {})
 
     assert [span.frames.tolist() for span in spans] == [[0, 1], [3, 4]]
 
@@ -92,7 +92,7 @@ def test_omniworld_clips_span_neither_a_shot_boundary_nor_a_skipped_frame(tmp_pa
     miniature.write(tmp_path, splits=[[0, 1], [2, 4]])
     scene = imported.only_scene(OmniWorld(), tmp_path)
 
-    spans = importing.spans(scene, imported.cut(24.0, frames=2).changed(max_fps=24.0), {})
+    spans = importing.cut_scene(scene, imported.cut(24.0, frames=2).changed(max_fps=24.0), {})
 
     assert [(span.frames.tolist(), span.reason.partition(":")[0]) for span in spans] == [
         ([0, 1], ""),
@@ -124,9 +124,9 @@ def test_coco_run_length_masks_of_any_density_round_trip() -> None:
     for density in (0.02, 0.5, 0.98):
         mask = rng.random((37, 53)) < density
         packed = miniature.coco(mask)
-        np.testing.assert_array_equal(reading.coco_mask(packed["counts"], 37, 53), mask)
+        np.testing.assert_array_equal(reading.decode_coco_mask(packed["counts"], 37, 53), mask)
 
 
 def test_coco_run_lengths_that_do_not_fill_the_mask_are_rejected() -> None:
     with pytest.raises(InputError, match="expected 4 x 4"):
-        reading.coco_mask([3, 4], 4, 4)
+        reading.decode_coco_mask([3, 4], 4, 4)

@@ -160,7 +160,7 @@ def test_depth_that_disagrees_with_the_tracks_is_rejected_with_its_relative_erro
         cv2.imwrite(str(path), (raw * 1.05).astype(np.uint16))
 
     with pytest.raises(InputError, match=r"depth is [45]\.\d% away from its tracks"):
-        selfcheck.check(imported.only_scene(PointOdyssey(), tmp_path))
+        selfcheck.check_scene(imported.only_scene(PointOdyssey(), tmp_path))
 
 
 def test_pointodyssey_inverted_poses_are_rejected(tmp_path: Path) -> None:
@@ -168,7 +168,7 @@ def test_pointodyssey_inverted_poses_are_rejected(tmp_path: Path) -> None:
     miniature.write(tmp_path, extrinsics=truth.world_from_cam)
 
     with pytest.raises(InputError, match=r"poses are inverted|away from"):
-        selfcheck.check(imported.only_scene(PointOdyssey(), tmp_path))
+        selfcheck.check_scene(imported.only_scene(PointOdyssey(), tmp_path))
 
 
 def test_pointodyssey_clips_do_not_span_a_frame_without_depth(tmp_path: Path) -> None:
@@ -176,11 +176,11 @@ def test_pointodyssey_clips_do_not_span_a_frame_without_depth(tmp_path: Path) ->
     (folder / "depths/depth_00002.png").unlink()
     scene = imported.only_scene(PointOdyssey(), tmp_path)
 
-    spans = importing.spans(scene, imported.cut(30.0, frames=2), {})
+    spans = importing.cut_scene(scene, imported.cut(30.0, frames=2), {})
 
     assert [span.frames.tolist() for span in spans] == [[0, 1], [3, 4]]
 
-    (refused,) = importing.spans(scene, imported.cut(30.0), {})
+    (refused,) = importing.cut_scene(scene, imported.cut(30.0), {})
     assert "without a gap" in refused.reason
 
 

@@ -7,7 +7,7 @@ from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.train.experiments.bases.rooms import WORDS
 
 
-def _seen(clip, p_world: np.ndarray, t: int) -> np.ndarray:
+def _project(clip, p_world: np.ndarray, t: int) -> np.ndarray:
     """Projects world points to pixel coordinates in frame t."""
     world_from_cam = clip.cameras.world_from_cam[t]
     intrinsics = clip.cameras.intrinsics[t]
@@ -23,8 +23,8 @@ def test_projected_scene_flow_of_a_synthetic_room_equals_its_optical_flow(number
     points = clip.pointmap()
 
     for t in range(len(clip.rgb) - 1):
-        assert np.abs(_seen(clip, points[t], t) - centers).max() < 0.01
-        error = _seen(clip, points[t] + clip.motion.scene_flow[t], t + 1) - centers - clip.flow.forward[t]
+        assert np.abs(_project(clip, points[t], t) - centers).max() < 0.01
+        error = _project(clip, points[t] + clip.motion.scene_flow[t], t + 1) - centers - clip.flow.forward[t]
         assert np.abs(error).max() < 0.05
 
 

@@ -16,7 +16,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
 
-class Exact(Scene):
+class ExactScene(Scene):
     """A synthetic scene with exact labels, into which a test can inject an error.
 
     `change` corrupts each frame, and `swapped=True` or `negated=True` corrupts the optical flow.
@@ -54,30 +54,30 @@ class Exact(Scene):
         return Tracks(p_world=p_world[numbers], visible=visible[numbers], valid=np.ones(visible[numbers].shape, bool))
 
 
-class Untracked(Exact):
+class SceneWithoutTracks(ExactScene):
     """Without tracks, which would catch most errors before the cameras do."""
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
         return None
 
 
-def _times(factor: float) -> Callable[[Frame], Frame]:
+def _scale_depth_by(factor: float) -> Callable[[Frame], Frame]:
     return lambda frame: replace(frame, z=(frame.z * np.float32(factor)))
 
 
-def _rays(frame: Frame) -> Frame:
+def _use_ray_lengths(frame: Frame) -> Frame:
     slant = np.linalg.norm(drawing.true("orbit", frames=17).rays(), axis=-1)
     return replace(frame, z=(frame.z * slant).astype(np.float32))
 
 
-def _inverted(frame: Frame) -> Frame:
+def _invert_pose(frame: Frame) -> Frame:
     return replace(frame, world_from_cam=np.linalg.inv(frame.world_from_cam))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["orbit", "lateral", "dolly", "handheld", "many_moving", "static", "pure_rotation"])
 def test_exact_labels_pass_the_consistency_check_for_every_camera_motion(kind: str) -> None:
-    scores = selfcheck.check(Exact(kind))
+    scores = selfcheck.check_scene(ExactScene(kind))
 
     assert scores["selfcheck_reprojection"] < 0.003
     assert scores["selfcheck_tracks"] < 0.005
@@ -88,11 +88,11 @@ def test_exact_labels_pass_the_consistency_check_for_every_camera_motion(kind: s
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (_times(10), "ten times too large"),
-        (_times(0.1), "ten times too small"),
-        (_times(100), "a hundred times too large"),
-        (_rays, "the length of rays"),
-        (_inverted, "poses are inverted"),
+        (_scale_depth_by(10), "ten times too large"),
+        (_scale_depth_by(0.1), "ten times too small"),
+        (_scale_depth_by(100), "a hundred times too large"),
+        (_use_ray_lengths, "the length of rays"),
+        (_invert_pose, "poses are inverted"),
     ],
 )
 def test_consistency_check_names_the_wrong_depth_or_pose_convention(
@@ -100,7 +100,7 @@ def test_consistency_check_names_the_wrong_depth_or_pose_convention(
 ) -> None:
     """The message gives the reprojection error both before and after correcting the convention."""
     with pytest.raises(InputError, match=message) as refusal:
-        selfcheck.check(Untracked(change=change))
+        selfcheck.check_scene(SceneWithoutTracks(change=change))
 
     errors_percent = [float(figure) for figure in re.findall(r"(\d+\.\d+)%", str(refusal.value))]
     assert errors_percent[0] > 1.0
@@ -108,22 +108,24 @@ def test_consistency_check_names_the_wrong_depth_or_pose_convention(
 
 
 @pytest.mark.parametrize("kind", ["dolly", "many_moving"])
-@pytest.mark.parametrize("change", [_times(10), _times(0.1), _times(100), _rays, _inverted])
+@pytest.mark.parametrize(
+    "change", [_scale_depth_by(10), _scale_depth_by(0.1), _scale_depth_by(100), _use_ray_lengths, _invert_pose]
+)
 def test_wrong_conventions_are_refused_even_without_instance_masks(kind: str, change: Callable[[Frame], Frame]) -> None:
     """`test_a_close_up_of_dynamic_objects_is_not_refused` shows that the correct data passes."""
     with pytest.raises(InputError, match="away from"):
-        selfcheck.check(Untracked(kind, lambda frame: replace(change(frame), instances=None)))
+        selfcheck.check_scene(SceneWithoutTracks(kind, lambda frame: replace(change(frame), instances=None)))
 
 
 def test_depth_that_tracks_contradict_is_refused() -> None:
     with pytest.raises(InputError, match=r"depth is 10\.\d% away from its tracks"):
-        selfcheck.check(Exact("static", change=_times(1.1)))
+        selfcheck.check_scene(ExactScene("static", change=_scale_depth_by(1.1)))
 
 
 @pytest.mark.parametrize("error", ["swapped", "negated"])
 def test_flow_that_depth_and_cameras_contradict_is_refused(error: str) -> None:
     with pytest.raises(InputError, match=r"flow is \d+\.\d+ px away"):
-        selfcheck.check(Untracked("lateral", **{error: True}))
+        selfcheck.check_scene(SceneWithoutTracks("lateral", **{error: True}))
 
 
 def test_depth_reprojection_distinguishes_a_static_instance_from_a_moving_one() -> None:
@@ -133,10 +135,10 @@ def test_depth_reprojection_distinguishes_a_static_instance_from_a_moving_one() 
     ids[(clip.pointmap()[..., 0] < -1) & (ids == 0)] = 7
 
     assert (ids == 7).any()
-    np.testing.assert_array_equal(_moving(clip, ids), clip.motion.dynamic)
+    np.testing.assert_array_equal(_find_moving(clip, ids), clip.motion.dynamic)
 
 
-def _moving(clip: AnnotatedClip, ids: np.ndarray) -> np.ndarray:
+def _find_moving(clip: AnnotatedClip, ids: np.ndarray) -> np.ndarray:
     moving = dynamics.find_moving(clip, Flows(), ids, None, static=False)
     assert moving is not None
     return moving
@@ -156,7 +158,7 @@ class Box:
     """The number of initial frames in which its depth is known."""
 
 
-def _filmed(*boxes: Box, background_m: float = 5.0) -> tuple[AnnotatedClip, np.ndarray]:
+def _draw_boxes(*boxes: Box, background_m: float = 5.0) -> tuple[AnnotatedClip, np.ndarray]:
     """Draws boxes into the depth maps of a fixed-camera clip, and returns the clip and its instance IDs.
 
     Later boxes occlude earlier ones. A background at 0 m is sky.
@@ -186,10 +188,10 @@ STANDS = Box(z=3.0, left=20, width=8)
     ids=["unknown depth", "hidden by unknown depth", "small, partly hidden by what is a little nearer"],
 )
 def test_static_object_is_not_marked_moving_when_occluded_or_without_depth(boxes: tuple[Box, ...]) -> None:
-    clip, ids = _filmed(*boxes)
-    np.testing.assert_array_equal(_moving(clip, ids), ids == 2)
+    clip, ids = _draw_boxes(*boxes)
+    np.testing.assert_array_equal(_find_moving(clip, ids), ids == 2)
 
 
 def test_object_that_moves_in_front_of_the_sky_is_marked_moving() -> None:
-    clip, ids = _filmed(replace(STANDS, speed=3), background_m=0)
-    np.testing.assert_array_equal(_moving(clip, ids), ids == 1)
+    clip, ids = _draw_boxes(replace(STANDS, speed=3), background_m=0)
+    np.testing.assert_array_equal(_find_moving(clip, ids), ids == 1)

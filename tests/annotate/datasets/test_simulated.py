@@ -36,7 +36,7 @@ def _drawn() -> None:
 def clip() -> AnnotatedClip:
     scene = SMALL.open("mujoco://000005")
     cut = imported.cut(24.0, frames=9, height=96, width=128)
-    (span,) = importing.spans(scene, cut, selfcheck.check(scene))
+    (span,) = importing.cut_scene(scene, cut, selfcheck.check_scene(scene))
     return importing.load(scene, span, cut, "mujoco")
 
 
@@ -142,7 +142,7 @@ def test_mujoco_soft_bodies_deform_and_have_correct_depth_and_flow(clip: Annotat
             if mask.sum() < 60:
                 continue
             before = frame.pointmap()[mask]
-            rigid_fit_errors.append(unexplained(before, before + scene_flow.values[mask]))
+            rigid_fit_errors.append(rigid_fit_error(before, before + scene_flow.values[mask]))
             depth_errors.append(np.abs(opengl_z - frame.z)[mask])
 
             # Measure the color error with the true flow, and with no flow as a baseline.
@@ -161,7 +161,7 @@ def test_mujoco_soft_bodies_deform_and_have_correct_depth_and_flow(clip: Annotat
     assert np.mean(color_errors[0::2]) < 0.6 * np.mean(color_errors[1::2])
 
 
-def unexplained(before: np.ndarray, after: np.ndarray) -> float:
+def rigid_fit_error(before: np.ndarray, after: np.ndarray) -> float:
     """Returns the RMS distance between two point sets after the best rigid alignment."""
     a = before - before.mean(0)
     b = after - after.mean(0)

@@ -40,7 +40,7 @@ WRITERS = {
 
 
 @dataclass(frozen=True)
-class Low(World):
+class LowCameraWorld(World):
     """A test scene whose camera is so close to the floor that depth changes by several percent within a pixel."""
 
     height_m: float = 0.3
@@ -53,7 +53,7 @@ class Low(World):
 
 
 @dataclass(frozen=True)
-class CloseUp(World):
+class CloseUpWorld(World):
     """A test scene in which moving objects cover most of the image."""
 
     BOXES = (
@@ -63,7 +63,7 @@ class CloseUp(World):
     )
 
 
-def _clip(kind: str, root: Path, world: World) -> AnnotatedClip:
+def _import_clip(kind: str, root: Path, world: World) -> AnnotatedClip:
     uri = next(iter(DATASETS[kind].scenes(str(root))))
     size = {"frames": world.num_frames, "height": world.height, "width": world.width}
     return imported.clip(DATASETS[kind], root, WRITERS[kind][1], DATASETS[kind].open(uri), **size)
@@ -96,13 +96,13 @@ def test_scene_listing_ignores_readmes_checksums_and_macos_archive_files(kind: s
     assert DATASETS[kind].open(before[0]).frame is not None
 
 
-def _named_otherwise(root: Path) -> None:
+def _rename_images(root: Path) -> None:
     """Renames the images to have four-digit frame numbers, and `JPG` in capitals."""
     for path in [*root.rglob("*.jpg"), *root.rglob("*.png")]:
         path.rename(path.with_name(re.sub(r"_0(\d{4})\.", r"_\1.", path.name).replace("jpg", "JPG")))
 
 
-def _arrays(root: Path, change: Callable[[dict[str, np.ndarray]], dict[str, np.ndarray]]) -> None:
+def _edit_annotations(root: Path, change: Callable[[dict[str, np.ndarray]], dict[str, np.ndarray]]) -> None:
     path = next(root.rglob("anno.npz"))
     np.savez(path, **change(dict(np.load(path))))
 
@@ -118,11 +118,13 @@ def _version_1_1(arrays: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
 @pytest.mark.parametrize(
     "change",
     [
-        _named_otherwise,
-        lambda root: _arrays(root, lambda arrays: {name: np.asfortranarray(array) for name, array in arrays.items()}),
-        lambda root: _arrays(root, _version_1_1),
-        lambda root: _arrays(root, lambda arrays: arrays | {"intrinsics": arrays["intrinsics"][0]}),
-        lambda root: _arrays(root, lambda arrays: arrays | {"notes": np.array([{"a": 1}], object)}),
+        _rename_images,
+        lambda root: _edit_annotations(
+            root, lambda arrays: {name: np.asfortranarray(array) for name, array in arrays.items()}
+        ),
+        lambda root: _edit_annotations(root, _version_1_1),
+        lambda root: _edit_annotations(root, lambda arrays: arrays | {"intrinsics": arrays["intrinsics"][0]}),
+        lambda root: _edit_annotations(root, lambda arrays: arrays | {"notes": np.array([{"a": 1}], object)}),
     ],
     ids=["names", "columns first", "v1.1", "one K", "an object array beside"],
 )
@@ -132,7 +134,7 @@ def test_pointodyssey_import_tolerates_other_file_names_and_annotation_formats(
     paper_sets.point_odyssey(tmp_path, MINI)
     change(tmp_path)
 
-    clip = _clip("pointodyssey", tmp_path, MINI)
+    clip = _import_clip("pointodyssey", tmp_path, MINI)
 
     assert _point_errors_mm(clip, MINI).max() < 20
     assert _pose_error(clip, MINI) < 1e-5
@@ -145,7 +147,7 @@ def test_pointodyssey_without_masks_is_imported_with_depth_and_tracks_but_no_mot
     for path in tmp_path.rglob("mask_*.png"):
         path.unlink()
 
-    clip = _clip("pointodyssey", tmp_path, MINI)
+    clip = _import_clip("pointodyssey", tmp_path, MINI)
 
     assert clip.motion is None
     assert clip.depth.valid.any()
@@ -153,27 +155,27 @@ def test_pointodyssey_without_masks_is_imported_with_depth_and_tracks_but_no_mot
 
 
 def test_depth_and_tracks_agree_on_a_floor_at_a_grazing_angle(tmp_path: Path) -> None:
-    world = Low(num_frames=4, width=64, height=48, focal=56.0)
+    world = LowCameraWorld(num_frames=4, width=64, height=48, focal=56.0)
     paper_sets.point_odyssey(tmp_path, world)
     scene = imported.only_scene(DATASETS["pointodyssey"], tmp_path)
 
-    assert selfcheck.check(scene)["selfcheck_tracks"] < 0.003
+    assert selfcheck.check_scene(scene)["selfcheck_tracks"] < 0.003
 
 
 def test_a_floor_at_a_grazing_angle_is_not_a_depth_edge(tmp_path: Path) -> None:
-    world = Low(num_frames=4, width=64, height=48, focal=56.0)
+    world = LowCameraWorld(num_frames=4, width=64, height=48, focal=56.0)
     paper_sets.bedlam(tmp_path, world)
 
-    assert _clip("bedlam", tmp_path, world).depth.valid.mean() > 0.75
+    assert _import_clip("bedlam", tmp_path, world).depth.valid.mean() > 0.75
 
 
 def test_motion_of_a_tiny_instance_is_detected_from_its_flow(tmp_path: Path) -> None:
-    world = Low(num_frames=4, width=64, height=48, focal=56.0)
+    world = LowCameraWorld(num_frames=4, width=64, height=48, focal=56.0)
 
     assert 0 < (world.ids[0] == 3).sum() < 60
 
     paper_sets.dynamic_replica(tmp_path, world, tracks=False)
-    np.testing.assert_array_equal(_clip("dynamic_replica", tmp_path, world).motion.dynamic, world.dynamic)
+    np.testing.assert_array_equal(_import_clip("dynamic_replica", tmp_path, world).motion.dynamic, world.dynamic)
 
 
 def test_inverted_poses_are_detected_even_if_every_pixel_has_an_instance_id(tmp_path: Path) -> None:
@@ -182,21 +184,21 @@ def test_inverted_poses_are_detected_even_if_every_pixel_has_an_instance_id(tmp_
     for t, path in enumerate(sorted(tmp_path.rglob("mask_*.png"))):
         files.image(path, colors[np.maximum(MINI.ids[t], 0)])
 
-    np.testing.assert_array_equal(_clip("pointodyssey", tmp_path, MINI).motion.dynamic, MINI.dynamic)
+    np.testing.assert_array_equal(_import_clip("pointodyssey", tmp_path, MINI).motion.dynamic, MINI.dynamic)
 
-    _arrays(tmp_path, lambda arrays: arrays | {"extrinsics": np.linalg.inv(arrays["extrinsics"])})
+    _edit_annotations(tmp_path, lambda arrays: arrays | {"extrinsics": np.linalg.inv(arrays["extrinsics"])})
     with pytest.raises(InputError, match="if its poses are inverted"):
-        selfcheck.check(imported.only_scene(DATASETS["pointodyssey"], tmp_path))
+        selfcheck.check_scene(imported.only_scene(DATASETS["pointodyssey"], tmp_path))
 
 
 @pytest.mark.parametrize("kind", ["sintel", "spring"])
 def test_a_close_up_of_dynamic_objects_is_not_refused(kind: str, tmp_path: Path) -> None:
-    world = CloseUp(num_frames=4, width=96, height=64)
+    world = CloseUpWorld(num_frames=4, width=96, height=64)
 
     assert world.dynamic.mean() > 0.5
 
     WRITERS[kind][0](tmp_path, world)
-    clip = _clip(kind, tmp_path, world)
+    clip = _import_clip(kind, tmp_path, world)
     assert _point_errors_mm(clip, world).max() < 0.02
     assert (clip.motion.dynamic & world.dynamic).sum() > 0.95 * (clip.motion.dynamic | world.dynamic).sum()
 
@@ -207,7 +209,7 @@ def test_bedlam_derives_person_masks_from_the_background_mask_if_body_masks_are_
         for path in tmp_path.rglob(f"*_{part}.png"):
             path.unlink()
 
-    clip = _clip("bedlam", tmp_path, MINI)
+    clip = _import_clip("bedlam", tmp_path, MINI)
 
     np.testing.assert_array_equal(clip.motion.instances > 0, MINI.ids > 0)
     assert clip.motion.dynamic[MINI.dynamic].all()
@@ -222,7 +224,7 @@ def test_bedlam2_uses_the_camera_file_of_the_middle_motion_blur_subframe(tmp_pat
         table.with_name(f"seq_000000_camera_subframe_{k}.csv").write_text(text)
     table.unlink()
 
-    assert _pose_error(_clip("bedlam2", tmp_path, MINI), MINI) < 1e-5
+    assert _pose_error(_import_clip("bedlam2", tmp_path, MINI), MINI) < 1e-5
 
 
 @pytest.mark.parametrize("place", ["..", "annotations", "annotations/OmniWorld-Game", "videos"])
@@ -230,7 +232,7 @@ def test_omniworld_is_found_from_a_parent_or_a_subfolder_of_its_root(place: str,
     root = tmp_path / "downloads"
     paper_sets.omniworld(root, MINI)
 
-    assert _point_errors_mm(_clip("omniworld", (root / place).resolve(), MINI), MINI).max() < 0.6
+    assert _point_errors_mm(_import_clip("omniworld", (root / place).resolve(), MINI), MINI).max() < 0.6
 
 
 @pytest.mark.parametrize("kind", ["tartanair", "tartanair_v2"])
@@ -245,7 +247,7 @@ def test_tartanair_reads_flow_files_with_four_digit_frame_numbers(kind: str, tmp
     assert np.abs(imported_flow.values - flow)[visible].max() < 0.02
 
 
-def _every_second(path: Path) -> None:
+def _halve_resolution(path: Path) -> None:
     with h5py.File(path, "r+") as file:
         (key,) = file
         values = file[key][::2, ::2]
@@ -256,9 +258,9 @@ def _every_second(path: Path) -> None:
 def test_spring_reads_disparity_and_flow_stored_at_image_resolution(tmp_path: Path) -> None:
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*.dsp5"), *tmp_path.rglob("*.flo5")]:
-        _every_second(path)
+        _halve_resolution(path)
 
-    clip = _clip("spring", tmp_path, MINI)
+    clip = _import_clip("spring", tmp_path, MINI)
 
     assert _point_errors_mm(clip, MINI).max() < 0.02
     np.testing.assert_array_equal(clip.motion.dynamic, MINI.dynamic)
@@ -279,7 +281,7 @@ def test_spring_labels_at_double_resolution_are_downsampled_without_a_quarter_pi
         flow, defined, _, _ = fine.flow(t, t + (1 if "FW" in path.name else -1))
         _overwrite(path, np.where(defined[..., None], flow / 2, np.nan))
 
-    clip = _clip("spring", tmp_path, MINI)
+    clip = _import_clip("spring", tmp_path, MINI)
 
     assert np.percentile(_point_errors_mm(clip, MINI), 90) < 0.01
 
@@ -293,7 +295,7 @@ def _overwrite(path: Path, values: np.ndarray) -> None:
         file[key][...] = values.astype(np.float32)
 
 
-def _column(path: Path, column: int, header: bool, sep: str | None = None) -> None:
+def _zoom_columns(path: Path, column: int, header: bool, sep: str | None = None) -> None:
     """Multiplies fx and fy of frame t by 1 + t / 10, in a text table whose fx is in `column`."""
     lines = [line.split(sep) for line in path.read_text().splitlines()]
     for t, words in enumerate(lines[header:]):
@@ -301,12 +303,12 @@ def _column(path: Path, column: int, header: bool, sep: str | None = None) -> No
     path.write_text("\n".join((sep or " ").join(words) for words in lines) + "\n")
 
 
-def _zoomed(kind: str, root: Path) -> None:
+def _add_zoom(kind: str, root: Path) -> None:
     """Rewrites the camera files of a dataset so that the focal length of frame t is multiplied by 1 + t / 10."""
     zoom = 1 + np.arange(MINI.num_frames) / 10
     if kind == "pointodyssey":
         scale = np.array([[[z, 1, 1], [1, z, 1], [1, 1, 1]] for z in zoom])
-        _arrays(root, lambda arrays: arrays | {"intrinsics": arrays["intrinsics"] * scale})
+        _edit_annotations(root, lambda arrays: arrays | {"intrinsics": arrays["intrinsics"] * scale})
     elif kind == "bedlam":
         path = next(root.rglob("*_camera.csv"))
         lines = [line.split(",") for line in path.read_text().splitlines()]
@@ -333,13 +335,13 @@ def _zoomed(kind: str, root: Path) -> None:
     elif kind == "virtual_kitti2":
         path = next(root.rglob("intrinsic.txt"))
         path.write_text("\n".join(line for line in path.read_text().splitlines() if line.split()[1] != "1") + "\n")
-        _column(path, 2, header=True)
+        _zoom_columns(path, 2, header=True)
     else:
         path, column = {
             "spring": (root / "train/0001/cam_data/intrinsics.txt", 0),
             "realestate10k": (next(root.rglob("*.txt")), 1),
         }[kind]
-        _column(path, column, header=kind == "realestate10k")
+        _zoom_columns(path, column, header=kind == "realestate10k")
 
 
 @pytest.mark.parametrize(
@@ -349,7 +351,7 @@ def _zoomed(kind: str, root: Path) -> None:
 def test_dataset_readers_return_per_frame_focal_lengths_for_a_zooming_camera(kind: str, tmp_path: Path) -> None:
     write, _, world = WRITERS[kind]
     write(tmp_path, world)
-    _zoomed(kind, tmp_path)
+    _add_zoom(kind, tmp_path)
     scene = DATASETS[kind].open(next(iter(DATASETS[kind].scenes(str(tmp_path)))))
     intrinsics = np.stack([scene.frame(int(number)).intrinsics for number in scene.facts.shots[0]])
     expected = world.focal * (1 + np.arange(world.num_frames) / 10)
@@ -362,7 +364,7 @@ def test_spring_without_backward_flow_still_gets_a_motion_mask_in_the_last_frame
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*_BW_*.dsp5"), *tmp_path.rglob("*_BW_*.flo5")]:
         path.unlink()
-    last = _clip("spring", tmp_path, MINI).motion.dynamic[-1]
+    last = _import_clip("spring", tmp_path, MINI).motion.dynamic[-1]
     truth = MINI.dynamic[-1]
 
     assert (last & truth).sum() > 0.9 * (last | truth).sum()

@@ -17,7 +17,7 @@ SEEDS = (20, 21, 22)
 """A person walks, bows and boxes, each before another kind of camera."""
 
 
-def with_error(z: np.ndarray, seed: int, bias: float, flicker: float) -> np.ndarray:
+def add_depth_error(z: np.ndarray, seed: int, bias: float, flicker: float) -> np.ndarray:
     """Adds smooth random errors to log depth: a constant one of size `bias`, and one of size `flicker` per frame."""
     rng = np.random.default_rng(seed)
     fields = [
@@ -26,7 +26,7 @@ def with_error(z: np.ndarray, seed: int, bias: float, flicker: float) -> np.ndar
     return (z * np.exp(bias * fields[0] + flicker * np.stack(fields[1:]))).astype(np.float32)
 
 
-def labeled(scene: jointed.Scene, predicted: np.ndarray, mask: np.ndarray | None = None) -> AnnotatedClip:
+def label_with_depth(scene: jointed.Scene, predicted: np.ndarray, mask: np.ndarray | None = None) -> AnnotatedClip:
     """Labels a synthetic scene from the `predicted` depth, with exact flow and cameras, and true or given masks."""
 
     def flow(rgb: np.ndarray, pairs: np.ndarray) -> Any:
@@ -40,16 +40,16 @@ def labeled(scene: jointed.Scene, predicted: np.ndarray, mask: np.ndarray | None
 
 
 @cache
-def errors(seed: int, bias: float, flicker: float) -> tuple[np.ndarray, np.ndarray]:
+def measure_errors(seed: int, bias: float, flicker: float) -> tuple[np.ndarray, np.ndarray]:
     """Measures the errors of a synthetic person's labels, for a depth network with this bias and flicker.
 
     Returns (depth AbsRel, relative scene flow error) twice: after depth alignment, and with the network's raw depth.
     """
     scene = jointed.scene(seed)
     truth = scene.clip
-    predicted = with_error(scene.clip.depth.z, seed, bias, flicker)
+    predicted = add_depth_error(scene.clip.depth.z, seed, bias, flicker)
     person = truth.motion.dynamic
-    aligned = labeled(scene, predicted)
+    aligned = label_with_depth(scene, predicted)
     masks = Motion.of_masks(person, "given")
     unaligned = label(
         truth.with_(
@@ -79,14 +79,14 @@ def errors(seed: int, bias: float, flicker: float) -> tuple[np.ndarray, np.ndarr
 
 @pytest.mark.slow
 def test_exact_input_depth_gives_nearly_exact_depth_and_scene_flow() -> None:
-    (abs_rel, scene_flow), _ = np.mean([errors(seed, 0, 0) for seed in SEEDS], 0)
+    (abs_rel, scene_flow), _ = np.mean([measure_errors(seed, 0, 0) for seed in SEEDS], 0)
     assert abs_rel < 0.01
     assert scene_flow < 0.08
 
 
 @pytest.mark.slow
 def test_alignment_does_not_degrade_a_temporally_stable_depth_network() -> None:
-    stored, plain = np.mean([errors(seed, 0.04, 0.002) for seed in SEEDS], 0)
+    stored, plain = np.mean([measure_errors(seed, 0.04, 0.002) for seed in SEEDS], 0)
     assert stored[0] < 1.05 * plain[0]  # both are the network's own bias, after one scale
     assert stored[1] < plain[1]
 
@@ -94,7 +94,8 @@ def test_alignment_does_not_degrade_a_temporally_stable_depth_network() -> None:
 @pytest.mark.slow
 def test_alignment_halves_the_scene_flow_error_of_flickering_depth_and_better_depth_still_wins() -> None:
     exact, steady, (flickering, plain) = (
-        np.mean([errors(seed, *error) for seed in SEEDS], 0)[..., 1] for error in ((0, 0), (0.04, 0.002), (0.03, 0.02))
+        np.mean([measure_errors(seed, *error) for seed in SEEDS], 0)[..., 1]
+        for error in ((0, 0), (0.04, 0.002), (0.03, 0.02))
     )
     assert exact[0] < steady[0] < flickering < min(0.4, plain / 2)
 
@@ -110,7 +111,7 @@ def test_sharp_depth_edges_stay_in_place_when_the_motion_mask_is_too_small_or_la
     z = scene.clip.depth.z
     mask = np.stack([change(frame.view(np.uint8), np.ones((5, 5), np.uint8)) > 0 for frame in person])
 
-    aligned_z = labeled(scene, with_error(z, 0, 0, flicker), mask).depth.z
+    aligned_z = label_with_depth(scene, add_depth_error(z, 0, 0, flicker), mask).depth.z
 
     assert np.mean(np.abs(np.log(aligned_z / z))[mask != person] > 0.1) < 0.02
 

@@ -10,7 +10,7 @@ from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.stand_in import StandIn
 from worldreel.annotate.depth import frame_selection
-from worldreel.annotate.depth.moge2 import Loaded, MoGe2
+from worldreel.annotate.depth.moge2 import LoadedMoGe, MoGe2
 from worldreel.curate.checks.depth_error import HeldOut
 from worldreel.shared.clip import AnnotatedClip, Flow, RawDepth
 
@@ -18,7 +18,7 @@ FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
 
 
 @cache
-def labeled(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.ndarray]:
+def label_with_noisy_network(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.ndarray]:
     """Labels a synthetic clip with a simulated depth network, and with cameras at half the true scale.
 
     Returns the ground truth, the labeled clip, and the network's raw depth.
@@ -28,11 +28,11 @@ def labeled(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.nda
     world_from_cam[:, :3, 3] /= 2
     cameras = replace(ground_truth.cameras, world_from_cam=world_from_cam, metric=False, degenerate=FLAGS.get(kind))
     network = StandIn(ground_truth.rgb, ground_truth.depth.z, 150.0)
-    clip = label(bare(ground_truth, cameras=cameras), "depth.kind=moge2", depth=Loaded(MoGe2(every=every), network))
+    clip = label(bare(ground_truth, cameras=cameras), "depth.kind=moge2", depth=LoadedMoGe(MoGe2(every=every), network))
     return ground_truth, clip, network.answer()
 
 
-def joined(ground_truth: AnnotatedClip, z: np.ndarray, inverse: bool = False, **labels: object) -> AnnotatedClip:
+def align_depth(ground_truth: AnnotatedClip, z: np.ndarray, inverse: bool = False, **labels: object) -> AnnotatedClip:
     """Runs depth alignment on the clip, with `z` as a network's prediction in place of the true depth."""
     raw = RawDepth(z=z, valid=ground_truth.depth.valid, metric=not inverse, inverse=inverse, source="network")
     return label(ground_truth.with_(depth=None, raw_depth=raw, **labels), until="alignment")
@@ -48,7 +48,7 @@ def abs_rel(z: np.ndarray, ground_truth: np.ndarray, where: np.ndarray) -> float
     ("kind", "every"), [("static", 1), ("static", 6), ("pure_rotation", 1), ("lateral", 1), ("lateral", 6)]
 )
 def test_alignment_about_halves_the_depth_error_and_gives_a_stable_scale_and_accurate_scene_flow(kind, every):
-    ground_truth, clip, predicted = labeled(kind, every)
+    ground_truth, clip, predicted = label_with_noisy_network(kind, every)
 
     is_static = ~ground_truth.motion.dynamic & clip.depth.valid
     z = ground_truth.depth.z
@@ -74,14 +74,14 @@ def test_alignment_removes_depth_flicker_from_the_static_scene():
     def flicker(z: np.ndarray) -> float:
         return float(np.abs(np.diff(np.log(z[:, ~clip.motion.dynamic.any(0)]), axis=0)).mean())
 
-    _, clip, predicted = labeled("static", 1)
+    _, clip, predicted = label_with_noisy_network("static", 1)
     assert flicker(clip.depth.z) < flicker(predicted) / 15
 
 
 @pytest.mark.slow
 def test_network_depth_is_rescaled_to_metric_cameras_which_stay_unchanged():
     ground_truth = scene.recorded("lateral", frames=9, height=120, width=160, focal=150.0)
-    clip = joined(ground_truth, ground_truth.depth.z / 2)
+    clip = align_depth(ground_truth, ground_truth.depth.z / 2)
     assert np.median(clip.depth.z / ground_truth.depth.z) == pytest.approx(1, abs=0.02)
     assert np.array_equal(clip.cameras.world_from_cam, ground_truth.cameras.world_from_cam)
 
@@ -90,7 +90,7 @@ def test_network_depth_is_rescaled_to_metric_cameras_which_stay_unchanged():
 def test_alignment_keeps_depth_accurate_when_every_pixel_is_dynamic():
     ground_truth = scene.recorded("lateral", frames=3, height=240, width=368, focal=300.0)
     everywhere = replace(ground_truth.motion, dynamic=np.ones_like(ground_truth.motion.dynamic))
-    clip = joined(ground_truth, ground_truth.depth.z, motion=everywhere)
+    clip = align_depth(ground_truth, ground_truth.depth.z, motion=everywhere)
     assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)) < 0.01
 
 
@@ -101,7 +101,7 @@ def test_triangulation_corrects_a_wrong_depth_patch_when_parallax_is_large():
     predicted = ground_truth.depth.z.copy()
     predicted[patch] *= 1.5
 
-    clip = joined(ground_truth, predicted)
+    clip = align_depth(ground_truth, predicted)
 
     assert clip.depth.valid.all()
     assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)[patch][~ground_truth.motion.dynamic[patch]]) < 0.08
@@ -114,7 +114,7 @@ def test_small_spurious_camera_translation_does_not_distort_network_depth():
     poses = ground_truth.cameras.world_from_cam.copy()
     poses[:, 0, 3] = np.linspace(0, 0.02, len(poses))
 
-    clip = joined(ground_truth, ground_truth.depth.z, cameras=replace(ground_truth.cameras, world_from_cam=poses))
+    clip = align_depth(ground_truth, ground_truth.depth.z, cameras=replace(ground_truth.cameras, world_from_cam=poses))
 
     assert clip.depth.valid.all()
     assert abs_rel(clip.depth.z, ground_truth.depth.z, clip.depth.valid) < 0.015
@@ -123,8 +123,8 @@ def test_small_spurious_camera_translation_does_not_distort_network_depth():
 
 @pytest.mark.slow
 def test_depth_confidence_is_higher_where_triangulation_confirms_the_network():
-    _, moving, _ = labeled("lateral", 6)
-    _, still, _ = labeled("static", 6)
+    _, moving, _ = label_with_noisy_network("lateral", 6)
+    _, still, _ = label_with_noisy_network("static", 6)
     confidence = moving.depth.confidence
     dynamic = moving.motion.dynamic
     assert np.median(confidence[~dynamic]) > max(np.median(confidence[dynamic]), still.depth.confidence.max())
@@ -138,7 +138,7 @@ def test_temporally_inconsistent_depth_fails_the_clip_only_if_the_region_is_larg
     predicted[::2, :24, :columns] *= 2  # in opposite directions, so that no scale of the frame repairs it
     predicted[::2, 24:, :columns] /= 2
 
-    clip = joined(ground_truth, predicted)
+    clip = align_depth(ground_truth, predicted)
 
     still = ~ground_truth.motion.dynamic
     assert (clip.scores["depth_held_out"] < HeldOut().depth_held_out.flag_above) == is_trusted
@@ -157,7 +157,7 @@ def test_depth_scale_is_flagged_as_guessed_unless_metric_cameras_have_parallax(
 ):
     ground_truth = scene.recorded(kind, frames=9, height=120, width=160, focal=150.0)
     cameras = replace(ground_truth.cameras, metric=metric)
-    assert joined(ground_truth, ground_truth.depth.z, cameras=cameras).scores["is_scale_guessed"] == is_guessed
+    assert align_depth(ground_truth, ground_truth.depth.z, cameras=cameras).scores["is_scale_guessed"] == is_guessed
 
 
 @pytest.mark.slow
@@ -165,14 +165,14 @@ def test_depth_is_invalid_exactly_under_overlays():
     ground_truth = scene.tiny()
     overlay = np.zeros((9, 48, 64), bool)
     overlay[:, 40:] = True
-    assert (joined(ground_truth, ground_truth.depth.z, overlay=overlay).depth.valid == ~overlay).all()
+    assert (align_depth(ground_truth, ground_truth.depth.z, overlay=overlay).depth.valid == ~overlay).all()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "has_depth"), [("lateral", True), ("static", False)])
 def test_relative_depth_gets_scale_and_shift_from_parallax(kind: str, has_depth: bool):
     ground_truth = scene.recorded(kind, frames=25, height=120, width=160, focal=150.0)
-    depth = joined(ground_truth, 5 / ground_truth.depth.z + 3, inverse=True).depth
+    depth = align_depth(ground_truth, 5 / ground_truth.depth.z + 3, inverse=True).depth
     assert (depth.valid == has_depth).all()
     assert not has_depth or np.median(np.abs(depth.z / ground_truth.depth.z - 1)) < 0.03
 
@@ -211,8 +211,8 @@ def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
 def test_depth_network_runs_on_more_frames_when_the_camera_pans_fast(step_px: int, frames: list[int]):
     forward = np.broadcast_to(np.float32([step_px, 0]), (16, 48, 64, 2)).copy()
     clip = scene.tiny(frames=17).with_(flow=Flow(forward=forward, backward=-forward, source="pan"))
-    assert frame_selection.seen_frames(clip, None) == frames
-    assert frame_selection.seen_frames(clip, 16) == [0, 16]
+    assert frame_selection.choose_depth_frames(clip, None) == frames
+    assert frame_selection.choose_depth_frames(clip, 16) == [0, 16]
 
 
 @pytest.mark.slow
@@ -220,4 +220,4 @@ def test_parallax_restores_the_depth_range_that_a_network_compresses():
     ground_truth = scene.recorded("lateral", frames=25, height=120, width=160, focal=150.0)
     z = ground_truth.depth.z
     still = ~ground_truth.motion.dynamic
-    assert abs_rel(joined(ground_truth, z**0.2).depth.z, z, still) < 0.45 * abs_rel(z**0.2, z, still)
+    assert abs_rel(align_depth(ground_truth, z**0.2).depth.z, z, still) < 0.45 * abs_rel(z**0.2, z, still)

@@ -28,7 +28,7 @@ STILL = Cameras(
 )
 
 
-def walker(distances: np.ndarray, name: str = "person") -> tuple[AnnotatedClip, np.ndarray]:
+def make_moving_disc_clip(distances: np.ndarray, name: str = "person") -> tuple[AnnotatedClip, np.ndarray]:
     """Returns a clip in which a plain disc crosses in front of a wall at 8 m, and the clip's true depth.
 
     The disc has a radius of 0.5 m, and lies at `distances`. The flow is zero, as if it had failed to track the disc.
@@ -52,48 +52,48 @@ def walker(distances: np.ndarray, name: str = "person") -> tuple[AnnotatedClip, 
     return clip, np.where(mask, distances[:, None, None], 8).astype(np.float32)
 
 
-def aligned(clip: AnnotatedClip, predicted: np.ndarray, frames: list[int]) -> AnnotatedClip:
+def align_depth(clip: AnnotatedClip, predicted: np.ndarray, frames: list[int]) -> AnnotatedClip:
     raw = RawDepth.of_frames(predicted[frames], frames, len(predicted), metric=True, source="network")
     return label(clip.with_(depth=None, raw_depth=raw), until="alignment")
 
 
 @pytest.mark.slow
 def test_blurred_depth_does_not_bleed_between_a_moving_object_and_the_background() -> None:
-    clip, truth = walker(np.linspace(4, 3, FRAMES))
+    clip, truth = make_moving_disc_clip(np.linspace(4, 3, FRAMES))
     smeared = np.stack([np.exp(cv2.blur(np.log(z), (5, 5))) for z in truth])
-    errors = np.abs(aligned(clip, smeared, [0, 16]).depth.z / truth - 1)
+    errors = np.abs(align_depth(clip, smeared, [0, 16]).depth.z / truth - 1)
     assert errors[clip.motion.dynamic].max() < 0.05
     assert np.percentile(errors[~clip.motion.dynamic], 99.5) < 0.05
 
 
 def test_object_part_with_wrong_depth_in_one_frame_is_pulled_back_to_the_object() -> None:
-    clip, truth = walker(np.full(FRAMES, 3.0))
+    clip, truth = make_moving_disc_clip(np.full(FRAMES, 3.0))
     predicted = truth.copy()
     predicted[8, :30] = np.where(clip.motion.dynamic[8, :30], 6, 8)  # the head at twice its distance
     predicted[8] *= np.linspace(0.95, 1.05, WIDTH, dtype=np.float32)  # it flickers, and blurs its edges
-    z = aligned(clip, np.stack([cv2.blur(frame, (5, 5)) for frame in predicted]), [0, 8, 16]).depth.z
+    z = align_depth(clip, np.stack([cv2.blur(frame, (5, 5)) for frame in predicted]), [0, 8, 16]).depth.z
     assert np.abs(z / truth - 1)[clip.motion.dynamic].max() < 0.1
 
 
 @pytest.mark.slow
 def test_object_distance_is_smooth_despite_jitter_in_the_network_depth() -> None:
-    clip, truth = walker(np.linspace(4, 3, FRAMES))
+    clip, truth = make_moving_disc_clip(np.linspace(4, 3, FRAMES))
     jitter = np.exp(np.random.default_rng(0).normal(0, 0.08, (FRAMES, 1, 1))).astype(np.float32)
-    z = aligned(clip, np.where(clip.motion.dynamic, truth * jitter, truth), list(range(FRAMES))).depth.z
+    z = align_depth(clip, np.where(clip.motion.dynamic, truth * jitter, truth), list(range(FRAMES))).depth.z
     steps = np.diff([np.median(frame[mask]) for frame, mask in zip(z, clip.motion.dynamic)])
     assert np.abs(steps + 1 / 16).max() < 0.03  # the network's own steps are off by 0.4
 
 
 def test_object_without_network_depth_is_not_placed_behind_the_background() -> None:
-    clip, truth = walker(np.array([np.inf, *[3] * 15, np.inf]))
-    assert (aligned(clip, truth, [0, 16]).depth.z[clip.motion.dynamic] < 8.5).all()
+    clip, truth = make_moving_disc_clip(np.array([np.inf, *[3] * 15, np.inf]))
+    assert (align_depth(clip, truth, [0, 16]).depth.z[clip.motion.dynamic] < 8.5).all()
 
 
 def test_object_without_network_depth_takes_the_distance_of_an_object_that_it_touches() -> None:
-    clip, truth = walker(np.full(FRAMES, 3.0))
+    clip, truth = make_moving_disc_clip(np.full(FRAMES, 3.0))
     ids = clip.motion.instances.copy()
     ids[4:12, 40:] *= 2
-    z = aligned(clip.with_(motion=replace(clip.motion, instances=ids)), truth, [0, 16]).depth.z
+    z = align_depth(clip.with_(motion=replace(clip.motion, instances=ids)), truth, [0, 16]).depth.z
     np.testing.assert_allclose(z[ids == 2], 3, rtol=0.05)
 
 
@@ -130,20 +130,20 @@ def test_object_distance_compensates_for_camera_shake() -> None:
 def test_static_depth_is_propagated_by_the_cameras_even_if_flow_is_wrong(kind: str) -> None:
     truth = scene.clip(kind, frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
     wrong_flow = replace(truth.flow, forward=truth.flow.forward + 5, backward=truth.flow.backward - 5)
-    z = aligned(truth.with_(flow=wrong_flow), truth.depth.z, [0, 16]).depth.z
+    z = align_depth(truth.with_(flow=wrong_flow), truth.depth.z, [0, 16]).depth.z
     assert np.abs(z / truth.depth.z - 1)[~truth.motion.dynamic].mean() < 0.025
 
 
 def test_depth_is_extrapolated_beyond_the_first_and_last_network_frames() -> None:
     truth = scene.clip("dolly", frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
-    depth = aligned(truth, truth.depth.z, [3, 12]).depth
+    depth = align_depth(truth, truth.depth.z, [3, 12]).depth
     assert depth.valid.all()
     assert np.median(np.abs(depth.z / truth.depth.z - 1), (1, 2)).max() < 0.02
 
 
 def test_triangulation_corrects_depth_in_textured_regions_but_not_in_textureless_ones() -> None:
     """The network predicts a plane, and triangulation a wavy surface. Only the frame's upper half has texture."""
-    clip, _ = walker(np.full(FRAMES, np.inf))
+    clip, _ = make_moving_disc_clip(np.full(FRAMES, np.inf))
     clip.rgb[:, HEIGHT // 2 :] = 90
     shape = (1, HEIGHT // 2, WIDTH // 2)
     waves = np.full(shape, 0.6 * np.sin(np.arange(WIDTH // 2) / 2), np.float32)
@@ -156,7 +156,9 @@ def test_triangulation_corrects_depth_in_textured_regions_but_not_in_textureless
         residual_px=0.1,
     )
 
-    (log_z,) = correction.correct(np.zeros_like(waves), [0], triangulation, PosedFrames.of(clip)).log_z
+    (log_z,) = correction.correct_by_triangulation(
+        np.zeros_like(waves), [0], triangulation, PosedFrames.from_clip(clip)
+    ).log_z
 
     assert np.abs(log_z - waves[0])[:12].mean() < 0.05
     assert log_z[-8:].std() < 0.1
@@ -171,7 +173,9 @@ def test_warped_depth_matches_the_depth_of_the_target_camera_without_cracks() ->
     assert np.nanmedian(np.abs(warped - expected)) < 0.003
 
 
-def outdoors(color: tuple[int, int, int], z: float, **depth_fields: bool) -> tuple[AnnotatedClip, np.ndarray]:
+def make_clip_with_plain_top(
+    color: tuple[int, int, int], z: float, **depth_fields: bool
+) -> tuple[AnnotatedClip, np.ndarray]:
     """Returns a clip whose top third has a plain `color` and the predicted depth `z`, and the mask of that third."""
     room = scene.clip("static", frames=9, height=HEIGHT, width=WIDTH, focal=FOCAL)
     top = np.broadcast_to(np.arange(HEIGHT)[:, None] < HEIGHT // 3, room.shape)
@@ -195,12 +199,12 @@ def outdoors(color: tuple[int, int, int], z: float, **depth_fields: bool) -> tup
 def test_plain_top_region_is_sky_only_if_it_is_far_and_blue_or_white(
     color: tuple[int, int, int], z: float, is_sky: bool
 ) -> None:
-    clip, top = outdoors(color, z)
+    clip, top = make_clip_with_plain_top(color, z)
     assert np.mean(sky.find_sky(clip) == (top & is_sky)) > 0.99
 
 
 def test_sky_marked_by_the_depth_network_is_never_dynamic_and_has_no_depth() -> None:
-    clip, top = outdoors((30, 30, 30), 0, marks_sky=True)
+    clip, top = make_clip_with_plain_top((30, 30, 30), 0, marks_sky=True)
     clip = label(clip, until="alignment")
     assert np.mean(clip.motion.sky == top) > 0.99
     assert not (clip.motion.sky & (clip.motion.dynamic | clip.depth.valid)).any()
@@ -208,7 +212,7 @@ def test_sky_marked_by_the_depth_network_is_never_dynamic_and_has_no_depth() -> 
 
 
 def test_sky_mask_excludes_object_instances() -> None:
-    clip, top = outdoors((110, 160, 220), 20)
+    clip, top = make_clip_with_plain_top((110, 160, 220), 20)
     shirt = top & (np.arange(WIDTH) < 20)
     assert not sky.find_sky(clip.with_(instances=Instances(ids=shirt.astype(np.int32), source="drawn")))[shirt].any()
 
@@ -219,7 +223,7 @@ def test_sky_mask_excludes_object_instances() -> None:
 def test_near_wall_keeps_its_depth_and_gets_low_confidence_only_if_it_is_sky_blue(
     color: tuple[int, int, int], has_low_confidence: bool
 ) -> None:
-    clip, top = outdoors(color, 5)
+    clip, top = make_clip_with_plain_top(color, 5)
 
     depth = label(clip, until="alignment").depth
 

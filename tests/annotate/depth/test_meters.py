@@ -10,7 +10,7 @@ from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 
 
-def with_instance(name: str, rows: slice, columns: slice, z: float) -> AnnotatedClip:
+def align_clip_with_instance(name: str, rows: slice, columns: slice, z: float) -> AnnotatedClip:
     """Runs depth alignment on a clip of constant depth `z` that has one rectangular instance of the class `name`.
 
     The focal length is 60 pixels, so 34 rows at 3 m are 1.7 m.
@@ -27,7 +27,7 @@ def with_instance(name: str, rows: slice, columns: slice, z: float) -> Annotated
 
 @pytest.mark.parametrize(("z", "metric"), [(3.0, True), (2.4, True), (1.2, False), (6.0, False)])
 def test_depth_stays_metric_only_if_it_gives_a_person_a_plausible_height(z: float, metric: bool) -> None:
-    clip = with_instance("person", slice(6, 40), slice(20, 30), z)
+    clip = align_clip_with_instance("person", slice(6, 40), slice(20, 30), z)
     assert clip.scores["depth_size_ratio"] == pytest.approx(z / 3)
     assert clip.depth.metric == clip.cameras.metric == shards.index_row(clip)["metric"] == metric
     assert not clip.scores.get("is_scale_guessed")
@@ -45,4 +45,4 @@ def test_depth_stays_metric_only_if_it_gives_a_person_a_plausible_height(z: floa
 def test_metric_scale_is_refuted_only_by_upright_fully_visible_people_and_cars(
     name: str, rows: slice, columns: slice, metric: bool
 ) -> None:
-    assert with_instance(name, rows, columns, 1.0).depth.metric == metric
+    assert align_clip_with_instance(name, rows, columns, 1.0).depth.metric == metric

@@ -24,7 +24,7 @@ def painted(color: tuple[int, int, int], noise: float = 0.0) -> np.ndarray:
     return np.add(color, np.random.default_rng(0).uniform(-noise, noise, (HEIGHT, WIDTH, 1)))
 
 
-def skies_of(
+def segment_sky(
     rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = False, **depth_fields: bool
 ) -> np.ndarray:
     """Builds a clip from frames and a network's depth `z`, and returns the sky masks that are found in it.
@@ -53,9 +53,9 @@ def skies_of(
     return find_sky(AnnotatedClip(id="land", rgb=frames, fps=8.0, source="land", frames=np.arange(count), **labels))
 
 
-def sky_of(rgb: np.ndarray, z: np.ndarray, *, inverse: bool = False) -> np.ndarray:
+def segment_sky_in_image(rgb: np.ndarray, z: np.ndarray, *, inverse: bool = False) -> np.ndarray:
     """Returns the sky mask of one image, as seen by a fixed camera."""
-    return skies_of(np.stack([rgb] * 3), z, inverse=inverse)[0]
+    return segment_sky(np.stack([rgb] * 3), z, inverse=inverse)[0]
 
 
 def shaded_blue_over_grass(step_px: int) -> np.ndarray:
@@ -71,7 +71,7 @@ def shaded_blue_over_grass(step_px: int) -> np.ndarray:
 )
 def test_far_blue_region_is_sky_only_if_it_has_no_parallax(shading_px: int, pans: bool, is_sky: bool) -> None:
     """In `drive`, the flow of the plain sky is wrongly that of the ground, which must not count as parallax."""
-    sky = skies_of(shaded_blue_over_grass(shading_px), np.where(ABOVE, SKY_M, GROUND_M), step_px=3, pans=pans)
+    sky = segment_sky(shaded_blue_over_grass(shading_px), np.where(ABOVE, SKY_M, GROUND_M), step_px=3, pans=pans)
     assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
 
 
@@ -80,13 +80,15 @@ def test_sky_detection_ignores_a_single_frame_with_an_outlying_depth_scale(
     scales: tuple[float, ...], is_sky: bool
 ) -> None:
     rgb = np.where(ABOVE[..., None], painted(WHITE), painted(GRASS, 15))
-    sky = skies_of(np.stack([rgb] * 5), np.multiply.outer(scales, np.where(ABOVE, 15.0, 20.0)))
+    sky = segment_sky(np.stack([rgb] * 5), np.multiply.outer(scales, np.where(ABOVE, 15.0, 20.0)))
     assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
 
 
 def test_the_sky_continues_behind_rails() -> None:
     rails = (ROWS % 30 > 24) | (COLUMNS % 40 > 34)
-    sky = sky_of(np.where(rails[..., None], painted((90, 40, 30)), painted(BLUE)), np.full(rails.shape, 15.0))
+    sky = segment_sky_in_image(
+        np.where(rails[..., None], painted((90, 40, 30)), painted(BLUE)), np.full(rails.shape, 15.0)
+    )
     assert sky[~rails].mean() > 0.75  # compression mixes the colors within a pixel or two of a rail
     assert sky[rails].mean() < 0.05
 
@@ -96,7 +98,7 @@ def test_sky_marked_by_the_depth_network_is_propagated_by_camera_rotation() -> N
     true_sky = np.stack([ABOVE & (100 - 5 * t > COLUMNS) for t in range(9)])
     rgb = np.where(true_sky[..., None], painted(GRASS), painted(WHITE))
 
-    sky = skies_of(rgb, ~true_sky[::4] * 5.0, step_px=5, pans=True, marks_sky=True)
+    sky = segment_sky(rgb, ~true_sky[::4] * 5.0, step_px=5, pans=True, marks_sky=True)
 
     assert (sky[::4] == true_sky[::4]).all()
     assert (sky != true_sky).mean((1, 2)).max() < 0.005
@@ -110,7 +112,7 @@ def test_sky_mask_excludes_white_blue_and_gray_ground(
     """This also holds if the network predicts the sky to be nearer than the horizon."""
     rgb = np.where(ABOVE[..., None], painted(BLUE), painted(ground, 15))
 
-    sky = sky_of(rgb, np.where(ABOVE, sky_m, GROUND_M), inverse=inverse)
+    sky = segment_sky_in_image(rgb, np.where(ABOVE, sky_m, GROUND_M), inverse=inverse)
 
     assert sky[ABOVE].mean() > 0.97
     assert not sky[HORIZON + 1 :].any()
@@ -120,13 +122,13 @@ def test_sky_mask_excludes_white_blue_and_gray_ground(
 def test_white_disk_in_the_sky_counts_as_sky_only_if_it_is_equally_far(z: float, is_sky: bool) -> None:
     disk = np.hypot(ROWS - 20, COLUMNS - 90) < 12
     rgb = np.select([disk[..., None], ABOVE[..., None]], [painted(WHITE, 15), painted(BLUE)], painted(GRASS, 15))
-    sky = sky_of(rgb, np.select([disk, ABOVE], [z, SKY_M], GROUND_M))
+    sky = segment_sky_in_image(rgb, np.select([disk, ABOVE], [z, SKY_M], GROUND_M))
     assert sky[disk].mean() == pytest.approx(float(is_sky), abs=0.05)
 
 
 def test_a_calm_sea_without_a_visible_horizon_is_not_sky() -> None:
     rgb = np.where(ROWS[..., None] < 100, painted(BLUE), painted((200, 170, 120), 15))
-    sky = sky_of(rgb, np.where(ABOVE, SKY_M, GROUND_M))
+    sky = segment_sky_in_image(rgb, np.where(ABOVE, SKY_M, GROUND_M))
     assert sky[ABOVE].mean() > 0.97
     assert not sky[HORIZON + 5 :].any()
 
@@ -134,11 +136,11 @@ def test_a_calm_sea_without_a_visible_horizon_is_not_sky() -> None:
 def test_a_slope_of_snow_beside_the_sky_is_not_sky() -> None:
     slope = ABOVE & (COLUMNS < 100)
     rgb = np.select([slope[..., None], ABOVE[..., None]], [painted(WHITE), painted(BLUE)], painted(GRASS, 15))
-    sky = sky_of(rgb, np.select([slope, ABOVE], [300.0, SKY_M], GROUND_M))
+    sky = segment_sky_in_image(rgb, np.select([slope, ABOVE], [300.0, SKY_M], GROUND_M))
     assert sky[ABOVE & ~slope].mean() > 0.95
     assert not sky[slope].any()
 
 
 def test_haze_that_is_darker_than_the_scene_is_not_sky() -> None:
     rgb = np.where(ABOVE[..., None], painted((140, 145, 150)), painted((230, 200, 180), 15))
-    assert not sky_of(rgb, np.where(ABOVE, SKY_M, GROUND_M)).any()
+    assert not segment_sky_in_image(rgb, np.where(ABOVE, SKY_M, GROUND_M)).any()

@@ -77,7 +77,7 @@ def command(tmp_path):
     return lambda *arrays: (sys.executable, str(tmp_path / "my_model.py"), *arrays)
 
 
-def starts(folder):
+def read_process_starts(folder):
     return [json.loads(line) for line in (folder / "starts.jsonl").read_text().splitlines()]
 
 
@@ -253,7 +253,7 @@ def test_external_model_is_restarted_if_it_was_killed_between_clips(command, cli
     model = External(command=command()).load()
     model(clip, FLOW)
     model(clip, FLOW)
-    (start,) = starts(tmp_path)
+    (start,) = read_process_starts(tmp_path)
 
     os.kill(start["pid"], 9)
     os.waitid(os.P_PID, start["pid"], os.WEXITED | os.WNOWAIT)
@@ -269,7 +269,7 @@ def test_external_model_process_exits_when_its_parent_is_killed(command, tmp_pat
         parent.kill()
 
     # The test hangs here if the model's process survives.
-    while is_running(starts(tmp_path)[0]["pid"]):
+    while is_running(read_process_starts(tmp_path)[0]["pid"]):
         time.sleep(0.05)
 
 
@@ -298,7 +298,7 @@ def test_external_model_inherits_the_users_pythonpath_without_worldreel_or_ray_e
     default_path = subprocess.check_output(
         [sys.executable, "-I", "-c", "import sys; print(*sys.path)"], text=True
     ).split()
-    assert starts(tmp_path)[0]["path"] == [str(tmp_path), "/of/the/user", *default_path]
+    assert read_process_starts(tmp_path)[0]["path"] == [str(tmp_path), "/of/the/user", *default_path]
 
 
 def test_external_model_with_a_missing_interpreter_raises_a_helpful_error():

@@ -12,7 +12,7 @@ from tests.support.labeling import label
 from tests.support.networks import filling
 from worldreel.annotate.annotator import FlowModel, PairFlow
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.flow.sea_raft import Loaded, SeaRaft
+from worldreel.annotate.flow.sea_raft import LoadedSeaRaft, SeaRaft
 from worldreel.annotate.networks import sea_raft
 from worldreel.annotate.networks.sea_raft import SeaRAFT
 from worldreel.curate import measure
@@ -65,7 +65,7 @@ def pair() -> tuple[AnnotatedClip, AnnotatedClip]:
     with patch.dict(sea_raft.BLOCKS, S=(1, 1, 1)), patch.dict(sea_raft.ITERATIONS, S=1):
         net = SeaRAFT("S")
         net.load_checkpoint(filling.state(net))
-    return labeled(Dis().load()), labeled(Loaded(SeaRaft(variant="S"), net))
+    return labeled(Dis().load()), labeled(LoadedSeaRaft(SeaRaft(variant="S"), net))
 
 
 def test_dis_and_sea_raft_store_the_same_files_and_shapes_except_flow_uncertainty(

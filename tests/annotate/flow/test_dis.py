@@ -6,7 +6,7 @@ import pytest
 
 from tests.support import scene
 from worldreel.annotate.annotator import FlowModel
-from worldreel.annotate.flow.dis import Dis, Search
+from worldreel.annotate.flow.dis import Dis, GrayscaleDis
 from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.annotate.flow.retrying import RetryingFlow
 from worldreel.shared.errors import InputError
@@ -84,7 +84,7 @@ def test_dis_handles_small_and_thin_frames_and_rejects_sides_below_16_pixels(siz
 def test_dis_accepts_larger_frames_after_a_call_with_an_initial_flow():
     """OpenCV keeps the initial flow between calls, and crashes if it does not fit the next frames."""
     options = Dis()
-    search = Search(options.finest_scale, options.patch_stride, options.descents, options.refinements)
+    search = GrayscaleDis(options.finest_scale, options.patch_stride, options.descents, options.refinements)
     for height, width in ((32, 48), (96, 144), (240, 368)):
         image = np.random.default_rng(0).integers(0, 255, (height, width), np.uint8)
         assert np.abs(search(image, image)).max() < 0.1

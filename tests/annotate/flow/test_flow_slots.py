@@ -10,7 +10,7 @@ from worldreel.annotate.flow.stage import compute_flow
 from worldreel.shared.clip import AnnotatedClip
 
 
-class Numbered:
+class FrameNumberFlow:
     """A fake flow model that counts its calls. A pair's flow is the sum of its frame numbers, negated if backward."""
 
     source = "numbered"
@@ -31,7 +31,7 @@ def clip_of(frames: int) -> AnnotatedClip:
 
 
 def test_flow_at_strides_1_and_4_in_both_directions_comes_from_one_model_call():
-    model = Numbered()
+    model = FrameNumberFlow()
 
     clip = compute_flow(clip_of(10), model)
 
@@ -45,7 +45,7 @@ def test_flow_at_strides_1_and_4_in_both_directions_comes_from_one_model_call():
 
 
 def test_compute_flow_returns_only_the_flow_labels_that_the_clip_lacks():
-    model = Numbered()
+    model = FrameNumberFlow()
     with_flow = clip_of(9).with_(flow=compute_flow(clip_of(9), model).flow)
 
     labels = compute_flow(with_flow, model)
@@ -57,9 +57,9 @@ def test_compute_flow_returns_only_the_flow_labels_that_the_clip_lacks():
 
 
 def test_clip_shorter_than_the_stride_gets_empty_flow_arrays():
-    alone = compute_flow(clip_of(1), Numbered())
+    alone = compute_flow(clip_of(1), FrameNumberFlow())
     assert alone.flow.forward.shape == alone.key_flow.backward.shape == (0, 16, 24, 2)
-    assert compute_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 16, 24, 2)
+    assert compute_flow(clip_of(3), FrameNumberFlow()).key_flow.forward.shape == (0, 16, 24, 2)
 
 
 def test_dis_flow_labels_have_the_expected_shapes_and_match_the_ground_truth() -> None:
@@ -82,7 +82,7 @@ def test_dis_flow_stage_accepts_a_single_frame() -> None:
 
 
 def test_flow_labels_share_memory_with_the_flow_cache_and_are_computed_once() -> None:
-    model = Numbered()
+    model = FrameNumberFlow()
     clip = clip_of(9)
     pairs = PairFlows(clip.rgb, model)
 

@@ -15,7 +15,7 @@ from worldreel.shared.video import Video
 VIDEO = Video(uri="a.mp4", fps=25.0, height=48, width=64, num_frames=400, identity="a", pts=np.arange(400) * 512 + 7)
 
 
-def _spans(count: int) -> list[Span]:
+def _make_clips(count: int) -> list[Span]:
     """Describes `count` clips of ten frames each. Every fifth one is marked as skipped."""
     return [
         Span(
@@ -34,7 +34,7 @@ def _spans(count: int) -> list[Span]:
 @pytest.mark.parametrize("count", [0, 1, 8, 9, 40])
 def test_clip_list_round_trips_through_its_json_files(count: int, tmp_path: Path) -> None:
     uri = str(tmp_path / "a.cut.json")
-    spans = _spans(count)
+    spans = _make_clips(count)
 
     cut_list.write(uri, "video", replace(VIDEO, unused="1 of 17 s: damaged"), spans)
     listed = cut_list.read(uri)
@@ -57,8 +57,8 @@ def test_clip_list_round_trips_through_its_json_files(count: int, tmp_path: Path
 
 def test_clip_list_can_be_read_while_it_is_being_written(tmp_path: Path) -> None:
     uri = str(tmp_path / "a.cut.json")
-    spans = _spans(20)
-    writer = cut_list.Writer(uri, "video")
+    spans = _make_clips(20)
+    writer = cut_list.ClipListWriter(uri, "video")
     assert list(cut_list.read_unfinished(uri)) == []
 
     writer.add(spans[:2])
@@ -79,7 +79,7 @@ def test_clip_list_files_stay_small_for_a_long_video(tmp_path: Path) -> None:
     sizes = []
     for count in (16, 1600):
         uri = tmp_path / f"{count}.cut.json"
-        cut_list.write(str(uri), "video", VIDEO, _spans(count))
+        cut_list.write(str(uri), "video", VIDEO, _make_clips(count))
         sizes.append(max(file.stat().st_size for file in tmp_path.glob(f"{count}.cut.json*")))
 
     assert sizes[1] < 1.2 * sizes[0]
@@ -88,7 +88,7 @@ def test_clip_list_files_stay_small_for_a_long_video(tmp_path: Path) -> None:
 def test_clip_list_in_the_format_of_an_earlier_release_is_readable(tmp_path: Path) -> None:
     """Earlier releases wrote a single JSON file, with the timestamps of all frames."""
     uri = tmp_path / "a.cut.json"
-    spans = _spans(20)
+    spans = _make_clips(20)
     video = {f.name: getattr(VIDEO, f.name) for f in fields(VIDEO) if f.name not in ("unused", "stated_seconds")}
     video |= {"time_base": str(VIDEO.time_base), "pts": VIDEO.pts.tolist(), "note": ""}
     rows = [

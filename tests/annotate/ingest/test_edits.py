@@ -10,9 +10,9 @@ from tests.support.disturbances import at_rate, panning
 from worldreel.annotate.ingest import overlays, screen
 from worldreel.annotate.ingest.cut import Span
 from worldreel.annotate.ingest.options import Cut
-from worldreel.annotate.ingest.split_screens import SplitScreens
+from worldreel.annotate.ingest.split_screens import SplitScreenDetector
 
-AS_RELEASED = {"edits": False}
+NO_EDIT_DETECTION = {"edits": False}
 
 
 def split_screen(count: int) -> np.ndarray:
@@ -31,14 +31,14 @@ def test_split_screen_after_an_ordinary_shot_is_skipped(tmp_path: Path) -> None:
 
     assert used_frames(spans) == set(range(45))
     assert (spans[-1].reason.partition(":")[0], spans[-1].frames[0]) == ("split screen", 48)
-    assert max(used_frames(spans_of(tmp_path, frames, CUT.changed(**AS_RELEASED)))) > 48
+    assert max(used_frames(spans_of(tmp_path, frames, CUT.changed(**NO_EDIT_DETECTION)))) > 48
 
 
 @pytest.mark.slow
 def test_ordinary_shot_after_a_split_screen_is_kept(tmp_path: Path) -> None:
     frames = np.concatenate((split_screen(48), panning(11, 120, 160, seed=2) // 2))
     assert used_frames(spans_of(tmp_path, frames)) == set(range(49, 58))
-    assert used_frames(spans_of(tmp_path, frames, CUT.changed(**AS_RELEASED))) == set()
+    assert used_frames(spans_of(tmp_path, frames, CUT.changed(**NO_EDIT_DETECTION))) == set()
 
 
 def with_cuts_in_one_pane(resting: tuple[int, ...]) -> np.ndarray:
@@ -89,7 +89,7 @@ def test_a_camera_that_slows_to_a_halt_has_no_freeze_frame(tmp_path: Path) -> No
 
 
 def test_split_screen_detector_keeps_only_a_few_evenly_spread_frames_of_a_long_shot() -> None:
-    finder = SplitScreens()
+    finder = SplitScreenDetector()
 
     for index in range(3000):
         finder.add(index, np.zeros((1, 1), np.uint8))
@@ -113,7 +113,7 @@ def test_clips_follow_a_change_of_the_original_frame_rate_within_a_video(
 
     assert (first.fps, last.fps) == (30, pytest.approx(later_fps, rel=0.02))
     assert (np.diff(shown[last.frames]) == 1).all()
-    assert spans_of(tmp_path, frames, cut.changed(**AS_RELEASED), 30)[0].fps < 28
+    assert spans_of(tmp_path, frames, cut.changed(**NO_EDIT_DETECTION), 30)[0].fps < 28
 
 
 def test_freeze_score_is_the_share_of_frozen_frames(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ def scene() -> np.ndarray:
     return panning(21, *SIZE)
 
 
-def found_in(frames: np.ndarray) -> np.ndarray | None:
+def find_overlays_after_compression(frames: np.ndarray) -> np.ndarray | None:
     """Compresses frames like a typical source video, and returns the overlay mask of the decoded frames."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "a.mp4")
@@ -34,7 +34,7 @@ def found_in(frames: np.ndarray) -> np.ndarray | None:
 @pytest.mark.parametrize("overlay", disturbances.OVERLAYS)
 def test_overlays_are_masked(overlay: Callable, scene: np.ndarray) -> None:
     frames, covered = overlaid(scene, overlay)
-    mask = found_in(frames)
+    mask = find_overlays_after_compression(frames)
     assert mask[covered].mean() > 0.95
     assert (mask & ~covered).mean() < 0.06
     assert not mask[~covered.any((1, 2))].any(), "a pause between subtitles has no mask"
@@ -43,7 +43,7 @@ def test_overlays_are_masked(overlay: Callable, scene: np.ndarray) -> None:
 @pytest.mark.parametrize("overlay", [disturbances.subtitles, disturbances.ticker])
 def test_changing_text_is_masked_before_a_static_camera(overlay: Callable, scene: np.ndarray) -> None:
     frames, covered = overlaid(scene[[0] * 21], overlay)
-    mask = found_in(frames)
+    mask = find_overlays_after_compression(frames)
     assert mask[covered].mean() > 0.95
     assert (mask & ~covered).mean() < 0.06
 
@@ -72,11 +72,11 @@ def test_static_or_plain_scenery_is_not_masked_as_an_overlay(what: str, scene: n
             for t, frame in enumerate(frames):
                 frame[190 + t // 7 :] = 40
 
-    assert found_in(frames) is None
+    assert find_overlays_after_compression(frames) is None
 
 
 def test_uncropped_black_bars_are_masked(scene: np.ndarray) -> None:
-    mask = found_in(disturbances.in_bars(scene[:9, :, :200], 84, 0, 84, 0))
+    mask = find_overlays_after_compression(disturbances.in_bars(scene[:9, :, :200], 84, 0, 84, 0))
     assert mask[:, :, :84].all()
     assert not mask[:, :, 90:278].any()
 

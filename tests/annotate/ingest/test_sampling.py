@@ -4,16 +4,16 @@ import numpy as np
 import pytest
 
 from worldreel.annotate.ingest.options import Cut
-from worldreel.annotate.ingest.sampling import TIME_SCORES, UNEVEN, Windows, windows
+from worldreel.annotate.ingest.sampling import TIME_SCORES, UNEVEN, Windows, choose_clips
 
 
-def total(shot: Windows, *names: str) -> float:
+def sum_scores(shot: Windows, *names: str) -> float:
     return sum(window.scores.get(name, 0) for window in shot.parts for name in names)
 
 
 @pytest.mark.parametrize("rate", [9.0, 12.5, 23.976, 25.0, 30.0, 59.94, 240.0])
 def test_clips_use_a_constant_frame_stride_and_no_frame_twice(rate: float) -> None:
-    shot = windows(np.arange(600) / rate, 7, 590, Cut(frames=9, fps=8))
+    shot = choose_clips(np.arange(600) / rate, 7, 590, Cut(frames=9, fps=8))
 
     used = np.concatenate(shot.frames)
     assert (np.diff(used) > 0).all()
@@ -30,7 +30,7 @@ def test_clips_use_a_constant_frame_stride_and_no_frame_twice(rate: float) -> No
 @pytest.mark.parametrize("rate", [12.5, 23.976, 30.0, 60.0])
 def test_keeping_all_leftover_frames_covers_a_shot_of_any_length_with_a_constant_stride(rate: float) -> None:
     for num_frames in [*range(17, 70, 3), *range(70, 1000, 23)]:
-        clips = windows(np.arange(num_frames) / rate, 0, num_frames, Cut(keep_rest="all")).frames
+        clips = choose_clips(np.arange(num_frames) / rate, 0, num_frames, Cut(keep_rest="all")).frames
 
         used = np.concatenate(clips)
         (stride,) = set(np.diff(used))
@@ -57,20 +57,20 @@ def test_keeping_all_leftover_frames_covers_a_shot_of_any_length_with_a_constant
 def test_leftover_frames_of_a_shot_are_dropped_or_form_shorter_clips_as_configured(
     options: dict, num_frames: int, lengths: list[int]
 ) -> None:
-    clips = windows(np.arange(num_frames) / 8, 0, num_frames, Cut(**options)).frames
+    clips = choose_clips(np.arange(num_frames) / 8, 0, num_frames, Cut(**options)).frames
 
     assert [len(clip) for clip in clips] == lengths
 
 
 def test_without_whole_shots_a_clip_starts_at_the_next_source_frame() -> None:
-    clips = windows(np.arange(400) / 30, 0, 400, Cut(whole_shots=False)).frames
+    clips = choose_clips(np.arange(400) / 30, 0, 400, Cut(whole_shots=False)).frames
 
     assert [(clip[0], clip[-1]) for clip in clips] == [(0, 144), (145, 289)]
 
 
 def test_variable_frame_rate_video_is_sampled_by_timestamp() -> None:
     seconds = np.cumsum(np.random.default_rng(0).uniform(0.01, 0.07, 500))
-    shot = windows(seconds, 0, 500, Cut(frames=12, fps=8))
+    shot = choose_clips(seconds, 0, 500, Cut(frames=12, fps=8))
 
     assert len(shot.frames) > 5
     for window in filter(lambda window: not window.reason, shot.parts):
@@ -80,19 +80,19 @@ def test_variable_frame_rate_video_is_sampled_by_timestamp() -> None:
 
 def test_video_close_to_the_target_rate_keeps_every_frame() -> None:
     for rate in (23.976, 24.0, 24.4):
-        clips = windows(np.arange(98) / rate, 0, 98, Cut(frames=49, fps=24)).frames
+        clips = choose_clips(np.arange(98) / rate, 0, 98, Cut(frames=49, fps=24)).frames
         assert [frames.tolist() for frames in clips] == [list(range(49)), list(range(49, 98))]
 
 
 def test_video_below_the_target_rate_keeps_its_own_rate() -> None:
-    shot = windows(np.arange(100) / 5, 0, 100, Cut())
+    shot = choose_clips(np.arange(100) / 5, 0, 100, Cut())
 
     assert [frames.tolist() for frames in shot.frames] == [list(range(49)), list(range(49, 98))]
     assert shot.parts[0].fps == 5
 
 
 def test_video_below_a_fixed_rate_is_skipped() -> None:
-    shot = windows(np.arange(200) / 15, 0, 200, Cut(fps=24, max_fps=24))
+    shot = choose_clips(np.arange(200) / 15, 0, 200, Cut(fps=24, max_fps=24))
 
     assert shot.frames == []
     assert shot.parts[0].reason == "too slow: 15 frames/s, expected at least 24 (cut.fps and cut.max_fps)"
@@ -115,7 +115,7 @@ def test_shorter_shots_get_a_higher_frame_rate_and_then_shorter_clips(
 ) -> None:
     times = np.arange(round(seconds * rate)) / rate
 
-    shot = windows(times, 0, len(times), Cut(keep_rest=False))
+    shot = choose_clips(times, 0, len(times), Cut(keep_rest=False))
 
     assert [len(clip) for clip in shot.frames] == frames
     assert shot.parts[0].fps == fps
@@ -125,25 +125,25 @@ def test_shorter_shots_get_a_higher_frame_rate_and_then_shorter_clips(
 
 def test_fast_motion_raises_the_sampling_rate_unless_max_fps_forbids_it() -> None:
     times = np.arange(300) / 24
-    assert windows(times, 0, 300, Cut(), least_fps=0.0).parts[0].fps == 8
-    assert windows(times, 0, 300, Cut(), least_fps=12.0).parts[0].fps == 12
-    assert windows(times, 0, 300, Cut(), least_fps=99.0).parts[0].fps == 24
+    assert choose_clips(times, 0, 300, Cut(), least_fps=0.0).parts[0].fps == 8
+    assert choose_clips(times, 0, 300, Cut(), least_fps=12.0).parts[0].fps == 12
+    assert choose_clips(times, 0, 300, Cut(), least_fps=99.0).parts[0].fps == 24
 
     fixed = Cut(max_fps=8, keep_rest=False)
-    assert windows(times, 0, 300, fixed, least_fps=24.0).parts[0].fps == 8
-    assert [len(clip) for clip in windows(times, 0, 72, fixed).frames] == [21], "a short shot gives a short clip"
+    assert choose_clips(times, 0, 300, fixed, least_fps=24.0).parts[0].fps == 8
+    assert [len(clip) for clip in choose_clips(times, 0, 72, fixed).frames] == [21], "a short shot gives a short clip"
 
 
 def test_clips_do_not_span_a_gap_in_the_timestamps() -> None:
     seconds = np.arange(100) / 24
     seconds[40:] += 0.5
-    clips = windows(seconds, 0, 100, Cut(frames=20, fps=24, trim_frames=0)).frames
+    clips = choose_clips(seconds, 0, 100, Cut(frames=20, fps=24, trim_frames=0)).frames
     assert [(frames[0], frames[-1]) for frames in clips] == [(0, 19), (20, 39), (40, 59), (60, 79), (80, 99)]
 
 
 def test_shot_with_frequent_timestamp_gaps_is_skipped_as_too_short() -> None:
     broken = np.arange(100) / 24 + np.arange(100) // 10 * 0.3
-    refused = windows(broken, 0, 100, Cut(frames=20))
+    refused = choose_clips(broken, 0, 100, Cut(frames=20))
     assert (refused.frames, refused.parts[0].reason) == (
         [],
         "too short: 100 frames in 6.87 s, expected at least 17 without a gap (cut.min_frames)",
@@ -151,12 +151,12 @@ def test_shot_with_frequent_timestamp_gaps_is_skipped_as_too_short() -> None:
 
 
 def test_max_clips_per_shot_spreads_the_clips_over_the_shot() -> None:
-    shot = windows(np.arange(100) / 24, 0, 100, Cut(frames=10, fps=24, max_clips_per_shot=2))
+    shot = choose_clips(np.arange(100) / 24, 0, 100, Cut(frames=10, fps=24, max_clips_per_shot=2))
     assert [frames[0] for frames in shot.frames] == [0, 50]
-    assert total(shot, "skipped_seconds") == pytest.approx(80 / 24, abs=0.01)
+    assert sum_scores(shot, "skipped_seconds") == pytest.approx(80 / 24, abs=0.01)
 
 
-def changing(*parts: tuple[float, float]) -> np.ndarray:
+def timestamps_at_rates(*parts: tuple[float, float]) -> np.ndarray:
     """Returns the timestamps of a video whose frame rate changes. Each part is (rate, duration in seconds)."""
     return np.cumsum(np.concatenate([np.full(round(rate * seconds), 1 / rate) for rate, seconds in parts]))
 
@@ -165,9 +165,9 @@ def changing(*parts: tuple[float, float]) -> np.ndarray:
 @pytest.mark.parametrize(
     "seconds",
     [
-        changing((30, 4), (15, 6)),
-        changing((15, 6), (60, 6), (15, 4)),
-        changing((30, 6), (24, 6), (20, 6)),
+        timestamps_at_rates((30, 4), (15, 6)),
+        timestamps_at_rates((15, 6), (60, 6), (15, 4)),
+        timestamps_at_rates((30, 6), (24, 6), (20, 6)),
         np.flatnonzero(np.arange(300) % 40 < 38) / 30,
         np.flatnonzero(np.arange(600) % 100 != 70) / 30,
         np.arange(300) / 30 + np.arange(300) // 45 * 2.0,
@@ -176,27 +176,27 @@ def changing(*parts: tuple[float, float]) -> np.ndarray:
 def test_clips_are_evenly_spaced_and_cover_most_of_a_video_with_rate_changes_or_gaps(
     seconds: np.ndarray, fps: int
 ) -> None:
-    shot = windows(seconds, 0, len(seconds), Cut(fps=fps))
+    shot = choose_clips(seconds, 0, len(seconds), Cut(fps=fps))
 
     for window in shot.parts:
         assert window.reason or np.diff(seconds[window.frames]) == pytest.approx(1 / window.fps, rel=1e-3)
     assert sum(frames[-1] - frames[0] + 1 for frames in shot.frames) > 0.75 * len(seconds)
-    assert total(shot, *TIME_SCORES) == pytest.approx(np.ptp(seconds) + seconds[-1] - seconds[-2], abs=0.02)
+    assert sum_scores(shot, *TIME_SCORES) == pytest.approx(np.ptp(seconds) + seconds[-1] - seconds[-2], abs=0.02)
 
 
 def test_timestamp_jitter_does_not_change_the_clips() -> None:
     even = np.arange(900) / 30
     jittered = even + np.random.default_rng(0).uniform(-0.004, 0.004, 900)
-    assert np.array_equal(windows(jittered, 0, 900, Cut()).frames, windows(even, 0, 900, Cut()).frames)
+    assert np.array_equal(choose_clips(jittered, 0, 900, Cut()).frames, choose_clips(even, 0, 900, Cut()).frames)
 
 
 def test_clips_with_unevenly_spaced_frames_get_an_unevenness_score() -> None:
-    fixed = windows(np.arange(300) / 30, 0, 300, Cut(fps=24, max_fps=24))
+    fixed = choose_clips(np.arange(300) / 30, 0, 300, Cut(fps=24, max_fps=24))
     assert [(window.fps, window.scores[UNEVEN]) for window in fixed.parts] == [(24, pytest.approx(0.6))] * 5
 
     # Every seventh frame of this video is missing.
     seconds = np.flatnonzero(np.arange(600) % 7) / 30
-    dropping = windows(seconds, 0, len(seconds), Cut(keep_rest=False))
+    dropping = choose_clips(seconds, 0, len(seconds), Cut(keep_rest=False))
     assert len(dropping.frames) == 4
     assert all(UNEVEN in window.scores for window in dropping.parts)
 
@@ -204,11 +204,11 @@ def test_clips_with_unevenly_spaced_frames_get_an_unevenness_score() -> None:
 def test_short_frame_range_between_two_timestamp_gaps_is_reported_as_skipped() -> None:
     seconds = np.r_[0:50, 70:80, 100:150] / 24
 
-    shot = windows(seconds, 0, 110, Cut())
+    shot = choose_clips(seconds, 0, 110, Cut())
 
     assert [(window.frames[0], window.reason[:20]) for window in shot.parts] == [
         (0, ""),
         (50, "too short: 10 frames"),
         (60, ""),
     ]
-    assert total(shot, "gap_seconds") == pytest.approx(40 / 24, abs=0.01)
+    assert sum_scores(shot, "gap_seconds") == pytest.approx(40 / 24, abs=0.01)

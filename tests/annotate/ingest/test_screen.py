@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import videos
 from worldreel.annotate.ingest import screen
-from worldreel.annotate.ingest.screen import Meter, Range, Screen
+from worldreel.annotate.ingest.screen import QualityMeter, Range, Screen
 from worldreel.shared import video
 from worldreel.shared.video import Thumbnail, Video
 
@@ -19,8 +19,8 @@ def texture(height: int = 360, width: int = 640, seed: int = 0, sigma: float = 3
     return cv2.normalize(cv2.GaussianBlur(noise, (0, 0), sigma), None, 0, 255, cv2.NORM_MINMAX).astype(np.uint8)
 
 
-def metered(images: list[np.ndarray], fps: float = 4.0) -> Meter:
-    meter = Meter(sample_seconds=0.5, lowest_fps=8.0)
+def measure_frames(images: list[np.ndarray], fps: float = 4.0) -> QualityMeter:
+    meter = QualityMeter(sample_seconds=0.5, lowest_fps=8.0)
     for number, luma in enumerate(images):
         bgr = np.repeat(luma[::2, ::2, None], 3, axis=2)
         meter.add(Thumbnail(number, number / fps, luma.shape, number == 0, luma, bgr, luminance=float(luma.mean())))
@@ -54,7 +54,7 @@ def test_motion2_score_matches_libvmaf(some_video: Video) -> None:
     other = texture(seed=1)
     luma = [np.roll(still, 3 * t * t, axis=1) for t in range(5)] + [other, other, np.roll(other, 5, axis=0)]
 
-    score = metered(luma).scores(0, len(luma) - 1, some_video)["motion2"]
+    score = measure_frames(luma).scores(0, len(luma) - 1, some_video)["motion2"]
 
     assert score == pytest.approx(vmaf_motion2(luma), abs=0.006)
     assert score > 2
@@ -63,25 +63,25 @@ def test_motion2_score_matches_libvmaf(some_video: Video) -> None:
 def test_motion_score_is_in_pixels_per_half_second(some_video: Video) -> None:
     wide = texture(width=900)
     drift = [np.ascontiguousarray(wide[:, 4 * t : 4 * t + 640]) for t in range(9)]
-    assert metered(drift, fps=4).scores(0, 8, some_video)["motion"] == pytest.approx(8, rel=0.1)
-    assert metered(drift, fps=2).scores(0, 8, some_video)["motion"] == pytest.approx(4, rel=0.1)
+    assert measure_frames(drift, fps=4).scores(0, 8, some_video)["motion"] == pytest.approx(8, rel=0.1)
+    assert measure_frames(drift, fps=2).scores(0, 8, some_video)["motion"] == pytest.approx(4, rel=0.1)
 
 
 def test_short_clip_between_two_sampled_frames_passes_screening(some_video: Video) -> None:
     drift = [np.roll(texture(48, 64), t, axis=1) for t in range(12)]
-    assert Screen().reason(metered(drift, fps=30).scores(2, 10, some_video)) == ""
+    assert Screen().reason(measure_frames(drift, fps=30).scores(2, 10, some_video)) == ""
 
 
 def test_clip_scores_do_not_depend_on_frames_outside_the_clip(some_video: Video) -> None:
     inside = [np.roll(texture(), 2 * t, axis=1) for t in range(6)]
     around = [texture(seed=5), *inside, texture(seed=6)]
-    alone = metered(inside, fps=2)
-    among = metered(around, fps=2)
+    alone = measure_frames(inside, fps=2)
+    among = measure_frames(around, fps=2)
     assert among.scores(1, 6, some_video) == pytest.approx(alone.scores(0, 5, some_video))
 
 
 def test_blurred_images_have_less_blur_variance(some_video: Video) -> None:
-    sharp, soft = (metered([texture(sigma=s)]).scores(0, 0, some_video)["blur"] for s in (1, 4))
+    sharp, soft = (measure_frames([texture(sigma=s)]).scores(0, 0, some_video)["blur"] for s in (1, 4))
     assert soft < sharp / 10
 
 
@@ -91,20 +91,20 @@ def test_letterbox_is_the_share_under_black_borders(rows: int, columns: int, sha
     image[:rows] = image[360 - rows :] = 16
     image[:, :columns] = image[:, 640 - columns :] = 16
     dark = np.full_like(image, 16)  # a fade to black must not count as bars
-    assert metered([image, image, dark]).scores(0, 2, some_video)["letterbox"] == pytest.approx(share)
+    assert measure_frames([image, image, dark]).scores(0, 2, some_video)["letterbox"] == pytest.approx(share)
 
 
 def test_a_still_is_frozen_and_a_slow_drift_is_not(some_video: Video) -> None:
     still = [texture()] * 6
     slow = [cv2.warpAffine(texture(), np.float32([[1, 0, 0.05 * t], [0, 1, 0]]), (640, 360)) for t in range(6)]
-    assert metered(still).scores(0, 5, some_video)["frozen"] == 1
-    assert metered(slow).scores(0, 5, some_video)["frozen"] == 0
+    assert measure_frames(still).scores(0, 5, some_video)["frozen"] == 1
+    assert measure_frames(slow).scores(0, 5, some_video)["frozen"] == 0
 
 
 def test_cut_score_is_high_for_a_clip_that_contains_a_cut(some_video: Video) -> None:
     drift = [np.roll(texture(sigma=8), t, axis=1) for t in range(8)]
-    assert metered(drift).scores(0, 7, some_video)["cut"] < 1.5
-    assert metered([*drift[:4], *(255 - frame for frame in drift[4:])]).scores(0, 7, some_video)["cut"] > 5
+    assert measure_frames(drift).scores(0, 7, some_video)["cut"] < 1.5
+    assert measure_frames([*drift[:4], *(255 - frame for frame in drift[4:])]).scores(0, 7, some_video)["cut"] > 5
 
 
 def test_perceptual_hash_is_close_for_resized_or_noisy_copies_and_far_for_other_images() -> None:
@@ -130,7 +130,7 @@ def test_skip_reason_gives_the_score_its_value_and_the_threshold() -> None:
 
 
 def test_every_screening_threshold_has_a_measured_score(some_video: Video) -> None:
-    scores = metered([np.roll(texture(), t, axis=1) for t in range(8)]).scores(0, 7, some_video)
+    scores = measure_frames([np.roll(texture(), t, axis=1) for t in range(8)]).scores(0, 7, some_video)
     thresholds = {name for name, field in Screen.model_fields.items() if name != "sample_seconds"}
     del scores["freeze"]  # a clip with a freeze frame is still labeled; `curate` flags it
     assert thresholds == {*scores, "upscale", "aspect"}, "these two need the crop and the size of the clip"
@@ -138,5 +138,5 @@ def test_every_screening_threshold_has_a_measured_score(some_video: Video) -> No
 
 def test_bitrate_is_bits_for_each_pixel(some_video: Video) -> None:
     size = Path(some_video.uri).stat().st_size
-    score = metered([texture()]).scores(0, 0, some_video)["bitrate"]
+    score = measure_frames([texture()]).scores(0, 0, some_video)["bitrate"]
     assert 0.3 * size < score * 8 * 64 * 96 / 8 < size

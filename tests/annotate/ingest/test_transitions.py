@@ -89,7 +89,7 @@ def test_fades_at_the_ends_of_a_video_are_cut_off(tmp_path: Path) -> None:
     assert [span.frames.tolist() for span in spans if not span.reason] == [list(range(12, 29))]
 
 
-def forget_option(dataset_folder: Path) -> None:
+def remove_transitions_option(dataset_folder: Path) -> None:
     """Removes `cut.transitions` from a dataset's stored configuration, as if an earlier release had written it."""
     recipe = yaml.safe_load((dataset_folder / "recipe.yaml").read_text())
     del recipe["cut"]["transitions"]
@@ -117,7 +117,7 @@ def test_dataset_from_before_transition_detection_keeps_its_clips_and_curate_rej
         return {clip.id: clip.frames[0] for clip in shards.read_clips(dataset_folder)}
 
     earlier = annotate("--set=cut.transitions=false", "--set=cut.min_content=100")
-    forget_option(dataset_folder)
+    remove_transitions_option(dataset_folder)
 
     command.worldreel("curate", dataset_folder, "--set=report.previews=0", code=1)  # a flat texture has no depth
     rows = read_selection(dataset_folder).to_pylist()

@@ -21,7 +21,9 @@ HEIGHT, WIDTH = 160, 240
 CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)
 
 
-def filmed(path: Path, angle_deg: float, crf: int = 10, times: Sequence[float] = range(13)) -> video.Video:
+def render_fisheye_video(
+    path: Path, angle_deg: float, crf: int = 10, times: Sequence[float] = range(13)
+) -> video.Video:
     """Renders a video of an equidistant fisheye camera with this field of view, which moves in a textured sphere."""
     focal = WIDTH / np.radians(angle_deg)
     xy = (np.stack(np.meshgrid(np.arange(WIDTH), np.arange(HEIGHT)), -1) + 0.5 - (WIDTH / 2, HEIGHT / 2)) / focal
@@ -42,7 +44,7 @@ def filmed(path: Path, angle_deg: float, crf: int = 10, times: Sequence[float] =
 
 @pytest.mark.slow
 def test_fisheye_clip_is_undistorted_and_can_be_reproduced_from_its_stored_mapping(tmp_path: Path) -> None:
-    (span,) = screen_and_cut(filmed(tmp_path, 130), CUT, Screen())
+    (span,) = screen_and_cut(render_fisheye_video(tmp_path, 130), CUT, Screen())
 
     clip = load_clip(span, CUT)
     mapping = SourceMap.from_json(asdict(clip.source_map))
@@ -61,7 +63,7 @@ def test_fisheye_clip_is_undistorted_and_can_be_reproduced_from_its_stored_mappi
 
 @pytest.mark.slow
 def test_uncertain_fisheye_estimate_warns_instead_of_undistorting_unless_confirm_is_off(tmp_path: Path) -> None:
-    (span,) = screen_and_cut(filmed(tmp_path, 130, crf=32), CUT, Screen())
+    (span,) = screen_and_cut(render_fisheye_video(tmp_path, 130, crf=32), CUT, Screen())
 
     with pytest.warns(UnreadInput, match=r"a\.mp4: may have a fisheye lens"):
         clip = load_clip(span, CUT)
@@ -73,7 +75,9 @@ def test_uncertain_fisheye_estimate_warns_instead_of_undistorting_unless_confirm
 @pytest.fixture(scope="module")
 def stopping_fisheye(tmp_path_factory: pytest.TempPathFactory) -> video.Video:
     """A shot of two clips. In the second, the camera moves too little to reveal its lens."""
-    return filmed(tmp_path_factory.mktemp("fisheye"), 130, times=[*range(13), *np.linspace(12.03, 12.4, 13)])
+    return render_fisheye_video(
+        tmp_path_factory.mktemp("fisheye"), 130, times=[*range(13), *np.linspace(12.03, 12.4, 13)]
+    )
 
 
 def load_lenses(film: video.Video, cut: Cut, folder: Path, **arguments: np.ndarray) -> list[tuple | None]:
@@ -117,12 +121,12 @@ def test_a_video_with_imported_labels_is_not_undistorted(stopping_fisheye: video
 
 
 def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
-    (span,) = screen_and_cut(filmed(tmp_path, 60), CUT, Screen())
+    (span,) = screen_and_cut(render_fisheye_video(tmp_path, 60), CUT, Screen())
     assert load_clip(span, CUT).source_map.distortion_model is None
 
 
 @pytest.mark.slow
 def test_fisheye_that_is_too_wide_to_undistort_is_rejected(tmp_path: Path) -> None:
-    (span,) = screen_and_cut(filmed(tmp_path, 195), CUT, Screen())
+    (span,) = screen_and_cut(render_fisheye_video(tmp_path, 195), CUT, Screen())
     with pytest.raises(InputError, match=r"a\.mp4: has a fisheye lens of about \d+°"):
         load_clip(span, CUT)

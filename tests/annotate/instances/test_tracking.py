@@ -26,7 +26,7 @@ def disk(u: float, v: float, radius: float, shape: tuple[int, int] = GRID) -> np
     return np.hypot(columns - u, rows - v) < radius
 
 
-def detected(clip: AnnotatedClip, masks: TrueMasks, detect: detector.Detect | None = None) -> Instances:
+def detect_instances(clip: AnnotatedClip, masks: TrueMasks, detect: detector.Detect | None = None) -> Instances:
     stage = DetectInstances(detect=detect or masks.detect, segment=masks, every=4, long_side_px=384, source="truth")
     return stage(clip, Dis().load()).instances
 
@@ -47,10 +47,10 @@ def test_mask_part_missing_in_one_frame_is_restored_from_neighboring_frames() ->
 def test_point_prompts_cover_every_region_and_a_large_region_gets_more() -> None:
     small = disk(10, 10, 5)
     large = disk(50, 35, 9)
-    points = prompts.points(small | large) * (80, 60)
+    points = prompts.sample_point_prompts(small | large) * (80, 60)
     assert all((small | large)[int(v), int(u)] for u, v in points)
     assert 1 <= sum(u < 20 for u, _ in points) < sum(u > 20 for u, _ in points)
-    assert not len(prompts.points(np.zeros(GRID, bool)))
+    assert not len(prompts.sample_point_prompts(np.zeros(GRID, bool)))
 
 
 def test_mask_selection_prefers_the_whole_moving_object_to_a_part_or_the_background() -> None:
@@ -60,14 +60,14 @@ def test_mask_selection_prefers_the_whole_moving_object_to_a_part_or_the_backgro
     moves = disk(45, 30, 12).astype(np.float32)
     masks = [(mask, 0.9) for mask in (disk(44, 30, 4), wall, whole)]
 
-    assert prompts.chosen(masks, moves, np.zeros_like(whole)) == [2]
-    assert prompts.chosen(masks, moves, whole) == []
+    assert prompts.select_moving_masks(masks, moves, np.zeros_like(whole)) == [2]
+    assert prompts.select_moving_masks(masks, moves, whole) == []
 
 
 def test_motion_along_the_frame_border_is_suppressed_but_an_arm_reaching_in_is_kept() -> None:
     logits = np.full((1, *GRID), -3, np.float32)
     logits[0, 45:] = logits[0, 10:20, :30] = 3
-    is_moving = prompts.without_stuff(logits, np.zeros(logits.shape, bool))[0] > 0
+    is_moving = prompts.suppress_border_regions(logits, np.zeros(logits.shape, bool))[0] > 0
     assert is_moving[10:20, :30].all()
     assert not is_moving[45:].any()
 
@@ -87,7 +87,7 @@ def test_instances_keep_their_ids_through_occlusion_and_failed_flow() -> None:
     }
     clip = AnnotatedClip(id="disks", rgb=rgb, fps=8.0, source="disks", frames=np.arange(17), **labels)
 
-    instances = detected(clip, TrueMasks(clip, {1: "cat", 2: "car", 3: "dog"}))
+    instances = detect_instances(clip, TrueMasks(clip, {1: "cat", 2: "car", 3: "dog"}))
 
     assert instances.classes == ("cat", "car", "dog")
     assert (instances.ids[::4] == truth[::4]).all()
@@ -105,11 +105,11 @@ def test_object_detected_in_one_frame_is_tracked_through_the_clip_only_if_its_sc
             else []
         )
 
-    instances = detected(clip, masks, lambda frames: [detect_in_frame_4(rgb, 0.99) for rgb in frames])
+    instances = detect_instances(clip, masks, lambda frames: [detect_in_frame_4(rgb, 0.99) for rgb in frames])
     assert instances.classes == ("person",)
     assert min(iou(ids == 1, truth) for ids, truth in zip(instances.ids, clip.motion.dynamic)) > 0.9
 
-    assert not detected(clip, masks, lambda frames: [detect_in_frame_4(rgb, 0.6) for rgb in frames]).ids.any()
+    assert not detect_instances(clip, masks, lambda frames: [detect_in_frame_4(rgb, 0.6) for rgb in frames]).ids.any()
 
 
 def test_missing_sam_weights_error_explains_how_to_turn_sam_off() -> None:

@@ -18,7 +18,7 @@ from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 
 
-def found(
+def segment_motion(
     ground_truth: AnnotatedClip, moves: np.ndarray, masks: TrueMasks | None = None, **labels: object
 ) -> AnnotatedClip:
     """Computes motion masks with true cameras and flow, a fake SAM, and a fake motion network that predicts `moves`."""
@@ -61,7 +61,7 @@ def test_instance_with_predicted_motion_but_no_displacement_is_unknown_rather_th
     ground_truth = scene.clip("static", **SIZE)
     instances = with_parked_car(ground_truth)
 
-    motion = found(ground_truth, (instances.ids > 0) & (np.arange(128) >= 8), instances=instances).motion
+    motion = segment_motion(ground_truth, (instances.ids > 0) & (np.arange(128) >= 8), instances=instances).motion
 
     assert (motion.dynamic == (instances.ids == 1)).all()
     assert motion.unknown[instances.ids == 2].all()
@@ -72,7 +72,7 @@ def test_objects_found_by_motion_keep_their_ids_across_frames_without_predicted_
     ground_truth = scene.clip("many_moving", **SIZE)
     has_evidence = ~np.isin(np.arange(9), (3, 4))[:, None, None]
 
-    motion = found(ground_truth, ground_truth.motion.dynamic & has_evidence).motion
+    motion = segment_motion(ground_truth, ground_truth.motion.dynamic & has_evidence).motion
 
     true_ids = ground_truth.motion.instances
     assert motion.classes == ("",) * true_ids.max()
@@ -85,7 +85,7 @@ def test_sam_is_not_prompted_and_masks_are_empty_if_no_motion_is_predicted() -> 
     ground_truth = scene.clip("many_moving", **SIZE)
     masks = TrueMasks(ground_truth)
 
-    clip = found(ground_truth, np.zeros(ground_truth.shape, bool), masks)
+    clip = segment_motion(ground_truth, np.zeros(ground_truth.shape, bool), masks)
 
     assert not clip.motion.instances.any()
     assert not clip.motion.dynamic.any()
@@ -98,7 +98,7 @@ def test_object_that_stops_moving_becomes_static_but_keeps_its_instance_id() -> 
     ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
     object_mask = ground_truth.motion.dynamic
 
-    motion = found(ground_truth, object_mask & (np.arange(25) < 10)[:, None, None]).motion
+    motion = segment_motion(ground_truth, object_mask & (np.arange(25) < 10)[:, None, None]).motion
 
     assert motion.dynamic[:8].any((1, 2)).all()
     assert not motion.dynamic[14:].any()
@@ -112,7 +112,7 @@ def test_false_motion_on_a_road_or_wall_is_left_out_of_the_motion_mask(region: t
     false_motion = np.zeros(ground_truth.shape, bool)
     false_motion[region] = True
 
-    dynamic = found(ground_truth, ground_truth.motion.dynamic | false_motion).motion.dynamic
+    dynamic = segment_motion(ground_truth, ground_truth.motion.dynamic | false_motion).motion.dynamic
 
     assert iou(dynamic, ground_truth.motion.dynamic) > 0.9
     assert not dynamic[false_motion & ~ground_truth.motion.dynamic].any()
@@ -126,7 +126,7 @@ def test_object_part_that_the_detector_misses_in_one_frame_is_merged_into_its_in
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=parts)))
     detected = Instances(ids=(parts == 1).astype(np.int32), classes=("person",), source="detector")
 
-    motion = found(ground_truth, object_mask, masks, instances=detected).motion
+    motion = segment_motion(ground_truth, object_mask, masks, instances=detected).motion
 
     assert motion.classes == ("person",)
     assert iou(motion.instances[4] == 1, object_mask[4]) > 0.95
@@ -154,7 +154,7 @@ def test_static_object_with_falsely_predicted_motion_is_not_labeled_dynamic() ->
     ids[:, 20:45, 8:35] = np.where(object_mask[:, 20:45, 8:35], 1, 2)
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=ids)))
 
-    motion = found(ground_truth, ids > 0, masks).motion
+    motion = segment_motion(ground_truth, ids > 0, masks).motion
 
     assert iou(motion.dynamic, object_mask) > 0.9
     assert motion.classes == ("",)
@@ -166,7 +166,9 @@ def test_instance_stays_dynamic_through_a_gap_in_the_predicted_motion() -> None:
     object_mask = ground_truth.motion.dynamic
     person = Instances(ids=ground_truth.motion.instances, source="detector")
     has_evidence = (np.abs(np.arange(25) - 12) > 6)[:, None, None]
-    assert (found(ground_truth, object_mask & has_evidence, instances=person).motion.dynamic == object_mask).all()
+    assert (
+        segment_motion(ground_truth, object_mask & has_evidence, instances=person).motion.dynamic == object_mask
+    ).all()
 
 
 @pytest.mark.slow
@@ -230,7 +232,7 @@ def test_instance_mask_grows_over_an_adjoining_moving_limb() -> None:
     person = Instances(ids=trunk.astype(np.int32), classes=("person",), source="detector")
     nothing_new = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=person.ids)))
 
-    motion = found(ground_truth, object_mask, nothing_new, instances=person).motion
+    motion = segment_motion(ground_truth, object_mask, nothing_new, instances=person).motion
 
     assert (motion.dynamic & (motion.instances == 1))[object_mask & ~trunk].mean() > 0.9
     assert motion.dynamic[~object_mask].mean() < 0.002
@@ -249,7 +251,7 @@ def test_instance_that_travels_with_the_camera_is_dynamic_even_without_predicted
     raw = RawDepth(**vars(ground_truth.depth), in_unit_of_cameras=True)
     instances = Instances(ids=mask.astype(np.int32), classes=("truck",), source="detector")
 
-    motion = found(ground_truth, np.zeros(mask.shape, bool), instances=instances, raw_depth=raw).motion
+    motion = segment_motion(ground_truth, np.zeros(mask.shape, bool), instances=instances, raw_depth=raw).motion
 
     assert (motion.dynamic == (mask & moves)).all()
 
@@ -263,4 +265,4 @@ def test_wrong_network_depth_does_not_make_a_static_object_dynamic() -> None:
     raw = RawDepth(z=z, valid=z > 0, metric=True, source="network")
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=roof)))
 
-    assert not found(ground_truth, np.zeros(roof.shape, bool), masks, raw_depth=raw).motion.dynamic.any()
+    assert not segment_motion(ground_truth, np.zeros(roof.shape, bool), masks, raw_depth=raw).motion.dynamic.any()

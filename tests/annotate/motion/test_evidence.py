@@ -18,7 +18,7 @@ from worldreel.shared.clip import AnnotatedClip
 SIZE = {"frames": 7, "height": 120, "width": 160}
 
 
-def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
+def predict_motion_mask(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
     """Runs the motion network on a clip's frames and cameras, with estimated flow."""
     flow = compute_flow(clip.with_(flow=None), Dis().load()).flow
     return evidence.load("cpu", every)(clip.rgb, clip.cameras, flow) > 0
@@ -28,7 +28,7 @@ def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
 @pytest.mark.parametrize(("kind", "every"), [("orbit", 1), ("orbit", 2), ("static", 2)])
 def test_motion_network_segments_the_moving_object(kind: str, every: int) -> None:
     clip = scene.clip(kind, focal=150.0, **SIZE)
-    predicted = moving(clip, every)
+    predicted = predict_motion_mask(clip, every)
     truth = clip.motion.dynamic
     assert (predicted & truth).sum() > 0.85 * (predicted | truth).sum()
 
@@ -37,7 +37,7 @@ def test_motion_network_segments_the_moving_object(kind: str, every: int) -> Non
 def test_motion_network_finds_no_motion_in_a_static_room() -> None:
     world = scene.build("handheld", focal=150.0, seed=0, **SIZE)
     rgb = scene.render(replace(world, bodies=world.bodies[:-1]), SIZE["height"], SIZE["width"])
-    assert moving(scene.clip("handheld", focal=150.0, **SIZE).with_(rgb=rgb)).mean() < 1e-3
+    assert predict_motion_mask(scene.clip("handheld", focal=150.0, **SIZE).with_(rgb=rgb)).mean() < 1e-3
 
 
 @pytest.mark.slow
@@ -48,7 +48,7 @@ def test_motion_network_marks_a_moving_object_but_not_its_shadow() -> None:
     object_path = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
     shadow = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~object_path
 
-    predicted = moving(clip)
+    predicted = predict_motion_mask(clip)
 
     assert shadow.sum() > 500
     assert predicted[shadow].mean() < 0.2 < 0.8 < predicted[clip.motion.dynamic].mean()
@@ -61,8 +61,8 @@ def test_motion_network_inputs_do_not_depend_on_the_scale_of_the_cameras(unit: f
     poses[:, :3, 3] *= unit
     scaled_cameras = replace(clip.cameras, world_from_cam=poses)
 
-    original = cues.Cues(clip.rgb, clip.cameras, clip.flow).of([0]).numpy()
-    scaled = cues.Cues(clip.rgb, scaled_cameras, clip.flow).of([0]).numpy()
+    original = cues.MotionCues(clip.rgb, clip.cameras, clip.flow).compute([0]).numpy()
+    scaled = cues.MotionCues(clip.rgb, scaled_cameras, clip.flow).compute([0]).numpy()
 
     assert (np.abs(original.astype(int) - scaled) > 1).mean() < 0.01
 
@@ -73,11 +73,11 @@ def test_motion_network_inputs_match_between_batched_torch_and_per_frame_opencv(
 ) -> None:
     """A GPU takes the batched path, and a CPU the one through OpenCV."""
     clip = scene.clip("orbit", frames=5, height=48, width=64, focal=60.0)
-    motion_cues = cues.Cues(clip.rgb, clip.cameras, clip.flow)
-    per_frame = torch.cat([motion_cues.of([t]) for t in (0, 2, 4)])
+    motion_cues = cues.MotionCues(clip.rgb, clip.cameras, clip.flow)
+    per_frame = torch.cat([motion_cues.compute([t]) for t in (0, 2, 4)])
 
     monkeypatch.setattr(filters, "_has_opencv", lambda _: False)
-    differs = (motion_cues.of([0, 2, 4]).int() - per_frame).abs() > 1
+    differs = (motion_cues.compute([0, 2, 4]).int() - per_frame).abs() > 1
 
     assert differs.float().mean((0, 2, 3)).max() < 0.01
 
@@ -86,7 +86,7 @@ def test_motion_network_inputs_match_between_batched_torch_and_per_frame_opencv(
 def test_motion_network_inputs_are_computed_without_leaving_the_device() -> None:
     """Tensors of the meta device have no values to copy, and do not mix with those of the CPU."""
     clip = scene.tiny(frames=3)
-    features = cues.Cues(clip.rgb, clip.cameras, clip.flow, "meta").of([0, 1])
+    features = cues.MotionCues(clip.rgb, clip.cameras, clip.flow, "meta").compute([0, 1])
     assert (features.device.type, features.shape) == ("meta", (2, cues.NUM_CHANNELS, *clip.shape[1:]))
 
 

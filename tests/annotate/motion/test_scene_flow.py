@@ -32,7 +32,7 @@ def without_scene_flow(ground_truth: AnnotatedClip, **motion_overrides: object) 
     return ground_truth.with_(motion=replace(motion, **motion_overrides))
 
 
-def found(clip: AnnotatedClip) -> MotionLabels:
+def estimate_motion(clip: AnnotatedClip) -> MotionLabels:
     return label(clip).motion
 
 
@@ -42,7 +42,7 @@ def ground_truth() -> AnnotatedClip:
 
 
 def test_scene_flow_matches_the_ground_truth(ground_truth: AnnotatedClip) -> None:
-    motion = found(without_scene_flow(ground_truth))
+    motion = estimate_motion(without_scene_flow(ground_truth))
 
     assert ground_truth.motion is not None
     moving = motion.dynamic[:-1] & motion.scene_flow_valid
@@ -61,14 +61,14 @@ def test_background_inside_an_oversized_motion_mask_does_not_get_the_objects_sce
     )
     wall = (wide & ~ground_truth.motion.dynamic)[:-1]
 
-    motion = found(without_scene_flow(ground_truth, dynamic=wide, instances=None))
+    motion = estimate_motion(without_scene_flow(ground_truth, dynamic=wide, instances=None))
 
     speed = np.linalg.norm(motion.scene_flow, axis=-1)[wall & motion.scene_flow_valid]
     assert (speed > 0.025).sum() < 0.05 * wall.sum()  # meters; the box goes 50 mm a frame
 
 
 def test_scene_flow_of_latent_frames_matches_the_ground_truth(ground_truth: AnnotatedClip) -> None:
-    motion = found(without_scene_flow(ground_truth))
+    motion = estimate_motion(without_scene_flow(ground_truth))
 
     assert ground_truth.motion is not None
     assert motion.key_scene_flow is not None
@@ -82,7 +82,7 @@ def test_scene_flow_of_latent_frames_matches_the_ground_truth(ground_truth: Anno
 
 
 def test_scene_flow_is_exactly_zero_at_static_and_invalid_pixels(ground_truth: AnnotatedClip) -> None:
-    motion = found(without_scene_flow(ground_truth))
+    motion = estimate_motion(without_scene_flow(ground_truth))
     assert not motion.scene_flow[~motion.dynamic[:-1]].any()
     assert not motion.scene_flow[~motion.scene_flow_valid].any()
 
@@ -91,7 +91,9 @@ def test_scene_flow_from_pointmaps_matches_scene_flow_from_depth(ground_truth: A
     clip = without_scene_flow(ground_truth)
     p_cam = camera.transform(camera.invert(ground_truth.cameras.world_from_cam)[:, None, None], ground_truth.pointmap())
     points = Points(p_cam=p_cam.astype(np.float32), valid=ground_truth.depth.valid, metric=True, source="truth")
-    np.testing.assert_allclose(found(clip.with_(points=points)).scene_flow, found(clip).scene_flow, atol=1e-3)
+    np.testing.assert_allclose(
+        estimate_motion(clip.with_(points=points)).scene_flow, estimate_motion(clip).scene_flow, atol=1e-3
+    )
 
 
 def test_scene_flow_keeps_its_precision_far_from_the_origin(ground_truth: AnnotatedClip) -> None:
@@ -99,12 +101,12 @@ def test_scene_flow_keeps_its_precision_far_from_the_origin(ground_truth: Annota
     poses = ground_truth.cameras.world_from_cam.copy()
     poses[:, :3, 3] += 1e6
     far = clip.with_(cameras=replace(clip.cameras, world_from_cam=poses))
-    np.testing.assert_allclose(found(far).scene_flow, found(clip).scene_flow, atol=1e-5)
+    np.testing.assert_allclose(estimate_motion(far).scene_flow, estimate_motion(clip).scene_flow, atol=1e-5)
 
 
 @pytest.mark.parametrize("frames", [2, 4])
 def test_a_clip_with_one_latent_frame_has_scene_flow_of_adjacent_frames_only(frames: int) -> None:
-    motion = found(without_scene_flow(scene.tiny(frames=frames)))
+    motion = estimate_motion(without_scene_flow(scene.tiny(frames=frames)))
     assert motion.scene_flow.any()
     assert len(motion.key_scene_flow) == 0
 
@@ -122,14 +124,16 @@ def test_scene_flow_is_invalid_where_flow_fails_the_forward_backward_check(groun
     broken = without_scene_flow(ground_truth).with_(
         flow=replace(ground_truth.flow, backward=ground_truth.flow.backward + 3)
     )
-    motion = found(broken)
+    motion = estimate_motion(broken)
     assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
 
 
 def test_scene_flow_is_invalid_where_flow_is_uncertain(ground_truth: AnnotatedClip) -> None:
     assert ground_truth.flow is not None
     uncertainty = np.full(ground_truth.flow.forward.shape[:3], 2, np.float32)
-    motion = found(without_scene_flow(ground_truth).with_(flow=replace(ground_truth.flow, uncertainty=uncertainty)))
+    motion = estimate_motion(
+        without_scene_flow(ground_truth).with_(flow=replace(ground_truth.flow, uncertainty=uncertainty))
+    )
     assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
 
 

@@ -13,9 +13,9 @@ from torch import Tensor, nn
 
 from tests.support import scene
 from tests.support.networks import filling
-from worldreel.annotate.depth.transformers import Loaded, Transformers
+from worldreel.annotate.depth.transformers import LoadedDepthModel, Transformers
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.instances.segmenter import KeepingLast, Segmenter
+from worldreel.annotate.instances.segmenter import CachingSegmenter, Segmenter
 from worldreel.annotate.networks.cpu import idle_cores, int8, winograd, zoedepth
 from worldreel.annotate.networks.detr import Detr
 from worldreel.annotate.networks.sam2 import Sam2
@@ -111,7 +111,7 @@ def test_sam_reuses_the_embedding_of_a_frame_that_is_segmented_twice() -> None:
     net.load_checkpoint(filling.state(net.model)).tune_for_cpu()
     calls = []
     net.model.vision_encoder.register_forward_hook(lambda *_: calls.append(1))
-    segment = KeepingLast(Segmenter("filled", net, "cpu"))
+    segment = CachingSegmenter(Segmenter("filled", net, "cpu"))
     rgb = scene.tiny().rgb
     point = np.float32([(0.5, 0.5)])
 
@@ -147,7 +147,7 @@ def test_zoedepth_output_is_aligned_with_the_frame_and_excludes_the_unreliable_b
     assert np.abs(actual.numpy() - rgb[..., 0]).max() < 2
 
 
-def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple[Loaded, nn.Module]:
+def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple[LoadedDepthModel, nn.Module]:
     """Builds a tiny ZoeDepth with random weights. Returns the depth estimator and the network inside it."""
     from transformers import BeitConfig, ZoeDepthConfig, ZoeDepthForDepthEstimation, ZoeDepthImageProcessor
 
@@ -160,7 +160,7 @@ def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple
     )
     monkeypatch.setattr(zoedepth, "NUM_PIXELS_ON_CPU", 64 * 96)
     net = ZoeDepthForDepthEstimation(config)
-    return Loaded(Transformers(every=1), ZoeDepthImageProcessor(), net), net
+    return LoadedDepthModel(Transformers(every=1), ZoeDepthImageProcessor(), net), net
 
 
 def test_zoedepth_uses_either_its_indoor_or_its_outdoor_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from tests.annotate.networks import official
 from tests.support.networks import filling
 from tests.support.networks.tiny_networks import TINY_CLIP, TINY_UNET, TINY_VAE
 from worldreel.annotate.depth import geometry_crafter as annotator
-from worldreel.annotate.depth.geometry_crafter import GeometryCrafter, Loaded, MoGePrior, processing_size
+from worldreel.annotate.depth.geometry_crafter import GeometryCrafter, LoadedGeometryCrafter, MoGePrior, processing_size
 from worldreel.annotate.networks import clip_vision, moge
 from worldreel.annotate.networks import geometry_crafter as gc
 from worldreel.annotate.networks.clip_vision import ClipVision
@@ -266,7 +266,7 @@ def test_diffusion_sampling_matches_the_euler_scheduler_of_diffusers():
     encoded = gc.Encoded(
         filling.noise("i", (3, 32)), filling.noise("v", (3, 4, 8, 8)), filling.noise("p", (3, 4, 8, 8))
     )
-    unet = Velocity()
+    unet = FakeUNet()
 
     x = noise * scheduler.init_noise_sigma
     for timestep in scheduler.timesteps:
@@ -279,7 +279,7 @@ def test_diffusion_sampling_matches_the_euler_scheduler_of_diffusers():
     assert (actual * gc.LATENT_SCALE - x).abs().max() < 1e-4 * x.abs().max()
 
 
-class Velocity(nn.Module):
+class FakeUNet(nn.Module):
     """A stand-in for the UNet that depends on all inputs."""
 
     def __init__(self) -> None:
@@ -313,7 +313,7 @@ def test_windowed_diffusion_covers_all_frames_and_keeps_the_first_window_outside
     """An overlap of 0 must work too, although the official code fails on it."""
     encoded = gc.Encoded(torch.zeros(7, 32), torch.zeros(7, 4, 8, 8), torch.zeros(7, 4, 8, 8))
     noise = filling.noise("noise", (4, 4, 8, 8))
-    networks = gc.Networks({"unet": Velocity}, False)
+    networks = gc.Networks({"unet": FakeUNet}, False)
 
     whole = gc.diff(networks, encoded, 4, overlap, noise)
     assert whole.shape[0] == 7
@@ -414,7 +414,7 @@ def test_networks_are_reloaded_only_when_one_at_a_time_is_kept_in_memory():
         assert loaded_names == expected
 
 
-class SkyAt(nn.Module):
+class FakeMoGe(nn.Module):
     """A fake MoGe that finds no valid pixel in the frames listed in `empty`, as if they showed only sky."""
 
     def __init__(self, empty: tuple[int, ...]) -> None:
@@ -422,7 +422,7 @@ class SkyAt(nn.Module):
         self.empty = empty
         self.at = 0
 
-    def infer(self, image: Tensor) -> moge.Inferred:
+    def infer(self, image: Tensor) -> moge.MoGePrediction:
         points, raw = self.maps(image, 9)
         raw = raw * (self.at not in self.empty)
         self.at += 1
@@ -439,12 +439,12 @@ class SkyAt(nn.Module):
 def test_moge_prior_uses_a_neighboring_camera_for_a_frame_without_valid_pixels():
     frames = filling.noise("frames", (4, 3, 64, 80)).abs()
 
-    points, _ = MoGePrior(SkyAt(empty=(0, 3)))(frames)
-    expected, _ = MoGePrior(SkyAt(empty=()))(frames)
+    points, _ = MoGePrior(FakeMoGe(empty=(0, 3)))(frames)
+    expected, _ = MoGePrior(FakeMoGe(empty=()))(frames)
     assert torch.allclose(points[1], expected[1])
     assert (points - expected).abs().max() < 0.05
 
-    all_sky_points, _ = MoGePrior(SkyAt(empty=(0, 1, 2, 3)))(frames)
+    all_sky_points, _ = MoGePrior(FakeMoGe(empty=(0, 1, 2, 3)))(frames)
     assert torch.isfinite(all_sky_points).all()
 
 
@@ -472,7 +472,7 @@ def test_geometry_crafter_estimates_depth_for_any_clip_size_and_length(variant, 
     config = GeometryCrafter(
         accept_licence=True, gpus=0, variant=variant, window=2, overlap=1, precision="float32", steps=2
     )
-    loaded = Loaded(config, tiny_networks(8 if variant == "determ" else 12))
+    loaded = LoadedGeometryCrafter(config, tiny_networks(8 if variant == "determ" else 12))
 
     clip = loaded(clip_of(frames, *size), NoFlow())
 
@@ -485,7 +485,9 @@ def test_geometry_crafter_estimates_depth_for_any_clip_size_and_length(variant, 
 @pytest.mark.parametrize(("variant", "in_channels"), [("determ", 8), ("diff", 12)])
 def test_geometry_crafter_depth_is_reproducible(variant, in_channels):
     config = GeometryCrafter(accept_licence=True, gpus=0, variant=variant, precision="float32", steps=2)
-    first, second = (Loaded(config, tiny_networks(in_channels))(clip_of(1, 64, 64), NoFlow()) for _ in range(2))
+    first, second = (
+        LoadedGeometryCrafter(config, tiny_networks(in_channels))(clip_of(1, 64, 64), NoFlow()) for _ in range(2)
+    )
     assert first.raw_depth.z.any()
     assert np.array_equal(first.raw_depth.z, second.raw_depth.z)
 
@@ -493,16 +495,16 @@ def test_geometry_crafter_depth_is_reproducible(variant, in_channels):
 @pytest.mark.slow
 def test_geometry_crafter_gives_no_depth_or_focal_length_if_no_pixel_is_valid(networks, monkeypatch):
     decode = gc.decode
-    monkeypatch.setattr(gc, "decode", lambda *a, **k: nowhere(decode(*a, **k)))
+    monkeypatch.setattr(gc, "decode", lambda *a, **k: invalidate_all_pixels(decode(*a, **k)))
 
-    clip = Loaded(GeometryCrafter(gpus=0, precision="float32"), networks)(clip_of(2, 64, 64), NoFlow())
+    clip = LoadedGeometryCrafter(GeometryCrafter(gpus=0, precision="float32"), networks)(clip_of(2, 64, 64), NoFlow())
 
     assert not clip.raw_depth.valid.any()
     assert not clip.raw_depth.z.any()
     assert clip.raw_depth.focal_px is None
 
 
-def nowhere(geometry: gc.Geometry) -> gc.Geometry:
+def invalidate_all_pixels(geometry: gc.Geometry) -> gc.Geometry:
     nothing = torch.zeros_like(geometry.valid)
     return geometry._replace(valid=nothing, focal_x=0 * geometry.focal_x, focal_y=0 * geometry.focal_y)
 

@@ -15,13 +15,13 @@ from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.cameras import rough_depth
 from worldreel.annotate.depth import frame_selection
 from worldreel.annotate.depth import moge2 as annotator
-from worldreel.annotate.depth.moge2 import Loaded
+from worldreel.annotate.depth.moge2 import LoadedMoGe
 from worldreel.annotate.networks import moge
 from worldreel.annotate.networks.moge2 import BACKBONES, VALID_THRESHOLD, MoGe2, grid
 from worldreel.shared.clip import AnnotatedClip
 
 
-def filled(net: MoGe2) -> dict[str, torch.Tensor]:
+def make_test_weights(net: MoGe2) -> dict[str, torch.Tensor]:
     """Generates deterministic MoGe-2 weights, adjusted so that the predicted points roughly fit a pinhole camera."""
     state = filling.state(net)
     for i in 0, 1:
@@ -39,7 +39,7 @@ def filled(net: MoGe2) -> dict[str, torch.Tensor]:
 def small() -> MoGe2:
     with torch.device("meta"):
         net = MoGe2("S")
-    return net.load_checkpoint(filled(net))
+    return net.load_checkpoint(make_test_weights(net))
 
 
 @pytest.mark.parametrize(("variant", "parameters"), [("S", 35_103_656), ("B", 104_743_592), ("L", 330_901_544)])
@@ -146,7 +146,7 @@ def without_depth(frames: int = 9, **labels) -> tuple[AnnotatedClip, AnnotatedCl
 def test_moge2_annotator_recovers_metric_depth_and_the_focal_length():
     truth, unlabeled = without_depth()
 
-    clip = Loaded(annotator.MoGe2(every=1), StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0))(
+    clip = LoadedMoGe(annotator.MoGe2(every=1), StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0))(
         unlabeled, NoFlow()
     )
 
@@ -160,14 +160,14 @@ def test_depth_of_every_eighth_frame_is_propagated_by_flow_to_the_frames_between
     truth, unlabeled = without_depth()
     exact = StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0, focal_error=0, soft_px=0.1)
 
-    clip = Loaded(annotator.MoGe2(every=8), exact)(unlabeled, NoFlow())
+    clip = LoadedMoGe(annotator.MoGe2(every=8), exact)(unlabeled, NoFlow())
     assert clip.raw_depth.valid.any((1, 2)).tolist() == [t in (0, 8) for t in range(9)]
 
     ratio = rough_depth.inverse_depth(clip.raw_depth, truth.flow, truth.shape[1:]) * truth.depth.z
     relative_error = np.abs(ratio / np.median(ratio[0]) - 1)
     assert np.median(relative_error[4]) < 0.005
     assert (relative_error[4] > 0.05).mean() < 0.05
-    assert frame_selection.seen_frames(unlabeled, 6) == [0, 4, 8]
+    assert frame_selection.choose_depth_frames(unlabeled, 6) == [0, 4, 8]
 
 
 def test_moge2_gives_no_depth_for_frames_or_clips_without_valid_pixels():
@@ -175,15 +175,15 @@ def test_moge2_gives_no_depth_for_frames_or_clips_without_valid_pixels():
     z = truth.depth.z.copy()
     z[3] = 0
 
-    clip = Loaded(annotator.MoGe2(every=1), StandIn(truth.rgb, z, 150.0))(unlabeled, NoFlow())
+    clip = LoadedMoGe(annotator.MoGe2(every=1), StandIn(truth.rgb, z, 150.0))(unlabeled, NoFlow())
     assert clip.raw_depth.valid.any((1, 2)).tolist() == [t != 3 for t in range(9)]
 
-    clip = Loaded(annotator.MoGe2(), StandIn(truth.rgb, 0 * z, 150.0))(unlabeled, NoFlow())
+    clip = LoadedMoGe(annotator.MoGe2(), StandIn(truth.rgb, 0 * z, 150.0))(unlabeled, NoFlow())
     assert not clip.raw_depth.valid.any()
     assert clip.raw_depth.focal_px is None
 
 
-class Tight(nn.Module):
+class MemoryLimitedNetwork(nn.Module):
     """Wraps a network, and raises an out-of-memory error for batches of more than `room` frames."""
 
     def __init__(self, net: nn.Module, room: int) -> None:
@@ -202,8 +202,10 @@ def test_moge2_retries_with_smaller_batches_after_running_out_of_memory():
     network = StandIn(truth.rgb, truth.depth.z, 150.0)
     config = annotator.MoGe2(every=1, frames_at_once=9)
 
-    whole, parts = (Loaded(config, net)(unlabeled, NoFlow()) for net in (network, Tight(network, room=2)))
+    whole, parts = (
+        LoadedMoGe(config, net)(unlabeled, NoFlow()) for net in (network, MemoryLimitedNetwork(network, room=2))
+    )
     assert np.array_equal(whole.raw_depth.z, parts.raw_depth.z)
 
     with pytest.raises(torch.OutOfMemoryError):
-        Loaded(config, Tight(network, room=0))(unlabeled, NoFlow())
+        LoadedMoGe(config, MemoryLimitedNetwork(network, room=0))(unlabeled, NoFlow())

@@ -87,7 +87,7 @@ def test_network_output_on_a_gpu_matches_the_cpu_even_with_little_memory(clip, l
 def test_detector_preprocessing_on_a_gpu_matches_its_image_processor(clip):
     detect = detector.load(detector.DEFAULT, "cuda")
     expected = detect._processor(images=[clip.rgb[0][:48]], return_tensors="pt").pixel_values.numpy()
-    assert error(detect._prepare(clip.rgb[:1, :48])["pixel_values"].cpu().numpy(), expected) < 0.02
+    assert error(detect._preprocess(clip.rgb[:1, :48])["pixel_values"].cpu().numpy(), expected) < 0.02
 
 
 @needs_gpu

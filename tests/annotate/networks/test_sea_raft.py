@@ -273,7 +273,7 @@ def pairwise(net: SeaRAFT, frames: Tensor, pairs: np.ndarray) -> tuple[Tensor, T
     return torch.cat([flow for flow, _ in out]), torch.cat([info for _, info in out])
 
 
-def together(video: VideoFlow, frames: Tensor, pairs: np.ndarray) -> tuple[Tensor, Tensor]:
+def run_batched(video: VideoFlow, frames: Tensor, pairs: np.ndarray) -> tuple[Tensor, Tensor]:
     """Computes the flow and uncertainty of all frame pairs in batches, and returns them in the order of `pairs`."""
     flow = torch.full((len(pairs), 2, *frames.shape[2:]), torch.nan)
     info = torch.empty(len(pairs), 4, *frames.shape[2:])
@@ -297,7 +297,7 @@ def pair_by_pair(shallow) -> tuple[Tensor, Tensor]:
 def test_batched_video_flow_matches_flow_computed_pair_by_pair(shallow, pair_by_pair, pairs_at_once):
     video = VideoFlow(shallow, pairs_at_once=pairs_at_once, channels_last=pairs_at_once == 1)
 
-    flow, info = together(video, texture(5, 121, 130), PAIRS)
+    flow, info = run_batched(video, texture(5, 121, 130), PAIRS)
 
     expected_flow, expected_info = pair_by_pair
     assert (flow - expected_flow).abs().max() < 2e-4
@@ -311,14 +311,14 @@ def test_sea_raft_flow_does_not_depend_on_the_correlation_memory_limit(net):
     pairs = both_ways(2, 1)[:1]
     rows = VideoFlow(filled("S", max_volume_mib=1))
     expected = pairwise(net, frames, pairs)[0]
-    assert (together(rows, frames, pairs)[0] - expected).abs().max() < 2e-4
+    assert (run_batched(rows, frames, pairs)[0] - expected).abs().max() < 2e-4
 
 
 def test_video_flow_uses_smaller_batches_for_large_correlation_volumes(net):
     assert sea_raft.volume_mib(480, 720, 0) == pytest.approx(148, abs=1)
     assert sea_raft.volume_mib(1080, 1920, 0) == pytest.approx(5600, rel=0.1)
     video = VideoFlow(net, pairs_at_once=8)
-    assert [video._at_once(*size) for size in ((240, 368), (480, 720), (720, 1280), (1080, 1920))] == [8, 8, 1, 1]
+    assert [video._batch_size(*size) for size in ((240, 368), (480, 720), (720, 1280), (1080, 1920))] == [8, 8, 1, 1]
 
 
 @pytest.mark.slow
@@ -348,7 +348,7 @@ def still(_: int) -> tuple[Tensor, Tensor, Tensor]:
 def test_sea_raft_flow_in_bfloat16_is_close_to_float32(net):
     frames = texture(2)
     exact = pairwise(net, frames, both_ways(2, 1))[0]
-    flow, _ = together(VideoFlow(net, dtype=torch.bfloat16), frames, both_ways(2, 1))
+    flow, _ = run_batched(VideoFlow(net, dtype=torch.bfloat16), frames, both_ways(2, 1))
     assert flow.dtype == torch.float32
     assert (flow - exact).abs().mean() < 0.1 * exact.abs().mean()
 

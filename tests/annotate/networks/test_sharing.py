@@ -20,7 +20,7 @@ from worldreel.shared import shards
 from worldreel.shared.process.clock import Clock
 
 
-def _through_host(load: Callable[[], Any], in_host: Callable[[], Any] | None = None) -> Any:
+def _load_as_worker(load: Callable[[], Any], in_host: Callable[[], Any] | None = None) -> Any:
     """Calls `load` as a worker would whose models are served by a host process, with all messages pickled.
 
     The host first loads its models by calling `in_host`, or by default `load`.
@@ -45,7 +45,7 @@ def test_worker_gets_a_proxy_for_a_shared_model_and_loads_other_models_itself() 
         loaded.append(factor)
         return lambda value: factor * value
 
-    double, triple = _through_host(lambda: (load(2), load(3)), lambda: load(2))
+    double, triple = _load_as_worker(lambda: (load(2), load(3)), lambda: load(2))
 
     assert (double(5), triple(5), loaded) == (10, 15, [2, 3])
     assert [isinstance(model, Remote) for model in (double, triple, load(2))] == [True, False, False]
@@ -61,7 +61,7 @@ def test_function_returned_by_a_shared_model_is_freed_when_the_worker_drops_its_
         function_refs.append(weakref.ref(ask))
         return ask
 
-    remote = _through_host(shareable(lambda: embed))
+    remote = _load_as_worker(shareable(lambda: embed))
     first = remote(1)
     second = remote(2)
     assert (first(), second(), first(), len(function_refs)) == (1, 2, 1, 2)
@@ -105,7 +105,7 @@ def test_errors_of_a_shared_model_reach_the_worker_even_if_they_cannot_be_pickle
         raise error from MemoryError("the root cause")
 
     with pytest.raises(kind) as raised:
-        _through_host(shareable(lambda: fail))()
+        _load_as_worker(shareable(lambda: fail))()
 
     assert str(raised.value) == "too much"
     assert isinstance(raised.value.__cause__, MemoryError)
@@ -118,7 +118,7 @@ def test_pending_cuda_error_is_raised_in_the_model_host_even_if_the_call_succeed
     def synchronize() -> None:
         raise SystemError("an illegal memory access")
 
-    remote = _through_host(shareable(lambda: lambda: "no caption"))
+    remote = _load_as_worker(shareable(lambda: lambda: "no caption"))
     monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
     monkeypatch.setattr(torch.cuda, "synchronize", synchronize)
 
@@ -132,7 +132,7 @@ def test_cpu_time_of_a_shared_flow_model_is_counted_as_network_inference() -> No
         return sum(range(10**6))
 
     vars(flow)["source"] = "some-flow"
-    remote = _through_host(shareable(lambda: flow))
+    remote = _load_as_worker(shareable(lambda: flow))
     clock = Clock()
 
     remote()
@@ -144,7 +144,7 @@ def test_cpu_time_of_a_shared_flow_model_is_counted_as_network_inference() -> No
 
 @pytest.mark.slow
 def test_shared_annotator_that_calls_the_flow_model_fails_with_advice() -> None:
-    remote = _through_host(shareable(lambda: lambda clip, flow: flow(clip.rgb, np.array([[0, 1]]))))
+    remote = _load_as_worker(shareable(lambda: lambda clip, flow: flow(clip.rgb, np.array([[0, 1]]))))
     with pytest.raises(RuntimeError, match="mark only the function that loads its network"):
         remote(labeling.bare(scene.clip("follow", frames=2, height=32, width=32)), None)
 
@@ -167,7 +167,7 @@ def test_labels_are_identical_with_local_and_shared_networks(tmp_path, monkeypat
 
     # The first runner holds the networks, and the second calls them through proxies.
     runners = []
-    _through_host(lambda: runners.append(Runner(recipe.plan)))
+    _load_as_worker(lambda: runners.append(Runner(recipe.plan)))
     local, remote = (runner(clip) for runner in runners)
 
     assert remote.caption == "word word"

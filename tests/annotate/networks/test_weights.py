@@ -54,7 +54,7 @@ def official_state() -> dict[str, torch.Tensor]:
     return filling.state(SeaRAFT("S"))
 
 
-def put(network: weights.Network, state: dict[str, torch.Tensor]) -> Path:
+def save_weights(network: weights.Network, state: dict[str, torch.Tensor]) -> Path:
     network.place.parent.mkdir(parents=True)
     save_file({key: tensor for key, tensor in state.items() if ".downsample.1." not in key}, network.place)
     return network.place
@@ -79,7 +79,7 @@ def test_weights_list_shows_the_source_licence_and_size_of_each_configured_netwo
 @pytest.mark.slow
 def test_manually_placed_weights_are_found_and_used(tmp_path):
     annotator = SeaRaft(variant="S")
-    path = put(annotator.networks()[0], official_state())
+    path = save_weights(annotator.networks()[0], official_state())
 
     assert path.is_relative_to(tmp_path / "weights" / "MemorySlices")
     assert command.list_rows(Recipe())[0]["path"] == str(path)
@@ -147,7 +147,7 @@ def test_missing_local_weights_file_is_not_looked_for_on_the_hub(offline, tmp_pa
 @pytest.mark.slow
 def test_weights_check_reports_missing_keys_a_wrong_variant_and_a_damaged_file():
     network = SeaRaft(variant="S").networks()[0]
-    path = put(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
+    path = save_weights(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
 
     with pytest.raises(
         InputError, match=r"model\.safetensors: the checkpoint lacks flow_head\.0\.bias, expected exactly the keys"
@@ -171,7 +171,7 @@ def test_fetch_downloads_only_the_missing_weights(monkeypatch, tmp_path):
         return str(path)
 
     monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
-    path = put(SeaRaft(variant="S").networks()[0], official_state())
+    path = save_weights(SeaRaft(variant="S").networks()[0], official_state())
 
     rows = command.fetch(Recipe())
 

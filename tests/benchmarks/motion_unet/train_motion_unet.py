@@ -61,11 +61,13 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
     pairs = np.arange(len(rgb) - 1)[:, None] + np.arange(2)
     search = Dis().load()
     flow = Flow(forward=search(rgb, pairs).flow, backward=search(rgb, pairs[:, ::-1]).flow, source=search.source)
-    seen = cues.Cues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
+    seen = cues.MotionCues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
     true = {
         t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * FULLY_DYNAMIC for t, mask in film.moves.items()
     }
-    return np.stack([np.concatenate((seen.of([t])[0], mask[None].round().astype(np.int8))) for t, mask in true.items()])
+    return np.stack(
+        [np.concatenate((seen.compute([t])[0], mask[None].round().astype(np.int8))) for t, mask in true.items()]
+    )
 
 
 def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:

@@ -26,7 +26,7 @@ SIZE = {"frames": 17, "height": 96, "width": 128, "focal": 120.0}
 Change = Callable[[AnnotatedClip], AnnotatedClip]
 
 
-def true(kind: str) -> AnnotatedClip:
+def ground_truth_clip(kind: str) -> AnnotatedClip:
     return scene.clip(kind, **SIZE)
 
 
@@ -42,7 +42,7 @@ def moved(clip: AnnotatedClip, by: np.ndarray) -> AnnotatedClip:
 
 @pytest.mark.parametrize("kind", scene.KINDS)
 def test_true_labels_pass_every_check(kind: str) -> None:
-    assert judge(measure.scores(true(kind))) == {}
+    assert judge(measure.scores(ground_truth_clip(kind))) == {}
 
 
 def scaled_depth(clip: AnnotatedClip, factor: np.ndarray) -> AnnotatedClip:
@@ -117,7 +117,7 @@ def flickering_masks(clip: AnnotatedClip) -> AnnotatedClip:
     return clip.with_(motion=replace(clip.motion, dynamic=dynamic))
 
 
-def estimated(clip: AnnotatedClip) -> AnnotatedClip:
+def as_estimated(clip: AnnotatedClip) -> AnnotatedClip:
     """Gives the depth a confidence, by which the checks tell estimates from ground truth."""
     return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.5)))
 
@@ -150,12 +150,12 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
         ("degenerate", lambda clip: with_cameras(clip, degenerate="focal_weak,poor_fit")),
         ("degenerate", lambda clip: with_cameras(clip, degenerate="depth_ambiguous")),
         ("mask", flickering_masks),
-        ("mask", lambda clip: estimated(flickering_masks(clip))),
-        ("rigid_flow", lambda clip: estimated(longer_focal(clip))),
+        ("mask", lambda clip: as_estimated(flickering_masks(clip))),
+        ("rigid_flow", lambda clip: as_estimated(longer_focal(clip))),
     ],
 )
 def test_quality_check_fails_on_the_label_corruption_that_it_targets(check: str, change: Change) -> None:
-    outcome, reason = judge(measure.scores(change(true("orbit"))))[check]
+    outcome, reason = judge(measure.scores(change(ground_truth_clip("orbit"))))[check]
     assert outcome == "fail"
     assert reason.startswith(f"{check}: ")
 
@@ -165,7 +165,7 @@ def test_quality_check_fails_on_the_label_corruption_that_it_targets(check: str,
 )
 def test_scene_flow_error_is_relative_to_the_speed_of_fast_objects(speed_px: float, off: float, score: float) -> None:
     """Everything moves right by `speed_px` (at 720 wide), and the scene flow is too short by the fraction `off`."""
-    clip = true("static")
+    clip = ground_truth_clip("static")
     shape = clip.motion.scene_flow.shape[:3]
     px = speed_px * clip.shape[2] / 720
     step = px * 2 / float(clip.cameras.intrinsics[0, 0])
@@ -188,7 +188,7 @@ def test_scene_flow_error_is_relative_to_the_speed_of_fast_objects(speed_px: flo
 
 def test_outlier_patch_score_detects_unmasked_objects_but_tolerates_tight_masks() -> None:
     """A motion mask that is too tight leaves only a thin ribbon of reprojection outliers around each object."""
-    clip = true("static")
+    clip = ground_truth_clip("static")
     tight = np.stack([minimum_filter(frame, size=5) for frame in clip.motion.dynamic])
 
     ribbon = measure.scores(clip.with_(motion=replace(clip.motion, dynamic=tight)))
@@ -202,28 +202,31 @@ def test_outlier_patch_score_detects_unmasked_objects_but_tolerates_tight_masks(
 
 
 def test_coverage_check_rejects_sparse_depth_only_if_it_is_estimated() -> None:
-    clip = true("orbit")
+    clip = ground_truth_clip("orbit")
     valid = clip.depth.valid & (np.arange(128) % 20 < 11)
     sparse = clip.with_(depth=replace(clip.depth, valid=valid, z=clip.depth.z * valid))
 
     assert "coverage" not in judge(measure.scores(sparse))
-    assert judge(measure.scores(estimated(sparse)))["coverage"][0] == "fail"
-    assert judge(measure.scores(estimated(clip))) == {}
+    assert judge(measure.scores(as_estimated(sparse)))["coverage"][0] == "fail"
+    assert judge(measure.scores(as_estimated(clip))) == {}
 
 
 def test_reprojection_error_of_3_px_fails_ground_truth_but_only_flags_estimated_depth() -> None:
     """Flow over four frames is off by 3 px at 720 wide."""
-    clip = true("orbit")
+    clip = ground_truth_clip("orbit")
     error = np.float32((3 * 128 / 720, 0))
     key_flow = replace(clip.key_flow, forward=clip.key_flow.forward + error, backward=clip.key_flow.backward - error)
     clip = clip.with_(key_flow=key_flow)
 
-    assert [judge(measure.scores(variant))["rigid_flow"][0] for variant in (clip, estimated(clip))] == ["fail", "flag"]
+    assert [judge(measure.scores(variant))["rigid_flow"][0] for variant in (clip, as_estimated(clip))] == [
+        "fail",
+        "flag",
+    ]
 
 
 def test_mask_check_tolerates_a_swinging_limb_but_rejects_a_jumping_mask() -> None:
     """Flow says that nothing moves. A limb of 2 x 10 px swings beside a body of 30 x 20 px."""
-    clip = estimated(true("static"))
+    clip = as_estimated(ground_truth_clip("static"))
     flow = replace(clip.flow, forward=np.zeros_like(clip.flow.forward), backward=np.zeros_like(clip.flow.backward))
     swings = np.zeros(clip.shape, bool)
     swings[:, 30:60, 40:60] = True
@@ -241,13 +244,13 @@ def test_mask_check_tolerates_a_swinging_limb_but_rejects_a_jumping_mask() -> No
 
 
 def test_scale_drift_is_not_measured_if_the_clip_has_a_held_out_depth_score() -> None:
-    clip = estimated(true("orbit"))
+    clip = as_estimated(ground_truth_clip("orbit"))
     assert "scale_drift" in measure.scores(clip)
     assert "scale_drift" not in measure.scores(clip.with_(scores={"depth_held_out": 0.05}))
 
 
 def test_mask_lost_score_detects_a_gap_but_not_an_object_that_stops() -> None:
-    clip = estimated(true("orbit"))
+    clip = as_estimated(ground_truth_clip("orbit"))
     stops, gap = (clip.motion.dynamic.copy() for _ in range(2))
     stops[11:] = False
     gap[11:13] = False
@@ -259,17 +262,17 @@ def test_mask_lost_score_detects_a_gap_but_not_an_object_that_stops() -> None:
 
 def test_retired_scores_still_reject_older_clips() -> None:
     stored = {"sampson_px": 2.0, "estimated_patches": 0.2}
-    assert not stored.keys() & measure.scores(estimated(true("orbit"))).keys()
+    assert not stored.keys() & measure.scores(as_estimated(ground_truth_clip("orbit"))).keys()
     assert {name: verdict[0] for name, verdict in judge(stored).items()} == {"sampson": "fail", "rigid_flow": "fail"}
 
 
 def test_quality_checks_ignore_pixels_under_an_overlay() -> None:
     """A banner over the lower half has no depth, and its flow is noise."""
-    clip = true("orbit")
+    clip = ground_truth_clip("orbit")
     overlay = np.broadcast_to(np.arange(96)[:, None] >= 40, clip.shape).copy()
     forward = np.where(overlay[1:, ..., None], np.float32(3), clip.flow.forward)
     depth = replace(clip.depth, valid=clip.depth.valid & ~overlay, z=clip.depth.z * ~overlay)
-    covered = estimated(clip.with_(flow=replace(clip.flow, forward=forward), depth=depth))
+    covered = as_estimated(clip.with_(flow=replace(clip.flow, forward=forward), depth=depth))
 
     assert {"coverage", "flow_cycle"} <= judge(measure.scores(covered)).keys()
     assert judge(measure.scores(covered.with_(overlay=overlay))) == {}
@@ -282,16 +285,16 @@ def test_shaking_zooming_and_resting_cameras_pass() -> None:
 
 def test_depth_edge_check_rejects_dilated_objects_and_needs_flow_discontinuities() -> None:
     """With a static camera, only moving objects reveal misplaced edges. Static edges would dilute the score."""
-    clip = true("static")
+    clip = ground_truth_clip("static")
     assert "edge_outliers" in measure.scores(clip)
     assert "depth_edges" not in judge(measure.scores(clip))
-    assert judge(measure.scores(wide(clip)))["depth_edges"][0] == "fail"
+    assert judge(measure.scores(with_wide_edges(clip)))["depth_edges"][0] == "fail"
 
     resting = clip.with_(key_flow=replace(clip.key_flow, forward=np.zeros_like(clip.key_flow.forward)))
     assert "edge_outliers" not in measure.scores(resting), "nothing moves apart: nothing is known"
 
 
-def wide(clip: AnnotatedClip) -> AnnotatedClip:
+def with_wide_edges(clip: AnnotatedClip) -> AnnotatedClip:
     """Near surfaces 4 pixels too wide: 22 at 720."""
     return clip.with_(depth=replace(clip.depth, z=np.stack([minimum_filter(frame, size=9) for frame in clip.depth.z])))
 
@@ -305,7 +308,7 @@ def test_checks_refer_only_to_existing_scores_and_corruptions() -> None:
 
 
 def test_every_measured_score_belongs_to_exactly_one_check() -> None:
-    scores = measure.scores(true("orbit"))
+    scores = measure.scores(ground_truth_clip("orbit"))
 
     names = [score for _, check in Checks() for score in type(check).model_fields]
     assert len(names) == len(set(names))
@@ -314,7 +317,7 @@ def test_every_measured_score_belongs_to_exactly_one_check() -> None:
 
 
 def test_scoring_omits_the_scores_whose_labels_a_clip_lacks() -> None:
-    whole = true("lateral")
+    whole = ground_truth_clip("lateral")
     bare = AnnotatedClip(id="bare", rgb=whole.rgb, fps=8.0, source="x", frames=whole.frames)
     assert measure.scores(bare) == {"transition_share": 0}
 
@@ -341,7 +344,7 @@ def test_scoring_omits_the_scores_whose_labels_a_clip_lacks() -> None:
 
 
 def test_scoring_handles_full_or_empty_motion_masks_and_no_valid_depth() -> None:
-    clip = true("orbit")
+    clip = ground_truth_clip("orbit")
     for where in (np.ones_like(clip.motion.dynamic), np.zeros_like(clip.motion.dynamic)):
         scores = measure.scores(clip.with_(motion=replace(clip.motion, dynamic=where)))
         assert all(np.isfinite(v) for v in scores.values())
@@ -353,7 +356,7 @@ def test_scoring_handles_full_or_empty_motion_masks_and_no_valid_depth() -> None
 
 
 def test_static_camera_without_depth_is_rejected_for_lack_of_parallax() -> None:
-    clip = true("static")
+    clip = ground_truth_clip("static")
     blank = replace(clip.depth, valid=np.zeros_like(clip.depth.valid), z=np.zeros_like(clip.depth.z))
     scores = measure.scores(with_cameras(clip, degenerate="static_camera").with_(depth=blank))
     assert "depth_cover" not in scores
@@ -428,7 +431,7 @@ def rotated(degrees: np.ndarray) -> np.ndarray:
     return Rotation.from_rotvec(np.radians(degrees)[:, None] * (0, 1, 0)).as_matrix()
 
 
-def statistics(poses: np.ndarray, fps: float = 5.0, depth: float = 0.5) -> dict[str, float]:
+def camera_path_scores(poses: np.ndarray, fps: float = 5.0, depth: float = 0.5) -> dict[str, float]:
     """Scores a camera path in a dummy clip. The default frame rate and depth give SpatialVID's units."""
     clip = AnnotatedClip(
         id="path", rgb=np.zeros((len(poses), 8, 8, 3), np.uint8), fps=fps, source="x", frames=np.arange(len(poses))
@@ -442,18 +445,22 @@ def statistics(poses: np.ndarray, fps: float = 5.0, depth: float = 0.5) -> dict[
 
 def test_camera_travel_scores_match_hand_computed_values() -> None:
     centers = np.array([[0, 0, 0], [0.3, 0, 0], [0.3, 0.4, 0], [0.3, 0.4, 0.2]])
-    scores = statistics(poses_of(centers))
+    scores = camera_path_scores(poses_of(centers))
     assert scores["move_dist"] == pytest.approx(0.9)
     assert scores["dist_level"] == 2  # 0.28 is reached, 0.92 is not
-    assert statistics(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(0.09)  # a room ten times as large
+    assert camera_path_scores(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(
+        0.09
+    )  # a room ten times as large
     assert scores["parallax"] == pytest.approx(0.9 / 0.5)
 
 
 def test_camera_travel_is_measured_from_five_poses_per_second() -> None:
     zigzag = np.zeros((25, 3))
     zigzag[1::2, 0] = 0.1
-    assert statistics(poses_of(zigzag), fps=5.0)["move_dist"] == pytest.approx(2.4)
-    assert statistics(poses_of(zigzag), fps=10.0)["move_dist"] == pytest.approx(0)  # every second pose: always at 0
+    assert camera_path_scores(poses_of(zigzag), fps=5.0)["move_dist"] == pytest.approx(2.4)
+    assert camera_path_scores(poses_of(zigzag), fps=10.0)["move_dist"] == pytest.approx(
+        0
+    )  # every second pose: always at 0
 
 
 def test_panning_in_place_adds_nothing_to_the_camera_path_length() -> None:
@@ -462,7 +469,7 @@ def test_panning_in_place_adds_nothing_to_the_camera_path_length() -> None:
     pan = np.r_[np.zeros(11), np.linspace(0, 90, 16)[1:]]
     centers = np.r_[forward, np.tile(forward[-1], (15, 1))]
 
-    scores = statistics(poses_of(centers, rotated(pan)))
+    scores = camera_path_scores(poses_of(centers, rotated(pan)))
 
     assert scores["move_dist"] == pytest.approx(1.0)
     assert scores["rot_angle_rad"] == pytest.approx(np.pi / 2)
@@ -474,7 +481,7 @@ def test_panning_far_from_the_origin_does_not_count_as_a_camera_jump() -> None:
     """SpatialVID sees a jump: 3 units from the origin, a pan of 6° moves its -Rᵀc by 2 · 3 sin 3° = 0.31."""
     centers = np.tile((0.0, 0, 3), (20, 1))
     pan = rotated(np.r_[np.zeros(8), 6.0 * np.arange(12)])
-    assert statistics(poses_of(centers, pan))["pose_anomaly"] == 0
+    assert camera_path_scores(poses_of(centers, pan))["pose_anomaly"] == 0
     spatialvid_path = -np.einsum("tji,tj->ti", pan, centers)
     assert np.linalg.norm(np.diff(spatialvid_path, axis=0), axis=1).max() == pytest.approx(6 * np.sin(np.radians(3)))
     assert camera_path.count_anomalies(spatialvid_path) > 0
@@ -484,19 +491,19 @@ def test_camera_travel_direction_is_relative_to_the_current_camera() -> None:
     """After a pan of 90° to the right, driving on is a dolly. Along the first camera's axes, it would be a truck."""
     centers = np.r_[np.zeros((7, 3)), np.linspace((0, 0, 0), (2, 0, 0), 9)[1:]]
     pan = rotated(np.r_[np.linspace(0, 90, 7), np.full(8, 90.0)])
-    scores = statistics(poses_of(centers, pan))
+    scores = camera_path_scores(poses_of(centers, pan))
     assert (scores["dolly"], scores["truck"], scores["pedestal"]) == pytest.approx((1, 0, 0), abs=1e-12)
 
-    back_and_up = statistics(poses_of(np.linspace((0, 0, 0), (0, -3, -4), 6)))  # y leads down
+    back_and_up = camera_path_scores(poses_of(np.linspace((0, 0, 0), (0, -3, -4), 6)))  # y leads down
     assert (back_and_up["dolly"], back_and_up["truck"], back_and_up["pedestal"]) == pytest.approx((-0.8, 0, 0.6))
 
-    still = statistics(poses_of(np.linspace((0, 0, 0), (0.05, 0, 0), 6)))  # dist_level 0
+    still = camera_path_scores(poses_of(np.linspace((0, 0, 0), (0.05, 0, 0), 6)))  # dist_level 0
     assert "truck" not in still
 
 
 def test_total_rotation_of_a_full_turn_is_two_pi() -> None:
     """q and -q are one rotation: a turn through 180 degrees sums to its angle, whatever the quaternion's sign."""
-    scores = statistics(poses_of(np.zeros((37, 3)), rotated(np.linspace(0, 360, 37))))
+    scores = camera_path_scores(poses_of(np.zeros((37, 3)), rotated(np.linspace(0, 360, 37))))
     assert scores["rot_angle_rad"] == pytest.approx(2 * np.pi)
 
 
@@ -533,12 +540,12 @@ def test_motionless_camera_has_no_turns() -> None:
 
 def test_camera_jumps_are_not_measured_with_fewer_than_four_poses() -> None:
     """SpatialVID counts such a path as anomalous."""
-    assert "pose_anomaly" not in statistics(poses_of(np.zeros((3, 3))))
+    assert "pose_anomaly" not in camera_path_scores(poses_of(np.zeros((3, 3))))
 
 
 def test_static_cameras_have_no_jerk() -> None:
-    assert "pose_jerk" not in measure.scores(true("static"))
-    assert "pose_jerk" not in measure.scores(true("pure_rotation"))
+    assert "pose_jerk" not in measure.scores(ground_truth_clip("static"))
+    assert "pose_jerk" not in measure.scores(ground_truth_clip("pure_rotation"))
 
 
 def test_jerk_is_zero_at_constant_speed_and_two_for_a_zigzag() -> None:

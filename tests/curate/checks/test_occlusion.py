@@ -206,7 +206,7 @@ def test_loss_summary_counts_the_pixels_excluded_for_lying_behind_the_background
     row = curate(dataset)
 
     counts = moving_pixels.count(dataset, row, PixelFilter(soft_weights=soft_weights))
-    fates = moving_pixels.fates("depth", counts, row, [Frames(0, NUM_FRAMES - 1)])
+    fates = moving_pixels.count_outcomes("depth", counts, row, [Frames(0, NUM_FRAMES - 1)])
 
     num_behind = upper_square(WRONG_FRAMES)[:-1:4].sum()
     num_moving = wrong_clip().motion.dynamic[:-1:4].sum()

@@ -26,7 +26,7 @@ def estimated(clip: AnnotatedClip) -> AnnotatedClip:
     return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.9)))
 
 
-def curated(folder: Path, clip: AnnotatedClip, *options: str) -> dict:
+def score_and_curate(folder: Path, clip: AnnotatedClip, *options: str) -> dict:
     out = write_run(folder, clip.with_(scores=measure.scores(clip)))
     select.curate(out, curate_recipe(ALL, [*OPTIONS, *options]))
     return parquet.read_table(f"{out}/selection.parquet").to_pylist()[0]
@@ -48,7 +48,7 @@ def test_ground_truth_of_articulated_motion_passes_every_quality_check(seed: int
     other = truth if seed % 2 else estimated(truth.with_(motion=replace(truth.motion, instances=None)))
     assert judge(measure.scores(other)) == {}
 
-    row = curated(tmp_path, estimated(truth))
+    row = score_and_curate(tmp_path, estimated(truth))
     assert (row["keep"], row["reasons"], row["doubted_instances"]) == (True, [], [])
     assert row["quality"] > 0.9
 
@@ -59,7 +59,7 @@ def test_wrong_motion_of_a_small_object_excludes_only_that_objects_scene_flow(tm
     assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size
     truth = truth.with_(motion=replace(truth.motion, classes=("", "person")))
 
-    row = curated(tmp_path, receding(truth, 2))
+    row = score_and_curate(tmp_path, receding(truth, 2))
     assert (row["keep"], row["doubted_instances"]) == (True, [2])
     assert "scene flow of person 2 without its motion in depth" in explain(str(tmp_path), truth.id, ALL)
 
@@ -84,7 +84,7 @@ def test_wrong_motion_of_a_small_object_excludes_only_that_objects_scene_flow(tm
 
 @pytest.mark.parametrize("camera", jointed.CAMERAS)
 def test_scene_flow_that_is_mostly_wrong_is_excluded(camera: str, tmp_path: Path) -> None:
-    row = curated(tmp_path, receding(estimated(jointed.scene(1, camera=camera, frames=9).clip), 1))
+    row = score_and_curate(tmp_path, receding(estimated(jointed.scene(1, camera=camera, frames=9).clip), 1))
     assert row["trusted"] == ["video", "flow", "cameras", "depth", "dynamic"]
     assert row["reasons"][0].startswith("body_size: size_error is ")
     assert row["quality"] < 0.3
@@ -100,7 +100,7 @@ def test_unsteady_scene_flow_is_excluded_if_the_depth_network_skipped_frames(
         gliding = clip.motion.dynamic[:-1, ..., None] * np.float32([0.02, 0, 0])
         clip = clip.with_(motion=replace(clip.motion, scene_flow=gliding))
 
-    row = curated(tmp_path, clip, "checks.scene_flow=null")
+    row = score_and_curate(tmp_path, clip, "checks.scene_flow=null")
 
     assert row["doubted_instances"] == doubted
     assert ("scene_flow" in row["trusted"], "dynamic" in row["trusted"]) == (not doubted, True)

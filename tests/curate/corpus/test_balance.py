@@ -29,7 +29,7 @@ def out(tmp_path: Path) -> str:
     return write(tmp_path, dogs, clips(4, "dolly_in", None) + clips(1, "static", None))
 
 
-def kept(out: str, *options: str) -> dict[str, float]:
+def curate_weights(out: str, *options: str) -> dict[str, float]:
     """Curates the dataset, and returns the sampling weights of the kept clips by their IDs."""
     select.curate(out, curate_recipe("default", options))
     return {clip["clip_id"]: clip["weight"] for clip in read_selection(out).to_pylist() if clip["keep"]}
@@ -43,26 +43,26 @@ def totals(weights: dict[str, float], part: int) -> dict[str, float]:
 
 
 def test_balancing_equalizes_camera_motion_and_object_class_at_once(out: str) -> None:
-    weights = kept(out, "balance.by=[camera_motion, class]")
+    weights = curate_weights(out, "balance.by=[camera_motion, class]")
     assert totals(weights, 0) == pytest.approx({"dolly_in": 10, "static": 10}, rel=1e-3)
     assert totals(weights, 1) == pytest.approx({"dog": 10, "None": 10}, rel=1e-3)
 
 
 def test_balancing_raises_weights_by_at_most_max_factor(out: str) -> None:
-    limited = kept(out, "balance.by=[camera_motion]", "balance.max_factor=2")
+    limited = curate_weights(out, "balance.by=[camera_motion]", "balance.max_factor=2")
     assert totals(limited, 0) == pytest.approx({"dolly_in": 12, "static": 8}, rel=1e-3)
 
 
 def test_caps_drop_clips_with_a_reason(out: str) -> None:
-    assert totals(kept(out, "balance.max_clips.object_motion=6"), 1) == {"dog": 6, "None": 5}
+    assert totals(curate_weights(out, "balance.max_clips.object_motion=6"), 1) == {"dog": 6, "None": 5}
     said = worldreel("curate", out, "--fresh", "--set=balance.max_clips.source=2", "--dry-run")
     assert "10 not kept: Its group already has the maximum number of clips" in said
 
 
 def test_cap_per_video_prefers_unflagged_clips_regardless_of_index_order(tmp_path: Path) -> None:
     rows = [row(f"c{i}", source="one.mp4", score_dyn_ratio=0.9 if i > 3 else 0.1) for i in range(20)]
-    first = kept(write(tmp_path / "a", rows), "balance.max_clips.source=3")
-    assert first == kept(write(tmp_path / "b", rows[:2:-1], rows[:3]), "balance.max_clips.source=3")
+    first = curate_weights(write(tmp_path / "a", rows), "balance.max_clips.source=3")
+    assert first == curate_weights(write(tmp_path / "b", rows[:2:-1], rows[:3]), "balance.max_clips.source=3")
     assert set(first) < {"c0", "c1", "c2", "c3"}
 
 
@@ -90,16 +90,16 @@ def test_embedding_deduplication_keeps_the_copy_with_the_users_caption(
     ]
     out = write(tmp_path, rows[:1], rows[2:])
 
-    assert set(kept(out)) == {"original", "other", "without"}
+    assert set(curate_weights(out)) == {"original", "other", "without"}
     assert "looks like original" in worldreel("clips", out, "--reason", "duplicates")
 
     # Clips of one video are not compared.
-    assert len(kept(write(tmp_path / "one source", rows[:2]))) == 2
+    assert len(curate_weights(write(tmp_path / "one source", rows[:2]))) == 2
 
     # Without FAISS, the comparison of embeddings must be switched off.
     monkeypatch.setitem(sys.modules, "faiss", None)
     assert "pip install faiss-cpu" in refusal("curate", out)
-    assert len(kept(out, "duplicates.min_similarity=null")) == 4
+    assert len(curate_weights(out, "duplicates.min_similarity=null")) == 4
 
 
 def test_approximate_embedding_search_finds_duplicates_without_false_matches(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,7 +22,7 @@ _NOISE = np.random.default_rng(0).integers(30, 220, (16, 24, 3), np.uint8)
 ROOM = cv2.resize(_NOISE, (WIDTH, HEIGHT), interpolation=cv2.INTER_CUBIC)
 
 
-def take(angle: float, count: int = 9, still: int = 0) -> np.ndarray:
+def fixed_camera_take(angle: float, count: int = 9, still: int = 0) -> np.ndarray:
     """Renders a small box that rests for `still` frames, and then leaves the image center in the direction `angle`."""
     frames = np.repeat(ROOM[None], count, axis=0)
     for number, frame in enumerate(frames):
@@ -55,21 +55,21 @@ def write(out: Path, clips: dict[str, np.ndarray], **columns: object) -> str:
     return str(out)
 
 
-def dropped(out: str) -> dict[str, list[str]]:
+def curate_and_list_dropped(out: str) -> dict[str, list[str]]:
     select.curate(out, ALL)
     return {name: clip["reasons"] for name, clip in selected(out).items() if not clip["keep"]}
 
 
 @pytest.mark.slow
 def test_deduplication_keeps_different_takes_of_a_fixed_camera_and_drops_their_copies(tmp_path: Path) -> None:
-    clips = {f"take{number}": take(number * np.pi / 4) for number in range(8)}
+    clips = {f"take{number}": fixed_camera_take(number * np.pi / 4) for number in range(8)}
     clips |= {f"copy{number}": reencoded(resized(clips[f"take{number}"], 80, 120)) for number in (1, 4, 6)}
     expected = {f"copy{number}": [f"duplicates: looks like take{number}"] for number in (1, 4, 6)}
-    assert dropped(write(tmp_path, clips, phash=7)) == expected
+    assert curate_and_list_dropped(write(tmp_path, clips, phash=7)) == expected
     assert len(set(split_keys(tmp_path).values())) == 8
 
 
-def flight(seed: int, count: int = 36) -> np.ndarray:
+def panning_video(seed: int, count: int = 36) -> np.ndarray:
     """Renders a camera pan over a random landscape."""
     noise = np.random.default_rng(seed).integers(30, 220, (6, 24, 3), np.uint8)
     landscape = cv2.resize(noise, (4 * HEIGHT, HEIGHT), interpolation=cv2.INTER_CUBIC)
@@ -100,18 +100,22 @@ def split_keys(out: Path) -> dict[str, int]:
 @pytest.mark.slow
 @pytest.mark.parametrize(("start", "has_sketch"), [(1, True), (6, True), (8, False)])
 def test_deduplication_drops_a_trimmed_copy_at_any_start_frame(start: int, has_sketch: bool, tmp_path: Path) -> None:
-    for name, frames in (("original", flight(0)), ("copy", reencoded(flight(0)[start:])), ("other", flight(1, 12))):
+    for name, frames in (
+        ("original", panning_video(0)),
+        ("copy", reencoded(panning_video(0)[start:])),
+        ("other", panning_video(1, 12)),
+    ):
         write_video(tmp_path, name, frames, has_sketch=has_sketch)
 
-    assert set(dropped(str(tmp_path))) == {"copy-0", "copy-12"}
+    assert set(curate_and_list_dropped(str(tmp_path))) == {"copy-0", "copy-12"}
     keys = split_keys(tmp_path)
     assert keys["original"] == keys["copy"] != keys["other"]
 
 
 def test_videos_that_share_a_few_frames_both_stay_in_one_split(tmp_path: Path) -> None:
-    write_video(tmp_path, "early", flight(0)[:12])
-    write_video(tmp_path, "late", flight(0)[8:20])
-    assert dropped(str(tmp_path)) == {}
+    write_video(tmp_path, "early", panning_video(0)[:12])
+    write_video(tmp_path, "late", panning_video(0)[8:20])
+    assert curate_and_list_dropped(str(tmp_path)) == {}
     assert len(set(split_keys(tmp_path).values())) == 1
 
 
@@ -129,11 +133,11 @@ def graded(frames: np.ndarray) -> np.ndarray:
 
 @pytest.mark.parametrize("edit", [with_logo, graded])
 def test_copy_with_a_logo_or_tint_is_kept_in_the_split_of_its_original(edit, tmp_path: Path) -> None:
-    write_video(tmp_path, "original", take(0, 12))
-    write_video(tmp_path, "edited", edit(take(0, 14)[2:]))
-    write_video(tmp_path, "other take", edit(take(3, 12)))
+    write_video(tmp_path, "original", fixed_camera_take(0, 12))
+    write_video(tmp_path, "edited", edit(fixed_camera_take(0, 14)[2:]))
+    write_video(tmp_path, "other take", edit(fixed_camera_take(3, 12)))
 
-    assert dropped(str(tmp_path)) == {}
+    assert curate_and_list_dropped(str(tmp_path)) == {}
     keys = split_keys(tmp_path)
     assert keys["original"] == keys["edited"] != keys["other take"]
 
@@ -141,70 +145,70 @@ def test_copy_with_a_logo_or_tint_is_kept_in_the_split_of_its_original(edit, tmp
 def test_takes_under_the_same_changing_light_do_not_share_a_split(tmp_path: Path) -> None:
     light = np.linspace(0, 1, 12)[:, None, None, None] * np.linspace(-100, 100, WIDTH)[:, None]
     for name, angle in (("right", 0), ("left", 3)):
-        write_video(tmp_path, name, (take(angle, 12) / 4 + 96 + light * 0.9).astype(np.uint8))
-    dropped(str(tmp_path))
+        write_video(tmp_path, name, (fixed_camera_take(angle, 12) / 4 + 96 + light * 0.9).astype(np.uint8))
+    curate_and_list_dropped(str(tmp_path))
     assert len(set(split_keys(tmp_path).values())) == 2
 
 
 @pytest.mark.parametrize(("large", "small"), ["ab", "ba"])
 def test_deduplication_keeps_the_copy_with_the_higher_source_resolution(large: str, small: str, tmp_path: Path) -> None:
-    write_video(tmp_path, large, flight(0, 12), scale=2)
-    write_video(tmp_path, small, flight(0, 12))
-    assert set(dropped(str(tmp_path))) == {f"{small}-0"}
+    write_video(tmp_path, large, panning_video(0, 12), scale=2)
+    write_video(tmp_path, small, panning_video(0, 12))
+    assert set(curate_and_list_dropped(str(tmp_path))) == {f"{small}-0"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("original", "enlarged"), ["ab", "ba"])
 def test_deduplication_prefers_the_original_to_an_upscaled_copy(original: str, enlarged: str, tmp_path: Path) -> None:
     grain = np.random.default_rng(0).integers(0, 30, (HEIGHT, WIDTH, 1), np.uint8)
-    frames = take(0, 12) // 2 + grain
+    frames = fixed_camera_take(0, 12) // 2 + grain
     write_video(tmp_path, original, frames)
     write_video(tmp_path, enlarged, resized(resized(frames, 64, 96)), scale=2)
 
-    assert dropped(str(tmp_path)) == {f"{enlarged}-0": [f"duplicates: looks like {original}-0"]}
+    assert curate_and_list_dropped(str(tmp_path)) == {f"{enlarged}-0": [f"duplicates: looks like {original}-0"]}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("amount", [0.3, 1.0])
 def test_deduplication_prefers_the_original_to_a_smaller_sharpened_copy(amount: float, tmp_path: Path) -> None:
     tiles = np.random.default_rng(0).integers(0, 50, (12, 18, 1), np.uint8).repeat(3, axis=2)
-    frames = flight(0, 12) // 4 * 3 + cv2.resize(tiles, (WIDTH, HEIGHT), interpolation=cv2.INTER_NEAREST)
+    frames = panning_video(0, 12) // 4 * 3 + cv2.resize(tiles, (WIDTH, HEIGHT), interpolation=cv2.INTER_NEAREST)
     blurred = (cv2.GaussianBlur(frame, (0, 0), 0.6) for frame in frames)
     sharpened = np.stack([cv2.addWeighted(frame, 1 + amount, soft, -amount, 0) for frame, soft in zip(frames, blurred)])
     write_video(tmp_path, "original", frames, scale=2)
     write_video(tmp_path, "sharpened", sharpened)
 
-    assert set(dropped(str(tmp_path))) == {"sharpened-0"}
+    assert set(curate_and_list_dropped(str(tmp_path))) == {"sharpened-0"}
 
 
 @pytest.mark.slow
 def test_deduplication_does_not_mistake_compression_artifacts_for_detail(tmp_path: Path) -> None:
-    write_video(tmp_path, "original", flight(0, 12), scale=2)
-    write_video(tmp_path, "compressed", reencoded(flight(0, 12)))
-    assert set(dropped(str(tmp_path))) == {"compressed-0"}
+    write_video(tmp_path, "original", panning_video(0, 12), scale=2)
+    write_video(tmp_path, "compressed", reencoded(panning_video(0, 12)))
+    assert set(curate_and_list_dropped(str(tmp_path))) == {"compressed-0"}
 
 
 @pytest.mark.slow
 def test_one_of_many_duplicates_stays(tmp_path: Path) -> None:
     for number in range(16):
-        write_video(tmp_path, f"upload{number}", flight(0, 12 + number % 3)[number % 3 :])
-    assert len(dropped(str(tmp_path))) == 15
+        write_video(tmp_path, f"upload{number}", panning_video(0, 12 + number % 3)[number % 3 :])
+    assert len(curate_and_list_dropped(str(tmp_path))) == 15
 
 
 @pytest.mark.slow
 def test_duplicate_search_rebuilds_a_damaged_cache_and_then_reads_no_frames(tmp_path: Path) -> None:
-    write_video(tmp_path, "original", flight(0, 24), has_sketch=False)
-    write_video(tmp_path, "copy", flight(0, 24)[5:], has_sketch=False)
-    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    write_video(tmp_path, "original", panning_video(0, 24), has_sketch=False)
+    write_video(tmp_path, "copy", panning_video(0, 24)[5:], has_sketch=False)
+    assert set(curate_and_list_dropped(str(tmp_path))) == {"copy-0"}
 
     for path in tmp_path.glob(".worldreel/copies/*/*"):
         path.write_bytes(b"torn")
-    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    assert set(curate_and_list_dropped(str(tmp_path))) == {"copy-0"}
 
     # With the shards zeroed, the result can only come from the cache.
     for tar in tmp_path.glob("shards/*.tar"):
         tar.write_bytes(bytes(tar.stat().st_size))
-    assert set(dropped(str(tmp_path))) == {"copy-0"}
+    assert set(curate_and_list_dropped(str(tmp_path))) == {"copy-0"}
 
 
 @pytest.mark.slow
@@ -213,7 +217,7 @@ def test_thumbnail_search_proposes_all_true_duplicates_among_few_candidate_pairs
     takes = random.uniform(50, 200, 48) + random.normal(0, 1, (200, 18, 48)).cumsum(1)
     sketches = np.concatenate([takes[:, :12], takes[:20, 6:] * 0.9 + 10]).round().astype(np.uint8)
 
-    pairs = proposals.by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
+    pairs = proposals.propose_by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
 
     assert {(number, 200 + number) for number in range(20)} <= set(map(tuple, np.sort(pairs).tolist()))
     assert len(pairs) < 2 * len(sketches)
@@ -221,8 +225,8 @@ def test_thumbnail_search_proposes_all_true_duplicates_among_few_candidate_pairs
 
 def test_removing_a_clip_deletes_it_from_the_duplicate_search_cache(tmp_path: Path) -> None:
     for name in ("stays", "removed"):
-        write_video(tmp_path, name, flight(0, 12), has_sketch=False)
-    dropped(str(tmp_path))
+        write_video(tmp_path, name, panning_video(0, 12), has_sketch=False)
+    curate_and_list_dropped(str(tmp_path))
 
     drop_clips(str(tmp_path), ["removed-0"])
 
@@ -232,14 +236,16 @@ def test_removing_a_clip_deletes_it_from_the_duplicate_search_cache(tmp_path: Pa
 
 
 def test_overlap_is_found_between_the_even_and_odd_frames_of_a_video() -> None:
-    overlap = find_overlap(Footage.of(flight(0)[:24:2], 8), Footage.of(flight(0)[13::2], 8))
+    overlap = find_overlap(
+        Footage.from_frames(panning_video(0)[:24:2], 8), Footage.from_frames(panning_video(0)[13::2], 8)
+    )
     assert np.allclose(overlap, [(0.54, 1), (0, 0.46)], atol=0.05)
 
 
 def test_clips_that_differ_by_a_small_object_are_not_duplicates() -> None:
-    with_box = flight(0, 12)
+    with_box = panning_video(0, 12)
     with_box[:, 40:50, 60:70] = 255
-    assert not find_overlap(Footage.of(flight(0, 12), 8), Footage.of(with_box, 8))
+    assert not find_overlap(Footage.from_frames(panning_video(0, 12), 8), Footage.from_frames(with_box, 8))
 
 
 def slider_take(row: int, start: int) -> Footage:
@@ -250,7 +256,7 @@ def slider_take(row: int, start: int) -> Footage:
     frames = np.stack([room[:, 2 * number : 2 * number + WIDTH] for number in range(24)])
     for number, frame in enumerate(frames):
         frame[row : row + 12, 20 + 3 * number : 32 + 3 * number] = 210
-    return Footage.of(reencoded(frames[start::2]), 8)
+    return Footage.from_frames(reencoded(frames[start::2]), 8)
 
 
 @pytest.mark.slow
@@ -261,27 +267,35 @@ def test_clips_with_one_camera_path_but_different_object_paths_are_not_duplicate
 
 
 def test_embeddings_propose_mirrored_and_cropped_duplicates_but_do_not_decide(tmp_path: Path) -> None:
-    clips = {"left": take(3), "right": take(0), "copy": resized(take(0)[:, 6:-6, -10:8:-1], 84, 126)}
-    assert dropped(write(tmp_path, clips, embedding=[1.0, 0.0])) == {"copy": ["duplicates: looks like right"]}
+    clips = {
+        "left": fixed_camera_take(3),
+        "right": fixed_camera_take(0),
+        "copy": resized(fixed_camera_take(0)[:, 6:-6, -10:8:-1], 84, 126),
+    }
+    assert curate_and_list_dropped(write(tmp_path, clips, embedding=[1.0, 0.0])) == {
+        "copy": ["duplicates: looks like right"]
+    }
 
 
 def test_duplicates_may_be_trimmed_brightened_or_of_another_rate() -> None:
-    whole = take(0, 13)
-    original = Footage.of(whole[:11], 8)
-    assert find_overlap(original, Footage.of(whole[2:], 8))
-    assert find_overlap(original, Footage.of((whole[:11] * 0.8 + 30).astype(np.uint8), 8))
-    assert find_overlap(original, Footage.of(whole[:11:2], 4))
+    whole = fixed_camera_take(0, 13)
+    original = Footage.from_frames(whole[:11], 8)
+    assert find_overlap(original, Footage.from_frames(whole[2:], 8))
+    assert find_overlap(original, Footage.from_frames((whole[:11] * 0.8 + 30).astype(np.uint8), 8))
+    assert find_overlap(original, Footage.from_frames(whole[:11:2], 4))
 
 
-@pytest.mark.parametrize("other", [take(3, still=5), take(0, still=5)[::-1], take(0, still=9)])
+@pytest.mark.parametrize(
+    "other", [fixed_camera_take(3, still=5), fixed_camera_take(0, still=5)[::-1], fixed_camera_take(0, still=9)]
+)
 def test_clips_that_share_only_still_frames_are_not_duplicates(other: np.ndarray) -> None:
-    assert not find_overlap(Footage.of(take(0, still=5), 8), Footage.of(other, 8))
+    assert not find_overlap(Footage.from_frames(fixed_camera_take(0, still=5), 8), Footage.from_frames(other, 8))
 
 
 def test_deduplication_keeps_unreadable_clips_and_warns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    out = write(tmp_path, {"a": take(0), "b": take(0)}, phash=7)
+    out = write(tmp_path, {"a": fixed_camera_take(0), "b": fixed_camera_take(0)}, phash=7)
     assert select.curate(out, ALL, dry_run=True).kept == 1
     tar = tmp_path / "shards" / "a.tar"
     tar.write_bytes(bytes(tar.stat().st_size))
-    assert dropped(out) == {}
+    assert curate_and_list_dropped(out) == {}
     assert "Could not check 2 unreadable clips for duplicates" in caplog.text

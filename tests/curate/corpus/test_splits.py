@@ -21,7 +21,7 @@ def video(name: str, folder: str = "/videos", **more: Any) -> list[dict[str, Any
     return [row(f"{name}:{number}", **facts) for number in range(2)]
 
 
-def splits(folder: Path, videos: list[list[dict[str, Any]]], *options: str) -> dict[str, str]:
+def curate_splits(folder: Path, videos: list[list[dict[str, Any]]], *options: str) -> dict[str, str]:
     """Writes a dataset with exactly these videos, curates it, and returns each video's split by its name."""
     out = write(folder, [clip for clips in videos for clip in clips])
     select.curate(out, curate_recipe(ALL, [*SHARES, *options]))
@@ -45,7 +45,7 @@ def test_splits_stay_stable_and_duplicates_share_them_as_videos_are_added_and_mo
         ]
         rng.shuffle(videos)
 
-        now = splits(tmp_path, videos)
+        now = curate_splits(tmp_path, videos)
 
         assert now.items() >= before.items()
         assert len({(phash[name], split) for name, split in now.items()}) == len(set(phash.values()))
@@ -55,14 +55,14 @@ def test_splits_stay_stable_and_duplicates_share_them_as_videos_are_added_and_mo
 
 
 def test_a_file_that_changes_keeps_its_split(tmp_path: Path) -> None:
-    before = splits(tmp_path, [video(f"old{n}", source=f"/videos/{n}.mp4") for n in range(20)])
-    after = splits(tmp_path, [video(f"new{n}", source=f"/videos/{n}.mp4") for n in range(20)])
+    before = curate_splits(tmp_path, [video(f"old{n}", source=f"/videos/{n}.mp4") for n in range(20)])
+    after = curate_splits(tmp_path, [video(f"new{n}", source=f"/videos/{n}.mp4") for n in range(20)])
     assert after == {name.replace("old", "new"): split for name, split in before.items()}
 
 
 def test_splits_depend_on_video_content_and_seed_but_not_on_the_path(tmp_path: Path) -> None:
     original, moved, reseeded = (
-        splits(tmp_path / folder, [video(str(name), f"/{folder}") for name in range(300)], f"splits.seed={seed}")
+        curate_splits(tmp_path / folder, [video(str(name), f"/{folder}") for name in range(300)], f"splits.seed={seed}")
         for folder, seed in (("a", 0), ("b", 0), ("c", 1))
     )
     assert original == moved
@@ -79,13 +79,13 @@ def test_curate_preserves_the_splits_that_an_earlier_release_assigned(
         return "test" if share < 0.2 else "validation" if share < 0.5 else "train"
 
     names = [str(name) for name in range(30)]
-    splits(tmp_path, [video(name) for name in names])
+    curate_splits(tmp_path, [video(name) for name in names])
     sources = {name: f"https://host/{name}.mp4?ticket=1" for name in names}
     rows = read_selection(tmp_path).to_pylist()
     write_selection(tmp_path, [pa.Table.from_pylist([r | {"source": sources[r["clip_id"][:-2]]} for r in rows])])
 
     for folder in ("/moved", "/moved/again"):
-        assigned = splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
+        assigned = curate_splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
         assert assigned == {name: earlier_split(source) for name, source in sources.items()}
     assert "are in a different split" in caplog.text
 
@@ -96,19 +96,19 @@ def test_group_regex_keeps_all_parts_of_a_recording_in_one_split(
     def parts(count: int, folder: str) -> list[list[dict[str, Any]]]:
         return [video(f"{name}_part{part}", folder) for name in range(20) for part in range(count)] + [video("alone")]
 
-    apart = splits(tmp_path, parts(3, "/a"))
-    grouped = splits(tmp_path, parts(3, "/a"), "splits.group=(.*)_part")
+    apart = curate_splits(tmp_path, parts(3, "/a"))
+    grouped = curate_splits(tmp_path, parts(3, "/a"), "splits.group=(.*)_part")
     assert f"{sum(apart[name] != grouped[name] for name in apart)} videos to another split" in caplog.text
 
     # Parts that are added later join their group.
-    later = splits(tmp_path, parts(5, "/b"), "splits.group=(.*)_part")
+    later = curate_splits(tmp_path, parts(5, "/b"), "splits.group=(.*)_part")
     assert later.items() >= grouped.items()
     assert len({(name.partition("_")[0], split) for name, split in later.items()}) == 21
     assert len(set(later.values())) == 3
 
     for pattern, message in (("take", "matches no video's path"), ("(", "not a valid regular expression")):
         with pytest.raises(InputError, match=message):
-            splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
+            curate_splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
 
 
 def test_duplicate_of_a_test_video_joins_its_split_or_is_reported_as_a_leak(
@@ -116,27 +116,27 @@ def test_duplicate_of_a_test_video_joins_its_split_or_is_reported_as_a_leak(
 ) -> None:
     videos = [video("held", split="test", phash=1), video("copy", phash=1), video("leak", split="train", phash=1)]
     no_shares = ["splits.validation=0", "splits.test=0"]
-    assert splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
+    assert curate_splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
     assert "also in 1 video of another split (/videos/leak.mp4 in train, like /videos/" in caplog.text
-    assert set(splits(tmp_path, videos, *no_shares, "splits.given=false").values()) == {"train"}
+    assert set(curate_splits(tmp_path, videos, *no_shares, "splits.given=false").values()) == {"train"}
 
 
-def given(split: str | None, count: int = 40) -> list[list[dict[str, Any]]]:
+def videos_in_split(split: str | None, count: int = 40) -> list[list[dict[str, Any]]]:
     return [video(str(name), split=split) for name in range(count)]
 
 
 def test_missing_validation_or_test_split_is_sampled_from_the_training_videos(tmp_path: Path) -> None:
-    random_splits = splits(tmp_path / "plain", given(None))
-    assert splits(tmp_path / "only train", given("train")) == random_splits
-    assigned = splits(tmp_path / "with test", [*given("train"), video("own", split="test")])
+    random_splits = curate_splits(tmp_path / "plain", videos_in_split(None))
+    assert curate_splits(tmp_path / "only train", videos_in_split("train")) == random_splits
+    assigned = curate_splits(tmp_path / "with test", [*videos_in_split("train"), video("own", split="test")])
     assert assigned == {name: split.replace("test", "train") for name, split in random_splits.items()} | {"own": "test"}
-    assert set(splits(tmp_path / "strict", given("train"), "splits.given=true").values()) == {"train"}
+    assert set(curate_splits(tmp_path / "strict", videos_in_split("train"), "splits.given=true").values()) == {"train"}
 
 
 def test_held_out_videos_and_their_duplicates_stay_held_out_when_later_listed_as_train(tmp_path: Path) -> None:
-    before = splits(tmp_path, [video(str(name), phash=255 << name) for name in range(0, 56, 4)])
+    before = curate_splits(tmp_path, [video(str(name), phash=255 << name) for name in range(0, 56, 4)])
     assert len(set(before.values())) == 3
     videos = [video(name, phash=255 << int(name), split="train") for name in before]
     duplicates = [video(f"copy of {name}", phash=255 << int(name), split="train") for name in before]
-    assigned = splits(tmp_path, [*videos, *duplicates, video("v", split="validation"), video("t", split="test")])
+    assigned = curate_splits(tmp_path, [*videos, *duplicates, video("v", split="validation"), video("t", split="test")])
     assert all(assigned[name] == assigned[f"copy of {name}"] == split for name, split in before.items())

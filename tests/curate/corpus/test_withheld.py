@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.curate.corpus.test_duplicates import flight, with_logo
+from tests.curate.corpus.test_duplicates import panning_video, with_logo
 from tests.support.curation import ALL, curate_recipe, row, selected, write
 from worldreel.curate import select
 from worldreel.shared import shards
@@ -16,7 +16,7 @@ from worldreel.shared.shards import sketch
 from worldreel.shared.shards.selection import drop_clips
 
 
-def used(out: Path | str, *options: str, **marks: str) -> set[str]:
+def curate_and_list_kept(out: Path | str, *options: str, **marks: str) -> set[str]:
     select.curate(str(out), curate_recipe(ALL, ["splits.validation=0", "splits.test=0", *options]), marks=marks)
     return {name for name, clip in selected(str(out)).items() if clip["keep"]}
 
@@ -38,7 +38,7 @@ def test_train_split_has_all_usable_footage_except_copies_of_dropped_or_held_out
     (tmp_path / "drop.txt").write_text("\n".join(listed))
     out = write(tmp_path, rows)
 
-    kept = used(out, f"drop_list={tmp_path}/drop.txt", "fps=8", **dict.fromkeys(reviewed, "drop"))
+    kept = curate_and_list_kept(out, f"drop_list={tmp_path}/drop.txt", "fps=8", **dict.fromkeys(reviewed, "drop"))
 
     dropped = {footage[name] for name in listed | reviewed}
     held_out = {footage[name] for name in footage if given_splits[name] in ("validation", "test")}
@@ -68,39 +68,43 @@ def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = No
 def test_dropping_a_clip_also_drops_its_trimmed_and_watermarked_copies(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    write_video(tmp_path, "original", flight(0)[12:24])
-    write_video(tmp_path, "trimmed", flight(0)[6:30])
-    write_video(tmp_path, "marked", with_logo(flight(0)[12:24]))
-    write_video(tmp_path, "other", flight(1, 12))
+    write_video(tmp_path, "original", panning_video(0)[12:24])
+    write_video(tmp_path, "trimmed", panning_video(0)[6:30])
+    write_video(tmp_path, "marked", with_logo(panning_video(0)[12:24]))
+    write_video(tmp_path, "other", panning_video(1, 12))
 
-    assert used(tmp_path, **{"original-0": "drop"}) == {"other-0"}
+    assert curate_and_list_kept(tmp_path, **{"original-0": "drop"}) == {"other-0"}
     assert "Also dropped 3 clips" in caplog.text
     assert selected(str(tmp_path))["marked-0"]["reasons"] == ["dropped: shows footage of original-0"]
 
     # A review of `keep` restores a copy.
-    assert used(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
+    assert curate_and_list_kept(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
     assert "Kept 1 clip with the same footage" in caplog.text
 
 
 @pytest.mark.slow
 def test_a_training_video_loses_only_the_held_out_footage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    write_video(tmp_path, "long", flight(0), "train")
-    write_video(tmp_path, "short", flight(0)[:12], "test")
-    assert used(tmp_path) == {"short-0", "long-12", "long-24"}
+    write_video(tmp_path, "long", panning_video(0), "train")
+    write_video(tmp_path, "short", panning_video(0)[:12], "test")
+    assert curate_and_list_kept(tmp_path) == {"short-0", "long-12", "long-24"}
     assert "long in train, like short in test" in caplog.text
 
 
 def test_rejecting_a_clip_for_its_labels_or_by_a_keep_list_keeps_its_duplicate(tmp_path: Path) -> None:
     out = write(tmp_path, [row("large", phash=1, height=480), row("small", phash=1)])
     (tmp_path / "keep.json").write_text(json.dumps({"clip_id": "small"}))
-    assert used(out, large="wrong depth") == used(out, f"keep_list={tmp_path}/keep.json") == {"small"}
+    assert (
+        curate_and_list_kept(out, large="wrong depth")
+        == curate_and_list_kept(out, f"keep_list={tmp_path}/keep.json")
+        == {"small"}
+    )
 
 
 def test_the_duplicate_of_a_clip_with_a_refused_licence_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     out = write(tmp_path, [row("closed", phash=1, licence="CC-BY-NC-4.0"), row("repost", phash=1)])
-    assert used(out, "licences.commercial_ok=true") == {"repost"}
+    assert curate_and_list_kept(out, "licences.commercial_ok=true") == {"repost"}
     assert "such as repost (matches closed)" in caplog.text
 
 
@@ -109,15 +113,15 @@ def test_duplicate_of_a_removed_clip_is_rejected_until_the_original_is_added_aga
 ) -> None:
     rows = [row("large", phash=1, height=480), row("small", phash=1), row("tiny", phash=1, height=48)]
     out = write(tmp_path, rows)
-    assert used(out) == {"large"}
+    assert curate_and_list_kept(out) == {"large"}
 
     drop_clips(out, ["tiny"])
     assert "also in 1 clip of other videos, such as large" in caplog.text
 
     drop_clips(out, ["large"])
     write(tmp_path, rows[1:2])
-    assert used(out) == used(out) == set()
+    assert curate_and_list_kept(out) == curate_and_list_kept(out) == set()
     assert selected(out)["small"]["reasons"] == ["removed: looks like large"]
 
     write(tmp_path, rows[:2])
-    assert used(out, "duplicates=null") == {"large", "small"}
+    assert curate_and_list_kept(out, "duplicates=null") == {"large", "small"}

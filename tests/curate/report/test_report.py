@@ -25,7 +25,7 @@ curate_recipe = partial(load, CurateRecipe)
 ALL = CurateRecipe()
 
 
-def wrong_unit(clip: AnnotatedClip) -> AnnotatedClip:
+def with_drifting_scale(clip: AnnotatedClip) -> AnnotatedClip:
     ramp = np.linspace(1, 1.7, clip.shape[0], dtype=np.float32)[:, None, None]
     return clip.with_(depth=replace(clip.depth, z=clip.depth.z * ramp))
 
@@ -35,7 +35,7 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
     """Two shards: three true clips, one whose depth doubles, and one that failed."""
     folder = tmp_path_factory.mktemp("run")
     clips = [scene.tiny(kind, frames=13) for kind in ("orbit", "dolly", "follow")]
-    clips.append(replace(wrong_unit(scene.tiny("handheld", frames=13)), id="drifting"))
+    clips.append(replace(with_drifting_scale(scene.tiny("handheld", frames=13)), id="drifting"))
     items = []
     for clip in clips:
         clip = clip.with_(scores=measure.scores(clip))

@@ -47,9 +47,9 @@ def test_threshold_calibration_recovers_the_cutoff_behind_noisy_manual_reviews()
     rows = [row(f"c{i}", score_rigid_flow_px=v, score_fb_ok=n) for i, (v, n) in enumerate(zip(values.tolist(), noise))]
     table = pa.Table.from_pylist(rows)
     marks = {f"c{i}": "wrong depth" if (v > 0.5) != s else "keep" for i, (v, s) in enumerate(zip(values, wrong))}
-    reference = report.Reference(name="the person", marks=np.array(list(marks.values())))
+    reference = report.ReferenceVerdicts(name="the person", marks=np.array(list(marks.values())))
 
-    page = report.page(rules.judge(table, CurateRecipe()), reference, CurateRecipe(), "x")
+    page = report.format_report(rules.judge(table, CurateRecipe()), reference, CurateRecipe(), "x")
 
     threshold = float(page.partition("checks.rigid_flow.rigid_flow_px.fail_above=")[2].split()[0])
     assert threshold == pytest.approx(0.5, abs=0.05)
@@ -59,9 +59,9 @@ def test_threshold_calibration_recovers_the_cutoff_behind_noisy_manual_reviews()
 
     # Calibration needs several videos and enough clips.
     single_video = table.set_column(table.column_names.index("source"), "source", pa.array(["one.mp4"] * 300))
-    assert "at least two sources" in report.page(
+    assert "at least two sources" in report.format_report(
         rules.judge(single_video, CurateRecipe()), reference, CurateRecipe(), "x"
     )
-    few = report.Reference(name="the person", marks=reference.marks[:10])
+    few = report.ReferenceVerdicts(name="the person", marks=reference.marks[:10])
     judged = rules.judge(table.slice(0, 10), CurateRecipe())
-    assert "at least 20 clips" in report.page(judged, few, CurateRecipe(), "x")
+    assert "at least 20 clips" in report.format_report(judged, few, CurateRecipe(), "x")

@@ -27,7 +27,7 @@ def server() -> Iterator[ChatServer]:
         yield running
 
 
-def sets(*options: str) -> list[str]:
+def as_set_flags(*options: str) -> list[str]:
     return [f"--set={option}" for option in options]
 
 
@@ -46,7 +46,7 @@ def out(tmp_path: Path) -> Path:
     return tmp_path / "out"
 
 
-def column(out: Path, name: str) -> dict:
+def read_column(out: Path, name: str) -> dict:
     return {row["clip_id"]: row[name] for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"}
 
 
@@ -55,7 +55,11 @@ def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
     out: Path, server: ChatServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame")
-    command = ("caption", out, *sets(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"))
+    command = (
+        "caption",
+        out,
+        *as_set_flags(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"),
+    )
     server.script = [(400, "too dark")]
 
     assert "1 clip got no caption" in refusal(*command, "--inline")
@@ -66,7 +70,7 @@ def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
     stored_captions = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
     assert stored_captions["red"] == ("mine", "")
     assert stored_captions["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
-    assert [name for name, terms in column(out, "annotator_licences").items() if not terms] == ["red"]
+    assert [name for name, terms in read_column(out, "annotator_licences").items() if not terms] == ["red"]
     shards.verify(out / "shards", "a")
 
     # The API key is stored nowhere.
@@ -75,10 +79,10 @@ def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
 
 
 def test_user_caption_replaces_a_generated_one_unless_it_is_empty(out: Path, server: ChatServer) -> None:
-    worldreel("caption", out, "--inline", *sets(*server.options))
+    worldreel("caption", out, "--inline", *as_set_flags(*server.options))
     living.correct_index(out, "b", {"green": {"caption": "grass"}, "blue": {"caption": "", "licence": "MIT"}})
-    assert [column(out, name)["green"] for name in ("caption", "caption_source")] == ["grass", ""]
-    assert [column(out, name)["blue"] for name in ("caption", "licence")] == ["3 images of brightness 40.", "MIT"]
+    assert [read_column(out, name)["green"] for name in ("caption", "caption_source")] == ["grass", ""]
+    assert [read_column(out, name)["blue"] for name in ("caption", "licence")] == ["3 images of brightness 40.", "MIT"]
 
 
 def test_caption_command_rejects_an_unloadable_or_disabled_model(out: Path, tmp_path: Path) -> None:
@@ -95,7 +99,7 @@ def test_text_workers_share_one_model_per_gpu_and_load_their_own_on_cpus(
 ) -> None:
     """`sizes` has the number of workers that use each loaded captioning or embedding model."""
     (label,) = model.provides
-    worker = captions._worker(captions.Options(**{label: model}), label, "shards")
+    worker = captions._specify_worker(captions.Options(**{label: model}), label, "shards")
 
     workers = captions.fit_describers(
         worker, model, [{"CPU": 16.0, "GPU": float(gpus), "memory": 16.0 * 2**30}], grows=False
@@ -109,10 +113,10 @@ def test_embeddings_are_identical_whether_or_not_workers_share_the_model(out: Pa
     save_embedder(model := tmp_path / "siglip")
     other = shutil.copytree(out, tmp_path / "other")
 
-    worldreel("embed", out, *sets(f"embedding.model={model}", "fleet.share_networks=true", "fleet.workers=2"))
+    worldreel("embed", out, *as_set_flags(f"embedding.model={model}", "fleet.share_networks=true", "fleet.workers=2"))
     worldreel("embed", other, "--inline", f"--set=embedding.model={model}")
 
-    assert column(out, "embedding") == column(other, "embedding")
+    assert read_column(out, "embedding") == read_column(other, "embedding")
 
 
 def test_weights_list_shows_each_captioning_and_depth_model_once(
@@ -138,7 +142,7 @@ def test_weights_check_accepts_an_embedding_model_only_if_all_its_files_exist(
 
     save_embedder(folder := tmp_path / "me" / "siglip")
     assert f"Path      {folder}" in worldreel("tools", "weights", "check", *options)
-    assert Encoder(Embedding(model="me/siglip")).of_text("a dog").size
+    assert Encoder(Embedding(model="me/siglip")).embed_text("a dog").size
 
     # A sharded checkpoint lacks its second file.
     (folder / "model.safetensors").rename(folder / "a.safetensors")
@@ -160,14 +164,14 @@ def test_embed_command_enables_searching_clips_by_text_and_by_similarity(out: Pa
     similar_ids = [line.split()[0] for line in worldreel("clips", out, "--like", "red").splitlines()]
     assert (similar_ids[0], len(similar_ids)) == ("pink", 3)
 
-    query = Encoder(Embedding(model=str(model))).of_text("a green cat")
+    query = Encoder(Embedding(model=str(model))).embed_text("a green cat")
     expected = sorted(((clip.embedding @ query, clip.id) for clip in shards.read_clips(out, ())), reverse=True)
     lines = worldreel("clips", out, "--search", "A green cat", "--top=2", "--json").splitlines()
     matches = [(row["similarity"], row["clip_id"]) for row in map(json.loads, lines)]
     assert matches == [(pytest.approx(similarity, abs=1e-5), name) for similarity, name in expected[:2]]
 
     # A search can be limited to the clips that curation kept.
-    worldreel("curate", out, *sets("duplicates=null", "report.previews=0", "balance.max_clips.camera_motion=1"))
+    worldreel("curate", out, *as_set_flags("duplicates=null", "report.previews=0", "balance.max_clips.camera_motion=1"))
     assert len(worldreel("clips", out, "--search", "a dog", "--kept").splitlines()) == 1
 
 
@@ -179,16 +183,16 @@ def test_caption_server_failure_keeps_other_labels_and_redo_requests_only_the_mi
     command = ("annotate", annotated / "videos", out, "--inline", "--redo", *SMALL)
 
     server.script = [completion("first"), (400, "")]
-    printed = terminal_output(*command, *sets(*server.options))
+    printed = terminal_output(*command, *as_set_flags(*server.options))
     assert "Labeled 2 clips" in printed
     assert "1 clip got no caption" in printed
-    assert all(column(out, "camera_motion").values())
+    assert all(read_column(out, "camera_motion").values())
 
     server.script = [completion("second")]
-    keys = column(out, "work_key")
-    worldreel(*command, *sets("motion.max_speed_ratio=3", "caption.timeout_s=9"))
-    assert set(column(out, "work_key").values()).isdisjoint(keys.values())
-    assert (sorted(column(out, "caption").values()), len(server.requests)) == (["first", "second"], 3)
+    keys = read_column(out, "work_key")
+    worldreel(*command, *as_set_flags("motion.max_speed_ratio=3", "caption.timeout_s=9"))
+    assert set(read_column(out, "work_key").values()).isdisjoint(keys.values())
+    assert (sorted(read_column(out, "caption").values()), len(server.requests)) == (["first", "second"], 3)
 
 
 @pytest.mark.slow
@@ -196,12 +200,12 @@ def test_relabeling_keeps_captions_that_the_caption_command_added(
     annotated: Path, tmp_path: Path, server: ChatServer
 ) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
-    worldreel("caption", out, "--inline", *sets(*server.options))
-    before = column(out, "caption")
+    worldreel("caption", out, "--inline", *as_set_flags(*server.options))
+    before = read_column(out, "caption")
 
     worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain", KNOWN_FOCAL)
 
-    assert column(out, "caption") == before
+    assert read_column(out, "caption") == before
     assert all(before.values())
 
 
@@ -210,7 +214,7 @@ def test_saved_recipe_without_a_caption_section_resumes_with_captioning_off(name
     saved_options = recipes.ANNOTATE[name].model_dump(mode="json", exclude={"caption", "embedding"})
     (tmp_path / "recipe.yaml").write_text(yaml.safe_dump(saved_options))
 
-    resumed = recipes.annotate_recipe(name, recipes.without_gpu(name, str(tmp_path)))
+    resumed = recipes.annotate_recipe(name, recipes.cpu_fallback_overrides(name, str(tmp_path)))
 
     assert resumed == config.load(recipes.AnnotateRecipe, saved_options)
     assert (recipes.ANNOTATE[name].caption.kind, resumed.caption.kind) == ("transformers", "none")

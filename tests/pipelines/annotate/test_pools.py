@@ -15,7 +15,7 @@ MODEST = [{"CPU": 32.0, "GPU": 8.0, "memory": 2.0**38}] * 4
 ONLY_A_HEAD = [{"CPU": 0.0}]
 
 
-def plan(command: str, machines: list[Machine]) -> list[int]:
+def count_workers_per_gpu(command: str, machines: list[Machine]) -> list[int]:
     """The number of workers of each GPU, for the options of a command."""
     (name,) = re.findall(r"--recipe (\S+)", command)
     workers = pools.workers(recipes.annotate_recipe(name, re.findall(r"--set (\S+)", command)), machines)
@@ -28,7 +28,7 @@ def test_cluster_commands_in_the_manual_give_each_of_32_gpus_at_least_four_worke
     commands = [command for command in example.read_commands(heading) if re.search(r"annotate|slurm\.sh s3", command)]
     assert commands
     for command in commands:
-        per_gpu = plan(command, machines)
+        per_gpu = count_workers_per_gpu(command, machines)
         assert len(per_gpu) == 32
         assert min(per_gpu) >= 4
     assert capsys.readouterr().err == ""
@@ -36,7 +36,7 @@ def test_cluster_commands_in_the_manual_give_each_of_32_gpus_at_least_four_worke
 
 def test_the_manual_states_the_number_of_workers():
     trial = next(command for command in example.read_commands(example.RAY) if "--limit" in command)
-    assert f"that is {sum(plan(trial, LARGE))} workers" in example.PAGE.read_text()
+    assert f"that is {sum(count_workers_per_gpu(trial, LARGE))} workers" in example.PAGE.read_text()
 
 
 @pytest.mark.parametrize(
@@ -53,11 +53,11 @@ def test_the_manual_states_the_number_of_workers():
 )
 def test_options_that_underuse_gpus_get_a_warning_whose_advice_fixes_them(option, machines, problem, capsys):
     command = f"--recipe open --set fleet.{option}"
-    plan(command, machines)
+    count_workers_per_gpu(command, machines)
     warning = capsys.readouterr().err
     assert warning.startswith(f"warning: {problem}")
 
-    per_gpu = plan(f"{command} {warning.split('`')[1]}", machines)
+    per_gpu = count_workers_per_gpu(f"{command} {warning.split('`')[1]}", machines)
     assert len(per_gpu) == 32
     assert min(per_gpu) >= 4
     assert capsys.readouterr().err == ""
@@ -73,5 +73,5 @@ def test_options_that_underuse_gpus_get_a_warning_whose_advice_fixes_them(option
     ],
 )
 def test_no_idle_gpu_warning_is_printed_if_more_workers_would_not_help_or_fit(command, machines, capsys):
-    plan(command, machines)
+    count_workers_per_gpu(command, machines)
     assert capsys.readouterr().err == ""

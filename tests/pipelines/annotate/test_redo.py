@@ -10,7 +10,7 @@ from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 from worldreel.annotate.labels import Labels
 from worldreel.annotate.provenance import StageOutput, record
-from worldreel.pipelines.annotate.redo import conflicts, label_keys, text_licences
+from worldreel.pipelines.annotate.redo import find_conflicts, label_keys, text_licences
 from worldreel.pipelines.maintain.options import label_options
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared import shards
@@ -90,7 +90,7 @@ def test_labeling_can_resume_only_if_the_changed_options_concern_speed_or_memory
     now = annotate_recipe(name, [option])
 
     for saved, recipe in ((before, now), (now, before)):
-        assert (not conflicts(saved.model_dump(mode="json"), recipe)) == resumes
+        assert (not find_conflicts(saved.model_dump(mode="json"), recipe)) == resumes
     assert (label_keys(now) == label_keys(before)) == keeps_keys
     assert (label_options(now) == label_options(before)) == keeps_keys
 

@@ -75,7 +75,7 @@ def _rows(out: Path | str) -> list[dict[str, Any]]:
     return shards.read_index(out).to_pylist()
 
 
-def _status(out: Path | str) -> Counter[str]:
+def _count_statuses(out: Path | str) -> Counter[str]:
     return Counter(row["status"] for row in _rows(out))
 
 
@@ -206,7 +206,7 @@ def test_retry_option_labels_only_the_failed_clips_and_matches_a_fresh_run(one_v
     (one_video / "zz.mp4").write_text("no video at all")
     out = tmp_path / "out"
     run_annotate(one_video, out, quick.recipe(attempts=1))
-    assert _status(out) == {"annotated": 3, "failed": 2}  # the first clip of g failed, the second did not
+    assert _count_statuses(out) == {"annotated": 3, "failed": 2}  # the first clip of g failed, the second did not
 
     with pytest.raises(InputError, match="--retry all: expected failed or quarantined"):
         run_annotate(one_video, out, retry="all")
@@ -233,11 +233,11 @@ def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     out = tmp_path / "out"
-    close = cut_list.Writer.close
+    close = cut_list.ClipListWriter.close
     seen = []
     run_annotate(film.parent, tmp_path / "calm")
 
-    def close_late(self: cut_list.Writer, video: Video) -> None:
+    def close_late(self: cut_list.ClipListWriter, video: Video) -> None:
         end = time.monotonic() + 30
         while not list(out.glob("artifacts/*/*.clip")):
             assert time.monotonic() < end
@@ -246,7 +246,7 @@ def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
         seen.append(look.find_clip(str(out), seen[0].id)[1])
         close(self, video)
 
-    monkeypatch.setattr(cut_list.Writer, "close", close_late)
+    monkeypatch.setattr(cut_list.ClipListWriter, "close", close_late)
     monkeypatch.setattr(scheduler, "_CLIP_SEARCH_S", 0.1)
 
     assert run_annotate(film.parent, out, workers=2).annotated == 6
@@ -258,12 +258,12 @@ def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
 def test_resuming_after_an_interrupt_during_cutting_writes_identical_shards(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupt(self: cut_list.Writer, video: Video) -> None:
+    def interrupt(self: cut_list.ClipListWriter, video: Video) -> None:
         raise KeyboardInterrupt
 
     out = tmp_path / "out"
     with monkeypatch.context() as patch:
-        patch.setattr(cut_list.Writer, "close", interrupt)
+        patch.setattr(cut_list.ClipListWriter, "close", interrupt)
         with pytest.raises(KeyboardInterrupt):
             run_annotate(film.parent, out)
     assert len(list(out.glob("artifacts/*/*.cut.json.*"))) == 2
@@ -275,10 +275,10 @@ def test_resuming_after_an_interrupt_during_cutting_writes_identical_shards(
 def test_video_whose_cutting_crashes_near_the_end_keeps_its_earlier_clips(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def crash(self: cut_list.Writer, video: Video) -> None:
+    def crash(self: cut_list.ClipListWriter, video: Video) -> None:
         raise RuntimeError("a bug in a decoder")
 
-    monkeypatch.setattr(cut_list.Writer, "close", crash)
+    monkeypatch.setattr(cut_list.ClipListWriter, "close", crash)
     summary = run_annotate(film.parent, tmp_path / "out")
 
     assert (summary.annotated, summary.failed) == (5, 1)
@@ -436,7 +436,7 @@ def test_annotate_fails_with_the_reasons_if_no_video_gives_a_clip(tmp_path: Path
         (tmp_path / "in" / name).write_bytes(b"\0" * 1000)
     with pytest.raises(InputError, match=r"2 videos gave no annotated clip \(2 refused, for example .*[ab].mp4"):
         run_annotate(tmp_path / "in", tmp_path / "out")
-    assert _status(tmp_path / "out") == {"failed": 2}
+    assert _count_statuses(tmp_path / "out") == {"failed": 2}
 
 
 @pytest.mark.slow
@@ -500,7 +500,7 @@ def test_briefly_unmounted_video_folder_fails_no_clip(one_video: Path, tmp_path:
 
     assert run_annotate(one_video, out, start_pool=start).annotated == 2
     assert "storage unavailable" in {event["event"] for event in _journal(out)}
-    assert _status(out) == {"annotated": 2}
+    assert _count_statuses(out) == {"annotated": 2}
 
 
 def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(one_video: Path, tmp_path: Path) -> None:
@@ -518,10 +518,10 @@ def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(one_vide
 
     _mount(one_video)
     assert run_annotate(one_video, out).annotated == 2
-    assert _status(out) == {"annotated": 2}
+    assert _count_statuses(out) == {"annotated": 2}
 
 
-class Unlucky(ThreadPool):
+class FailingClipPool(ThreadPool):
     """A worker pool in which one clip fails in each of these ways, after `seconds` each, before it succeeds."""
 
     def __init__(self, recipe: AnnotateRecipe, kinds: list[FailureKind], seconds: float = 0.0) -> None:
@@ -544,7 +544,10 @@ def test_storage_retry_timeout_restarts_after_a_failure_of_another_kind(one_vide
     kinds = ["storage", "exception", "storage"]
 
     assert (
-        run_annotate(one_video, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 2
+        run_annotate(
+            one_video, tmp_path / "out", recipe, start_pool=lambda: FailingClipPool(recipe, kinds, 0.6)
+        ).annotated
+        == 2
     )
     assert not kinds
 
@@ -565,7 +568,7 @@ def test_clip_is_marked_failed_only_after_the_retry_limit_for_its_kind_of_failur
     out = tmp_path / "out"
     recipe = quick.recipe()
 
-    summary = run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, kinds))
+    summary = run_annotate(one_video, out, start_pool=lambda: FailingClipPool(recipe, kinds))
 
     assert (summary.failed, kinds) == (bool(reason), [])
     assert [row["reason"] for row in _rows(out) if row["status"] == "failed"] == [reason] * bool(reason)
@@ -577,7 +580,7 @@ def test_clip_that_keeps_losing_its_machine_is_postponed_instead_of_marked_faile
     out = tmp_path / "out"
     recipe = quick.recipe()
     with pytest.raises(files.StorageError, match="bad luck, 10 times; nothing is lost or marked failed"):
-        run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
+        run_annotate(one_video, out, start_pool=lambda: FailingClipPool(recipe, ["vanished"] * 10))
     assert not (out / "failures").exists()
     assert run_annotate(one_video, out).annotated == 2
 
@@ -610,7 +613,7 @@ def test_annotate_gives_up_only_after_a_worker_is_killed_ten_times_during_startu
 def test_clip_is_retried_without_concurrent_clips_after_its_machine_ran_out_of_memory(
     videos: Path, tmp_path: Path
 ) -> None:
-    class Watched(Unlucky):
+    class Watched(FailingClipPool):
         """Notes when each clip is under work."""
 
         def _do(self, number: int, task: Task) -> Outcome:
@@ -663,7 +666,7 @@ def test_clip_is_labeled_again_if_its_temporary_file_is_truncated_before_packing
 # Schedulers
 
 
-def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
+def _start_annotate_process(source: Path, out: Path) -> "subprocess.Popen[str]":
     command = [sys.executable, quick.__file__, str(source), str(out), '{"attempts": 1}']
     environment = os.environ | {"PYTHONPATH": str(quick.ROOT)}
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -676,14 +679,14 @@ def test_killing_the_scheduler_twice_loses_no_clip_and_changes_no_shard(one_vide
     out = tmp_path / "out"
 
     deaths = 0
-    while (scheduler := _drive(one_video, out)).wait() != 0:
+    while (scheduler := _start_annotate_process(one_video, out)).wait() != 0:
         error = scheduler.communicate()[1]
         assert scheduler.returncode == -9, error
         deaths += 1
     scheduler.communicate()
 
     assert deaths == 2
-    assert _status(out) == {"annotated": 4}
+    assert _count_statuses(out) == {"annotated": 4}
     assert not (out / "failures").exists()
     done = Counter(event["key"] for event in _journal(out) if event["event"] == "done" and event["task"] == "annotate")
     assert set(done.values()) == {1}

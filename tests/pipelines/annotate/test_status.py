@@ -86,7 +86,9 @@ def test_saved_progress_counts_match_the_shard_index(out: Path) -> None:
     assert progress.video_seconds == pytest.approx(6 * 5 / 8)
 
     recounted = Progress()
-    shard_statistics.add_batch(recounted, [shard_statistics.of_rows([row]) for row in rows])  # as the next run begins
+    shard_statistics.add_batch(
+        recounted, [shard_statistics.summarize_rows([row]) for row in rows]
+    )  # as the next run begins
     assert (recounted.videos_cut, recounted.videos_failed, recounted.clips_found) == (5, 1, progress.clips_found)
     assert (recounted.screened, recounted.failed, recounted.annotated) == (
         progress.screened,

@@ -19,9 +19,9 @@ OPEN = recipes.ANNOTATE["open"]
 
 def test_idle_gpu_warning_suggests_options_that_turn_a_cpu_recipe_into_the_gpu_recipe(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
-    cpu_recipe = recipes.annotate_recipe("open", recipes.without_gpu("open"))
+    cpu_recipe = recipes.annotate_recipe("open", recipes.cpu_fallback_overrides("open"))
     (tmp_path / "recipe.yaml").write_text(config.dump(cpu_recipe))
-    saved_overrides = recipes.without_gpu("open", str(tmp_path), on_cluster=True)
+    saved_overrides = recipes.cpu_fallback_overrides("open", str(tmp_path), on_cluster=True)
 
     preflight.check_device(recipes.annotate_recipe("open", saved_overrides), on_cluster=True)
 

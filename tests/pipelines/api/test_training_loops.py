@@ -74,7 +74,7 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
         in_rank.setenv("RANK", "1")
         in_rank.setenv("WORLD_SIZE", "2")
         sent = pickle.dumps(clips)
-    assert ranks.find_role().num_ranks == 1
+    assert ranks.detect_rank().num_ranks == 1
 
     monkeypatch.setattr(stream, "get_worker_info", object)
     assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]

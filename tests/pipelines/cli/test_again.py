@@ -50,7 +50,7 @@ def stored(folder: str) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes().replace(folder.encode(), b"TO") for path in paths}
 
 
-def film(name: str, kind: str, frames: int = 5) -> None:
+def write_video(name: str, kind: str, frames: int = 5) -> None:
     clip = scene.clip(kind, frames=3 * frames, height=48, width=64, focal=60.0)
     Path(f"{name}.mp4").write_bytes(codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14))
 
@@ -60,7 +60,7 @@ def edit_list(old: str, new: str) -> None:
 
 
 def add_video() -> None:
-    film("c", "dolly")
+    write_video("c", "dolly")
     edit_list("b.mp4,", "c.mp4,a hall,MIT\nb.mp4,")
 
 
@@ -71,7 +71,7 @@ def remove_video() -> None:
 
 CHANGES: dict[str, tuple[Callable[[], object], str, bool]] = {
     "licence": (lambda: edit_list("CC-BY-4.0", "CC-BY-NC-4.0"), "", True),
-    "video": (lambda: film("a", "orbit"), "", True),
+    "video": (lambda: write_video("a", "orbit"), "", True),
     "caption": (lambda: edit_list("a street", "a park"), "", True),
     "recipe": (lambda: None, "--redo --set=cut.height=40", True),
     "added video": (add_video, "", False),
@@ -80,7 +80,7 @@ CHANGES: dict[str, tuple[Callable[[], object], str, bool]] = {
 """What the user does, what `annotate` is told then, and whether the selection is out of date afterwards."""
 
 
-def check_again(command: str, folder: str) -> None:
+def assert_rerun_matches_fresh_run(command: str, folder: str) -> None:
     """Asserts that rerunning a command into its existing `folder` gives the same files as a run into a new folder."""
     shutil.rmtree("result9", ignore_errors=True)
     run(command, folder)
@@ -115,8 +115,8 @@ def check_history(*history: str) -> None:
 
     Commands that need the selection must fail while it is out of date.
     """
-    film("a", "follow")
-    film("b", "lateral")
+    write_video("a", "follow")
+    write_video("b", "lateral")
     Path("list.csv").write_text("video,caption,licence\na.mp4,a street,CC-BY-4.0\nb.mp4,a room,MIT\n")
     run(ANNOTATE)
     run(CURATE)
@@ -138,7 +138,7 @@ def check_history(*history: str) -> None:
                 changed = {file for file, _ in stored(f"result{number}").items() ^ files.items()}
                 assert all(name == "licence" and file.startswith("exported/") for file in changed)
             elif "--kept" in command:
-                check_again(command, f"result{number}")
+                assert_rerun_matches_fresh_run(command, f"result{number}")
         if is_outdated:
             assert "worldreel curate" in refusal("clips", "out", "--kept")
             assert "worldreel curate" in refusal("train", "out", "run", *ONE_STEP_EACH)
@@ -147,8 +147,8 @@ def check_history(*history: str) -> None:
         run(CURATE, fresh)
         assert living.selected("out") == living.selected(fresh)
         for number, command in enumerate(CONSUMERS):
-            check_again(command, f"result{number}")
-    check_again("publish out TO --codec plain", "result0")
+            assert_rerun_matches_fresh_run(command, f"result{number}")
+    assert_rerun_matches_fresh_run("publish out TO --codec plain", "result0")
 
 
 def generated(folder: str) -> dict[str, Any]:
@@ -172,7 +172,7 @@ def test_generate_adds_a_new_clip_and_keeps_earlier_ones_when_model_image_or_pro
     def train_on() -> str:
         run("publish run TO", "result0")
         worldreel("train", trained / "data", "run", *longer)
-        check_again("publish run TO", "result0")
+        assert_rerun_matches_fresh_run("publish run TO", "result0")
         return ""
 
     def replace_weights() -> str:

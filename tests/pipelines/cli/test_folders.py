@@ -89,7 +89,7 @@ WITHOUT_FOLDER = (
 USER_FILES = (".git/HEAD", "notes.txt", "mine/photo.png", "shards/notes.txt", "report/mine.html", "videos/holiday.mp4")
 
 
-class World:
+class Workspace:
     """A test directory with the inputs and an output folder of every command, in which commands can be run."""
 
     def __init__(self, root: Path, server: str) -> None:
@@ -114,10 +114,10 @@ class World:
 
         `watched` is the folder that must not change, if that is not `to` itself.
         """
-        before = state(watched or to)
+        before = snapshot_files(watched or to)
         has_succeeded, printed = self.run(command, to)
         assert not has_succeeded, (to.name, printed)
-        assert state(watched or to) == before, (to.name, printed)
+        assert snapshot_files(watched or to) == before, (to.name, printed)
         sentence = printed.splitlines()[-1]
         assert sentence.startswith("worldreel: ")
         assert to.name in sentence
@@ -129,7 +129,7 @@ class World:
         yield from ((self.root / "2dfab80" / name, owner) for name, owner in RELEASED.items())
 
 
-def state(folder: Path) -> dict[str, tuple[int, int, int]]:
+def snapshot_files(folder: Path) -> dict[str, tuple[int, int, int]]:
     """Returns the inode, size and modification time of each file, which reveal a rewrite even with the same bytes.
 
     Bookkeeping files are left out: the folder's record and lock, and the journal, which lists the copies that were made
@@ -144,11 +144,11 @@ def put_user_files(folder: Path, names: tuple[str, ...] = USER_FILES) -> dict[st
     for name in names:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text("This is mine.\n")
-    return {name: stat for name, stat in state(folder).items() if name in names}
+    return {name: stat for name, stat in snapshot_files(folder).items() if name in names}
 
 
 @pytest.fixture(scope="module")
-def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workspace]:
     """Runs every writing command into a folder that already holds user files, and checks that these stay unchanged."""
     root = tmp_path_factory.mktemp("world")
     for name, folder in (("out", trained / "data"), ("run", trained / "run")):
@@ -161,8 +161,8 @@ def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFacto
     save_embedder(root / "siglip")
 
     with chat_server() as server, patch("worldreel.train.run.monitoring.log.Log.draw"):
-        world = World(root, shlex.join(f"--set={option}" for option in server.options))
-        inputs = {name: state(root / name) for name in ("out", "run", "videos")}
+        world = Workspace(root, shlex.join(f"--set={option}" for option in server.options))
+        inputs = {name: snapshot_files(root / name) for name in ("out", "run", "videos")}
         for name, writer in WRITERS.items():
             user_files = put_user_files(root / name)
             if writer.slow_as is None:
@@ -171,8 +171,8 @@ def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFacto
             else:
                 with output.write(root / name, writer.slow_as) as target:
                     target.put("result", "", {"result.txt": b"result"})
-            assert user_files.items() < state(root / name).items(), name
-            assert {name: state(root / name) for name in inputs} == inputs, name
+            assert user_files.items() < snapshot_files(root / name).items(), name
+            assert {name: snapshot_files(root / name) for name in inputs} == inputs, name
         yield world
 
 
@@ -190,7 +190,9 @@ def test_every_cli_command_is_covered_by_the_overwrite_tests() -> None:
 
 
 @pytest.mark.parametrize("name", WRITERS)
-def test_command_refuses_to_write_into_its_input_or_into_the_output_of_another_command(world: World, name: str) -> None:
+def test_command_refuses_to_write_into_its_input_or_into_the_output_of_another_command(
+    world: Workspace, name: str
+) -> None:
     writer = WRITERS[name]
     for folder, owner in world.folders():
         if owner != name:
@@ -201,21 +203,23 @@ def test_command_refuses_to_write_into_its_input_or_into_the_output_of_another_c
 
 
 @pytest.mark.parametrize("name", [name for name, writer in WRITERS.items() if writer.slow_as is None])
-def test_repeated_command_keeps_user_files_in_its_output_folder(world: World, name: str, tmp_path: Path) -> None:
+def test_repeated_command_keeps_user_files_in_its_output_folder(world: Workspace, name: str, tmp_path: Path) -> None:
     folder = shutil.copytree(world.root / name, tmp_path / "copy", symlinks=True)
     user_files = put_user_files(folder, ("later.txt", "shards/later.txt", "frames/later.png", *USER_FILES))
     has_succeeded, printed = world.run(WRITERS[name].command, folder)
     assert has_succeeded, printed
-    assert user_files.items() < state(folder).items()
+    assert user_files.items() < snapshot_files(folder).items()
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(99, marks=pytest.mark.release)])
 @pytest.mark.parametrize("name", [name for name, writer in WRITERS.items() if writer.slow_as is None])
 def test_command_refuses_to_overwrite_a_user_file_that_has_the_name_of_an_output(
-    world: World, name: str, count: int, tmp_path: Path
+    world: Workspace, name: str, count: int, tmp_path: Path
 ) -> None:
     """Names with a hash, such as those of shards, are not tried, because only worldreel creates them."""
-    written = sorted(state(world.root / name).keys() - set(USER_FILES), key=lambda path: (path.count("/"), path))
+    written = sorted(
+        snapshot_files(world.root / name).keys() - set(USER_FILES), key=lambda path: (path.count("/"), path)
+    )
     by_folder = {path.partition("/")[0]: path for path in written if not re.search("^shards/|[0-9a-f]{16}", path)}
     for number, path in enumerate([*by_folder.values()][:count]):
         put_user_files(folder := tmp_path / f"folder{number}", (path,))
@@ -225,7 +229,7 @@ def test_command_refuses_to_overwrite_a_user_file_that_has_the_name_of_an_output
 @pytest.mark.slow
 @pytest.mark.parametrize("command", EDITORS)
 def test_in_place_command_changes_only_its_own_files_and_rejects_unsuitable_folders(
-    world: World, command: str, tmp_path: Path
+    world: Workspace, command: str, tmp_path: Path
 ) -> None:
     owners, patterns = EDITORS[command]
     put_user_files(tmp_path / "plain")
@@ -236,17 +240,19 @@ def test_in_place_command_changes_only_its_own_files_and_rejects_unsuitable_fold
 
         copy = shutil.copytree(folder, tmp_path / "copies" / folder.name)
         user_files = put_user_files(copy)
-        before = state(copy)
+        before = snapshot_files(copy)
         _, printed = world.run(command, copy)  # it may find nothing to keep or to remove
 
         assert "Traceback" not in printed
-        changed = {name for name, _ in before.items() ^ state(copy).items()}
+        changed = {name for name, _ in before.items() ^ snapshot_files(copy).items()}
         assert not changed & user_files.keys(), owner
         assert not [name for name in changed if not any(fnmatch(name, pattern) for pattern in patterns.split())], owner
 
 
 @pytest.mark.parametrize("command", FILE_WRITERS)
-def test_output_file_option_refuses_to_overwrite_an_unrelated_file(world: World, command: str, tmp_path: Path) -> None:
+def test_output_file_option_refuses_to_overwrite_an_unrelated_file(
+    world: Workspace, command: str, tmp_path: Path
+) -> None:
     put_user_files(tmp_path, ("mine",))
     world.refuses(command, tmp_path / "mine", watched=tmp_path)
     world.refuses(command, world.root / "out" / "selection.parquet", watched=world.root / "out")
@@ -254,7 +260,7 @@ def test_output_file_option_refuses_to_overwrite_an_unrelated_file(world: World,
 
 @pytest.mark.parametrize(("writer", "name"), [("annotation", "recipe.yaml"), ("page", "selection.yaml")])
 def test_malformed_saved_yaml_gives_an_error_that_names_the_file(
-    world: World, writer: str, name: str, tmp_path: Path
+    world: Workspace, writer: str, name: str, tmp_path: Path
 ) -> None:
     out = shutil.copytree(world.root / "out", tmp_path / "out")
     (out / name).write_text("cut: {frames: 9")
@@ -268,10 +274,12 @@ def test_malformed_saved_yaml_gives_an_error_that_names_the_file(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", READERS)
-def test_read_only_commands_change_no_files(world: World, command: str) -> None:
+def test_read_only_commands_change_no_files(world: Workspace, command: str) -> None:
     for folder, _ in world.folders():
-        before = state(folder)
+        before = snapshot_files(folder)
         names = {*folder.rglob("*")}
         assert "Traceback" not in world.run(command, folder)[1]
-        assert {name for name, _ in before.items() ^ state(folder).items()} <= {"loss.png"}  # `status` draws it anew
+        assert {name for name, _ in before.items() ^ snapshot_files(folder).items()} <= {
+            "loss.png"
+        }  # `status` draws it anew
         assert {path.name for path in names ^ {*folder.rglob("*")}} <= {"loss.png"}

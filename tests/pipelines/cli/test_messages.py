@@ -13,11 +13,11 @@ def without_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_warning_is_a_labeled_sentence_on_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
-    recipes.without_gpu("open")
+    recipes.cpu_fallback_overrides("open")
     assert capsys.readouterr() == ("", "warning: This machine has no GPU: the networks run on its CPU, slowly.\n")
 
 
 def test_a_caller_can_silence_notes(caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]) -> None:
     with caplog.at_level(logging.ERROR, logger="worldreel"):
-        recipes.without_gpu("open")
+        recipes.cpu_fallback_overrides("open")
     assert capsys.readouterr() == ("", "")

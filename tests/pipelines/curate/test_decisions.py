@@ -24,7 +24,7 @@ def out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return write(tmp_path / "out", rows)
 
 
-def kept(out: str, *arguments: str) -> set[str]:
+def curate_and_list_kept(out: str, *arguments: str) -> set[str]:
     worldreel("curate", out, "--set=report.clips=0", *arguments)
     return {name for name, clip in selected(out).items() if clip["keep"]}
 
@@ -36,24 +36,24 @@ def review(**marks: str | None) -> str:
 
 @pytest.mark.slow
 def test_curate_reuses_the_previous_options_until_a_recipe_replaces_them(out: str) -> None:
-    assert kept(out, "--set=licences.commercial_ok=true") == {"a", "b"}
+    assert curate_and_list_kept(out, "--set=licences.commercial_ok=true") == {"a", "b"}
     worldreel("curate", out, "--dry-run", "--fresh")
-    assert kept(out) == {"a", "b"}
+    assert curate_and_list_kept(out) == {"a", "b"}
     (note,) = decisions.resolve(out, None, [], None).notes
     assert "Using the options of the previous run (licences.commercial_ok=true" in note
 
     (note,) = decisions.resolve(out, "default", [], None).notes
     assert "replaces the options" in note
     assert "licences.commercial_ok=true" in note
-    assert kept(out, "--recipe=default") == {"a", "b", "private"}
+    assert curate_and_list_kept(out, "--recipe=default") == {"a", "b", "private"}
 
 
 @pytest.mark.slow
 def test_manual_reviews_persist_after_their_file_is_deleted_or_the_recipe_changes(
     out: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert kept(out, review(a="drop", bad="keep")) == {"b", "private", "bad"}
-    assert kept(out, review(b="wrong depth")) == {"private", "bad"}
+    assert curate_and_list_kept(out, review(a="drop", bad="keep")) == {"b", "private", "bad"}
+    assert curate_and_list_kept(out, review(b="wrong depth")) == {"private", "bad"}
 
     Path("reviews.json").unlink()
     assert "reviews.json" in refusal("curate", out, "--reviews=reviews.json")
@@ -62,32 +62,34 @@ def test_manual_reviews_persist_after_their_file_is_deleted_or_the_recipe_change
     review(private="drop")  # another file of the same name
     assert "reviews of 3 clips" in decisions.resolve(out, None, [], None).notes[-1]
     for arguments in ([], ["--recipe=selection.yaml"], ["--recipe=default"]):
-        assert kept(out, *arguments) == {"private", "bad"}
+        assert curate_and_list_kept(out, *arguments) == {"private", "bad"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("revoke", ["--fresh", "--set=reviews=null"])
 def test_manual_reviews_can_be_revoked_singly_or_all_at_once(out: str, revoke: str) -> None:
-    kept(out, review(a="drop", b="drop", bad="keep"))
-    assert kept(out, review(a=None, bad="none")) == {"a", "private"}
-    assert kept(out, revoke) == kept(out) == {"a", "b", "private"}
+    curate_and_list_kept(out, review(a="drop", b="drop", bad="keep"))
+    assert curate_and_list_kept(out, review(a=None, bad="none")) == {"a", "private"}
+    assert curate_and_list_kept(out, revoke) == curate_and_list_kept(out) == {"a", "b", "private"}
 
 
 def test_reviews_of_an_earlier_release_are_recovered_from_its_selection(out: str) -> None:
-    kept(out, review(a="wrong mask"))
+    curate_and_list_kept(out, review(a="wrong mask"))
     Path(out, reviews.STORED).unlink()
     Path("reviews.json").unlink()
     assert "must be given again" in " ".join(decisions.resolve(out, None, [], None).notes)
-    assert kept(out) == {"b", "private"}
+    assert curate_and_list_kept(out) == {"b", "private"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["", "keep: [", "keep: never"])
 def test_curate_rejects_damaged_saved_options_and_suggests_fresh(out: str, text: str) -> None:
-    kept(out)
+    curate_and_list_kept(out)
     Path(out, "selection.yaml").write_text(text)
     assert "--fresh" in refusal("curate", out)
-    assert kept(out, "--fresh") == kept(out, "--recipe=default") == {"a", "b", "private"}
+    assert (
+        curate_and_list_kept(out, "--fresh") == curate_and_list_kept(out, "--recipe=default") == {"a", "b", "private"}
+    )
 
 
 class Signed(Handler):
@@ -107,13 +109,15 @@ def test_curate_does_not_store_the_signatures_of_signed_urls(out: str, monkeypat
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         address = f"http://127.0.0.1:{server.server_port}/%s?signature=SECRET"
 
-        assert kept(out, f"--set=keep_list={address % 'list.txt'}", f"--reviews={address % 'marks.json'}") == {"a"}
+        assert curate_and_list_kept(
+            out, f"--set=keep_list={address % 'list.txt'}", f"--reviews={address % 'marks.json'}"
+        ) == {"a"}
         assert not [path for path in Path(out).rglob("*") if path.is_file() and b"SECRET" in path.read_bytes()]
 
         monkeypatch.setattr(url_secrets, "_signed", {})  # as in a new process
         web.open_file.cache_clear()
         assert "--set keep_list=" in refusal("curate", out)
-        assert kept(out, "--set=keep_list=null") == {"a", "private"}
+        assert curate_and_list_kept(out, "--set=keep_list=null") == {"a", "private"}
         server.shutdown()
     web.open_file.cache_clear()
 
@@ -145,11 +149,11 @@ def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(
     write(folder, [row("other")])
     drop_list = tmp_path / "drop.txt"
     drop_list.write_text("\n".join(Path(clip[listed]).name for clip in clips))
-    before = kept(str(folder), f"--set=drop_list={drop_list}")
+    before = curate_and_list_kept(str(folder), f"--set=drop_list={drop_list}")
     worldreel("remove", folder, *{clip[removed] for clip in clips})
 
     assert "does not have" not in terminal_output("curate", folder)
-    assert kept(str(folder)) == before
+    assert curate_and_list_kept(str(folder)) == before
     drop_list.write_text("misspelled.mp4")
     assert "misspelled.mp4" in refusal("curate", folder)
 

@@ -31,7 +31,7 @@ def curate(out: str, *options: str) -> str:
     return "\n".join(printed(select.curate(out, decisions.resolve(out, None, options, None).recipe)))
 
 
-def used(out: str) -> set[str]:
+def read_used_clip_ids(out: str) -> set[str]:
     rows = parquet.read_table(f"{out}/selection.parquet").to_pylist()
     return {row["clip_id"] for row in rows if row["weight"] or row["partial_weight"]}
 
@@ -49,7 +49,7 @@ def test_content_filter_drops_a_clip_while_a_label_error_leaves_it_partly_usable
     out: str, bound: str, words: str, left: str
 ) -> None:
     assert f"not kept: {words}" in curate(out, f"checks.camera_path.{bound}=1.5")
-    assert used(out) == set(left)
+    assert read_used_clip_ids(out) == set(left)
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_keep_and_drop_lists_of_any_layout_also_apply_to_later_curate_runs(
 
     curate(out, f"{option}={tmp_path}/list.csv")
     curate(out)
-    assert used(out) == set(left)
+    assert read_used_clip_ids(out) == set(left)
 
     # A list that has disappeared is an error, and is not ignored.
     (tmp_path / "list.csv").unlink()
@@ -113,7 +113,7 @@ def test_drop_list_needs_a_longer_path_if_a_file_name_matches_two_videos(tmp_pat
 
     (tmp_path / "list.txt").write_text("a/café.mp4\n")
     curate(out, f"drop_list={tmp_path}/list.txt")
-    assert used(out) == {"b"}
+    assert read_used_clip_ids(out) == {"b"}
 
 
 def test_the_column_keep_of_a_drop_list_is_reported(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -178,7 +178,7 @@ def test_curate_refuses_to_overwrite_a_hand_edited_selection_but_accepts_a_copy_
         curate(out, f"keep_list={file}")
 
     curate(out, f"keep_list={shutil.copy(file, tmp_path)}")
-    assert used(out) == ({"a", "c"} if program == "pandas" else {"a"})  # the row of c was not touched
+    assert read_used_clip_ids(out) == ({"a", "c"} if program == "pandas" else {"a"})  # the row of c was not touched
     assert not selection.is_edited(out)
 
 

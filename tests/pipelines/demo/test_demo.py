@@ -19,7 +19,7 @@ from worldreel.curate.select import curate
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.run import annotate
 from worldreel.pipelines.demo import footage, motion, room, run, training
-from worldreel.pipelines.demo.page import Page, Training
+from worldreel.pipelines.demo.page import Page, TrainingSummary
 from worldreel.shared.errors import InputError
 
 
@@ -40,7 +40,7 @@ def test_demo_video_list_includes_a_duplicate_and_skips_a_missing_video_with_a_w
     missing = replace(footage.TRAVELING, video=replace(footage.CITY, requirement="not-installed==1"))
     monkeypatch.setattr(footage, "SHOTS", (footage.PEOPLE, missing))
 
-    footage.write_list(tmp_path / "videos.csv")
+    footage.write_video_list(tmp_path / "videos.csv")
 
     videos = [tmp_path / line.partition(",")[0] for line in (tmp_path / "videos.csv").read_text().splitlines()[1:]]
     assert [path.name for path in videos if path.is_file()] == ["demo.mp4", "reupload.mp4"]
@@ -55,7 +55,7 @@ def test_demo_page_shows_the_static_camera_baseline_only_if_the_camera_rotates(t
         clip = clip.with_(cameras=replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (len(clip.rgb), 1, 1))))
     shot.store([clip], tmp_path / "data")
 
-    html = read(Page(root=tmp_path, has_depth_network=True, motion=motion.read_motion(tmp_path, clip.id)))
+    html = read(Page(root=tmp_path, has_depth_network=True, motion=motion.evaluate_included_decoder(tmp_path, clip.id)))
     assert ("a fixed" in html) == turns
 
 
@@ -90,7 +90,7 @@ def test_demo_page_shows_the_predictions_and_error_of_the_included_decoder(tmp_p
     clip = scene.tiny()
     shot.store([clip], tmp_path / "data")
 
-    errors = motion.read_motion(tmp_path, clip.id)
+    errors = motion.evaluate_included_decoder(tmp_path, clip.id)
     html = read(Page(root=tmp_path, has_depth_network=True, motion=errors))
 
     assert f"scene flow error is {errors.scene_flow:.2f}" in html
@@ -117,7 +117,9 @@ def test_demo_prints_the_path_of_its_page_before_annotation_returns(
 
     recipe = recipes.annotate_recipe("embedded", [option.removeprefix("--set=") for option in (*SMALL, KNOWN_FOCAL)])
     monkeypatch.setattr(recipes, "choose_and_fetch", lambda out: (recipe, ""))
-    monkeypatch.setattr(footage, "write_list", lambda path: path.write_text(f"video\n{annotated}/videos/good.mp4\n"))
+    monkeypatch.setattr(
+        footage, "write_video_list", lambda path: path.write_text(f"video\n{annotated}/videos/good.mp4\n")
+    )
     monkeypatch.setattr(run, "annotate", annotate_and_wait)
 
     with contextlib.redirect_stdout(Terminal()):
@@ -130,7 +132,7 @@ def test_demo_prints_the_path_of_its_page_before_annotation_returns(
 @pytest.mark.slow
 def test_failed_demo_training_raises_an_error_that_points_to_the_log(tmp_path: Path) -> None:
     log = tmp_path / "log.txt"
-    with training.prepared(tmp_path / "no-clips", tmp_path / "run", log) as trainer:
+    with training.start_process(tmp_path / "no-clips", tmp_path / "run", log) as trainer:
         trainer.begin()
         with pytest.raises(InputError, match=r"log\.txt says why"):
             trainer.wait()
@@ -154,7 +156,7 @@ def test_open_demo_page_shows_new_results_without_reloading_its_3d_viewer(tmp_pa
         browser.open(page.path.as_uri(), ready="document.querySelector('#training .waiting')")
         browser.run("window.view = document.querySelector('#labels iframe'); 0")
 
-        page.training = Training(num_steps=123, outputs=(), has_predictions=True)
+        page.training = TrainingSummary(num_steps=123, outputs=(), has_predictions=True)
         page.write()
 
         browser.wait("document.querySelector('#training').textContent.includes('123 steps')")

@@ -156,6 +156,6 @@ def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> No
 
 def test_worker_does_not_start_if_its_code_differs_from_the_drivers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "environ", os.environ | {"WORLDREEL_CODE_HASH": "another"})
-    outcome = ray_pool._Group([]).start(0)
+    outcome = ray_pool._WorkerGroupActor([]).start(0)
     assert isinstance(outcome, Failure)
     assert "differs from the code of this command" in outcome.message

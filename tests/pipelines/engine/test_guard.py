@@ -148,7 +148,7 @@ def test_task_does_not_time_out_while_it_waits_for_storage_or_makes_progress(gua
 def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard, tmp_path: Path) -> None:
     assert isinstance(guard.run(_task("child", 2.0, to=str(tmp_path / "child.txt"))), Failure)
     child, folder = (tmp_path / "child.txt").read_text().split()
-    _until_gone(int(child))
+    _wait_for_exit(int(child))
     assert not Path(folder).exists()
 
 
@@ -166,7 +166,7 @@ def test_worker_process_exits_when_its_parent_is_killed() -> None:
         worker = int(scheduler.stdout.readline())
         scheduler.send_signal(signal.SIGKILL)
 
-    _until_gone(worker)
+    _wait_for_exit(worker)
 
 
 @pytest.mark.slow
@@ -215,7 +215,7 @@ def _kind(outcome: Outcome) -> str:
     return outcome.kind
 
 
-def _until_gone(pid: int) -> None:
+def _wait_for_exit(pid: int) -> None:
     """Waits until a process has ended, and fails after 30 seconds."""
     end = time.monotonic() + 30
     while time.monotonic() < end:

@@ -123,7 +123,7 @@ def test_storage_error_while_polling_for_newly_cut_clips_loses_and_duplicates_no
     read = cut_list.read_unfinished
     first, second = batch.entries
 
-    def read_only_first(uri: str, since: int) -> Iterator[cut_list.Listed]:
+    def read_only_first(uri: str, since: int) -> Iterator[cut_list.ListedClip]:
         if second in uri:
             raise files.StorageError("busy")
         return read(uri, since)

@@ -77,7 +77,7 @@ def drive(address: str | None, root: str, run: Path) -> None:
         training.train(root, str(run), with_steps(10_000), address=address, ranks=2)
     finally:
         # before the driver ends, which would free the actors anyway
-        assert _freed(ray) if address else "ray" not in sys.modules
+        assert _wait_for_free_cpus(ray) if address else "ray" not in sys.modules
 
 
 @pytest.fixture(scope="module", params=["here", "cluster"])
@@ -136,7 +136,7 @@ def test_input_error_or_death_of_a_local_training_rank_raises_a_short_error(trai
         ranks.run_here(train, 1)
 
 
-def _freed(cluster: Any) -> bool:
+def _wait_for_free_cpus(cluster: Any) -> bool:
     """Returns whether the cluster's CPUs become free within ten seconds."""
     for _ in range(100):
         if cluster.available_resources().get("CPU") == 2:
@@ -151,7 +151,7 @@ def test_input_error_of_a_ray_rank_reaches_the_driver_with_its_message(cluster: 
     with patch.dict(os.environ):
         answer = cluster.put(ranks._Rank().train({}, os.getcwd(), train))
     with pytest.raises(InputError, match="run `worldreel curate"):
-        ranks._wait_for(cluster, [answer], [])
+        ranks._wait_for_ranks(cluster, [answer], [])
 
 
 def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -177,4 +177,4 @@ def test_label_audit_on_ray_passes_a_correct_clip_and_fails_one_with_wrong_flow(
     summary = audit(str(tmp_path / "out"), str(tmp_path / "report"), address="auto")
 
     assert dict(summary.outcome) == {"pass": 1, "fail": 1}
-    assert _freed(cluster)
+    assert _wait_for_free_cpus(cluster)

@@ -17,7 +17,7 @@ from worldreel.annotate.datasets.synthetic import rooms, worlds
 from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate.experiments import ablation, ablation_baselines, ablation_report, arms
 from worldreel.pipelines.evaluate.model.baselines import REPEATED, TRUE
-from worldreel.pipelines.evaluate.model.judge import Networks
+from worldreel.pipelines.evaluate.model.judge import MetricNetworkPaths
 from worldreel.shared.config import dump, load
 from worldreel.shared.errors import InputError
 from worldreel.train.config import TrainRecipe
@@ -44,7 +44,7 @@ def root(tmp_path_factory) -> str:
 
 def _ablate(root: str, to: Path, names=ARMS, subject: str | None = "colors.pt", **changes) -> dict:
     judges = recipes.annotate_recipe("embedded", ["cameras.horizontal_fov_deg=56"])  # known: three times as fast
-    options = Networks(subject=subject and f"{root}/{subject}")
+    options = MetricNetworkPaths(subject=subject and f"{root}/{subject}")
     return ablation.ablate(root, str(to), _recipe(**changes), names, [0], judges, clips=1, steps=1, options=options)
 
 
@@ -111,7 +111,7 @@ def test_ablation_trains_and_reports_all_variants_without_repeating_work(root, t
 
 def test_converting_a_batch_to_a_clip_keeps_its_cameras_and_depth():
     true = scene.tiny("orbit")
-    clip = ablation_baselines._as_clip(examples.batch("orbit"), fps=24.0)
+    clip = ablation_baselines._batch_to_clip(examples.batch("orbit"), fps=24.0)
     assert clip.fps == 24
     assert clip.cameras.world_from_cam == pytest.approx(true.cameras.world_from_cam, abs=1e-5)
     assert (clip.depth.z == true.depth.z).all()
@@ -126,7 +126,7 @@ def test_synthetic_captions_fit_the_text_length_of_the_small_recipe():
 def test_an_existing_ablation_keeps_its_text_length_and_splits(tmp_path):
     earlier = load(TrainRecipe, SMALL, ["model.text.length=16", "splits=[train, validation, test]"])
     (tmp_path / "full-0" / "checkpoints").mkdir(parents=True)
-    (tmp_path / "full-0" / "recipe.yaml").write_text(dump(arms.recipe_of(earlier, "full", 0)))
+    (tmp_path / "full-0" / "recipe.yaml").write_text(dump(arms.make_arm_recipe(earlier, "full", 0)))
     assert ablation._with_saved_options(tmp_path, recipes.train_recipe("small", [])) == earlier
 
 
@@ -179,14 +179,14 @@ def test_ablation_reports_how_the_renderer_changes_psnr_and_flow_error(tmp_path)
 
 
 def test_only_ablation_variants_with_a_decoder_train_the_renderer():
-    full, plain = (arms.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
+    full, plain = (arms.make_arm_recipe(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
     assert [phase.stage.kind for phase in full.phases] == ["generator", "decoder", "renderer"]
     assert not plain.model.renderer
 
 
 def test_a_new_variant_copies_checkpoints_only_from_a_run_with_the_same_first_phases_and_seed(tmp_path):
-    finished_recipe = arms.recipe_of(TINY, "without_joint", 0)
-    new_recipe = arms.recipe_of(TINY, "reg_weight_5", 0)
+    finished_recipe = arms.make_arm_recipe(TINY, "without_joint", 0)
+    new_recipe = arms.make_arm_recipe(TINY, "reg_weight_5", 0)
     finished_run = tmp_path / "without_joint-0"
     (finished_run / "checkpoints").mkdir(parents=True)
     (finished_run / "checkpoints" / "weights").write_text("w")
@@ -195,41 +195,41 @@ def test_a_new_variant_copies_checkpoints_only_from_a_run_with_the_same_first_ph
     ablation._copy_shared_stages(tmp_path / "reg_weight_5-0", new_recipe)
     assert (tmp_path / "reg_weight_5-0" / "checkpoints" / "weights").read_text() == "w"
 
-    ablation._copy_shared_stages(tmp_path / "other-1", arms.recipe_of(TINY, "full", 1))
+    ablation._copy_shared_stages(tmp_path / "other-1", arms.make_arm_recipe(TINY, "full", 1))
     assert not (tmp_path / "other-1").exists()
 
 
 def test_parallel_runs_wait_for_the_run_whose_checkpoint_they_continue():
-    runs = {(arm, 0): arms.recipe_of(TINY, arm, 0) for arm in ("full", "frozen_backbone", "without_joint")}
+    runs = {(arm, 0): arms.make_arm_recipe(TINY, arm, 0) for arm in ("full", "frozen_backbone", "without_joint")}
     results = list(ablation._run_tasks(runs, dict.fromkeys(runs, partial(dict, measure=1.0)), 2))
     assert dict(results) == {key: {"measure": 1.0} for key in runs}
     assert results[0][0] == ("without_joint", 0)
 
 
 def test_an_ablation_variant_has_the_base_recipes_step_counts_and_its_own_seed():
-    recipe = arms.recipe_of(SMALL, "self_supervised", 3)
+    recipe = arms.make_arm_recipe(SMALL, "self_supervised", 3)
     assert [phase.stage.kind for phase in recipe.phases] == ["generator", "self_supervised"]
     assert [phase.steps for phase in recipe.phases] == [phase.steps for phase in SMALL.phases[:2]]
     assert recipe.seed == recipe.model.seed == 3
 
 
 def test_a_recipe_continues_only_a_shorter_recipe_that_trains_the_same_modules():
-    full, base = (arms.recipe_of(SMALL, arm, 0) for arm in ("full", "base_finetuned"))
-    assert arms.begins_with(full, arms.recipe_of(SMALL, "without_joint", 0))
+    full, base = (arms.make_arm_recipe(SMALL, arm, 0) for arm in ("full", "base_finetuned"))
+    assert arms.begins_with(full, arms.make_arm_recipe(SMALL, "without_joint", 0))
     assert not arms.begins_with(full, full)
-    assert not arms.begins_with(arms.recipe_of(SMALL, "without_geometry_latent", 0), base)
+    assert not arms.begins_with(arms.make_arm_recipe(SMALL, "without_geometry_latent", 0), base)
 
 
 def test_an_unknown_ablation_variant_is_refused():
     with pytest.raises(InputError, match="arm 'half': expected one of full"):
-        arms.recipe_of(SMALL, "half", 0)
+        arms.make_arm_recipe(SMALL, "half", 0)
 
 
 def test_ablation_variants_inherit_the_base_recipe_and_override_only_their_own_options():
     overrides = ["batch=4", "phases.0.learning_rate=0.5", "phases.1.stage.decoding.cameras.weight=7"]
     base = load(TrainRecipe, SMALL, [*overrides, "phases.2.stage.dpt_weight=0.3", "phases.2.stage.reg_weight=0.2"])
 
-    full, frozen, without = (arms.recipe_of(base, arm, 0) for arm in ("full", "frozen_backbone", "reg_weight_0"))
+    full, frozen, without = (arms.make_arm_recipe(base, arm, 0) for arm in ("full", "frozen_backbone", "reg_weight_0"))
 
     assert full.phases == base.phases
     assert full.batch == 4
@@ -238,7 +238,7 @@ def test_ablation_variants_inherit_the_base_recipe_and_override_only_their_own_o
     assert without.phases[2].stage == full.phases[2].stage.changed(reg_weight=0.0)
 
     with pytest.raises(InputError, match="arm full: the recipe has no phase of kind joint"):
-        arms.recipe_of(base.changed(phases=base.phases[:2]), "full", 0)
+        arms.make_arm_recipe(base.changed(phases=base.phases[:2]), "full", 0)
 
 
 def test_ablation_refuses_an_empty_test_split(tmp_path):
@@ -248,7 +248,7 @@ def test_ablation_refuses_an_empty_test_split(tmp_path):
 
 
 def test_the_equal_steps_variant_trains_each_network_as_long_as_the_full_variant():
-    full, control = (arms.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("full", "without_joint_equal_steps"))
+    full, control = (arms.make_arm_recipe(ROOMS_ARMS, arm, 0) for arm in ("full", "without_joint_equal_steps"))
     for kind in ("generator", "decoder"):
         apart = [(phase.steps, phase.learning_rate) for phase in control.phases if phase.stage.kind == kind]
         assert apart == [(p.steps, p.learning_rate) for p in full.phases if p.stage.kind in (kind, "joint")]

@@ -27,7 +27,7 @@ def test_downsampling_and_label_shifts_keep_overlay_and_confidence_maps_aligned(
     confidence = np.random.default_rng(0).random(true.shape, np.float32)
     clip = true.with_(overlay=confidence > 0.99, depth=replace(true.depth, confidence=confidence))
 
-    reduced = worker._reduce(clip)
+    reduced = worker._downsample_clip(clip)
     shifted = edits.shift_labels(clip, 1)
 
     np.testing.assert_array_equal(reduced.depth.confidence > 0.99, reduced.overlay)
@@ -41,7 +41,7 @@ def _room(number: int, height: int = 64, frames: int = 9) -> AnnotatedClip:
     size = {"height": height, "width": height * 3 // 2, "frames": frames}
     room = Rooms(**size).open(f"rooms://{number:08d}")
     cut = Cut(**size, min_frames=frames)
-    clip = importing.load(room, importing.spans(room, cut, {})[0], cut, "rooms")
+    clip = importing.load(room, importing.cut_scene(room, cut, {})[0], cut, "rooms")
     return shards.decode(clip.id, shards.encode(clip, shards.Store()))  # compressed, as in a dataset folder
 
 
@@ -144,7 +144,7 @@ def test_audit_doubts_a_large_moving_region_only_if_the_mask_calls_it_static(has
 def test_flow_that_aliases_on_a_periodic_texture_is_marked_unreliable() -> None:
     """Over four frames the tiles move by 12 pixels, which looks like 4 in the other direction."""
     tile = np.random.default_rng(0).integers(0, 256, (16, 4, 3), np.uint8).repeat(4, 0).repeat(4, 1)
-    pairs = evidence.measure(np.stack([np.roll(np.tile(tile, (1, 6, 1)), 3 * t, 1) for t in range(8)]))
+    pairs = evidence.measure_flow(np.stack([np.roll(np.tile(tile, (1, 6, 1)), 3 * t, 1) for t in range(8)]))
 
     assert pairs[0].is_reliable.mean() > 0.8
     for pair in pairs:

@@ -16,7 +16,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
 
-def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
+def write_prediction(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
     """Writes a clip's labels as another tool would: half-size .npy depth, a TUM trajectory and double-size masks."""
     video = folder / Path(clip.source).stem
     (video / "masks").mkdir(parents=True)
@@ -39,7 +39,7 @@ def test_all_protocols_score_exact_labels_in_third_party_files_as_nearly_perfect
     clips = [scene.tiny("orbit", frames=9), scene.tiny("lateral", frames=9)]
     truth = write_run(tmp_path / "true", *clips)
     for clip in clips:
-        publish(tmp_path / "pred", clip)
+        write_prediction(tmp_path / "pred", clip)
 
     table, results = by_protocol.evaluate(str(tmp_path / "pred"), truth, "all")
 
@@ -56,7 +56,7 @@ def test_all_protocols_score_exact_labels_in_third_party_files_as_nearly_perfect
 def test_options_of_a_protocol_can_be_set(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth = write_run(tmp_path / "true", clip)
-    pred = str(publish(tmp_path / "pred", clip))
+    pred = str(write_prediction(tmp_path / "pred", clip))
     _, results = by_protocol.evaluate(pred, truth, "pi3", ["depth.fit=none"])
     assert results["pi3"]["total"]["depth.abs_rel"] == pytest.approx(1, abs=0.05)
 
@@ -71,7 +71,7 @@ def test_each_clip_of_a_video_is_scored_separately(tmp_path: Path) -> None:
 def test_a_prediction_with_a_missing_depth_map_is_refused(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth = write_run(tmp_path / "true", clip)
-    pred = publish(tmp_path / "pred", clip)
+    pred = write_prediction(tmp_path / "pred", clip)
     next(pred.rglob("frame_0004.npy")).unlink()
     with pytest.raises(InputError, match="4 depths, but 5 frames"):
         by_protocol.evaluate(str(pred), truth, "pi3")
@@ -82,7 +82,7 @@ def test_videos_left_out_of_the_evaluation_are_listed_with_the_reason(tmp_path: 
     clips = {name: replace(clip, id=name, source=name) for name in "abcde"}
     truth = write_run(tmp_path / "true", *(clips[name] for name in "abce"))
     for name in "abde":
-        publish(tmp_path / "pred", clips[name])
+        write_prediction(tmp_path / "pred", clips[name])
     (tmp_path / "pred" / "b" / "pred_traj.txt").unlink()
 
     table, results = by_protocol.evaluate(str(tmp_path / "pred"), truth, "pi3", ["sequences=[a, b, c]"])
@@ -99,7 +99,7 @@ def test_videos_left_out_of_the_evaluation_are_listed_with_the_reason(tmp_path: 
 def test_evaluation_refuses_ambiguous_video_names_and_trajectory_files(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth = write_run(tmp_path / "true", clip)
-    pred = publish(tmp_path / "pred", clip)
+    pred = write_prediction(tmp_path / "pred", clip)
 
     twins = write_run(tmp_path / "twins", clip, replace(clip, id="twin", source=f"other/{Path(clip.source).name}"))
     with pytest.raises(InputError, match="has the same name as"):

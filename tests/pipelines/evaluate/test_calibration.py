@@ -17,7 +17,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs
 
 
-def write(folder: Path, clips: list[AnnotatedClip], clips_per_shard: int) -> str:
+def write_scored_clips(folder: Path, clips: list[AnnotatedClip], clips_per_shard: int) -> str:
     scored = [replace(clip, scores=measure.scores(clip)) for clip in clips]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored]
     for start in range(0, len(items), clips_per_shard):
@@ -37,10 +37,10 @@ def test_calibration_report_counts_the_label_errors_that_curation_catches_and_mi
     unmarked = truth[1].with_(motion=replace(truth[1].motion, dynamic=np.zeros_like(truth[1].motion.dynamic)))
     bend = np.linspace(0.5, 2, 96, dtype=np.float32)
     bent = truth[2].with_(depth=replace(truth[2].depth, z=truth[2].depth.z * bend))
-    estimated = write(tmp_path / "made", [truth[0], unmarked, bent], 2)
+    estimated = write_scored_clips(tmp_path / "made", [truth[0], unmarked, bent], 2)
     to = tmp_path / "page.md"
 
-    page = compare_with_truth(estimated, write(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
+    page = compare_with_truth(estimated, write_scored_clips(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
 
     assert "| all | 3 | 1 | 2 | 1 of 2 | 1 of 1 |" in page
     assert "| masks | dynamic.iou below 0.5 | 1 | 1 |" in page
@@ -64,7 +64,7 @@ def test_calibrate_compares_curation_with_ground_truth_files_and_counts_held_out
         np.savez(folder / "truth.npz", frames=true.frames, depth=true.depth.z, dynamic=true.motion.dynamic)
         depth = replace(true.depth, z=(true.depth.z * factor).astype(np.float32))
         clips.append(replace(true, depth=depth, source=str(folder / "video.mp4")))
-    run = write(tmp_path / "run", clips, 2)
+    run = write_scored_clips(tmp_path / "run", clips, 2)
 
     page = worldreel("calibrate", run, "--filmed", tmp_path / "data", "--held-out", "sta*")
 
@@ -84,6 +84,6 @@ def test_calibrate_does_not_overwrite_a_users_file(tmp_path: Path, option: str) 
 
 def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
-    estimated, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
+    estimated, truth = (write_scored_clips(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
     with pytest.raises(InputError, match="has ground truth in"):
         compare_with_truth(estimated, truth, CurateRecipe(), None)

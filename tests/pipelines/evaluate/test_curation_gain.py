@@ -15,7 +15,7 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.curation.errors import measure_errors
 from worldreel.pipelines.evaluate.labels.curation.gain import LabelGain
-from worldreel.pipelines.evaluate.labels.curation.weights import Verdicts, weigh_pixels
+from worldreel.pipelines.evaluate.labels.curation.weights import SelectionLookup, weigh_pixels
 from worldreel.pipelines.evaluate.labels.run import print_labels
 from worldreel.shared import shards
 from worldreel.shared.config import load
@@ -69,7 +69,7 @@ def test_evaluation_uses_the_same_pixel_weights_as_a_training_batch(tmp_path):
     batch = reader.read(stream, dataset_folder, LABELS, Reading(), [0]).batch
 
     measured = measure_errors(clip, GroundTruth.from_clip(clip))
-    weights = weigh_pixels(clip, Verdicts(dataset_folder)["a"].windows, measured)
+    weights = weigh_pixels(clip, SelectionLookup(dataset_folder)["a"].windows, measured)
 
     # Frame 4 of the clip is latent frame 1 of the batch.
     targets = {"depth": batch.depth_weight, "scene_flow_along": batch.along_weight, "masks": batch.dynamic_weight}
@@ -185,7 +185,7 @@ def test_benchmark_reports_the_error_that_each_threshold_removes(tmp_path, capsy
 
 def test_balanced_weights_are_relative_to_the_largest(tmp_path):
     clips = _clip("a"), *(replace(_clip(name), source="b.mp4") for name in "bc")
-    verdicts = Verdicts(_curated(tmp_path, *clips, options=["balance.by=[source]"])[0])
+    verdicts = SelectionLookup(_curated(tmp_path, *clips, options=["balance.by=[source]"])[0])
     assert [verdicts[name].sampling_weight for name in "abc"] == pytest.approx([1, 0.5, 0.5])
 
 

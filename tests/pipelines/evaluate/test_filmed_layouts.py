@@ -12,7 +12,7 @@ from worldreel.shared import video
 from worldreel.shared.errors import InputError
 
 
-def put(path: Path, content: str | np.ndarray) -> None:
+def write_file(path: Path, content: str | np.ndarray) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     if isinstance(content, str):
         path.write_text(content)
@@ -34,11 +34,11 @@ def test_davis_reader_loads_frames_and_masks_of_only_the_listed_validation_seque
     root = tmp_path / "DAVIS"
     for name in ("bear", "dog"):
         for t in range(3):
-            put(root / f"JPEGImages/480p/{name}/{t:05}.jpg", gray(80 * t))
-            put(root / f"Annotations/480p/{name}/{t:05}.png", gray(255 * (t == 1)))
+            write_file(root / f"JPEGImages/480p/{name}/{t:05}.jpg", gray(80 * t))
+            write_file(root / f"Annotations/480p/{name}/{t:05}.png", gray(255 * (t == 1)))
     assert list(layouts.find(tmp_path)) == ["bear", "dog"]
 
-    put(root / "ImageSets" / listing / "val.txt", text)
+    write_file(root / "ImageSets" / listing / "val.txt", text)
     (dog,) = layouts.find(tmp_path).values()
     truth = dog.ground_truth()
     assert [mask.mean() for mask in truth.dynamic.values()] == [0, 1, 0]
@@ -55,11 +55,11 @@ def test_tum_reader_matches_depth_and_poses_to_frames_by_timestamp(
 ) -> None:
     root = tmp_path / f"rgbd_dataset_freiburg{name}"
     for kind, times in (("rgb", (10.0, 10.1, 10.2)), ("depth", (9.9, 10.11, 10.19))):
-        put(root / f"{kind}.txt", "# timestamp filename\n" + "".join(f"{t} {kind}/{t}.png\n" for t in times))
+        write_file(root / f"{kind}.txt", "# timestamp filename\n" + "".join(f"{t} {kind}/{t}.png\n" for t in times))
         for n, t in enumerate(times):
-            put(root / kind / f"{t}.png", gray() if kind == "rgb" else gray(5000 * n, np.uint16))
+            write_file(root / kind / f"{t}.png", gray() if kind == "rgb" else gray(5000 * n, np.uint16))
     poses = "# timestamp tx ty tz qx qy qz qw\n9.99 9 9 9 0 0 0 1\n10.001 1 2 3 0 0 0.7071 0.7071\n10.2 4 5 6 0 0 0 1\n"
-    put(root / "groundtruth.txt", poses)
+    write_file(root / "groundtruth.txt", poses)
 
     truth = layouts.find(tmp_path)[root.name].ground_truth()
 
@@ -73,9 +73,9 @@ def test_seven_scenes_reader_registers_depth_and_poses_to_the_color_camera(tmp_p
     folder = tmp_path / "chess" / "seq-01"
     depth = gray(65535, np.uint16, (480, 640))
     depth[100, 500] = 2000
-    put(folder / "frame-000000.color.png", gray(size=(480, 640)))
-    put(folder / "frame-000000.depth.png", depth)
-    put(folder / "frame-000000.pose.txt", "0\t-1\t0\t1.0e+000\t\n1\t0\t0\t2\t\n0\t0\t1\t3\t\n0\t0\t0\t1\t\n")
+    write_file(folder / "frame-000000.color.png", gray(size=(480, 640)))
+    write_file(folder / "frame-000000.depth.png", depth)
+    write_file(folder / "frame-000000.pose.txt", "0\t-1\t0\t1.0e+000\t\n1\t0\t0\t2\t\n0\t0\t1\t3\t\n0\t0\t0\t1\t\n")
 
     truth = layouts.find(tmp_path)["chess_seq-01"].ground_truth()
 
@@ -94,13 +94,13 @@ def test_kitti_reader_transforms_poses_and_lidar_into_the_camera_that_took_the_i
 ) -> None:
     folder = tmp_path / "dataset" / "sequences" / "04"
     for t in range(2):
-        put(folder / f"image_{camera}" / f"{t:06}.png", gray())
+        write_file(folder / f"image_{camera}" / f"{t:06}.png", gray())
     matrices = [f"P{n}: 50 0 32 {25 * (n == 2)} 0 50 24 0 0 0 1 0\n" for n in range(4)]
-    put(folder / "calib.txt", "".join(matrices) + "Tr: 0 -1 0 0 0 0 -1 0 1 0 0 -1\n")
+    write_file(folder / "calib.txt", "".join(matrices) + "Tr: 0 -1 0 0 0 0 -1 0 1 0 0 -1\n")
     bare = layouts.find(tmp_path)["kitti_04"].ground_truth()
     assert (bare.world_from_cam, bare.depth, bare.intrinsics[0][0], bare.static) == ({}, {}, 50, False)
 
-    put(tmp_path / "dataset/poses/04.txt", "1 0 0 0 0 1 0 0 0 0 1 0\n1 0 0 0 0 1 0 0 0 0 1 2\n")
+    write_file(tmp_path / "dataset/poses/04.txt", "1 0 0 0 0 1 0 0 0 0 1 0\n1 0 0 0 0 1 0 0 0 0 1 2\n")
     (folder / "velodyne").mkdir()
     near = (6, -1, 0, 1)
     hidden = (11, -2 + center_x, 0, 1)
@@ -119,7 +119,7 @@ def test_finding_sequences_refuses_an_empty_folder(tmp_path: Path) -> None:
 
 def test_plain_videos_are_named_by_their_path_and_can_be_filtered_by_pattern(tmp_path: Path) -> None:
     for name in ("a/cat.mp4", "b/cat.MOV", "notes.txt"):
-        put(tmp_path / name, "")
+        write_file(tmp_path / name, "")
 
     assert list(layouts.find(tmp_path)) == ["a_cat", "b_cat"]
     assert list(layouts.find(tmp_path, ["b*"])) == ["b_cat"]
@@ -129,7 +129,7 @@ def test_plain_videos_are_named_by_their_path_and_can_be_filtered_by_pattern(tmp
 
 def test_two_sequences_with_the_same_name_are_refused(tmp_path: Path) -> None:
     for name in ("a/cat.mp4", "a/cat.avi"):
-        put(tmp_path / name, "")
+        write_file(tmp_path / name, "")
 
     with pytest.raises(InputError, match="two sequences called a_cat"):
         layouts.find(tmp_path)

@@ -17,7 +17,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
 
-def npz(folder: Path, clip: AnnotatedClip) -> Path:
+def write_packed_truth(folder: Path, clip: AnnotatedClip) -> Path:
     """Writes the clip's labels as a ground-truth .npz file, with bit-packed masks and delta-coded log depth."""
     shape = clip.shape
     q = np.round((np.log(clip.depth.z.astype(np.float64)) + 3) / 1.5e-4).astype(np.int64)
@@ -41,7 +41,7 @@ def npz(folder: Path, clip: AnnotatedClip) -> Path:
     return path
 
 
-def numbers(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
+def errors_against(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
     return compare(clip, GroundTruth.from_clip(true))
 
 
@@ -72,7 +72,7 @@ def test_label_errors_are_invariant_to_the_unit_of_length() -> None:
         motion=replace(true.motion, scene_flow=true.motion.scene_flow * np.float32(0.25)),
     )
 
-    errors = numbers(other_unit, true)
+    errors = errors_against(other_unit, true)
 
     assert max(errors[k] for k in ("depth.median.abs_rel", "cameras.ate", "points.rel", "scene_flow.epe3d")) < 1e-5
 
@@ -82,14 +82,14 @@ def test_drifting_depth_scale_shows_in_abs_rel() -> None:
     ramp = np.linspace(0.9, 1.1, 9, dtype=np.float32)[:, None, None]
     drifting = true.with_(depth=replace(true.depth, z=true.depth.z * ramp))
 
-    assert numbers(drifting, true)["depth.median.abs_rel"] == pytest.approx(0.05, rel=0.15)
+    assert errors_against(drifting, true)["depth.median.abs_rel"] == pytest.approx(0.05, rel=0.15)
 
 
 def test_a_depth_offset_is_removed_by_affine_alignment_but_not_by_scaling() -> None:
     true = scene.tiny("orbit", frames=9)
     shifted = true.with_(depth=replace(true.depth, z=true.depth.z * np.float32(0.5) + 3))
 
-    errors = numbers(shifted, true)
+    errors = errors_against(shifted, true)
 
     assert errors["depth.affine.abs_rel"] < 1e-4 < 0.05 < errors["depth.lad.abs_rel"]
 
@@ -98,21 +98,21 @@ def test_flow_end_point_error_is_the_length_of_an_added_offset() -> None:
     true = scene.tiny("orbit", frames=9)
     offset = true.with_(flow=replace(true.flow, forward=true.flow.forward + np.float32((3, 4))))
 
-    assert numbers(offset, true)["flow.epe"] == pytest.approx(5, rel=1e-5)
+    assert errors_against(offset, true)["flow.epe"] == pytest.approx(5, rel=1e-5)
 
 
 def test_focal_length_error_is_given_in_percent() -> None:
     true = scene.tiny("orbit", frames=9)
     longer = replace(true.cameras, intrinsics=true.cameras.intrinsics * (1.06, 1.06, 1, 1))
 
-    assert numbers(true.with_(cameras=longer), true)["cameras.focal_error_percent"] == pytest.approx(6)
+    assert errors_against(true.with_(cameras=longer), true)["cameras.focal_error_percent"] == pytest.approx(6)
 
 
 def test_an_empty_motion_mask_has_zero_iou() -> None:
     true = scene.tiny("orbit", frames=9)
     empty = replace(true.motion, dynamic=np.zeros_like(true.motion.dynamic))
 
-    assert numbers(true.with_(motion=empty), true)["dynamic.iou"] == 0
+    assert errors_against(true.with_(motion=empty), true)["dynamic.iou"] == 0
 
 
 def test_halved_scene_flow_has_an_error_of_half_the_true_motion() -> None:
@@ -121,14 +121,16 @@ def test_halved_scene_flow_has_an_error_of_half_the_true_motion() -> None:
     halved = replace(motion, scene_flow=motion.scene_flow * np.float32(0.5))
     expected = np.linalg.norm(motion.scene_flow[motion.dynamic[:-1]], axis=-1).mean() / 2
 
-    assert numbers(true.with_(motion=halved), true)["scene_flow.epe3d"] == pytest.approx(expected, rel=1e-4)
+    assert errors_against(true.with_(motion=halved), true)["scene_flow.epe3d"] == pytest.approx(expected, rel=1e-4)
 
 
 def test_depth_coverage_is_the_share_of_valid_pixels() -> None:
     true = scene.tiny("lateral")
     valid = true.depth.valid.copy()
     valid[:, :12] = False
-    result = numbers(true.with_(depth=replace(true.depth, valid=valid, z=np.where(valid, true.depth.z, 0))), true)
+    result = errors_against(
+        true.with_(depth=replace(true.depth, valid=valid, z=np.where(valid, true.depth.z, 0))), true
+    )
     assert result["depth.coverage"] == pytest.approx(0.75)
 
 
@@ -137,7 +139,7 @@ def test_a_clip_from_the_middle_of_a_video_is_compared_with_the_matching_ground_
     other = scene.tiny("dolly", frames=9)
     folder = tmp_path / "truth"
     folder.mkdir()
-    npz(folder, whole)
+    write_packed_truth(folder, whole)
 
     # Cut out frames 4 to 8 by hand, with frame 4's camera as the world frame.
     part = AnnotatedClip(id="part", rgb=whole.rgb[4:9], fps=8.0, source="bucket/orbit-0.mp4", frames=np.arange(4, 9))
@@ -178,7 +180,7 @@ def test_clips_are_matched_to_ground_truth_by_name_if_any_name_matches(tmp_path:
     second = scene.tiny("orbit")
     folder = tmp_path / "truth"
     folder.mkdir()
-    npz(folder, second)
+    write_packed_truth(folder, second)
 
     _, result = evaluate_labels(write_run(tmp_path / "run", first, second), str(folder))
 
@@ -251,7 +253,7 @@ def test_evaluation_refuses_missing_unrelated_or_incomplete_ground_truth(tmp_pat
 
 def test_a_ground_truth_file_with_truncated_arrays_or_bytes_is_refused(tmp_path: Path) -> None:
     """Missing mask bits would otherwise be read as zeros, and silently give wrong metrics."""
-    path = npz(tmp_path, scene.tiny("orbit"))
+    path = write_packed_truth(tmp_path, scene.tiny("orbit"))
     whole = dict(np.load(path))
 
     for name in ("valid", "dynamic", "visible", "world_from_cam", "intrinsics", "scene_flow"):
@@ -266,7 +268,7 @@ def test_a_ground_truth_file_with_truncated_arrays_or_bytes_is_refused(tmp_path:
 
 
 def test_depth_and_cameras_read_from_a_file_reproduce_its_flow_on_static_pixels(tmp_path: Path) -> None:
-    truth = read_packed(npz(tmp_path, scene.tiny("orbit")))
+    truth = read_packed(write_packed_truth(tmp_path, scene.tiny("orbit")))
     fx, fy, cx, cy = truth.intrinsics[0]
 
     for t, flow in truth.flow.items():
@@ -283,6 +285,6 @@ def test_depth_and_cameras_read_from_a_file_reproduce_its_flow_on_static_pixels(
 
 def test_a_packed_file_may_be_called_truth_beside_its_video(tmp_path: Path) -> None:
     clip = replace(scene.tiny("orbit"), source="video.mp4")
-    path = npz(tmp_path, clip).rename(tmp_path / "truth.npz")
+    path = write_packed_truth(tmp_path, clip).rename(tmp_path / "truth.npz")
     (tmp_path / "video.mp4").touch()
     assert evaluate_labels(write_run(tmp_path / "out", clip), str(path))[1]["total"]["dynamic.iou"] == 1

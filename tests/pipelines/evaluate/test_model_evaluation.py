@@ -11,7 +11,7 @@ from tests.support.networks import scripted
 from tests.support.training import corpus
 from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate.model import baselines, decoder, inputs, report, run
-from worldreel.pipelines.evaluate.model.judge import Judge, Networks
+from worldreel.pipelines.evaluate.model.judge import Judge, MetricNetworkPaths
 from worldreel.pipelines.evaluate.model.measures import SIGNATURES
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
@@ -48,7 +48,9 @@ def _write_videos(folder, names, frames: int = 5) -> str:
 @pytest.mark.slow
 def test_evaluate_model_computes_prints_and_saves_the_quality_and_geometry_metrics(network, tmp_path, capsys):
     generated = store(tmp_path / "made", frames=9, height=96, width=128, focal=120.0)
-    options = Networks(subject=network, background=network, image_background=network, fid=network, fvd=network)
+    options = MetricNetworkPaths(
+        subject=network, background=network, image_background=network, fid=network, fvd=network
+    )
 
     results = run.evaluate_model([generated], JUDGE, str(tmp_path / "x.json"), options=options, real=generated)
 
@@ -98,8 +100,8 @@ def test_evaluate_model_compares_plain_videos_with_labeled_clips_and_resumes_aft
 
     monkeypatch.setattr(Judge, "measure", interrupt_second_call)
     with pytest.raises(KeyboardInterrupt):
-        run.evaluate_model(folders, JUDGE, json_path, options=Networks(subject=network))
-    results = run.evaluate_model(folders, JUDGE, json_path, options=Networks(subject=network))
+        run.evaluate_model(folders, JUDGE, json_path, options=MetricNetworkPaths(subject=network))
+    results = run.evaluate_model(folders, JUDGE, json_path, options=MetricNetworkPaths(subject=network))
 
     assert len(calls) == 5  # four clips, one of them twice
     theirs, ours = (results[folder]["total"] for folder in folders)
@@ -166,7 +168,9 @@ def test_a_resumed_evaluation_reuses_metrics_unless_the_video_recipe_or_network_
     if change == "video":
         _write_videos(tmp_path / "v", ["a.mp4"], frames=6)
     recipe = recipes.annotate_recipe("embedded", []) if change == "recipe" else JUDGE
-    run.evaluate_model([folder], recipe, result, options=Networks(subject=network if change == "network" else None))
+    run.evaluate_model(
+        [folder], recipe, result, options=MetricNetworkPaths(subject=network if change == "network" else None)
+    )
 
     assert calls[2:] == (["b"] if change == "nothing" else ["a", "b"])
 
@@ -214,12 +218,12 @@ def test_evaluate_latents_names_its_device_first(tmp_path, capsys):
 
 def test_a_missing_network_is_refused_by_its_name(tmp_path):
     with pytest.raises(InputError, match=r"dino\.pt: no such file"):
-        run.evaluate_model([], JUDGE, options=Networks(subject=str(tmp_path / "dino.pt")))
+        run.evaluate_model([], JUDGE, options=MetricNetworkPaths(subject=str(tmp_path / "dino.pt")))
 
 
 def test_fid_requires_real_clips(network):
     with pytest.raises(InputError, match="--real"):
-        run.evaluate_model([], JUDGE, options=Networks(fid=network))
+        run.evaluate_model([], JUDGE, options=MetricNetworkPaths(fid=network))
 
 
 def test_a_folder_without_clips_is_refused(tmp_path):
@@ -245,5 +249,5 @@ def test_labeled_clips_of_videos_find_their_true_clips_by_id(tmp_path, monkeypat
 
 
 def test_only_a_higher_fvd_loses_to_the_repeated_frame():
-    assert baselines.find_defeats({"FVD": 2.0}, {"FVD": 1.0})
-    assert not baselines.find_defeats({"FVD": 1.0}, {"FVD": 2.0})
+    assert baselines.describe_worse_metrics({"FVD": 2.0}, {"FVD": 1.0})
+    assert not baselines.describe_worse_metrics({"FVD": 1.0}, {"FVD": 2.0})

@@ -94,8 +94,8 @@ def test_motion_smoothness_is_one_minus_the_frame_interpolation_error():
     assert measures.smoothness(rgb, _halfway) == pytest.approx(1 - 51 / 255 / 4)
 
 
-def _normal(features: torch.Tensor, parts: int = 7) -> measures.Gaussian:
-    normal = measures.Gaussian()
+def _normal(features: torch.Tensor, parts: int = 7) -> measures.FeatureStatistics:
+    normal = measures.FeatureStatistics()
     for part in features.chunk(parts):
         normal.add(part)
     return normal
@@ -164,7 +164,7 @@ def test_geometry_metrics_detect_distorted_depth_and_a_frozen_camera():
 
 @pytest.mark.parametrize("kind", ["orbit", "many_moving", "handheld", "dolly"])
 def test_exact_labels_show_no_failure_mode(kind):
-    scores = measures.find_signatures(scene.tiny(kind))
+    scores = measures.detect_failure_modes(scene.tiny(kind))
     assert not scores["geometric_inconsistency"]
     assert not scores["camera_scene_confusion"]
     assert not scores["static_collapse"]
@@ -190,7 +190,7 @@ def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
 
 
 def test_a_frozen_clip_is_a_static_collapse():
-    scores = measures.find_signatures(_frozen(scene.tiny("orbit")))
+    scores = measures.detect_failure_modes(_frozen(scene.tiny("orbit")))
     assert scores["static_collapse"]
     assert not scores["geometric_inconsistency"]
 
@@ -198,7 +198,7 @@ def test_a_frozen_clip_is_a_static_collapse():
 def test_depth_that_wobbles_is_inconsistent():
     clip = scene.tiny("orbit")
     wobble = np.where(np.arange(9) % 8 < 4, 1.0, 1.15).astype(np.float32)[:, None, None]
-    scores = measures.find_signatures(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
+    scores = measures.detect_failure_modes(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
     assert scores["geometric_inconsistency"]
     assert not scores["static_collapse"]
 
@@ -206,14 +206,14 @@ def test_depth_that_wobbles_is_inconsistent():
 def test_scene_flow_against_the_flow_is_inconsistent():
     clip = scene.tiny("many_moving")
     wrong = clip.motion.key_scene_flow + np.float32(0.3)
-    scores = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
+    scores = measures.detect_failure_modes(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
     assert scores["geometric_inconsistency"]
 
 
 def test_scene_flow_on_static_pixels_is_camera_scene_confusion():
     clip = scene.tiny("many_moving")
     drift = clip.motion.key_scene_flow + np.where(clip.motion.dynamic[:-1:4, ..., None], 0, 0.1).astype(np.float32)
-    scores = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
+    scores = measures.detect_failure_modes(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
     assert scores["camera_scene_confusion"]
 
 
@@ -223,8 +223,8 @@ def test_scene_flow_in_a_static_scene_is_flagged_only_if_it_is_large():
     trembling = clip.with_(motion=replace(clip.motion, key_scene_flow=tiny_flow))
     drifting = clip.with_(motion=replace(clip.motion, key_scene_flow=1000 * tiny_flow))
 
-    assert not measures.find_signatures(trembling)["camera_scene_confusion"]
-    assert measures.find_signatures(drifting)["camera_scene_confusion"]
+    assert not measures.detect_failure_modes(trembling)["camera_scene_confusion"]
+    assert measures.detect_failure_modes(drifting)["camera_scene_confusion"]
 
 
 def test_tables_have_the_papers_layout():

@@ -53,7 +53,7 @@ def test_a_transformers_vit_backbone_returns_its_class_token(tmp_path):
     (tmp_path / "preprocessor_config.json").write_text(json.dumps({"image_mean": [0, 0, 0], "image_std": [1, 1, 1]}))
     rgb = np.full((2, 32, 32, 3), 51, np.uint8)
 
-    features = networks.backbone(str(tmp_path))(rgb)
+    features = networks.load_backbone(str(tmp_path))(rgb)
 
     with torch.no_grad():
         expected = network(pixel_values=torch.full((2, 3, 32, 32), 0.2)).last_hidden_state[:, 0]
@@ -75,7 +75,7 @@ def test_backbone_inputs_are_resized_and_cropped_as_in_vbench(saved):
     rgb[:, :, 40:160] = 127
     rgb[:, :, 160:] = 255
 
-    whole, middle, squeezed = (networks.backbone(path, view)(rgb)[0] for view in ("whole", "middle", "squeezed"))
+    whole, middle, squeezed = (networks.load_backbone(path, view)(rgb)[0] for view in ("whole", "middle", "squeezed"))
 
     assert whole[:2].tolist() == [224, 448]
     assert middle[:2].tolist() == squeezed[:2].tolist() == [224, 224]
@@ -96,23 +96,23 @@ def test_a_clip_backbone_returns_the_image_embedding_from_safetensors_or_bin_wei
     model = CLIPModel(config)
     model.save_pretrained(tmp_path)
 
-    expected = networks.backbone(str(tmp_path), "middle")(_rgb())
+    expected = networks.load_backbone(str(tmp_path), "middle")(_rgb())
     assert expected.shape == (5, 12)
 
     (tmp_path / "model.safetensors").unlink()  # the published checkpoint is a .bin file
     torch.save(model.state_dict(), tmp_path / "pytorch_model.bin")
-    assert torch.equal(networks.backbone(str(tmp_path), "middle")(_rgb()), expected)
+    assert torch.equal(networks.load_backbone(str(tmp_path), "middle")(_rgb()), expected)
 
 
 def test_torchscript_metric_networks_receive_frames_in_their_expected_range_and_layout(saved):
     rgb = _rgb()
-    assert networks.backbone(saved(_Mean()))(rgb).shape == (5, 3)
+    assert networks.load_backbone(saved(_Mean()))(rgb).shape == (5, 3)
 
     # Inception gets values from 0 to 255.
     whole = torch.tensor(rgb).double().mean((1, 2))
     assert torch.allclose(networks.frame_features(saved(_Mean()))(rgb), whole, atol=1e-3)
 
-    middle = networks.interpolator(saved(_Middle()))(rgb)
+    middle = networks.load_interpolator(saved(_Middle()))(rgb)
     assert np.abs(middle.astype(int) - (rgb[:-1].astype(int) + rgb[1:]) / 2).max() <= 1
 
     # I3D gets the whole video, with values from -1 to 1.
@@ -132,12 +132,12 @@ def test_weight_hash_tells_files_apart_but_ignores_their_folder(tmp_path):
 def test_loading_a_missing_or_invalid_network_raises_an_input_error(tmp_path):
     (tmp_path / "x.pt").write_bytes(b"nothing")
     with pytest.raises(InputError, match=r"x\.pt: not a TorchScript"):
-        networks.backbone(str(tmp_path / "x.pt"))
+        networks.load_backbone(str(tmp_path / "x.pt"))
     with pytest.raises(InputError, match="no such file"):
         networks.frame_features(str(tmp_path / "missing"))
     (tmp_path / "config.json").write_text("{}")
     with pytest.raises(InputError, match="cannot load this model"):
-        networks.backbone(str(tmp_path))
+        networks.load_backbone(str(tmp_path))
 
 
 def test_loading_explains_that_a_torch_version_lacks_torchscript(saved, monkeypatch):
@@ -145,4 +145,4 @@ def test_loading_explains_that_a_torch_version_lacks_torchscript(saved, monkeypa
     monkeypatch.delattr(torch.jit, "load", raising=False)
     monkeypatch.delattr(torch.jit, "_serialization")
     with pytest.raises(InputError, match="cannot load TorchScript"):
-        networks._script(path)
+        networks._load_torchscript(path)

@@ -43,7 +43,7 @@ def scored(name: str, videos: list[tuple[np.ndarray, np.ndarray]], *, disparity:
         score = DepthScore(rule)
         for p, g in zip(predicted, truth):
             score.add(p, g, disparity=disparity)
-        scores.append(score.numbers())
+        scores.append(score.compute_metrics())
     return metrics.average(scores, rule.weigh)
 
 
@@ -134,7 +134,7 @@ def test_holes_in_predicted_depth_lower_the_coverage_but_add_no_error() -> None:
 
     score = DepthScore(DepthRule())
     score.add(predicted, truth, is_valid)
-    scores = score.numbers()
+    scores = score.compute_metrics()
 
     assert (scores["abs_rel"], scores["coverage"]) == (0, 0.5)
 

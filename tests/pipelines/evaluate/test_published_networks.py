@@ -21,7 +21,7 @@ AMT = 0.569382, 0.022503, 0.229307, 0.595947
 DREAMSIM = 0.093620, -0.002962, -0.003072, -0.003109
 
 
-def filled(module: nn.Module) -> dict[str, Tensor]:
+def make_sine_weights(module: nn.Module) -> dict[str, Tensor]:
     """Makes a deterministic state dict of sine waves, which the official implementation can be given too."""
     state = {}
     for number, (key, value) in enumerate(sorted(module.state_dict().items())):
@@ -40,7 +40,7 @@ def pattern(height: int, width: int, phase: float = 0.0) -> Tensor:
 @pytest.mark.slow
 @torch.no_grad()
 def test_amt_interpolation_matches_the_official_implementation(tmp_path: Path) -> None:
-    torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
+    torch.save({"state_dict": make_sine_weights(amt.AMT())}, tmp_path / "amt-s.pth")
     network = vbench_weights.load("interpolator", str(tmp_path / "amt-s.pth"))
     assert isinstance(network, nn.Module)
 
@@ -59,10 +59,10 @@ def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder = tmp_path / "dreamsim"
     (folder / dreamsim.DINO_FILE).parent.mkdir(parents=True)
     (folder / "ensemble_lora").mkdir()
-    torch.save(filled(dreamsim.ViT()), folder / dreamsim.DINO_FILE)
+    torch.save(make_sine_weights(dreamsim.ViT()), folder / dreamsim.DINO_FILE)
     for kind, file in dreamsim.PARTS.items():
         to_embedding = torch.sin(torch.arange(48 * 32.0)).view(48, 32) * 0.2
-        torch.save({"state_dict": {**filled(dreamsim.ViT(kind)), "proj": to_embedding}}, folder / file)
+        torch.save({"state_dict": {**make_sine_weights(dreamsim.ViT(kind)), "proj": to_embedding}}, folder / file)
 
     adapters = {}
     for part in range(3):
@@ -87,7 +87,7 @@ def test_dreamsim_features_match_the_official_implementation(dreamsim_folder: Pa
 def test_downloaded_metric_networks_are_unpacked_and_then_found_automatically(
     dreamsim_folder: Path, server_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
+    torch.save({"state_dict": make_sine_weights(amt.AMT())}, tmp_path / "amt-s.pth")
     with zipfile.ZipFile(tmp_path / "pretrained.zip", "w") as archive:
         for path in dreamsim_folder.rglob("*"):
             archive.write(path, path.relative_to(dreamsim_folder))
@@ -107,7 +107,7 @@ def test_downloaded_metric_networks_are_unpacked_and_then_found_automatically(
 
     # The server no longer has this file, so fetching it again must use the local copy.
     (tmp_path / "amt-s.pth").unlink()
-    paths = judge.Networks().with_fetched()
+    paths = judge.MetricNetworkPaths().with_fetched()
     assert paths.background is None
     assert paths.interpolator == vbench_weights.NETWORKS["interpolator"].fetch()
     assert isinstance(vbench_weights.load("image_background", str(paths.image_background)), nn.Module)
@@ -120,8 +120,8 @@ def test_a_module_backbone_receives_center_crops_without_normalization() -> None
 
     rgb = np.zeros((1, 256, 512, 3), np.uint8)
     rgb[:, :, 144:368] = 200  # the middle square of 224
-    assert networks.backbone(Corner(), "cropped")(rgb)[0].tolist() == pytest.approx([200 / 255, 200 / 255, 224])
-    assert networks.backbone(Corner(), "middle")(rgb)[0].tolist() == pytest.approx([0, 0, 224], abs=0.05)
+    assert networks.load_backbone(Corner(), "cropped")(rgb)[0].tolist() == pytest.approx([200 / 255, 200 / 255, 224])
+    assert networks.load_backbone(Corner(), "middle")(rgb)[0].tolist() == pytest.approx([0, 0, 224], abs=0.05)
 
 
 class _Downloads(SimpleHTTPRequestHandler):

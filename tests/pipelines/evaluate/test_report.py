@@ -10,7 +10,7 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import rules
 from worldreel.pipelines.evaluate.labels.criteria import EXACT, Usable
 from worldreel.pipelines.evaluate.thresholds import report
-from worldreel.pipelines.evaluate.thresholds.report import Reference
+from worldreel.pipelines.evaluate.thresholds.report import ReferenceVerdicts
 from worldreel.shared.shards.index import INDEX
 
 RECIPE = CurateRecipe(
@@ -29,7 +29,7 @@ def page(values: list[float | None], errors: list[dict[str, float]]) -> str:
     rows = [{"clip_id": str(n), "status": "annotated", "num_frames": 9, "source": str(n)} for n in range(len(values))]
     table = pa.Table.from_pylist(rows, INDEX)
     judged = rules.judge(table.append_column("score.rigid_key_px", pa.array(values, pa.float32())), RECIPE)
-    return report.page(judged, Reference.from_errors(errors, EXACT), RECIPE, "x")
+    return report.format_report(judged, ReferenceVerdicts.from_errors(errors, EXACT), RECIPE, "x")
 
 
 def errors(depth: list[float], iou: list[float]) -> list[dict[str, float]]:

@@ -264,7 +264,7 @@ def test_publish_strips_local_paths_but_keeps_urls_and_captions(tmp_path: Path) 
 def test_dataset_card_derives_its_licence_from_the_videos_and_the_labeling_models(
     out: str, licences: tuple[str, ...], annotator: str, field: str, is_restricted: bool
 ) -> None:
-    summary = data_card.Published(dest="data", codec="compact")
+    summary = data_card.PublicationSummary(dest="data", codec="compact")
     row = shards.read_index(out).to_pylist()[0]
     for licence in licences:
         summary.add(row | {"licence": licence, "annotator_licences": [annotator]})

@@ -12,7 +12,7 @@ from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.pipelines.export import look, shots
-from worldreel.pipelines.export.shots.overview import overview
+from worldreel.pipelines.export.shots.overview import make_overview
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 
@@ -30,7 +30,7 @@ def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
 def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clips: list[AnnotatedClip]) -> None:
     (whole,) = joined(clips)
     truth = shot.ground_truth()
-    clip = overview(whole, 100)
+    clip = make_overview(whole, 100)
 
     poses = clip.cameras.world_from_cam
     true_poses = truth.cameras.world_from_cam
@@ -41,7 +41,7 @@ def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clip
     moved, true_moved = (version.motion.scene_flow[12][version.motion.dynamic[12]].mean(0) for version in (clip, truth))
     assert moved == pytest.approx(true_moved, abs=0.002)
     assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1]
-    assert overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
+    assert make_overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
 
 
 @pytest.mark.parametrize(("depth_ratio", "is_valid"), [(1.0, True), (1.1, False)])

@@ -31,11 +31,11 @@ def out(source: Path, tmp_path: Path) -> Path:
     return tmp_path / "out"
 
 
-def resume_without_labels(source: Path | str, out: Path | str) -> None:
+def annotate_expecting_no_labeling(source: Path | str, out: Path | str) -> None:
     run_annotate(source, out, start_pool=lambda: pytest.fail("something is labeled again"))
 
 
-def check_sources(out: Path) -> None:
+def assert_clips_match_their_sources(out: Path) -> None:
     """The source that each clip names must show its frames."""
     errors = [
         np.abs(load_frames(clip, clip.shape[1:]).astype(int) - clip.rgb).mean() for clip in shards.read_clips(out)
@@ -93,13 +93,13 @@ def test_annotate_does_not_relabel_rewritten_or_copied_videos_with_identical_byt
     before = living.clips(out)
 
     living.put(source, a=0, copy=1)
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
     assert living.clips(out) == before
     assert f"{source}/copy.mp4). The dataset already has an identical file" in capsys.readouterr().err
 
     # Once the original is deleted, its duplicate inherits the clips.
     (source / "b.mp4").unlink()
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
     assert living.clips(out)["copy", 0] == before["b", 0]
 
 
@@ -107,16 +107,16 @@ def test_annotate_opens_no_video_if_the_source_folder_is_unchanged_or_only_renam
     source: Path, out: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     living.put(source, a=0, copy=1)
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
 
     opened = []
     open_input = files.open_input
     for module in (files, files.reading):
         monkeypatch.setattr(module, "open_input", lambda uri: opened.append(str(uri)) or open_input(uri))
 
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
     (source / "copy.mp4").unlink()
-    resume_without_labels(source.rename(source.with_name("renamed")), out)
+    annotate_expecting_no_labeling(source.rename(source.with_name("renamed")), out)
 
     assert [uri for uri in opened if uri.endswith(".mp4")] == []
 
@@ -131,10 +131,10 @@ def test_renamed_videos_keep_their_clips_even_if_one_takes_the_name_of_another(
 
     (source / "b.mp4").rename(source / "c.mp4")
     (source / "a.mp4").rename(source / "b.mp4")
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
 
     assert living.clips(out) == {({"a": "b", "b": "c"}[name], first): clip for (name, first), clip in before.items()}
-    check_sources(out)
+    assert_clips_match_their_sources(out)
 
 
 def test_export_warns_about_moved_source_videos_until_annotate_records_their_new_path(
@@ -153,7 +153,7 @@ def test_export_warns_about_moved_source_videos_until_annotate_records_their_new
     assert "Exported 4 clips" in export()
 
     # This time, `annotate` records the move.
-    resume_without_labels(source.rename(elsewhere), out)
+    annotate_expecting_no_labeling(source.rename(elsewhere), out)
     assert "no such file" not in export()
     records = [json.loads(path.read_text())["sequences"][0] for path in (tmp_path / "x" / "exported").iterdir()]
     assert {(Path(record["source"]).parent, *record["notes"]) for record in records} == {(elsewhere,)}
@@ -169,14 +169,14 @@ def test_annotate_reports_a_deleted_video_and_keeps_its_clips(
     listed.write_text(rows or "")
 
     for _ in range(2):
-        resume_without_labels(listed if rows else source, out)
+        annotate_expecting_no_labeling(listed if rows else source, out)
         assert f"1 video missing ({source}/b.mp4); the clips are kept" in capsys.readouterr().err
     assert (out / "missing.txt").read_text() == f"{source}/b.mp4\n"
     assert living.clips(out) == before
 
     # Restoring the video ends the report.
     living.put(source, b=1)
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
     assert not (out / "missing.txt").exists()
 
 
@@ -194,7 +194,7 @@ def test_time_range_deleted_from_the_video_list_is_reported_as_missing_and_can_b
     run_annotate(source, out)
 
     listed.write_text(rows)
-    resume_without_labels(source, out)
+    annotate_expecting_no_labeling(source, out)
     assert f"1 video missing ({video} from 0 s); the clips are kept" in capsys.readouterr().err
 
     remove(str(out), listed=str(out / "missing.txt"))
@@ -258,8 +258,8 @@ def test_reordering_the_videos_in_a_source_tar_causes_no_relabeling(source: Path
     run_annotate(tmp_path / "set.tar", tmp_path / "out")
 
     pack("b", "a")
-    resume_without_labels(tmp_path / "set.tar", tmp_path / "out")
-    check_sources(tmp_path / "out")
+    annotate_expecting_no_labeling(tmp_path / "set.tar", tmp_path / "out")
+    assert_clips_match_their_sources(tmp_path / "out")
 
 
 @pytest.mark.slow
@@ -273,8 +273,8 @@ def test_annotate_recovers_from_a_kill_at_any_write_while_recording_swapped_vide
     for num_writes in range(100):
         copy = shutil.copytree(out, tmp_path / str(num_writes))
         with living.killed_after(num_writes) as kills:
-            resume_without_labels(source, copy)
-        resume_without_labels(source, copy)
+            annotate_expecting_no_labeling(source, copy)
+        annotate_expecting_no_labeling(source, copy)
         assert living.clips(copy) == {
             ({"a": "b", "b": "a"}[name], first): clip for (name, first), clip in before.items()
         }
@@ -297,6 +297,6 @@ def test_annotate_lists_an_unchanged_bucket_once_and_requests_no_video(
     monkeypatch.setattr(files.reading, "_open_remote", lambda uri: pytest.fail(f"{uri} is read"))
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"{uri} costs a request"))
 
-    resume_without_labels(f"{bucket}/in", tmp_path / "out")
+    annotate_expecting_no_labeling(f"{bucket}/in", tmp_path / "out")
 
     assert listed == [f"{bucket}/in"]

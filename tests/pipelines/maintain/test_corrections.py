@@ -31,7 +31,7 @@ def listed(tmp_path: Path) -> Path:
     return path
 
 
-def facts(dataset_folder: Path) -> list[tuple[str, str, str, float | None]]:
+def read_metadata(dataset_folder: Path) -> list[tuple[str, str, str, float | None]]:
     """Returns the video name, caption, licence and aesthetic score of each clip."""
     rows = (
         shards.read_index(str(dataset_folder))
@@ -46,7 +46,7 @@ def test_editing_the_video_list_updates_captions_licences_and_scores_without_rew
 ) -> None:
     dataset_folder = tmp_path / "out"
     run_annotate(listed, dataset_folder)
-    assert facts(dataset_folder) == [("a", "", "CC0-1.0", 5.5)] * 2 + [("b", "", "MIT", None)] * 2
+    assert read_metadata(dataset_folder) == [("a", "", "CC0-1.0", 5.5)] * 2 + [("b", "", "MIT", None)] * 2
     stderr = capsys.readouterr().err
     assert "No video has a caption" in stderr
     assert "columns are not read: says" in stderr
@@ -54,7 +54,10 @@ def test_editing_the_video_list_updates_captions_licences_and_scores_without_rew
 
     listed.write_text("path,caption,licence,clip_score\na.mp4,A man walks,CC0-1.0,0.25\nb.mp4,,CC-BY-4.0,\n")
     run_annotate(listed, dataset_folder)
-    assert facts(dataset_folder) == [("a", "A man walks", "CC0-1.0", None)] * 2 + [("b", "", "CC-BY-4.0", None)] * 2
+    assert (
+        read_metadata(dataset_folder)
+        == [("a", "A man walks", "CC0-1.0", None)] * 2 + [("b", "", "CC-BY-4.0", None)] * 2
+    )
     assert shards.read_index(str(dataset_folder))["score.clip_score"].to_pylist().count(0.25) == 2
     stderr = capsys.readouterr().err
     assert "updated the captions, licences, datasets, splits or scores of 2 videos" in stderr
@@ -108,7 +111,7 @@ def test_resumed_annotate_lists_the_source_folder_only_once(tmp_path: Path, monk
 
     monkeypatch.setattr(sources.listing, "entries", counted)
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
-    assert [row[1] for row in facts(tmp_path / "out")] == ["A man walks"] * 2 + [""] * 4
+    assert [row[1] for row in read_metadata(tmp_path / "out")] == ["A man walks"] * 2 + [""] * 4
     assert len(listings) == 1
 
 
@@ -129,7 +132,7 @@ def test_corrected_captions_reach_clips_that_were_labeled_but_not_yet_packed(lis
     listed.write_text(listed.read_text().replace("says", "caption"))
     run_annotate(listed, dataset_folder)
 
-    assert [row[1] for row in facts(dataset_folder)] == ["A man walks"] * 2 + ["Two dogs"] * 2
+    assert [row[1] for row in read_metadata(dataset_folder)] == ["A man walks"] * 2 + ["Two dogs"] * 2
     assert captions_in_tars(dataset_folder) == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
@@ -163,7 +166,7 @@ def test_moved_videos_keep_their_clip_ids_and_still_get_caption_updates(
     moved = elsewhere / "list.csv"
     moved.write_text(moved.read_text().replace("says", "caption"))
     run_annotate(moved, dataset_folder)
-    assert [row[1] for row in facts(dataset_folder)] == ["A man walks"] * 2 + ["Two dogs"] * 2
+    assert [row[1] for row in read_metadata(dataset_folder)] == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
 def test_different_videos_with_the_same_file_names_are_not_mistaken_for_moved_ones(

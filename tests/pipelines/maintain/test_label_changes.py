@@ -39,7 +39,7 @@ def results(original, tmp_path, out):
     return tmp_path / "results"
 
 
-def stored_unit(out) -> float:
+def stored_depth_scale(out) -> float:
     return round(float(np.median(only_clip(out).depth.z / ground_truth().depth.z)), 2)
 
 
@@ -56,7 +56,7 @@ def test_changed_vipe_results_are_imported_again_under_the_same_clip_id(results,
     annotate(f"vipe:{folder}", out)
 
     (after,) = index_rows(out)
-    assert stored_unit(out) == 2
+    assert stored_depth_scale(out) == 2
     assert after["clip_id"] == before["clip_id"]
     assert after["work_key"] != before["work_key"]
 
@@ -86,12 +86,12 @@ def test_annotate_fails_and_keeps_imported_depth_if_the_depth_file_is_deleted(re
 def test_imported_labels_are_kept_until_a_corrupt_pose_file_is_repaired(results, out):
     (results / "pose/walk.npz").write_bytes(b"half a copy")
     assert "pose/walk.npz" in annotate(f"vipe:{results}", out, code=1)
-    assert stored_unit(out) == 1
+    assert stored_depth_scale(out) == 1
 
     write_vipe(results, unit=2, with_video=False)
     annotate(f"vipe:{results}", out)
 
-    assert stored_unit(out) == 2
+    assert stored_depth_scale(out) == 2
 
 
 def test_removed_video_is_not_imported_again_when_its_vipe_results_change(results, out):

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support import living
 from tests.support.workers.threads import run_annotate
-from worldreel.pipelines.maintain.edit import Edit
+from worldreel.pipelines.maintain.edit import DatasetEdit
 from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
@@ -40,13 +40,13 @@ def read_shard_files(out: Path) -> dict[str, bytes]:
 
 def remove_until_the_commit(out: Path, clip_ids: list[str]) -> None:
     """Runs `remove`, and kills it after it has rewritten the tars but before it commits them."""
-    prepare = Edit.prepare
+    prepare = DatasetEdit.prepare
 
-    def prepare_and_die(edit: Edit) -> None:
+    def prepare_and_die(edit: DatasetEdit) -> None:
         prepare(edit)
         raise living.Killed
 
-    with patch.object(Edit, "prepare", prepare_and_die), pytest.raises(living.Killed):
+    with patch.object(DatasetEdit, "prepare", prepare_and_die), pytest.raises(living.Killed):
         remove(str(out), clip_ids)
 
 

@@ -25,7 +25,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.files import url_secrets, web
 
 
-class Signed(SimpleHTTPRequestHandler):
+class SignedUrlHandler(SimpleHTTPRequestHandler):
     """Serves files only to requests that carry the server's current `signature`, in the URL or as their password."""
 
     def do_GET(self) -> None:
@@ -47,7 +47,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingH
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     monkeypatch.setattr(url_secrets, "_signed", {})
     living.put(tmp_path / "site", a=0, b=1)
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Signed, directory=tmp_path / "site")) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SignedUrlHandler, directory=tmp_path / "site")) as server:
         server.address = f"http://127.0.0.1:{server.server_port}"
         server.handle_error = lambda *_: None  # a client that wants only the headers hangs up
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -64,7 +64,7 @@ FORMS = {
 }
 
 
-def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, form: str = "s3") -> Path:
+def write_signed_list(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, form: str = "s3") -> Path:
     """Writes a list of video URLs with a new signature, and makes the server reject earlier signatures.
 
     It also clears the cached signatures and connections, as a new process would.
@@ -87,7 +87,12 @@ def test_url_signature_is_stored_only_in_the_manifest_and_can_be_renewed(
     outputs = tmp_path / "made"
     dataset_folder = outputs / "out"
     listed = tmp_path / "list.txt"
-    assert run_annotate(sign(site, listed, "SECRET/SECRET1", "a", "b", "gone", form=form), dataset_folder).failed == 1
+    assert (
+        run_annotate(
+            write_signed_list(site, listed, "SECRET/SECRET1", "a", "b", "gone", form=form), dataset_folder
+        ).failed
+        == 1
+    )
     ids = living.ids_in_tars(dataset_folder)
     assert len(ids) == 4
     assert len({clip.source for clip in shards.read_clips(dataset_folder)}) == 2
@@ -96,7 +101,10 @@ def test_url_signature_is_stored_only_in_the_manifest_and_can_be_renewed(
     run_annotate(listed, dataset_folder)
     no_work = {} if form == "unknown" else {"start_pool": lambda: pytest.fail("labeled again")}
     assert (
-        run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone", form=form), dataset_folder, **no_work).failed == 1
+        run_annotate(
+            write_signed_list(site, listed, "SECRET2", "a", "b", "gone", form=form), dataset_folder, **no_work
+        ).failed
+        == 1
     )
     assert living.ids_in_tars(dataset_folder) == ids
 
@@ -115,11 +123,11 @@ def test_video_with_an_expired_url_of_unknown_format_is_labeled_once_the_url_is_
     site: ThreadingHTTPServer, tmp_path: Path
 ) -> None:
     dataset_folder = tmp_path / "out"
-    listed = sign(site, tmp_path / "list.txt", "SECRET1", "a", "b", form="unknown")
+    listed = write_signed_list(site, tmp_path / "list.txt", "SECRET1", "a", "b", form="unknown")
     listed.write_text("expired".join(listed.read_text().rsplit("SECRET1", 1)))
     assert run_annotate(listed, dataset_folder).failed == 1
 
-    summary = run_annotate(sign(site, listed, "SECRET2", "a", "b", form="unknown"), dataset_folder)
+    summary = run_annotate(write_signed_list(site, listed, "SECRET2", "a", "b", form="unknown"), dataset_folder)
     assert (summary.videos, summary.annotated, summary.failed) == (2, 4, 0)
 
 
@@ -135,13 +143,13 @@ def test_annotate_detects_videos_that_were_changed_or_deleted_on_a_web_server(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     dataset_folder = tmp_path / "out"
-    listed = sign(site, tmp_path / "list.txt", "SECRET", "a", "b")
+    listed = write_signed_list(site, tmp_path / "list.txt", "SECRET", "a", "b")
     run_annotate(listed, dataset_folder)
     before = living.ids_in_tars(dataset_folder)
 
     living.put(tmp_path / "site", a=2)
     (tmp_path / "site" / "b.mp4").unlink()
-    run_annotate(sign(site, listed, "SECRET", "a", "b"), dataset_folder)
+    run_annotate(write_signed_list(site, listed, "SECRET", "a", "b"), dataset_folder)
 
     printed = capsys.readouterr().err
     assert f"1 video changed since labeling ({site.address}/get?id=a.mp4)" in printed
@@ -163,7 +171,7 @@ def test_url_secrets_stored_by_an_earlier_release_are_hidden_in_exports_and_the_
 
     with pytest.MonkeyPatch.context() as earlier:
         earlier.setattr(url_secrets, "public", lambda uri: uri)
-        run_annotate(sign(site, listed, "SECRET1", "a", "gone", form=form), dataset_folder)
+        run_annotate(write_signed_list(site, listed, "SECRET1", "a", "gone", form=form), dataset_folder)
         living.as_earlier_release(dataset_folder)
         export_and_publish()
     assert len(living.files_with("SECRET", outputs)) >= 4
@@ -176,7 +184,7 @@ def test_url_secrets_stored_by_an_earlier_release_are_hidden_in_exports_and_the_
     # The videos are still recognized, so nothing is labeled again.
     secret = "SECRET2" if form == "s3" else "SECRET1"
     run_annotate(
-        sign(site, listed, secret, "a", "gone", form=form),
+        write_signed_list(site, listed, secret, "a", "gone", form=form),
         dataset_folder,
         start_pool=lambda: pytest.fail("labeled again"),
     )

@@ -70,7 +70,7 @@ def test_clip_of_each_dataset_keeps_its_licence_and_label_sources_through_shard_
     """A worker cuts, loads and encodes the clip. Each decoded label must name the dataset as its source."""
     WRITERS[kind](tmp_path / "data")
     recipe = _recipe(kind)
-    source = worker.clip_source(kind, recipe)
+    source = worker.create_clip_source(kind, recipe)
     entry = next(iter(sources.entries(f"{kind}:{tmp_path}/data")))
     cut_list = str(tmp_path / "a.cut.json")
 
@@ -159,7 +159,7 @@ def test_dataset_in_a_bucket_gives_the_same_clip_as_on_disk(tmp_path: Path, buck
     loaded: list[AnnotatedClip] = []
     for root in (str(tmp_path / "data"), f"{bucket}/data"):
         entry = next(iter(sources.entries(f"{kind}:{root}")))
-        source = worker.clip_source(kind, _recipe(kind))
+        source = worker.create_clip_source(kind, _recipe(kind))
         source.cut(entry, f"{tmp_path}/a.json", lambda span: True)
         loaded.append(source.load(f"{tmp_path}/a.json", 0))
 
@@ -182,7 +182,7 @@ def test_movi_tfrecords_in_a_bucket_give_the_same_labels_as_on_disk(tmp_path: Pa
     for root in (str(tmp_path / "data"), f"{bucket}/data"):
         entries = list(sources.entries(f"movi:{root}"))
         assert [entry.uri[-8:] for entry in entries] == ["-00001/0", "-00001/1"]
-        source = worker.clip_source("kubric", _recipe("kubric"))
+        source = worker.create_clip_source("kubric", _recipe("kubric"))
         source.cut(entries[1], f"{tmp_path}/a.json", lambda span: True)
         loaded.append(source.load(f"{tmp_path}/a.json", 0))
 
@@ -253,11 +253,11 @@ def test_only_and_exclude_options_select_dataset_scenes_and_are_saved_with_the_r
 
     saved = config.load(AnnotateRecipe, yaml.safe_load(config.dump(recipe)))
     assert saved == recipe
-    assert recipes.for_source(saved, source) is saved
+    assert recipes.with_source_defaults(saved, source) is saved
 
     # `only` filters the listing, whereas an excluded scene fails with its reason.
     assert [entry.uri[-7:] for entry in sources.entries(source, recipe.source)] == ["train/a", "train/b"]
-    scenes = worker.clip_source("pointodyssey", saved)
+    scenes = worker.create_clip_source("pointodyssey", saved)
     with pytest.raises(InputError, match=r"train/b: excluded \(b: blurred\)"):
         scenes.cut(sources.Entry(uri=f"{tmp_path}/po/train/b"), str(tmp_path / "cut"), lambda span: True)
     assert datasets.DATASETS["pointodyssey"].open(f"{tmp_path}/po/train/b")
@@ -270,7 +270,7 @@ def test_only_and_exclude_options_select_dataset_scenes_and_are_saved_with_the_r
         recipes.annotate_recipe("embedded", ["source.only=[test]"], "videos/")
     with pytest.raises(InputError, match=r"unknown option source\.onyl, did you mean source\.only"):
         recipes.annotate_recipe("embedded", ["source.onyl=[test]"], source)
-    assert recipes.for_source(recipe, "videos/").source is None
+    assert recipes.with_source_defaults(recipe, "videos/").source is None
 
 
 def test_show_prints_the_options_of_a_named_dataset(capsys: pytest.CaptureFixture[str]) -> None:

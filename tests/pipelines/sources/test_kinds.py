@@ -196,7 +196,7 @@ def test_frame_folder_with_two_image_sequences_is_rejected(tmp_path: Path) -> No
         video.probe(str(tmp_path))
 
 
-class Site(BaseHTTPRequestHandler):
+class FlakyFileHandler(BaseHTTPRequestHandler):
     """Serves the files in `server.folder`, with range requests if `server.ranges` is set.
 
     `server.troubles` scripts the next responses: each is an HTTP status, or None to cut the response off halfway.
@@ -229,7 +229,7 @@ def site(
     """Starts a local web server for `tmp_path`, once with and once without support for range requests."""
     monkeypatch.setattr(buckets, "FIRST_WAIT_SECONDS", 0.001)
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    with ThreadingHTTPServer(("127.0.0.1", 0), Site) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), FlakyFileHandler) as server:
         server.folder = tmp_path
         server.ranges = request.param
         server.troubles = []

@@ -118,7 +118,7 @@ def test_source_in_a_bucket_can_be_a_folder_a_glob_or_a_list(bucket: str) -> Non
     assert [entry.uri for entry in sources.entries(f"{bucket}/in/list.txt")] == [f"{bucket}/in/b.mp4"]
 
 
-def _shards(out: Path, source: Path, limit: int | None = None) -> list[tuple[str, list[str]]]:
+def _manifest_batches(out: Path, source: Path, limit: int | None = None) -> list[tuple[str, list[str]]]:
     run = LabelingSetup(name="run", source=str(source), recipe={})
     listed = Manifest(str(out), run, lambda: sources.entries(str(source)), videos_per_shard=2, limit=limit)
     return [(batch.name, [Path(entry.uri).name for entry in batch.entries]) for batch in listed.batches()]
@@ -127,10 +127,10 @@ def _shards(out: Path, source: Path, limit: int | None = None) -> list[tuple[str
 def test_manifest_keeps_existing_batches_and_appends_new_videos(folder: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = [("run-000000", ["a.MOV", "b.mp4"]), ("run-000001", ["c.webm"])]
-    assert _shards(out, folder) == first
+    assert _manifest_batches(out, folder) == first
     (folder / "b.mp4").unlink()
     (folder / "aa.mp4").write_bytes(b"x")
-    assert _shards(out, folder) == [*first, ("run-000002", ["aa.mp4"])]
+    assert _manifest_batches(out, folder) == [*first, ("run-000002", ["aa.mp4"])]
 
 
 def test_videos_are_listed_again_if_the_manifest_could_not_be_written(
@@ -150,20 +150,23 @@ def test_videos_are_listed_again_if_the_manifest_could_not_be_written(
 
 def test_a_video_listed_twice_is_taken_once(folder: Path, tmp_path: Path) -> None:
     (folder / "list.txt").write_text("b.mp4\na.MOV\nb.mp4\n")
-    assert _shards(tmp_path / "out", folder / "list.txt") == [("run-000000", ["b.mp4", "a.MOV"])]
+    assert _manifest_batches(tmp_path / "out", folder / "list.txt") == [("run-000000", ["b.mp4", "a.MOV"])]
 
 
 def test_video_limit_includes_videos_already_in_the_manifest(folder: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    assert _shards(out, folder, limit=1) == [("run-000000", ["a.MOV"])]
-    assert _shards(out, folder, limit=2) == [("run-000000", ["a.MOV"]), ("run-000001", ["b.mp4"])]
+    assert _manifest_batches(out, folder, limit=1) == [("run-000000", ["a.MOV"])]
+    assert _manifest_batches(out, folder, limit=2) == [("run-000000", ["a.MOV"]), ("run-000001", ["b.mp4"])]
 
 
 def test_long_manifest_is_split_into_several_files(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(manifest, "FILE_VIDEOS", 2)
-    assert _shards(tmp_path / "out", folder) == [("run-000000", ["a.MOV", "b.mp4"]), ("run-000001", ["c.webm"])]
+    assert _manifest_batches(tmp_path / "out", folder) == [
+        ("run-000000", ["a.MOV", "b.mp4"]),
+        ("run-000001", ["c.webm"]),
+    ]
     assert len(list((tmp_path / "out" / "manifest").iterdir())) == 2
 
 

@@ -58,7 +58,7 @@ def test_bundled_model_generates_accurate_geometry_and_the_motion_that_the_promp
 def test_bundled_model_follows_a_camera_path():
     generate_clip = generate.generator(None)
     true = made_rooms.clip(rooms.HELD_OUT[1], **generate.size_of(None).model_dump(), path=0)
-    clip = generate_clip(true.rgb[0], true.caption, camera_control._request(true))
+    clip = generate_clip(true.rgb[0], true.caption, camera_control._make_camera_condition(true))
     last = true.cameras.world_from_cam[-1]
     rotation_error = camera_control._angle(camera_control.locate_last_camera(clip.rgb, true), last)
     assert rotation_error < 0.15 * camera_control._angle(np.eye(4), last)

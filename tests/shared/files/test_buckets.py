@@ -13,7 +13,7 @@ from worldreel.shared.files import buckets
 
 
 @contextmanager
-def store(monkeypatch, refuse, certificate=None):
+def mock_s3(monkeypatch, refuse, certificate=None):
     """Runs a local mock S3 server, and yields a function that creates a bucket in it.
 
     `refuse(environ)` sees each request, and may fail it by returning (status, error code, headers).
@@ -52,7 +52,7 @@ def test_s3_client_follows_region_redirects_for_each_bucket(monkeypatch, first):
             return "301 Moved Permanently", "PermanentRedirect", [("x-amz-bucket-region", region)]
         return None
 
-    with store(monkeypatch, redirect) as create:
+    with mock_s3(monkeypatch, redirect) as create:
         for bucket, region in ((f"videos-{first}", "eu-west-1"), (f"clips-{first}", "us-west-2")):
             create(bucket)
             files.write_whole(f"s3://{bucket}/a", b"1")
@@ -72,7 +72,7 @@ def test_virtual_addressing_style_reaches_an_s3_server_that_rejects_path_style(m
             environ[name] = f"/{bucket}{environ[name]}"
         return None if dot else ("403 Forbidden", "AccessDenied", [])
 
-    with store(monkeypatch, refuse_paths) as create:
+    with mock_s3(monkeypatch, refuse_paths) as create:
         create("hosted")
         with pytest.raises(StorageError, match="no permission"):
             files.write_whole("s3://hosted/a", b"1")
@@ -86,7 +86,7 @@ def test_virtual_addressing_style_reaches_an_s3_server_that_rejects_path_style(m
     ("status", "code"), [("400 Bad Request", "ExpiredToken"), ("403 Forbidden", "InvalidAccessKeyId")]
 )
 def test_expired_aws_key_is_reported_as_the_cause_of_the_error(monkeypatch, status, code):
-    with store(monkeypatch, lambda environ: (status, code, [])):
+    with mock_s3(monkeypatch, lambda environ: (status, code, [])):
         for request in (files.exists, files.read_bytes, files.sizes, lambda uri: files.write_whole(uri, b"")):
             with pytest.raises(StorageError, match="because the key in AWS_ACCESS_KEY_ID has expired"):
                 request("s3://bucket/a")
@@ -100,7 +100,7 @@ def test_prefix_limited_credentials_find_their_folder_and_denied_files_raise(mon
         is_secret = environ["PATH_INFO"].endswith("secret") and environ["REQUEST_METHOD"] != "PUT"
         return (is_secret or not is_inside) and ("403 Forbidden", "AccessDenied", [])
 
-    with store(monkeypatch, limit) as create:
+    with mock_s3(monkeypatch, limit) as create:
         create("limited")
         assert not files.exists("s3://limited/out")
         files.write_whole("s3://limited/out/secret", b"1")
@@ -114,7 +114,7 @@ def test_prefix_limited_credentials_find_their_folder_and_denied_files_raise(mon
 def test_aws_ca_bundle_makes_a_self_signed_certificate_trusted(monkeypatch, tmp_path):
     certificate = make_ssl_devcert(str(tmp_path / "store"), host="localhost")
     monkeypatch.setenv("AWS_CA_BUNDLE", certificate[0])
-    with store(monkeypatch, lambda environ: None, certificate) as create:
+    with mock_s3(monkeypatch, lambda environ: None, certificate) as create:
         create("private")
         assert files.is_folder("s3://private")
 
@@ -124,7 +124,7 @@ def test_large_s3_object_is_moved_without_a_server_side_copy(monkeypatch):
     monkeypatch.setattr(files.writing, "_MAX_COPY_BYTES", 100)
     monkeypatch.setattr(files.writing, "_SEND_BYTES", 100)
     denied = ("403 Forbidden", "AccessDenied", [])
-    with store(monkeypatch, lambda environ: "HTTP_X_AMZ_COPY_SOURCE" in environ and denied) as create:
+    with mock_s3(monkeypatch, lambda environ: "HTTP_X_AMZ_COPY_SOURCE" in environ and denied) as create:
         create("large")
         files.write_whole("s3://large/a", bytes(range(256)))
         files.move("s3://large/a", "s3://large/b")
@@ -135,7 +135,7 @@ def test_large_s3_object_is_moved_without_a_server_side_copy(monkeypatch):
 def test_failed_multipart_upload_leaves_no_object(monkeypatch):
     monkeypatch.setattr(files.writing, "_SEND_BYTES", 10 << 20)
     denied = ("403 Forbidden", "AccessDenied", [])
-    with store(monkeypatch, lambda environ: "partNumber=2" in environ["QUERY_STRING"] and denied) as create:
+    with mock_s3(monkeypatch, lambda environ: "partNumber=2" in environ["QUERY_STRING"] and denied) as create:
         create("parts")
         with pytest.raises(StorageError, match="no permission"):
             files.write_whole("s3://parts/a", bytes(21 << 20))
@@ -162,7 +162,7 @@ def test_s3_object_that_is_deleted_during_a_read_raises_not_found(monkeypatch, w
             gets.append(environ["PATH_INFO"])
         return ("404 Not Found", "NoSuchKey", []) if gets else None
 
-    with store(monkeypatch, vanish_at_first_get) as create:
+    with mock_s3(monkeypatch, vanish_at_first_get) as create:
         create(f"vanishing-{way}")
         files.write_whole(uri, b"1")
         with pytest.raises(NotFound):
@@ -177,7 +177,7 @@ def test_s3_read_is_retried_after_internal_server_errors(monkeypatch, way):
     def refuse_gets(environ):
         return refusals.pop() if refusals and environ["REQUEST_METHOD"] == "GET" else None
 
-    with store(monkeypatch, refuse_gets) as create:
+    with mock_s3(monkeypatch, refuse_gets) as create:
         create(f"busy-{way}")
         files.write_whole(uri, b"1")
         assert READERS[way](uri) == b"1"

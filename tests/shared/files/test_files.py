@@ -35,7 +35,7 @@ def root(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return str(tmp_path / "files") if request.param == "local" else (tmp_path / "files").as_uri()
 
 
-def plant(root: str, names: tuple[str, ...] = TREE) -> None:
+def write_tree(root: str, names: tuple[str, ...] = TREE) -> None:
     for name in names:
         files.write_whole(files.join(root, quote(name) if root.startswith("file:") else name), name.encode())
 
@@ -93,7 +93,7 @@ def test_reads_are_not_stale_after_a_file_is_replaced_or_removed(root: str) -> N
 
 
 def test_list_files_sorts_by_path_and_skips_hidden_files_and_other_suffixes(root: str) -> None:
-    plant(root, (*TREE, ".hidden.mp4", ".git/6.mp4"))
+    write_tree(root, (*TREE, ".hidden.mp4", ".git/6.mp4"))
 
     uris = list(files.list_files(root, (".mp4", ".mkv")))
 
@@ -124,7 +124,7 @@ def test_list_files_sorts_by_path_and_skips_hidden_files_and_other_suffixes(root
 )
 @pytest.mark.parametrize("root", ["local", "s3"], indirect=True)
 def test_list_files_expands_glob_patterns(root: str, pattern: str, expected: list[str]) -> None:
-    plant(root)
+    write_tree(root)
     assert list(files.list_files(files.join(root, pattern))) == [files.join(root, name) for name in expected]
 
 
@@ -138,7 +138,7 @@ def test_listing_follows_symlinks_but_not_loops(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("root", ["local", "s3"], indirect=True)
 def test_list_files_opens_folders_lazily(root: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    plant(root)
+    write_tree(root)
     opened: list[str] = []
     list_names = files.listing._list_names
     monkeypatch.setattr(files.listing, "_list_names", lambda folder: opened.append(folder) or list_names(folder))
@@ -300,7 +300,7 @@ def test_missing_file_raises_not_found_but_missing_bucket_or_unwritable_path_rai
             files.write_whole(files.join(root, "file", "below"), b"")
 
 
-class Moody(Handler):
+class FlakyS3(Handler):
     """A minimal S3 request handler with one object. It answers with the queued `failures` before it succeeds."""
 
     content = b"0123456789" * 1000
@@ -339,9 +339,9 @@ class Moody(Handler):
 
 
 @pytest.fixture
-def moody(monkeypatch: pytest.MonkeyPatch) -> Iterator[type[Moody]]:
+def moody(monkeypatch: pytest.MonkeyPatch) -> Iterator[type[FlakyS3]]:
     """Points the S3 client at a local server, and yields its handler class, in which tests queue failures."""
-    handler = type("Handler", (Moody,), {"failures": [], "requests": []})
+    handler = type("Handler", (FlakyS3,), {"failures": [], "requests": []})
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     for name, value in {
@@ -358,7 +358,7 @@ def moody(monkeypatch: pytest.MonkeyPatch) -> Iterator[type[Moody]]:
 
 
 @pytest.mark.parametrize("failure", [503, 500, "drop"])
-def test_transient_errors_are_retried(moody: type[Moody], failure: int | str) -> None:
+def test_transient_errors_are_retried(moody: type[FlakyS3], failure: int | str) -> None:
     moody.failures[:] = [failure] * 11
     assert files.read_range("s3://b/x", 5, 10) == moody.content[5:15]
     moody.failures[:] = [failure] * 11
@@ -366,7 +366,7 @@ def test_transient_errors_are_retried(moody: type[Moody], failure: int | str) ->
     assert sum(request.startswith("PUT") for request in moody.requests) == 12
 
 
-def test_sequential_s3_read_doubles_its_read_ahead_to_save_requests(moody: type[Moody]) -> None:
+def test_sequential_s3_read_doubles_its_read_ahead_to_save_requests(moody: type[FlakyS3]) -> None:
     moody.content = bytes(range(256)) * (40 << 12)
     with files.open_input("s3://b/x") as file:
         assert b"".join(iter(lambda: file.read(100_000), b"")) == moody.content
@@ -377,7 +377,7 @@ def test_sequential_s3_read_doubles_its_read_ahead_to_save_requests(moody: type[
 
 @pytest.mark.slow
 def test_busy_s3_server_is_retried_for_long_but_one_that_never_answered_fails_fast(
-    moody: type[Moody], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    moody: type[FlakyS3], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The waits are shortened, so that a second stands for an outage of minutes."""
     monkeypatch.setattr(buckets, "BRIEF_SECONDS", 0.1)
@@ -424,7 +424,7 @@ def test_a_removed_folder_leaves_nothing_behind(root: str) -> None:
 
 
 def test_retries_end_with_a_storage_error_if_the_server_stays_busy(
-    moody: type[Moody], monkeypatch: pytest.MonkeyPatch
+    moody: type[FlakyS3], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     moody.failures[:] = [503] * 1000
     monkeypatch.setattr(buckets, "patience_seconds", 0.3)
@@ -433,7 +433,7 @@ def test_retries_end_with_a_storage_error_if_the_server_stays_busy(
     assert "\n" not in str(error.value)
 
 
-def test_denied_s3_access_is_reported_without_retries(moody: type[Moody]) -> None:
+def test_denied_s3_access_is_reported_without_retries(moody: type[FlakyS3]) -> None:
     moody.failures[:] = [403] * 1000
     with pytest.raises(
         files.StorageError, match=r"^s3://b/y: no permission to write it \(check permissions or credentials\)$"

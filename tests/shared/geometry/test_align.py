@@ -11,7 +11,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import align
 
 
-def lists(n: int, seed: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
+def noisy_depths(n: int, seed: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
     """Returns depths, and references that lie near the line 2 d + 5 apart from 20 % of outliers."""
     rng = np.random.default_rng(seed)
     d = rng.uniform(1, 9, n)
@@ -28,7 +28,7 @@ def test_median_scale_is_the_median_ratio() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_lad_scale_is_the_best_of_all_ratios(seed: int) -> None:
-    d, g = lists(41, seed)
+    d, g = noisy_depths(41, seed)
     best = min((g / d).tolist(), key=lambda s: float((s * d - g).abs().sum()))
     assert align.lad_scale(d, g) == pytest.approx(best, rel=1e-12)
 
@@ -36,7 +36,7 @@ def test_lad_scale_is_the_best_of_all_ratios(seed: int) -> None:
 @pytest.mark.parametrize(("seed", "n"), [(0, 25), (1, 26), (2, 31), (3, 40)])
 def test_l1_scale_and_shift_fit_is_as_good_as_brute_force(seed: int, n: int) -> None:
     """An optimal least-absolute-deviation line passes through two of the points, so trying all pairs finds it."""
-    d, g = lists(n, seed)
+    d, g = noisy_depths(n, seed)
 
     def cost(s: float, t: float) -> float:
         return float((s * d + t - g).abs().sum())
@@ -49,7 +49,7 @@ def test_l1_scale_and_shift_fit_is_as_good_as_brute_force(seed: int, n: int) -> 
 
 
 def test_lad_scale_shift_finds_a_known_line() -> None:
-    d, _ = lists(1000)
+    d, _ = noisy_depths(1000)
     assert align.lad_scale_shift(d, 2 * d + 5) == pytest.approx((2, 5), rel=1e-6)
     assert align.lad_scale_shift(d, -0.3 * d + 5) == pytest.approx((-0.3, 5), rel=1e-6)
     assert align.lad_scale_shift(torch.full((9,), 4.0), torch.full((9,), 7.0)) == (1.0, 3.0)
@@ -63,7 +63,7 @@ def test_least_squares_scale_solves_the_normal_equation() -> None:
     assert align.least_squares_scale(torch.from_numpy(p), torch.from_numpy(g)) == pytest.approx(solution[0])
 
 
-def horn(source: np.ndarray, target: np.ndarray) -> np.ndarray:
+def horn_rotation(source: np.ndarray, target: np.ndarray) -> np.ndarray:
     """Finds the best rotation by Horn's quaternion method, as an independent check of Umeyama's."""
     s = (source - source.mean(0)).T @ (target - target.mean(0))
     n = np.empty((4, 4))
@@ -83,7 +83,7 @@ def test_sim3_and_se3_alignment_match_horns_quaternion_method(seed: int) -> None
 
     fit = align.sim3(torch.from_numpy(x), torch.from_numpy(y))
 
-    rotation = horn(x, y)
+    rotation = horn_rotation(x, y)
     centered_x = x - x.mean(0)
     centered_y = y - y.mean(0)
     scale = (centered_y * (centered_x @ rotation.T)).sum() / (centered_x**2).sum()

@@ -5,7 +5,7 @@ import pytest
 import torch
 from scipy.spatial.transform import Rotation
 
-from tests.shared.geometry.test_align import horn
+from tests.shared.geometry.test_align import horn_rotation
 from worldreel.shared.geometry import metrics
 
 
@@ -94,7 +94,7 @@ def test_ate_and_rpe_match_an_independent_implementation() -> None:
     scores = metrics.cameras(torch.from_numpy(predicted), torch.from_numpy(truth), scene_depth=5.0)
 
     x, y = predicted[:, :3, 3], truth[:, :3, 3]
-    rotation = horn(x, y)
+    rotation = horn_rotation(x, y)
     cx = x - x.mean(0)
     cy = y - y.mean(0)
     scale = (cy * (cx @ rotation.T)).sum() / (cx**2).sum()

@@ -33,7 +33,7 @@ DENSE_FORMATS = ["vipe", "megasam", "depth_anything_3", "worldreel"]
 TEXT_FORMATS = ["realestate10k", "tum"]
 
 
-def write(label_format: str, folder: Path, poses=POSES, depth=DEPTH) -> Path:
+def write_labels(label_format: str, folder: Path, poses=POSES, depth=DEPTH) -> Path:
     """Writes the test's cameras, and depth where the format has it, and returns the path of the pose file."""
     match label_format:
         case "vipe":
@@ -67,7 +67,7 @@ def replace_members(path: Path, new_members: dict[str, bytes]) -> None:
 
 @pytest.mark.parametrize("label_format", DENSE_FORMATS + TEXT_FORMATS)
 def test_every_format_gives_camera_to_world_poses_whatever_the_file_is_called(tmp_path, label_format):
-    labels = open_labels(write(label_format, tmp_path).rename(tmp_path / "cameras.dat"))
+    labels = open_labels(write_labels(label_format, tmp_path).rename(tmp_path / "cameras.dat"))
 
     assert labels.format == label_format
     assert_allclose(labels.poses_at(ALL), POSES, atol=1e-6)
@@ -75,24 +75,24 @@ def test_every_format_gives_camera_to_world_poses_whatever_the_file_is_called(tm
 
 @pytest.mark.parametrize("label_format", [*DENSE_FORMATS, "realestate10k"])
 def test_intrinsics_follow_the_resolution_of_the_video(tmp_path, label_format):
-    labels = open_labels(write(label_format, tmp_path))
+    labels = open_labels(write_labels(label_format, tmp_path))
     assert_allclose(labels.intrinsics_at([2], (3 * HEIGHT, 3 * WIDTH)), [3 * INTRINSICS])
 
 
 @pytest.mark.parametrize("label_format", TEXT_FORMATS)
 def test_times_are_in_seconds(tmp_path, label_format):
-    assert_allclose(open_labels(write(label_format, tmp_path)).seconds, SECONDS, atol=1e-6)
+    assert_allclose(open_labels(write_labels(label_format, tmp_path)).seconds, SECONDS, atol=1e-6)
 
 
 @pytest.mark.parametrize("label_format", DENSE_FORMATS)
 def test_depth_of_some_frames_keeps_its_values(tmp_path, label_format):
-    depth = open_labels(write(label_format, tmp_path)).read_depth([4, 1, 1], fit=lambda z: z[::2])
+    depth = open_labels(write_labels(label_format, tmp_path)).read_depth([4, 1, 1], fit=lambda z: z[::2])
     assert_array_equal(depth, DEPTH[[4, 1, 1], ::2])
 
 
 @pytest.mark.parametrize("label_format", DENSE_FORMATS)
 def test_depth_can_be_left_out(tmp_path, label_format):
-    assert not open_labels(write(label_format, tmp_path), with_depth=False).has_depth
+    assert not open_labels(write_labels(label_format, tmp_path), with_depth=False).has_depth
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_imported_depth_is_zero_where_it_is_invalid_or_at_the_tools_clamp_limit(
     depth = DEPTH.copy()
     depth[0, 0, :6] = 100, 1000, 0, -1, np.nan, np.inf
 
-    labels = open_labels(write(label_format, tmp_path, depth=depth))
+    labels = open_labels(write_labels(label_format, tmp_path, depth=depth))
 
     assert labels.read_depth([0])[0, 0, :6].tolist() == [*expected, 0, 0, 0, 0]
 
@@ -126,7 +126,7 @@ def test_depth_anything_stretches_its_images_over_the_whole_video(tmp_path):
 @pytest.mark.parametrize("label_format", DENSE_FORMATS)
 def test_a_rotated_video_is_refused(tmp_path, label_format):
     with pytest.raises(InputError, match="another aspect ratio"):
-        open_labels(write(label_format, tmp_path)).window((WIDTH, HEIGHT))
+        open_labels(write_labels(label_format, tmp_path)).window((WIDTH, HEIGHT))
 
 
 @pytest.mark.parametrize("depth", [None, DEPTH[:, ::2, ::2]], ids=["no depth", "shrunk depth"])
@@ -135,7 +135,7 @@ def test_the_principal_point_gives_the_image_size_if_the_depth_does_not(tmp_path
 
 
 def test_vipe_masks_become_named_instances_and_sky(tmp_path):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     (tmp_path / "mask/a.txt").write_bytes("\ufeff3: sky\r\n# checked\r\n\r\n7\tRed car\r\n".encode())
 
     instances = open_labels(path).read_instances(ALL)
@@ -174,7 +174,7 @@ def test_vipe_panoramas_are_refused(tmp_path, has_model_file):
 
 
 def test_one_unreadable_vipe_depth_map_warns_and_reads_as_zeros(tmp_path):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     replace_members(tmp_path / "depth/a.zip", {"00000.exr": b""})
 
     with pytest.warns(UnreadInput, match=r"00000\.exr"):
@@ -185,7 +185,7 @@ def test_one_unreadable_vipe_depth_map_warns_and_reads_as_zeros(tmp_path):
 
 
 def test_many_unreadable_depth_maps_are_refused(tmp_path):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     truncated = writers.encode_exr(DEPTH[0])[:-200]
     replace_members(tmp_path / "depth/a.zip", {"00002.exr": truncated, "00003.exr": truncated})
 
@@ -194,7 +194,7 @@ def test_many_unreadable_depth_maps_are_refused(tmp_path):
 
 
 def test_a_broken_symlink_to_vipe_depth_is_an_error(tmp_path):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     (tmp_path / "depth/a.zip").unlink()
     (tmp_path / "depth/a.zip").symlink_to(tmp_path / "unmounted.zip")
 
@@ -203,7 +203,7 @@ def test_a_broken_symlink_to_vipe_depth_is_an_error(tmp_path):
 
 
 def test_all_files_of_a_vipe_result_belong_to_its_pose_file(tmp_path):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     assert set(label_files.files_of(str(path))) == {str(file) for file in tmp_path.glob("*/*")}
 
 
@@ -237,7 +237,7 @@ def test_an_npz_without_cameras_is_refused(tmp_path, name, cause):
 def test_poses_that_are_not_rigid_are_refused(tmp_path, label_format, factor, cause):
     poses = POSES.copy()
     poses[3, :3, 0] *= factor
-    path = write(label_format, tmp_path, poses)
+    path = write_labels(label_format, tmp_path, poses)
 
     with pytest.raises(InputError, match=f"{path.name}: .*{cause}"):
         open_labels(path)
@@ -262,7 +262,7 @@ def test_npz_array_whose_header_claims_a_huge_shape_is_rejected(tmp_path):
     header = io.BytesIO()
     shape = (COUNT, 900_000, 900_000)
     np.lib.format.write_array_header_1_0(header, {"descr": "<f4", "fortran_order": False, "shape": shape})
-    path = write("megasam", tmp_path)
+    path = write_labels("megasam", tmp_path)
     replace_members(path, {"cam_c2w.npy": header.getvalue()})
 
     with pytest.raises(InputError, match=r"`cam_c2w` announces the shape \(6, 900000, 900000\), but holds 0 bytes"):
@@ -271,7 +271,7 @@ def test_npz_array_whose_header_claims_a_huge_shape_is_rejected(tmp_path):
 
 @pytest.mark.parametrize("frame", [0, 4])
 def test_exr_depth_map_whose_header_claims_a_huge_size_is_rejected(tmp_path, frame):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     window = struct.pack("<4i", 0, 0, WIDTH - 1, HEIGHT - 1)
     image = writers.encode_exr(DEPTH[0]).replace(window, struct.pack("<4i", 0, 0, 89_999, 89_999))
     replace_members(tmp_path / "depth/a.zip", {f"{frame:05d}.exr": image})
@@ -282,7 +282,7 @@ def test_exr_depth_map_whose_header_claims_a_huge_size_is_rejected(tmp_path, fra
 
 @pytest.mark.parametrize("frame", [0, 4])
 def test_png_mask_whose_header_claims_a_huge_size_is_rejected(tmp_path, frame):
-    path = write("vipe", tmp_path)
+    path = write_labels("vipe", tmp_path)
     image = writers.encode_png(MASKS[0]).replace(struct.pack(">2I", WIDTH, HEIGHT), struct.pack(">2I", 30_000, 30_000))
     replace_members(tmp_path / "mask/a.zip", {f"{frame:05d}.png": image})
 
@@ -297,7 +297,7 @@ def test_pickled_arrays_are_refused(tmp_path):
 
 @pytest.mark.parametrize("label_format", DENSE_FORMATS)
 def test_label_file_with_a_flipped_bit_is_rejected_or_reads_correctly(tmp_path, label_format):
-    path = write(label_format, tmp_path)
+    path = write_labels(label_format, tmp_path)
     damaged_path = tmp_path / "depth/a.zip" if label_format == "vipe" else path
     original = damaged_path.read_bytes()
     random = np.random.default_rng(1)
@@ -338,7 +338,7 @@ TEXT_VARIANTS = {
 @pytest.mark.parametrize("label_format", TEXT_FORMATS)
 @pytest.mark.parametrize("variant", TEXT_VARIANTS)
 def test_pose_text_parser_accepts_other_delimiters_line_endings_and_headers(tmp_path, label_format, variant):
-    path = write(label_format, tmp_path)
+    path = write_labels(label_format, tmp_path)
     text = TEXT_VARIANTS[variant](path.read_text())
     path.write_bytes(text.encode())
 
@@ -365,7 +365,7 @@ def test_captions_with_numbers_are_not_mistaken_for_poses(text):
 @pytest.mark.parametrize("label_format", ["vipe", "megasam"])
 def test_only_the_depth_of_one_clip_is_fetched_from_a_bucket(tmp_path, bucket, monkeypatch, label_format):
     depth = np.random.default_rng(0).uniform(1, 9, (100, 120, 200)).astype(np.float16)
-    path = write(label_format, tmp_path, np.tile(np.eye(4), (100, 1, 1)), depth)
+    path = write_labels(label_format, tmp_path, np.tile(np.eye(4), (100, 1, 1)), depth)
     for file in tmp_path.rglob("a*.*"):
         files.write_whole(f"{bucket}/{file.relative_to(tmp_path)}", file.read_bytes())
     fetched_parts = []

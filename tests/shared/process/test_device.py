@@ -51,7 +51,7 @@ def test_unusable_gpu_stops_large_jobs_with_the_reason_and_small_jobs_fall_back_
     with pytest.raises(InputError, match=said):
         device.announce(is_large=True)
     with pytest.raises(InputError, match=said):
-        preflight.check_device(recipes.annotate_recipe("open", recipes.without_gpu("open")))
+        preflight.check_device(recipes.annotate_recipe("open", recipes.cpu_fallback_overrides("open")))
     assert device.announce(is_large=False).type == "cpu"
     assert capsys.readouterr().err.startswith("Device: CPU, because torch")
 

@@ -20,7 +20,7 @@ RANDOM = np.random.default_rng(0)
 SHAPES = [(3, 17, 23), (1, 1, 1), (2, 1, 9), (2, 9, 1), (0, 4, 5), (5, 8, 8)]
 
 
-def depths(shape: tuple[int, int, int]) -> dict[str, np.ndarray]:
+def extreme_depth_maps(shape: tuple[int, int, int]) -> dict[str, np.ndarray]:
     random = RANDOM.random(shape)
     return {
         "random": np.exp(60 * random - 30),
@@ -36,7 +36,7 @@ def depths(shape: tuple[int, int, int]) -> dict[str, np.ndarray]:
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_depth_codec_bounds_the_relative_error_and_preserves_invalid_pixels(shape: tuple[int, int, int]) -> None:
-    for name, z in depths(shape).items():
+    for name, z in extreme_depth_maps(shape).items():
         z = z.astype(np.float32)
         decoded = codecs.decode_depth(codecs.encode_depth(z))
         assert ((decoded > 0) == (z > 0)).all(), name
@@ -61,7 +61,7 @@ def test_fine_depth_quantization_is_more_precise_for_a_narrower_depth_range() ->
 
 
 def test_fine_and_default_depth_quantization_agree_on_extreme_values() -> None:
-    for name, z in depths((3, 17, 23)).items():
+    for name, z in extreme_depth_maps((3, 17, 23)).items():
         coarse, fine = (
             codecs.decode_depth(codecs.encode_depth(z.astype(np.float32), fine=fine)) for fine in (False, True)
         )
@@ -268,7 +268,7 @@ def test_decoders_raise_only_value_errors_on_flipped_bits(seed: int) -> None:
             decode(bytes(damaged))
 
 
-def textured(frames: int, height: int, width: int) -> np.ndarray:
+def textured_frames(frames: int, height: int, width: int) -> np.ndarray:
     """A smooth, moving, colored scene, as natural frames are: 4:2:0 keeps little of colored noise."""
     t, y, x = np.meshgrid(np.arange(frames), np.arange(height), np.arange(width), indexing="ij")
     gray = 128 + 60 * np.sin((x + 2 * t) / 9) * np.cos(y / 7)
@@ -291,7 +291,7 @@ def test_video_codec_preserves_uniform_gray_levels(size: tuple[int, int]) -> Non
 @pytest.mark.parametrize("size", [(96, 128), (95, 127), (96, 127), (2, 2), (1, 1), (17, 3)])
 @pytest.mark.parametrize("frames", [1, 2, 25])
 def test_video_codec_round_trip_has_high_psnr_and_is_lossless_at_crf_0(size: tuple[int, int], frames: int) -> None:
-    rgb = textured(frames, *size)
+    rgb = textured_frames(frames, *size)
     decoded = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
     assert decoded.shape == rgb.shape
     assert psnr(decoded, rgb) > 38
@@ -300,14 +300,14 @@ def test_video_codec_round_trip_has_high_psnr_and_is_lossless_at_crf_0(size: tup
 
 @pytest.mark.parametrize("fps", [8.0, 24000 / 1001, 29.97, 12.5, 1.0, 60.0])
 def test_encoded_video_has_the_expected_frame_rate_pixel_format_and_key_frames(fps: float) -> None:
-    with av.open(io.BytesIO(codecs.encode_rgb(textured(26, 32, 48), fps))) as container:
+    with av.open(io.BytesIO(codecs.encode_rgb(textured_frames(26, 32, 48), fps))) as container:
         stream = container.streams.video[0]
         assert float(stream.average_rate or 0) == pytest.approx(fps, abs=1e-3)
         assert stream.codec_context.pix_fmt == "yuv420p"
         assert float(stream.duration * stream.time_base) == pytest.approx(26 / fps, rel=1e-3)
         keys = [n for n, frame in enumerate(container.decode(stream)) if frame.key_frame]
     assert {0, 12, 24} <= set(keys)
-    with av.open(io.BytesIO(codecs.encode_rgb(textured(2, 31, 48), fps))) as container:
+    with av.open(io.BytesIO(codecs.encode_rgb(textured_frames(2, 31, 48), fps))) as container:
         assert container.streams.video[0].codec_context.pix_fmt == "yuv444p"
 
 
@@ -315,7 +315,7 @@ def test_encoded_video_has_the_expected_frame_rate_pixel_format_and_key_frames(f
 def test_opencv_decodes_the_encoded_video_to_nearly_the_same_frames(
     size: tuple[int, int], crf: int, tmp_path: Path
 ) -> None:
-    rgb = textured(30, *size)
+    rgb = textured_frames(30, *size)
     mp4 = codecs.encode_rgb(rgb, 8.0, crf)
     (tmp_path / "x.mp4").write_bytes(mp4)
 

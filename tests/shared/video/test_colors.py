@@ -22,7 +22,7 @@ STORED = {
 """RED as Y'CbCr of 10 bits, calculated with zimg (white is 203 nits), and the numbers of primaries, curve and matrix."""
 
 
-def write(
+def write_solid_video(
     path: Path,
     signal: Sequence[int],
     tags: tuple[int, int, int] = (2, 2, 2),
@@ -53,7 +53,7 @@ def write(
     return str(path)
 
 
-def seen(uri: str) -> list[list[int]]:
+def decode_colors(uri: str) -> list[list[int]]:
     """Returns a video's median RGB from a full decode, from seeks before and after a scan, and from a thumbnail."""
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     probed = video.probe(uri, decoder="decord")
@@ -66,7 +66,7 @@ def seen(uri: str) -> list[list[int]]:
 
 @pytest.mark.parametrize("kind", STORED)
 def test_sdr_hdr_and_wide_gamut_videos_decode_to_the_same_rgb(kind: str, tmp_path: Path) -> None:
-    *exact, thumbnail_color = seen(write(tmp_path / "x.mp4", *STORED[kind]))
+    *exact, thumbnail_color = decode_colors(write_solid_video(tmp_path / "x.mp4", *STORED[kind]))
     assert exact == exact[:1] * 3
     assert np.abs(np.array(exact[0]) - RED).max() <= 2
     assert np.abs(np.array(thumbnail_color) - RED).max() <= 16  # thumbnails treat BT.709 as BT.601
@@ -75,7 +75,7 @@ def test_sdr_hdr_and_wide_gamut_videos_decode_to_the_same_rgb(kind: str, tmp_pat
 def test_container_color_tags_are_used_if_the_frames_have_none(tmp_path: Path) -> None:
     """Many editors write HEVC and ProRes files like this."""
     signal, tags = STORED["HLG"]
-    bare = write(tmp_path / "bare.mp4", signal, codec="libx265")
+    bare = write_solid_video(tmp_path / "bare.mp4", signal, codec="libx265")
     with av.open(bare) as source, av.open(str(tmp_path / "x.mkv"), "w") as out:
         stream: Any = out.add_stream_from_template(source.streams.video[0])
         context = stream.codec_context
@@ -85,25 +85,25 @@ def test_container_color_tags_are_used_if_the_frames_have_none(tmp_path: Path) -
                 packet.stream = stream
                 out.mux(packet)
 
-    assert np.abs(np.array(seen(str(tmp_path / "x.mkv"))[:3]) - RED).max() <= 2
-    assert np.abs(np.array(seen(bare)[:3]) - RED).max() > 20
+    assert np.abs(np.array(decode_colors(str(tmp_path / "x.mkv"))[:3]) - RED).max() <= 2
+    assert np.abs(np.array(decode_colors(bare)[:3]) - RED).max() > 20
 
 
 @pytest.mark.parametrize(("size", "signal"), [((576, 720), (92, 104, 198)), ((720, 1280), (80, 112, 198))])
 def test_untagged_video_is_decoded_as_bt601_in_sd_and_bt709_in_hd(
     size: tuple[int, int], signal: tuple[int, int, int], tmp_path: Path
 ) -> None:
-    colors = seen(write(tmp_path / "x.mp4", signal, size=size, pixel_format="yuv420p"))
+    colors = decode_colors(write_solid_video(tmp_path / "x.mp4", signal, size=size, pixel_format="yuv420p"))
     assert np.abs(np.array(colors[:3]) - RED).max() <= 2
 
 
 @pytest.mark.parametrize(("codec", "pixel_format"), [("libx265", "gray"), ("ffv1", "gray"), ("ffv1", "gray10le")])
 def test_gray_video_is_decoded_as_limited_range(codec: str, pixel_format: str, tmp_path: Path) -> None:
     signal = 16 + 219 * 100 / 255
-    uri = write(
+    uri = write_solid_video(
         tmp_path / "x.mkv", [round(signal * (4 if "10" in pixel_format else 1))], codec=codec, pixel_format=pixel_format
     )
-    assert np.abs(np.array(seen(uri)) - 100).max() <= 1
+    assert np.abs(np.array(decode_colors(uri)) - 100).max() <= 1
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ def test_unsupported_color_format_is_rejected_with_its_name(
     tags: Any, how: dict[str, Any], name: str, tmp_path: Path
 ) -> None:
     with pytest.raises(InputError, match=f"colors are stored as {name}"):
-        video.probe(write(tmp_path / "x.mp4", (400, 512, 512), tags, **how))
+        video.probe(write_solid_video(tmp_path / "x.mp4", (400, 512, 512), tags, **how))
 
 
 @pytest.mark.parametrize("is_flagged", [True, False])

@@ -70,7 +70,7 @@ def whole_decode(path: Path) -> np.ndarray:
         return np.stack([frame.to_ndarray(format="rgb24") for frame in container.decode(video=0)])
 
 
-def shown(rgb: np.ndarray) -> int:
+def identify_frame(rgb: np.ndarray) -> int:
     """Returns the number of a test frame, which is encoded in the color of a patch."""
     height, width = rgb.shape[:2]
     color = rgb[height // 4 + 4 : height // 2 - 4, width // 4 + 4 : width // 2 - 4].mean((0, 1))
@@ -82,7 +82,7 @@ def test_seeking_gives_the_same_pixels_as_a_full_decode_in_every_format(kind: st
     path = write(kind)
     truth = whole_decode(path)
     assert len(truth) == COUNT
-    assert [shown(rgb) for rgb in truth] == list(range(COUNT)), "the file does not show what was written"
+    assert [identify_frame(rgb) for rgb in truth] == list(range(COUNT)), "the file does not show what was written"
 
     probed = video.probe(str(path))
     probed = video.scan(probed, lambda _: None)
@@ -178,8 +178,8 @@ def test_frames_outside_an_mp4_edit_list_are_skipped(write: Write) -> None:
     videos.edit(path, skip_seconds=1.0, show_seconds=1.5)
     probed = video.scan(video.probe(str(path)), lambda _: None)
     assert (probed.num_frames, probed.unused, probed.sequential) == (36, "", False)
-    assert [shown(rgb) for rgb in video.read(probed, np.arange(36))] == list(range(24, 60))
-    assert shown(video.read(probed, np.array([17]))[0]) == 41
+    assert [identify_frame(rgb) for rgb in video.read(probed, np.arange(36))] == list(range(24, 60))
+    assert identify_frame(video.read(probed, np.array([17]))[0]) == 41
 
 
 def test_probe_reports_the_pixel_aspect_ratio(write: Write) -> None:
@@ -251,12 +251,12 @@ def test_open_gop_video_trimmed_by_stream_copy_is_not_reported_as_damaged(write:
                 out.mux(packet)
 
     probed = video.scan(video.probe(str(trimmed)), lambda _: None)
-    numbers = [shown(rgb) for _, rgb in video.frames(probed)]
+    numbers = [identify_frame(rgb) for _, rgb in video.frames(probed)]
 
     assert probed.unused == ""
     assert len(numbers) >= 40
     assert numbers == list(range(COUNT - len(numbers), COUNT))
-    assert [shown(rgb) for rgb in video.read(probed, np.arange(30, 35))] == numbers[30:35]
+    assert [identify_frame(rgb) for rgb in video.read(probed, np.arange(30, 35))] == numbers[30:35]
 
 
 def test_reading_a_damaged_video_raises_rather_than_returning_wrong_pixels(write: Write) -> None:

@@ -26,7 +26,7 @@ def clip(dataset: Dataset, root: Path, fps: float, scene: Scene | None = None, *
     """Imports the only clip of a dataset's only scene, and asserts that it passes the importer's consistency checks."""
     scene = scene or only_scene(dataset, root)
     config = cut(fps, **size)
-    (span,) = importing.spans(scene, config, selfcheck.check(scene))
+    (span,) = importing.cut_scene(scene, config, selfcheck.check_scene(scene))
     assert span.reason == ""
     return importing.load(scene, span, config, dataset.kind)
 

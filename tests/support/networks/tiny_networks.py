@@ -53,7 +53,7 @@ def shrink(monkeypatch):
 
 def shrink_ours(monkeypatch):
     """Patches the labeling networks to tiny sizes, except those from transformers, which take seconds to import."""
-    monkeypatch.setattr(geometry_crafter, "_build", lambda name: GEOMETRY_CRAFTER[name]())
+    monkeypatch.setattr(geometry_crafter, "_build_network", lambda name: GEOMETRY_CRAFTER[name]())
     monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     monkeypatch.setattr(moge2, "LEVELS", (32,) * 4)
     for variant, backbone in moge2.BACKBONES.items():

@@ -17,7 +17,7 @@ class TrueMasks:
         self._known = {rgb.tobytes(): ids for rgb, ids in zip(clip.rgb, clip.motion.instances)}
         self._classes = classes or {}
 
-    def __call__(self, rgb: np.ndarray) -> segmenter.Ask:
+    def __call__(self, rgb: np.ndarray) -> segmenter.PredictMasks:
         def ask(k: int, prompts: np.ndarray) -> segmenter.Masks:
             ids = self._known[rgb[k].tobytes()]
             self.asked += 1

@@ -38,7 +38,7 @@ def snapshot(run):
 
 
 def saved_steps(run):
-    return [int(path.name) for path in checkpoints.committed(run / "checkpoints")]
+    return [int(path.name) for path in checkpoints.list_committed(run / "checkpoints")]
 
 
 def events(run, kind):

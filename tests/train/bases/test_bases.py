@@ -121,7 +121,7 @@ def test_camera_conditioning_starts_as_a_no_op_is_trainable_and_survives_saving(
     steered = world_model.build(_config(folder, conditions=conditions, lora_rank=lora_rank))
     batch = sample.collate([targets.from_clip(scene.tiny("orbit"), 9, *SIZE)])
     noise = Noise(seed=0, positions=(0,))
-    inputs = conditioning.Inputs(first=sample.unit(batch.rgb[:, 0]), prompts=["a red ball"])
+    inputs = conditioning.Inputs(first=sample.normalize_rgb(batch.rgb[:, 0]), prompts=["a red ball"])
     with_path = replace(inputs, values={"camera": Camera().from_batch(batch)})
 
     def predict(models, model_inputs):
@@ -152,7 +152,7 @@ def test_camera_conditioning_starts_as_a_no_op_is_trainable_and_survives_saving(
         assert torch.allclose(predict(world_model.build(_config(tmp_path)), inputs), before, atol=1e-4)
 
 
-def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
+def _generate_with_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
     """Generates a video from a saved model with diffusers alone, while our top-level packages cannot be imported."""
     packages = ("worldreel", "annotate", "curate", "pipelines", "shared", "train")
     with pytest.MonkeyPatch.context() as patch:
@@ -204,7 +204,7 @@ def test_each_base_model_trains_publishes_and_generates_the_same_video_in_diffus
         with torch.no_grad():
             z0 = denoise(trained, rgb, "a red ball", frames, Sampler(steps=4, seed=5))
         noise = Noise(seed=5, positions=(0,)).normal("start", tuple(z0.shape[1:]), rgb)
-        output = _by_plain_diffusers(tmp_path / "model", ((rgb + 1) * 127.5).round().byte().numpy(), noise, frames)
+        output = _generate_with_diffusers(tmp_path / "model", ((rgb + 1) * 127.5).round().byte().numpy(), noise, frames)
         for name, half in zip(("frames", "geometry"), z0.split(trained.base.channels, dim=2)):
             ours = (latents.decode(trained.vae, half) / 2 + 0.5).clamp(0, 1).movedim(-1, 2)
             assert (getattr(output, name) - ours).abs().mean() < 1e-4
@@ -226,7 +226,7 @@ def test_camera_conditioned_model_without_a_path_generates_the_same_video_in_dif
     with torch.no_grad():
         z0 = denoise(steered, rgb, "a red ball", 9, Sampler(steps=4, seed=5))
     noise = Noise(seed=5, positions=(0,)).normal("start", tuple(z0.shape[1:]), rgb)
-    output = _by_plain_diffusers(tmp_path, ((rgb + 1) * 127.5).round().byte().numpy(), noise, 9)
+    output = _generate_with_diffusers(tmp_path, ((rgb + 1) * 127.5).round().byte().numpy(), noise, 9)
 
     ours = latents.decode(steered.vae, z0[:, :, : steered.base.channels]) / 2 + 0.5
     assert (output.frames - ours.clamp(0, 1).movedim(-1, 2)).abs().mean() < 1e-4
@@ -296,7 +296,7 @@ def test_wan_preprocesses_the_first_frame_like_clip_image_processor(options):
     encoder.register_forward_pre_hook(lambda _, inputs: encoder_inputs.append(inputs[0]))
     extra_parts = {"image_encoder": encoder, "image_processor": processor}
 
-    bases.Wan().context(torch.zeros(1, 4, 32), extra_parts, sample.unit(torch.tensor(rgb))[None])
+    bases.Wan().context(torch.zeros(1, 4, 32), extra_parts, sample.normalize_rgb(torch.tensor(rgb))[None])
 
     expected = processor(Image.fromarray(rgb), return_tensors="pt")["pixel_values"]
     assert (encoder_inputs[0] - expected).abs().mean() < 0.01

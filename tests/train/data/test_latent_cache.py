@@ -38,12 +38,12 @@ def decoded(monkeypatch):
     names = []
     decode_rgb = codecs.decode_rgb
     monkeypatch.setattr(codecs, "decode_rgb", lambda *a: names.append("rgb") or decode_rgb(*a))
-    pairs = {name: (pair[0], _noted(names, name, pair[1])) for name, pair in members._COMPACT.items()}
+    pairs = {name: (pair[0], _record_calls(names, name, pair[1])) for name, pair in members._COMPACT.items()}
     monkeypatch.setattr(members, "_COMPACT", pairs)
     return names
 
 
-def _noted(names, name, decode):
+def _record_calls(names, name, decode):
     return lambda *args: names.append(name) or decode(*args)
 
 
@@ -56,14 +56,14 @@ def ranges(monkeypatch):
     return reads
 
 
-def records(run):
+def read_losses_and_gradient_norms(run):
     return [{k: v for k, v in r.items() if k.startswith(("loss", "grad"))} for r in read(run / "metrics.jsonl")]
 
 
 def train(root, run, cache="", **changes):
     recipe = ranks.recipe(latent_cache=str(cache), **changes)
     assert loop.train(recipe, str(root), str(run)).finished
-    return records(run)
+    return read_losses_and_gradient_norms(run)
 
 
 @pytest.mark.slow
@@ -120,7 +120,7 @@ def samples(root, stage, cache, **config):
     return reader.Samples(stream, str(root), [stage], config, first_step=0, last_step=1, micro_batch=1, latents=cache)
 
 
-def kept(folder, root, gates="") -> LatentCache:
+def fill_cache(folder, root, gates="") -> LatentCache:
     """Returns a latent cache that holds the latents of the first training sample."""
     models = examples.built()
     cache = LatentCache(folder=folder, identity=latent_cache.identity(models.vae, "options", gates))
@@ -143,7 +143,7 @@ def kept(folder, root, gates="") -> LatentCache:
 )  # fmt: skip
 def test_loader_reads_only_metadata_and_loss_targets_if_latents_are_cached(root, tmp_path, ranges, stage, more):
     """`more` lists the tar members that the stage's losses need. The generator stage needs none."""
-    cache = kept(tmp_path, root)
+    cache = fill_cache(tmp_path, root)
     dataset = samples(root, stage, cache)
     ranges.clear()
 
@@ -160,7 +160,7 @@ def test_loader_reads_only_metadata_and_loss_targets_if_latents_are_cached(root,
 
 def test_cached_sample_has_the_same_first_frame_and_labels_as_an_uncached_one(root, tmp_path):
     uncached = samples(root, Joint(), None)[0].batch
-    cached = samples(root, Joint(), kept(tmp_path, root))[0].batch
+    cached = samples(root, Joint(), fill_cache(tmp_path, root))[0].batch
 
     assert torch.equal(cached.rgb[:, 0], uncached.rgb[:, 0])
     for name in ("has_depth", "has_flow", "has_cameras", "weight", "points", "key_depth", "dynamic", "scene_flow"):
@@ -186,7 +186,7 @@ def test_cache_identity_depends_on_vae_weights_precision_options_and_pixel_filte
 
     identities = {
         latent_cache.identity(vae, config, repr(pixel_filter))
-        for vae in (models.vae, _changed(models.vae), _half(models.vae))
+        for vae in (models.vae, _perturb_one_weight(models.vae), _to_bfloat16(models.vae))
         for config in ("a", "b")
         for pixel_filter in (PixelFilter(), PixelFilter(edge_px=2.0))
     }
@@ -194,11 +194,11 @@ def test_cache_identity_depends_on_vae_weights_precision_options_and_pixel_filte
     assert len(identities) == 12
 
 
-def _half(vae):
+def _to_bfloat16(vae):
     return deepcopy(vae).bfloat16()
 
 
-def _changed(vae):
+def _perturb_one_weight(vae):
     other = deepcopy(vae)
     with torch.no_grad():
         next(other.parameters()).view(-1)[0] += 1e-3
@@ -208,7 +208,7 @@ def _changed(vae):
 @pytest.mark.slow
 def test_bfloat16_latents_round_trip_through_the_cache_exactly(tmp_path):
     batch = examples.batch("orbit", "lateral")
-    vae = _half(examples.built().vae)
+    vae = _to_bfloat16(examples.built().vae)
     encoded = encode_batch(vae, batch, examples.built().config.latent)
     assert encoded.rgb_mean.dtype == torch.bfloat16
 
@@ -258,7 +258,7 @@ def test_training_continues_with_a_warning_if_the_latent_cache_is_unwritable(roo
 
 
 def test_sample_with_cached_latents_but_corrupt_depth_gets_zero_loss(root, tmp_path):
-    cache = kept(tmp_path / "cache", root)
+    cache = fill_cache(tmp_path / "cache", root)
     copy = tmp_path / "copy"
     shutil.copytree(root, copy)
     dataset = samples(copy, Decoder(), cache)

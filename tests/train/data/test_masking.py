@@ -68,7 +68,7 @@ def _models() -> world_model.Models:
     return models
 
 
-def _write(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | None = None) -> str:
+def _write_dataset(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | None = None) -> str:
     """Writes a dataset of one clip. Its selection lists the clip once for each of `rows`, which override columns."""
     members = shards.encode(clip, shards.Store(codec="plain"))
     shards.write_shard(root / "shards", "a", [(clip.id, members, shards.index_row(clip, dataset="a", work_key="a"))])
@@ -81,7 +81,7 @@ def _write(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | N
     return str(root)
 
 
-def _partial(*excluded: str) -> dict:
+def _partly_usable_row(*excluded: str) -> dict:
     trusted = [label for label in LABELS if label not in excluded]
     return {"keep": False, "weight": 0.0, "partial_weight": 0.5, "trusted": trusted}
 
@@ -136,13 +136,15 @@ def test_corrupting_a_label_that_curate_excluded_changes_no_gradient(label, tmp_
     pixels = PixelFilter(residual_px=5)
 
     def batches(name: str, row: dict) -> list[sample.Batch]:
-        return [_batch(_write(tmp_path / f"{name}{i}", clip, row, pixels=pixels)) for i, clip in enumerate(pair)]
+        return [
+            _batch(_write_dataset(tmp_path / f"{name}{i}", clip, row, pixels=pixels)) for i, clip in enumerate(pair)
+        ]
 
     # As a control, the corruption matters while the label is not excluded.
     right, wrong = batches("trusted", {})
     assert not torch.equal(_gradient(Decoder(), right), _gradient(Decoder(), wrong))
 
-    right, wrong = batches("untrusted", _partial(label))
+    right, wrong = batches("untrusted", _partly_usable_row(label))
     for stage in STAGES:
         learns = (stage.kind, label) not in (("decoder", "depth"), ("decoder", "flow"), ("self_supervised", "flow"))
         assert torch.equal(_gradient(stage, right, learns=learns), _gradient(stage, wrong, learns=learns)), stage.kind
@@ -160,7 +162,7 @@ def test_corrupting_a_label_that_curate_excluded_changes_no_gradient(label, tmp_
 )
 @torch.no_grad()
 def test_exactly_the_losses_that_need_an_excluded_label_are_zero(excluded, masked, tmp_path):
-    batch = _batch(_write(tmp_path, _clip(), _partial(excluded)))
+    batch = _batch(_write_dataset(tmp_path, _clip(), _partly_usable_row(excluded)))
     noise = Noise(seed=0, positions=(0,))
 
     losses = stages.loss(Joint(), _models(), batch, noise) | stages.loss(SelfSupervised(), _models(), batch, noise)
@@ -169,7 +171,7 @@ def test_exactly_the_losses_that_need_an_excluded_label_are_zero(excluded, maske
 
 
 def test_camera_translation_is_not_supervised_without_depth_to_give_it_a_scale(tmp_path):
-    batch = _batch(_write(tmp_path, _clip(), _partial("depth")))
+    batch = _batch(_write_dataset(tmp_path, _clip(), _partly_usable_row("depth")))
     farther = batch.world_from_cam.clone()
     farther[..., :3, 3] *= 100
     moved = replace(batch, world_from_cam=farther)
@@ -219,11 +221,11 @@ def test_latent_cache_preserves_overlay_masking_and_keys_entries_by_excluded_lab
         loop.train(recipe, root, str(tmp_path / name))
         return {key: value for key, value in read(tmp_path / name / "metrics.jsonl")[0].items() if "loss" in key}
 
-    kept = _write(tmp_path / "kept", _with_overlay(), {})
+    kept = _write_dataset(tmp_path / "kept", _with_overlay(), {})
     assert losses(kept, "filling", cached=True) == losses(kept, "cached", cached=True)
 
     # The same clip with its depth excluded must not reuse the first entry.
-    partial = _write(tmp_path / "partial", _with_overlay(), _partial("depth"))
+    partial = _write_dataset(tmp_path / "partial", _with_overlay(), _partly_usable_row("depth"))
     assert "loss.diffusion_geometry" not in losses(partial, "other-verdict", cached=True)
     assert len(list(tmp_path.glob("cache/*/*.clip"))) == 2
 
@@ -234,8 +236,15 @@ def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_i
 ):
     """A partly usable clip is one of which `curate` excluded some labels."""
     monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", rows_in_memory)
-    rejected = _partial() | {"partial_weight": 0.0, "trusted": []}
-    root = _write(tmp_path / "new", _clip(), {"trusted": LABELS[:3]}, _partial("depth"), _partial("video"), rejected)
+    rejected = _partly_usable_row() | {"partial_weight": 0.0, "trusted": []}
+    root = _write_dataset(
+        tmp_path / "new",
+        _clip(),
+        {"trusted": LABELS[:3]},
+        _partly_usable_row("depth"),
+        _partly_usable_row("video"),
+        rejected,
+    )
 
     off, on = (Stream(root, partial_clips=option) for option in (False, True))
     assert [off[position].row for position in range(3)] == [0, 0, 0]
@@ -243,17 +252,17 @@ def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_i
     assert sorted(on[position].row for position in range(3)) == [0, 0, 1]
 
     # The option changes the stream's hash only if it adds clips.
-    old = _write(tmp_path / "old", _clip(), {})
+    old = _write_dataset(tmp_path / "old", _clip(), {})
     assert Stream(old).hash == Stream(old, partial_clips=True).hash == off.hash != on.hash
 
     # If there are no other clips, the error suggests the option.
     with pytest.raises(InputError, match="set partial_clips=true"):
-        Stream(_write(tmp_path / "none", _clip(), _partial("depth")))
+        Stream(_write_dataset(tmp_path / "none", _clip(), _partly_usable_row("depth")))
 
 
 @pytest.mark.parametrize("keep", [False, True])
 def test_motion_descriptions_are_appended_to_captions_with_the_configured_probability(keep, tmp_path):
-    root = _write(tmp_path, _clip(), MOTION)
+    root = _write_dataset(tmp_path, _clip(), MOTION)
 
     def has_motion_prompt(**options) -> list[bool]:
         stream = Stream(root, sizes=[SIZE], **options)
@@ -274,7 +283,9 @@ def test_motion_descriptions_are_appended_to_captions_with_the_configured_probab
 
 
 def test_prompts_omit_motion_descriptions_that_rest_on_excluded_labels(tmp_path):
-    root = _write(tmp_path, _clip(), MOTION | _partial("depth") | {"fps": 24.0}, MOTION | _partial("cameras"))
+    root = _write_dataset(
+        tmp_path, _clip(), MOTION | _partly_usable_row("depth") | {"fps": 24.0}, MOTION | _partly_usable_row("cameras")
+    )
     stream = Stream(root, partial_clips=True, motion_words=1)
 
     assert {stream[position].row: stream[position].motion_prompt for position in range(2)} == {
@@ -285,7 +296,9 @@ def test_prompts_omit_motion_descriptions_that_rest_on_excluded_labels(tmp_path)
 
 @pytest.mark.slow
 def test_text_embedding_cache_covers_every_prompt_that_training_samples(tmp_path):
-    root = _write(tmp_path / "out", _clip(), MOTION, MOTION | _partial("depth") | {"caption": "A hall"})
+    root = _write_dataset(
+        tmp_path / "out", _clip(), MOTION, MOTION | _partly_usable_row("depth") | {"caption": "A hall"}
+    )
     recipe = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5)
     folder = tmp_path / "text"
 
@@ -297,13 +310,13 @@ def test_text_embedding_cache_covers_every_prompt_that_training_samples(tmp_path
 
 
 def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
-    root = _write(tmp_path / "out", _clip().with_(licence="CC-BY-4.0"), _partial("depth"))
+    root = _write_dataset(tmp_path / "out", _clip().with_(licence="CC-BY-4.0"), _partly_usable_row("depth"))
     loop.train(ranks.generator(1, batch=1, partial_clips=True), root, str(tmp_path / "run"))
     assert "CC-BY-4.0" in publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"), dry_run=True)
 
 
 def test_training_warns_if_clips_lack_captions_or_motion_descriptions(tmp_path):
-    root = _write(tmp_path / "out", _clip(), {"caption": ""})
+    root = _write_dataset(tmp_path / "out", _clip(), {"caption": ""})
     loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))
 
     events = (tmp_path / "run" / "events.jsonl").read_text()
@@ -316,7 +329,7 @@ def test_mask_of_pixels_with_unknown_motion_survives_from_shard_to_batch(exclude
     unknown = np.zeros(_clip().shape, bool)
     unknown[4] = ~_clip().motion.dynamic[4]
     clip = _clip().with_(motion=replace(_clip().motion, unknown=unknown))
-    root = _write(tmp_path, clip, _partial(*excluded))
+    root = _write_dataset(tmp_path, clip, _partly_usable_row(*excluded))
 
     batch = _batch(root)
     assert torch.equal(batch.unknown[0, 1], ~batch.dynamic[0, 1])

@@ -34,13 +34,13 @@ from worldreel.train.loss import Term
 
 SIZE = Size(frames=17, height=48, width=64)
 SHORT = Size(frames=9, height=32, width=48)
-HERE = Reading(workers=0, threads=2, ahead=1)
+NO_WORKERS = Reading(workers=0, threads=2, ahead=1)
 
 
 ALL = ("train", "validation")
 
 
-def samples(root, stream, *, stage=None, config=HERE, first=0, last=3, micro=1, rank=0, world=1):
+def samples(root, stream, *, stage=None, config=NO_WORKERS, first=0, last=3, micro=1, rank=0, world=1):
     """Builds the dataset of one rank's micro-batches for the steps from `first` up to `last`."""
     return reader.Samples(
         stream,
@@ -55,7 +55,7 @@ def samples(root, stream, *, stage=None, config=HERE, first=0, last=3, micro=1, 
     )
 
 
-def everything(loaded):
+def collect_samples(loaded):
     """Returns the clip ID and all tensors of every sample in the batches, by its position in the stream."""
     by_position = {}
     for micro_batch in loaded:
@@ -94,7 +94,7 @@ class Instances(Term):
     parts: ClassVar[frozenset[str]] = Term.parts | {"motion.instances"}
 
 
-class WithThings(Decoding):
+class WithInstanceLoss(Decoding):
     instances: Instances = Instances()
 
 
@@ -103,7 +103,8 @@ def test_instance_ids_are_loaded_only_if_a_loss_asks_for_them(root):
     rows = {row["clip_id"]: row for row in pq.read_table(root / "selection.parquet").to_pylist()}
 
     with_loss, without_loss = (
-        samples(root, stream, stage=Decoder(decoding=decoding))[0].batch for decoding in (WithThings(), Decoding())
+        samples(root, stream, stage=Decoder(decoding=decoding))[0].batch
+        for decoding in (WithInstanceLoss(), Decoding())
     )
 
     truth = shards.read_clip(root, rows[with_loss.ids[0]]).motion.instances[::4]
@@ -120,7 +121,7 @@ def test_corrected_caption_in_the_selection_overrides_the_one_in_the_shard(root)
     corrected = pa.array(["corrected"] * len(table))
     table = table.set_column(table.column_names.index("caption"), "caption", corrected)
     stream = Stream(table, sizes=[SHORT], splits=ALL)
-    assert reader.read(stream, str(root), ("rgb",), HERE, [0]).batch.captions[0].startswith("corrected")
+    assert reader.read(stream, str(root), ("rgb",), NO_WORKERS, [0]).batch.captions[0].startswith("corrected")
 
 
 def test_a_selection_knows_whether_any_clip_has_a_caption(root):
@@ -142,8 +143,10 @@ def test_prompt_names_the_frame_rate_unless_it_is_the_default():
 def test_global_batch_does_not_depend_on_world_size_or_micro_batch_size(root, world, micro):
     stream = Stream(root, seed=5, batch=4, sizes=[SHORT], splits=ALL)
 
-    single_rank = everything(reader.batches(samples(root, stream)))
-    ranks = [everything(reader.batches(samples(root, stream, micro=micro, rank=r, world=world))) for r in range(world)]
+    single_rank = collect_samples(reader.batches(samples(root, stream)))
+    ranks = [
+        collect_samples(reader.batches(samples(root, stream, micro=micro, rank=r, world=world))) for r in range(world)
+    ]
 
     assert sum(len(rank_samples) for rank_samples in ranks) == len(single_rank) == 12
     assert_same({position: sample for rank_samples in ranks for position, sample in rank_samples.items()}, single_rank)
@@ -153,10 +156,10 @@ def test_global_batch_does_not_depend_on_world_size_or_micro_batch_size(root, wo
 def test_worker_processes_yield_the_same_samples_as_in_process_loading(root):
     """Loading starts within the first of three epochs, and no sample may be lost at an epoch's end."""
     stream = Stream(root, seed=5, batch=2, sizes=[SHORT], splits=ALL)
-    in_process = everything(reader.batches(samples(root, stream, first=1, last=9)))
+    in_process = collect_samples(reader.batches(samples(root, stream, first=1, last=9)))
 
     config = Reading(workers=2, threads=2, prefetch=2, ahead=2)
-    from_workers = everything(reader.batches(samples(root, stream, first=1, last=9, config=config)))
+    from_workers = collect_samples(reader.batches(samples(root, stream, first=1, last=9, config=config)))
 
     assert list(from_workers) == list(range(2, 18))
     assert_same(from_workers, in_process)
@@ -173,7 +176,7 @@ def test_fetcher_reads_only_the_byte_ranges_of_the_requested_labels(root, monkey
     bytes_by_member_count = {}
     for parts in (Generator().parts, Joint().parts, {"cameras"}):
         ranges.clear()
-        members = reader.Fetcher(str(root), HERE, frozenset(parts))(stream[0], row).members
+        members = reader.Fetcher(str(root), NO_WORKERS, frozenset(parts))(stream[0], row).members
         bytes_by_member_count[len(members)] = sum(length for _, length in ranges)
 
     assert min(bytes_by_member_count) == 2  # cameras and json
@@ -198,7 +201,7 @@ def damaged(root, tmp_path):
 def test_corrupt_sample_gets_zero_weight_and_leaves_the_other_samples_unchanged(root, damaged):
     folder, clip_id = damaged
     stream = Stream(folder, seed=5, batch=3, sizes=[SHORT], splits=ALL)
-    undamaged = everything(reader.batches(samples(root, stream, last=4)))
+    undamaged = collect_samples(reader.batches(samples(root, stream, last=4)))
 
     loaded = list(reader.batches(samples(folder, stream, last=4)))
 
@@ -212,7 +215,7 @@ def test_corrupt_sample_gets_zero_weight_and_leaves_the_other_samples_unchanged(
     assert weights == {position: float(position not in bad_positions) for position in range(12)}
 
     good_samples = {
-        position: sample for position, sample in everything(loaded).items() if position not in bad_positions
+        position: sample for position, sample in collect_samples(loaded).items() if position not in bad_positions
     }
     assert_same(good_samples, {position: undamaged[position] for position in good_samples})
 
@@ -242,7 +245,7 @@ def test_long_clips_are_sampled_at_every_valid_start_frame(root):
     rows = {row["clip_id"]: row for row in pq.read_table(root / "selection.parquet").to_pylist()}
 
     starts = []
-    for position, (name, tensors) in everything(reader.batches(samples(root, stream, last=18))).items():
+    for position, (name, tensors) in collect_samples(reader.batches(samples(root, stream, last=18))).items():
         clip = shards.read_clip(root, rows[name], Joint().parts)
         matching = [
             start for start in (0, 4, 8) if torch.equal(from_clip(clip, 9, 32, 48, start=start).rgb, tensors[0])
@@ -255,15 +258,15 @@ def test_long_clips_are_sampled_at_every_valid_start_frame(root):
 
 def test_keeping_samples_in_memory_reads_each_clip_once_and_changes_no_batch(root, monkeypatch):
     stream = Stream(root, batch=2, sizes=[SIZE], splits=ALL)  # clips as long as the size, so all start at frame 0
-    expected = everything(reader.batches(samples(root, stream, last=9)))
+    expected = collect_samples(reader.batches(samples(root, stream, last=9)))
     reads: list[str] = []
     read = reader.Fetcher.__call__
     monkeypatch.setattr(
         reader.Fetcher, "__call__", lambda self, draw, row: reads.append(row["clip_id"]) or read(self, draw, row)
     )
-    keeping = HERE.model_copy(update={"keep": True})
+    keeping = NO_WORKERS.model_copy(update={"keep": True})
 
-    assert_same(everything(reader.batches(samples(root, stream, config=keeping, last=9))), expected)
+    assert_same(collect_samples(reader.batches(samples(root, stream, config=keeping, last=9))), expected)
     assert len(reads) == len(set(reads)) == stream.num_clips
 
 
@@ -275,13 +278,13 @@ def test_keeping_samples_on_the_device_is_rejected_with_worker_processes():
 @pytest.mark.parametrize(("memory_gb", "fits"), [(1.0, True), (1e-6, False)])
 def test_memory_cache_changes_no_batch_and_decodes_each_clip_once_if_all_fit(root, monkeypatch, memory_gb, fits):
     stream = Stream(root, batch=2, sizes=[SHORT], splits=ALL)
-    expected = everything(reader.batches(samples(root, stream, last=9)))
+    expected = collect_samples(reader.batches(samples(root, stream, last=9)))
     decoded: list[str] = []
     decode = shards.decode
     monkeypatch.setattr(shards, "decode", lambda name, *rest: decoded.append(name) or decode(name, *rest))
-    cached = samples(root, stream, config=HERE.changed(memory_gb=memory_gb), last=9)
+    cached = samples(root, stream, config=NO_WORKERS.changed(memory_gb=memory_gb), last=9)
 
-    assert_same(everything(reader.batches(cached)), expected)
+    assert_same(collect_samples(reader.batches(cached)), expected)
     assert len(decoded) == (stream.num_clips if fits else 18)
 
 
@@ -289,16 +292,16 @@ def test_disk_cache_repairs_truncated_entries_and_works_after_the_shards_are_del
     copy = tmp_path / "copy"
     shutil.copytree(root, copy)
     stream = Stream(copy, batch=6, sizes=[SHORT], splits=ALL)
-    config = HERE.model_copy(update={"cache": str(tmp_path / "cache")})
-    first = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+    config = NO_WORKERS.model_copy(update={"cache": str(tmp_path / "cache")})
+    first = collect_samples(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
 
     for path in sorted((tmp_path / "cache").iterdir())[:1]:
         path.write_bytes(path.read_bytes()[:-2000])  # a torn file is read again from its shard
-    after_truncation = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+    after_truncation = collect_samples(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
 
     for tar in (copy / "shards").glob("*.tar"):
         tar.unlink()
-    without_shards = everything(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
+    without_shards = collect_samples(reader.batches(samples(copy, stream, last=1, micro=6, config=config)))
 
     assert_same(first, after_truncation)
     assert_same(first, without_shards)

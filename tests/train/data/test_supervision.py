@@ -104,7 +104,7 @@ def test_accumulated_loss_is_the_mean_over_only_the_samples_that_have_its_labels
     assert total == pytest.approx(np.mean(labeled_losses))
 
 
-def table(output: str) -> dict[str, list[str]]:
+def parse_table(output: str) -> dict[str, list[str]]:
     cells = (re.split(r"\s{2,}", line.strip()) for line in output.splitlines())
     return {name: rest for name, *rest in cells}
 
@@ -119,15 +119,15 @@ def test_verbose_output_lists_the_share_of_samples_and_moving_pixels_that_each_l
 
     output = worldreel(command, out, *options)
 
-    assert table(output)["diffusion_rgb"] == ["generator", "100%", "100%"]
-    assert table(output)["diffusion_geometry"] == [
+    assert parse_table(output)["diffusion_rgb"] == ["generator", "100%", "100%"]
+    assert parse_table(output)["diffusion_geometry"] == [
         "generator",
         "66%",
         "50%",
         "their clips were rejected by the check degenerate (50%)",
     ]
-    assert table(output)["scene_flow"][:3] == ["decoder", "100%", "50%"]
-    assert table(output)["scene_flow along the ray"][2] == "25%"
+    assert parse_table(output)["scene_flow"][:3] == ["decoder", "100%", "50%"]
+    assert parse_table(output)["scene_flow along the ray"][2] == "25%"
     assert "without a caption: 3 of 4" in output
 
 
@@ -141,7 +141,7 @@ def test_curate_writes_the_loss_table_to_the_html_report_and_not_to_the_terminal
 @pytest.mark.slow
 def test_dry_run_names_the_pixel_filter_as_the_cause_of_unsupervised_pixels(tmp_path):
     out = curated(tmp_path / "out", [unreliable.make().clip], "pixels.min_confidence=0.9")
-    assert table(worldreel("train", out, tmp_path / "run", "--dry-run", "--verbose"))["depth"][3].startswith(
+    assert parse_table(worldreel("train", out, tmp_path / "run", "--dry-run", "--verbose"))["depth"][3].startswith(
         "the pixel filter"
     )
 

@@ -91,10 +91,10 @@ def test_encoded_latents_are_frames_first_and_multiplied_by_the_vae_scaling_fact
     models = examples.built()
     batch = examples.batch("orbit")
 
-    moments = latents.encode(models.vae, sample.unit(batch.rgb))
+    moments = latents.encode(models.vae, sample.normalize_rgb(batch.rgb))
 
     assert moments.mean.shape == (1, 3, 16, 6, 8)
-    raw = models.vae.encode(sample.unit(batch.rgb).permute(0, 4, 1, 2, 3)).latent_dist
+    raw = models.vae.encode(sample.normalize_rgb(batch.rgb).permute(0, 4, 1, 2, 3)).latent_dist
     assert torch.allclose(moments.mean, 0.7 * raw.mean.transpose(1, 2))
     assert torch.allclose(moments.std, 0.7 * raw.std.transpose(1, 2))
     assert latents.decode(models.vae, moments.mean).shape == batch.rgb.shape
@@ -105,7 +105,7 @@ def test_vae_and_transformer_add_no_padding_frames(frames):
     """8N + 1 frames are 2N + 1 latent frames, and the transformer gives back as many."""
     models = examples.built()
     batch = examples.batch("orbit")
-    video = sample.unit(batch.rgb)[:, :1].expand(-1, frames, -1, -1, -1)
+    video = sample.normalize_rgb(batch.rgb)[:, :1].expand(-1, frames, -1, -1, -1)
     latent = latents.encode(models.vae, video).mean
     assert latent.shape[1] == (frames - 1) // 4 + 1
 
@@ -124,7 +124,7 @@ def test_vae_and_transformer_add_no_padding_frames(frames):
 def test_image_condition_fills_only_the_first_latent_frame_and_can_be_noised():
     models = examples.built()
     batch = examples.batch("orbit", "lateral")
-    image = sample.unit(batch.rgb[:, 0])
+    image = sample.normalize_rgb(batch.rgb[:, 0])
 
     clean = latents.image_condition(models.vae, image, 3, _noise(2), blur=False)
     assert clean.shape == (2, 3, 16, 6, 8)
@@ -154,10 +154,10 @@ def test_noise_on_the_conditioning_image_does_not_depend_on_the_rest_of_the_batc
     batch = examples.batch("orbit", "lateral")
 
     together = latents.image_condition(
-        models.vae, sample.unit(batch.rgb[:, 0]), 3, Noise(seed=0, positions=(5, 9)), blur=True
+        models.vae, sample.normalize_rgb(batch.rgb[:, 0]), 3, Noise(seed=0, positions=(5, 9)), blur=True
     )
     alone = latents.image_condition(
-        models.vae, sample.unit(batch.rgb[1:, 0]), 3, Noise(seed=0, positions=(9,)), blur=True
+        models.vae, sample.normalize_rgb(batch.rgb[1:, 0]), 3, Noise(seed=0, positions=(9,)), blur=True
     )
 
     assert torch.allclose(together[1], alone[0], atol=1e-5)

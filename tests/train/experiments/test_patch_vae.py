@@ -4,7 +4,7 @@ import torch
 
 from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.train.config import ModelConfig
-from worldreel.train.data.sample import unit
+from worldreel.train.data.sample import normalize_rgb
 from worldreel.train.encoding import latents
 from worldreel.train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
 from worldreel.train.experiments.recipes import ROOMS_TEXT
@@ -14,7 +14,7 @@ DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 
 
 def test_dct_initialized_vae_reconstructs_a_video_without_training(tmp_path):
-    video = unit(torch.from_numpy(rooms.clip(0).rgb))[None]
+    video = normalize_rgb(torch.from_numpy(rooms.clip(0).rgb))[None]
     vae = world_model.build(DCT).vae
     vae.save_pretrained(tmp_path)
 

@@ -51,7 +51,7 @@ def test_pooling_vae_reconstructs_depth_and_flow_with_a_small_error(kind, capsys
 
 
 def test_zeroed_residual_branches_of_the_pooling_vae_get_gradients():
-    vae = pooling.start(examples.built().vae.__class__.from_config(examples.built().vae.config))
+    vae = pooling.init_as_average_pooling(examples.built().vae.__class__.from_config(examples.built().vae.config))
     video = torch.rand(1, 3, 9, 16, 16)
     vae.decode(vae.encode(video).latent_dist.mean).sample.square().mean().backward()
     branches = [value for name, value in vae.named_parameters() if name.endswith("conv2.conv.weight")]

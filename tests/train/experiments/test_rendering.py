@@ -65,7 +65,7 @@ def test_splatting_lets_near_points_occlude_far_ones():
 def test_untrained_renderer_reproduces_the_clip_when_given_ground_truth_geometry():
     batch = examples.batch("orbit")
     latent = torch.zeros(1, 3, 32, 6, 8)
-    video = sample.unit(batch.rgb)
+    video = sample.normalize_rgb(batch.rgb)
 
     with torch.no_grad():
         geometry, rendered = Renderer(32, 8, 4)(video[:, 0], latent, torch.zeros_like(video), examples.truth(batch))
@@ -75,7 +75,7 @@ def test_untrained_renderer_reproduces_the_clip_when_given_ground_truth_geometry
     moves = rendered.dynamic_logit[:, ::4] > 0
     assert (moves & batch.dynamic).sum() > 0.7 * (moves | batch.dynamic).sum()
     at_rest = replace(geometry, motion=0 * geometry.motion, camera=geometry.camera[:, :1].expand_as(geometry.camera))
-    assert losses._tracks(geometry, batch) < 0.25 * losses._tracks(at_rest, batch)
+    assert losses._track_loss(geometry, batch) < 0.25 * losses._track_loss(at_rest, batch)
 
 
 @pytest.mark.slow

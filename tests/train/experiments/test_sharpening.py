@@ -46,7 +46,7 @@ def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> An
     size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
     batch = sample.collate([targets.from_clip(rooms.clip(room, **size), **size)])
     geometry = detail.upscale_video(geometry_video(batch, LatentConfig())[0], 2)[0]
-    keys = outputs.at_latent_frames(detail.enlarge_world(examples.truth(batch), 2), gate=True)
+    keys = outputs.at_latent_frames(detail.enlarge_geometry(examples.truth(batch), 2), gate=True)
     return inbetween.annotate(video, keys, geometry, 0.005, follow_flow=follow_flow)
 
 
@@ -81,10 +81,10 @@ def test_touching_objects_are_split_only_if_they_move_in_different_directions():
     scene_flow = torch.zeros(20, 40, 3)
     mask[5:15, 5:35] = True
     scene_flow[..., 0] = torch.linspace(0.5, 1, 40)
-    assert [int(part.sum()) for part in inbetween.objects(mask, scene_flow)] == [300]
+    assert [int(part.sum()) for part in inbetween.split_into_objects(mask, scene_flow)] == [300]
 
     scene_flow[:, 25:] = torch.tensor([0.0, 0, 1])
-    assert sorted(int(part.sum()) for part in inbetween.objects(mask, scene_flow)) == [100, 200]
+    assert sorted(int(part.sum()) for part in inbetween.split_into_objects(mask, scene_flow)) == [100, 200]
 
 
 def test_warping_sharpens_the_video_and_keeps_the_labels(upscaled, true):

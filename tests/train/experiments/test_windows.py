@@ -15,7 +15,7 @@ from worldreel.train.generate.sampling import Sampler
 from worldreel.train.inputs.camera.condition import Camera
 
 
-def _part(first: int, last: int):
+def _cut_window(first: int, last: int):
     """Cuts the frames `first` to `last` (exclusive) from a ground-truth clip, with their first camera as the origin."""
     clip = scene.tiny("many_moving", frames=25)
     pairs = slice(first, last - 1)
@@ -46,8 +46,8 @@ def _part(first: int, last: int):
 
 def test_aligning_and_joining_two_overlapping_windows_recovers_the_original_clip():
     clip = scene.tiny("many_moving", frames=25)
-    before = _part(0, 17)
-    after = _part(12, 25)
+    before = _cut_window(0, 17)
+    after = _cut_window(12, 25)
     small = windows.transform(after, np.eye(4), 0.25)
 
     drift, aligned = windows._align(before, small, 5)
@@ -63,8 +63,8 @@ def test_aligning_and_joining_two_overlapping_windows_recovers_the_original_clip
 
 
 def test_drift_measures_color_and_camera_mismatches_between_overlapping_windows():
-    before = _part(0, 17)
-    after = _part(12, 25)
+    before = _cut_window(0, 17)
+    after = _cut_window(12, 25)
 
     dimmed = replace(after, rgb=after.rgb // 2)
     assert windows._align(before, dimmed, 5)[0].color > 0.1
@@ -98,7 +98,7 @@ def test_long_generation_joins_overlapping_windows_and_reports_their_drift():
 
 
 def test_static_regions_get_their_earlier_colors_when_the_camera_returns():
-    before = _part(0, 13)
+    before = _cut_window(0, 13)
     back = replace(  # the camera goes the same way back
         before,
         rgb=np.zeros_like(before.rgb),
@@ -107,7 +107,7 @@ def test_static_regions_get_their_earlier_colors_when_the_camera_returns():
         motion=replace(before.motion, dynamic=before.motion.dynamic[::-1].copy()),
     )
 
-    restored = windows._recall(before, back, 1).rgb
+    restored = windows._restore_revisited_regions(before, back, 1).rgb
 
     is_restored = restored.any(-1)
     assert not is_restored[0].any()
@@ -117,14 +117,14 @@ def test_static_regions_get_their_earlier_colors_when_the_camera_returns():
 
 
 def test_window_count_covers_the_video_and_rejects_invalid_lengths():
-    assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
+    assert [windows.count_windows(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
     with pytest.raises(InputError, match=r"expected 4N \+ 1, the nearest is 97"):
-        windows.count(96, 49, 9)
+        windows.count_windows(96, 49, 9)
 
 
 def test_shortening_a_clip_also_cuts_its_flow_and_scene_flow():
-    short = windows.shorten(_part(0, 17), 13)
-    true = _part(0, 13)
+    short = windows.shorten(_cut_window(0, 17), 13)
+    true = _cut_window(0, 13)
     assert np.array_equal(short.flow.backward, true.flow.backward)
     assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
 
@@ -145,7 +145,7 @@ def test_long_generation_rejects_an_overlap_that_is_not_4n_plus_1_frames():
 
 
 def test_shortening_and_joining_clips_handle_optional_overlay_masks_and_depth_confidence():
-    plain = _part(0, 17)
+    plain = _cut_window(0, 17)
     overlay = np.random.default_rng(0).random(plain.shape) < 0.1
     clip = plain.with_(overlay=overlay, depth=replace(plain.depth, confidence=overlay.astype(np.float32)))
 
@@ -154,7 +154,7 @@ def test_shortening_and_joining_clips_handle_optional_overlay_masks_and_depth_co
     assert np.array_equal(short.depth.confidence, overlay[:9])
 
     # The second clip lacks both: its overlay counts as empty, and the confidence is dropped.
-    joined = windows.join(clip, _part(12, 25), 5)
+    joined = windows.join(clip, _cut_window(12, 25), 5)
     assert np.array_equal(joined.overlay, np.concatenate((overlay, np.zeros_like(overlay[:8]))))
     assert joined.depth.confidence is None
 

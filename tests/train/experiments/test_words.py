@@ -11,7 +11,7 @@ def _embedded(caption: str) -> torch.Tensor:
     torch.manual_seed(0)
     tokenizer = words.tokenizer(WORDS)
     tokens = tokenizer([caption], padding="max_length", max_length=12, truncation=True, return_tensors="pt").input_ids
-    return words.encoder(len(tokenizer), 64).eval()(tokens)[0][0].detach()
+    return words.build_encoder(len(tokenizer), 64).eval()(tokens)[0][0].detach()
 
 
 def test_word_embedding_depends_on_the_preceding_words():

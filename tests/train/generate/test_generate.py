@@ -25,13 +25,13 @@ from worldreel.train.models import outputs, world_model
 SIZE = {"frames": 17, "height": 48, "width": 64}
 
 
-def _made(seed: int = 1, **config):
+def _generate_clip(seed: int = 1, **config):
     image = scene.tiny("orbit").rgb[0]
     return generate(examples.built(**config), image, "a room", steps=3, guidance=2.0, seed=seed, **SIZE)
 
 
 def test_generated_clip_has_all_labels_and_round_trips_through_a_shard(tmp_path):
-    clip = _made()
+    clip = _generate_clip()
 
     assert clip.shape == (17, 48, 64)
     assert clip.caption == "a room"
@@ -52,9 +52,9 @@ def test_generated_clip_has_all_labels_and_round_trips_through_a_shard(tmp_path)
 
 @pytest.mark.slow
 def test_generation_is_reproducible_for_a_seed_and_differs_between_seeds():
-    first = _made()
-    same = _made()
-    other = _made(seed=2)
+    first = _generate_clip()
+    same = _generate_clip()
+    other = _generate_clip(seed=2)
 
     assert first.id == same.id
     assert np.array_equal(first.rgb, same.rgb)
@@ -79,7 +79,7 @@ def test_dpm_sampler_is_finite_reproducible_and_different_from_ddim():
 
 
 def test_rgb_only_model_generates_no_flow_and_depth_only_in_every_fourth_frame():
-    clip = _made(geometry_latent=False)
+    clip = _generate_clip(geometry_latent=False)
     assert clip.flow is None
     assert clip.depth.valid.all((1, 2)).tolist() == [t % 4 == 0 for t in range(17)]
 
@@ -146,7 +146,7 @@ def test_camera_rotations_are_interpolated_along_the_shorter_arc():
     poses[:, 2, 0] = -torch.sin(angles).double()
     poses[:, 2, 2] = torch.cos(angles).double()
 
-    cameras = outputs._cameras(poses, torch.ones(3, 4).double(), 9, 4)
+    cameras = outputs._interpolate_cameras(poses, torch.ones(3, 4).double(), 9, 4)
 
     yaw = np.arctan2(cameras.world_from_cam[:, 0, 2], cameras.world_from_cam[:, 0, 0])
     assert np.allclose(np.unwrap(yaw)[[2, 6]], [1.5, 4.5], atol=1e-6)

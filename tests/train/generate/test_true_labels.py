@@ -67,7 +67,7 @@ def hall(scene: str, speed: str, camera: str) -> AnnotatedClip:
     )
 
     hits = [raycast.cast(world, frame, raycast.centers(HEIGHT, WIDTH)) for frame in range(FRAMES)]
-    clip = raycast.annotated(world, hits, np.zeros((FRAMES, HEIGHT, WIDTH, 3), np.uint8), "hall", "hall", "")
+    clip = raycast.build_annotated_clip(world, hits, np.zeros((FRAMES, HEIGHT, WIDTH, 3), np.uint8), "hall", "hall", "")
     sky = clip.depth.z > 1e3
     return clip.with_(
         depth=replace(clip.depth, z=clip.depth.z * ~sky, valid=~sky), motion=replace(clip.motion, sky=sky)
@@ -94,7 +94,7 @@ def generate(truth: AnnotatedClip, noise: float) -> tuple[AnnotatedClip, float]:
     predicted = replace(
         exact, depth=depth * (1 + smooth_noise(3)[..., 0]), scene_flow=exact.scene_flow * (1 + smooth_noise(3))
     )
-    rgb = sample.unit(batch.rgb)
+    rgb = sample.normalize_rgb(batch.rgb)
     with patch.multiple(Models, decode=lambda *_: (rgb, predicted), geometry_video=lambda *_: video):
         clip = sampling.decode(models, torch.zeros(1, 3, 32, 1, 1), rgb[0, 0], "", sampling.Sampler())
     return clip, float(batch.scale)

@@ -24,7 +24,7 @@ def labeled(world):
     hits = [raycast.cast(world, t, raycast.centers(HEIGHT, WIDTH)) for t in range(5)]
     z = np.stack([hit.z for hit in hits]).astype(np.float32)
     rgb = np.stack([hit.body * 20 for hit in hits]).astype(np.uint8)[..., None].repeat(3, -1)
-    clip = raycast.annotated(world, hits, rgb, "room", "rooms://0", "")
+    clip = raycast.build_annotated_clip(world, hits, rgb, "room", "rooms://0", "")
     fx, fy, cx, cy = world.intrinsics
     u, v = raycast.centers(HEIGHT, WIDTH)
     p_cam = (np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), -1) * z[..., None]).astype(np.float32)

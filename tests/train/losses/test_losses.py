@@ -23,7 +23,7 @@ def _pairs(batch: Batch) -> torch.Tensor:
     return regularizers.neighbors(batch.key_depth.shape[1], len(batch.ids), batch.key_depth.device)
 
 
-def _by_hand() -> tuple[Predicted, Batch]:
+def _three_valid_pixels() -> tuple[Predicted, Batch]:
     """Returns a perfect prediction and its batch, in which only three pixels are valid. The first of them moves."""
     batch = examples.batch("orbit")
     key_valid = torch.zeros_like(batch.key_valid)
@@ -44,27 +44,29 @@ def _by_hand() -> tuple[Predicted, Batch]:
     return examples.truth(batch), batch
 
 
-def _put(values: torch.Tensor, *row: float | tuple[float, ...]) -> torch.Tensor:
+def _set_first_pixels(values: torch.Tensor, *row: float | tuple[float, ...]) -> torch.Tensor:
     values = values.clone()
     values[0, 0, 0, : len(row)] = torch.tensor(row, dtype=values.dtype)
     return values
 
 
 def test_depth_loss_is_the_mean_absolute_error_of_valid_pixels():
-    predicted, batch = _by_hand()
-    predicted = examples.changed(predicted, depth=_put(predicted.depth, 1.5, 0.0, 1.0, 99.0))
+    predicted, batch = _three_valid_pixels()
+    predicted = examples.changed(predicted, depth=_set_first_pixels(predicted.depth, 1.5, 0.0, 1.0, 99.0))
     assert supervised.depth(predicted, batch).tolist() == pytest.approx([0.5])
 
 
 def test_pointmap_loss_sums_the_absolute_errors_of_the_three_coordinates():
-    predicted, batch = _by_hand()
-    predicted = examples.changed(predicted, points=_put(predicted.points, (1, -1, 0.5), (0, 0, 0.5), (0, 0, 0)))
+    predicted, batch = _three_valid_pixels()
+    predicted = examples.changed(
+        predicted, points=_set_first_pixels(predicted.points, (1, -1, 0.5), (0, 0, 0.5), (0, 0, 0))
+    )
     assert supervised.points(predicted, batch).tolist() == pytest.approx([1.0])
 
 
 def test_scene_flow_loss_weights_moving_pixels_ten_times():
-    predicted, batch = _by_hand()
-    moved = _put(predicted.scene_flow, (0.3, 0, 0), (0, 0.06, 0), (0, 0, 0))
+    predicted, batch = _three_valid_pixels()
+    moved = _set_first_pixels(predicted.scene_flow, (0.3, 0, 0), (0, 0.06, 0), (0, 0, 0))
     predicted = examples.changed(predicted, scene_flow=moved)
     assert supervised.scene_flow(predicted, batch).tolist() == pytest.approx([(10 * 0.3 + 0.06) / 12])
 
@@ -79,15 +81,17 @@ def test_balanced_scene_flow_loss_of_missed_motion_is_independent_of_object_size
 
 
 def test_balanced_scene_flow_loss_is_quadratic_for_small_errors_on_static_pixels():
-    predicted, batch = _by_hand()
-    batch = replace(batch, scene_flow=_put(batch.scene_flow, (0.2, 0, 0)))
-    predicted = examples.changed(predicted, scene_flow=_put(predicted.scene_flow, (0.2, 0, 0), (0, 0.02, 0)))
+    predicted, batch = _three_valid_pixels()
+    batch = replace(batch, scene_flow=_set_first_pixels(batch.scene_flow, (0.2, 0, 0)))
+    predicted = examples.changed(
+        predicted, scene_flow=_set_first_pixels(predicted.scene_flow, (0.2, 0, 0), (0, 0.02, 0))
+    )
     expected = supervised.USUAL_SPEED * (0.1**2 / (2 * 0.25) + 0) / 2
     assert float(supervised.balanced_scene_flow(predicted, batch)) == pytest.approx(expected, rel=1e-4)
 
 
 def test_camera_loss_is_quadratic_for_small_errors_and_linear_for_large_ones():
-    predicted, batch = _by_hand()
+    predicted, batch = _three_valid_pixels()
     error = torch.zeros_like(predicted.camera)
     error[0, 0, 0] = 0.05
     error[0, 1, 8] = 0.5
@@ -98,13 +102,13 @@ def test_camera_loss_is_quadratic_for_small_errors_and_linear_for_large_ones():
 
 
 def test_mask_loss_of_zero_logits_is_ln_2():
-    predicted, batch = _by_hand()
+    predicted, batch = _three_valid_pixels()
     predicted = examples.changed(predicted, dynamic_logit=torch.zeros_like(predicted.dynamic_logit))
     assert supervised.mask(predicted, batch).tolist() == pytest.approx([0.693147], rel=1e-5)
 
 
 def test_smoothness_loss_penalizes_scene_flow_gradients_inside_objects_but_not_at_their_edges():
-    predicted, batch = _by_hand()
+    predicted, batch = _three_valid_pixels()
     flow = torch.zeros_like(predicted.scene_flow)
     flow[0, 0, :, :, 0] = torch.arange(64.0)
     moving = torch.zeros_like(batch.dynamic)
@@ -218,7 +222,7 @@ def test_sample_without_labels_gives_zero_losses_and_zero_gradients():
     assert all(value.grad is None or not value.grad.any() for value in leaves.values())
 
 
-class _NoWaiting(TorchDispatchMode):
+class _ForbidHostSync(TorchDispatchMode):
     """Fails on operations that would synchronize the host with a GPU, such as boolean indexing and `item`."""
 
     def __torch_dispatch__(self, func, types, args=(), kwargs=None):
@@ -236,7 +240,7 @@ def test_losses_need_no_host_device_synchronization_in_forward_or_backward(famil
     leaves = {name: (value + 0.1).requires_grad_() for name, value in examples.truth(batch).tensors().items()}
     predicted = examples.changed(examples.truth(batch), **leaves)
 
-    with _NoWaiting():
+    with _ForbidHostSync():
         if family == "decoding":
             losses = terms.decoding(Decoding(), predicted, batch)
         elif family == "regularizing":
@@ -297,7 +301,7 @@ def test_reprojection_loss_pulls_points_behind_the_camera_forward():
     assert (gradient[:, 0, ..., 2][batch.key_flow_valid[:, 0]] < 0).all()  # ahead is where the loss falls
 
 
-def _little(kind: str = "many_moving") -> tuple[Batch, dict[str, torch.Tensor]]:
+def _small_crop(kind: str = "many_moving") -> tuple[Batch, dict[str, torch.Tensor]]:
     """Returns a batch cropped to 4 x 4 pixels, and float64 predictions near its ground truth that require gradients."""
     batch = examples.batch(kind)
     maps = [name for name, value in vars(batch).items() if isinstance(value, torch.Tensor) and value.ndim > 3]
@@ -323,7 +327,7 @@ def _little(kind: str = "many_moving") -> tuple[Batch, dict[str, torch.Tensor]]:
 
 @pytest.mark.parametrize("family", ["decoding", "regularizing", "self_supervising"])
 def test_loss_gradients_match_finite_differences(family):
-    batch, leaves = _little()
+    batch, leaves = _small_crop()
     names = sorted(leaves)
 
     def _total(*values: torch.Tensor) -> torch.Tensor:
@@ -355,7 +359,7 @@ def test_masked_mean_ignores_nan_and_infinity_with_zero_weight():
 
 def test_random_pairs_are_of_different_frames():
     predicted = examples.truth(examples.batch("orbit", "lateral"))
-    pairs = terms.some_pairs(predicted, Noise(seed=1, positions=(0, 1)), 8)
+    pairs = terms.sample_frame_pairs(predicted, Noise(seed=1, positions=(0, 1)), 8)
     assert pairs.shape == (2, 10, 2)
     assert (pairs[..., 0] != pairs[..., 1]).all()
     assert pairs.max() == 2

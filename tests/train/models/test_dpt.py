@@ -5,7 +5,7 @@ import torch
 
 from worldreel.train.config import SIZES, DecoderConfig, Parallel
 from worldreel.train.models import dpt
-from worldreel.train.models.dpt import OverTime, TemporalDPT, positions
+from worldreel.train.models.dpt import TemporalAttention, TemporalDPT, positions
 from worldreel.train.models.upgrade import upgrade_decoder
 from worldreel.train.run.checkpoint import checkpoints
 from worldreel.train.step import parallel
@@ -59,7 +59,7 @@ def test_every_decoder_parameter_gets_a_nonzero_gradient():
     torch.manual_seed(0)
     decoder = TemporalDPT("tiny")
     for module in decoder.modules():
-        if isinstance(module, OverTime):
+        if isinstance(module, TemporalAttention):
             torch.nn.init.normal_(module.out.weight, std=0.02)  # past its start as the identity
     torch.nn.init.normal_(decoder.heads.tasks["sky"][-1].weight, std=0.02)  # past its start at zero
 
@@ -98,7 +98,7 @@ def test_gradient_checkpointing_does_not_change_the_decoders_gradient(decoder):
 
 def test_attention_over_time_starts_as_the_identity():
     features = _latent(6, 8, 4, 4)
-    assert torch.equal(OverTime(8, 2)(features, 2), features)
+    assert torch.equal(TemporalAttention(8, 2)(features, 2), features)
 
 
 def test_position_embeddings_differ_for_all_tokens():

@@ -31,8 +31,8 @@ def test_camera_fit_to_true_flow_recovers_poses_and_leaves_residuals_on_moving_o
     batch = tour()
     log_z = batch.key_depth[:, :-1, ..., None].log()
 
-    fit = motion._fit_steps(batch.key_flow, log_z, batch.intrinsics[:, 0, 0], torch.ones_like(log_z))
-    world_from_cam = motion._chain(fit.steps)
+    fit = motion._fit_camera_motion(batch.key_flow, log_z, batch.intrinsics[:, 0, 0], torch.ones_like(log_z))
+    world_from_cam = motion._chain_poses(fit.steps)
 
     true_motion = (batch.world_from_cam - torch.eye(4)).abs().max()
     assert true_motion > 0.05

@@ -34,7 +34,7 @@ def with_options(*options: str) -> TrainRecipe:
     return config.load(TrainRecipe, RECIPE, options)
 
 
-def in_diffusers(model: Path) -> np.ndarray:
+def generate_with_diffusers(model: Path) -> np.ndarray:
     pipeline = DiffusionPipeline.from_pretrained(str(model), trust_remote_code=True)
     pipeline.set_progress_bar_config(disable=True)
     size = {"height": 16, "width": 16, "num_frames": 9, "num_inference_steps": 2}
@@ -51,7 +51,7 @@ def train_on_ranks(recipe: TrainRecipe, data: Path, folder: Path) -> None:
     subprocess.run([*launcher, "--local-addr=127.0.0.1", *command], check=True)
 
 
-def follow(recipe: TrainRecipe, data: Path, folder: Path) -> None:
+def train_publish_and_generate(recipe: TrainRecipe, data: Path, folder: Path) -> None:
     """Trains, deletes every cache, publishes, and generates from what was published."""
     if recipe.parallel.sequence_parallel == 1:
         train(recipe, data, folder / "run")
@@ -72,7 +72,7 @@ def in_own_folder(tmp_path, monkeypatch):
 
 @pytest.fixture(scope="session")
 def plain(once, small) -> Path:
-    return once("without-speed-options", partial(follow, RECIPE, small))
+    return once("without-speed-options", partial(train_publish_and_generate, RECIPE, small))
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_speed_and_memory_options_do_not_change_the_trained_model(
     if options == CACHED:
         cache_text(str(small), "scratch", RECIPE)
 
-    follow(with_options(*options), small, tmp_path)
+    train_publish_and_generate(with_options(*options), small, tmp_path)
 
     actual = visible_files(tmp_path / "published")
     expected = visible_files(plain / "published")
@@ -115,7 +115,10 @@ def test_speed_and_memory_options_do_not_change_the_trained_model(
     (clip,) = shards.read_clips(tmp_path / "new")
     (plain_clip,) = shards.read_clips(plain / "new")
     assert np.abs(clip.rgb.astype(int) - plain_clip.rgb).mean() < 5
-    assert np.abs(in_diffusers(tmp_path / "published") - in_diffusers(plain / "published")).mean() < 0.02
+    assert (
+        np.abs(generate_with_diffusers(tmp_path / "published") - generate_with_diffusers(plain / "published")).mean()
+        < 0.02
+    )
 
 
 @pytest.mark.parametrize("is_named", [True, False])

@@ -39,7 +39,7 @@ def weights(run):
     return (run / "model" / WEIGHTS).read_bytes()
 
 
-def lose_the_disk():
+def delete_local_cache():
     shutil.rmtree(Path(os.environ["XDG_CACHE_HOME"], "worldreel"), ignore_errors=True)
 
 
@@ -63,7 +63,7 @@ def test_run_in_a_bucket_resumes_exactly_without_its_local_cache_and_keeps_user_
     files.write_whole(run / "model/transformer/notes.txt", b"mine")
     files.write_whole(run / "model/pipeline.py", b"edited")
     files.write_whole(run / "checkpoints/00000001/.notes", b"mine")
-    lose_the_disk()
+    delete_local_cache()
 
     assert train(recipe(2), small, run).message.endswith(f"The model is in {run}/model.")
 
@@ -77,7 +77,7 @@ def test_run_in_a_bucket_resumes_exactly_without_its_local_cache_and_keeps_user_
 
 def test_status_publish_and_generate_can_read_a_run_in_a_bucket(small, run, bucket):
     train(recipe(1, logging=ranks.BASE.logging.changed(sample_every=1)), small, run)
-    lose_the_disk()
+    delete_local_cache()
 
     status = json.loads(worldreel("status", run, "--json"))
     assert status["complete"]
@@ -99,7 +99,7 @@ def test_run_resumes_after_its_base_model_is_deleted_from_the_bucket(small, run,
     train(recipe(1, model=model), small, run)
 
     files.remove_folder(model.base)
-    lose_the_disk()
+    delete_local_cache()
     train(recipe(2, model=model), small, run)
 
     train(recipe(2, model=model.changed(base=str(local_run / "model"))), small, tmp_path / "local")
@@ -274,7 +274,7 @@ def train_as_rank(rank, disk, root, run, function, name):
     os._exit(0)  # as the command does, without waiting for the threads of libraries
 
 
-def two_ranks(disk, root, run, function="move", name="nothing"):
+def train_on_two_ranks(disk, root, run, function="move", name="nothing"):
     """Trains in two processes, and returns their exit codes. If one is killed, the other is ended too."""
     disk.mkdir()
     with ExitStack() as stack:
@@ -300,12 +300,12 @@ def test_distributed_run_killed_during_bucket_writes_matches_an_uninterrupted_ru
         ("move", "model/training.json", [4]),
     )
     for number, (function, name, steps) in enumerate(kills):
-        assert -signal.SIGKILL in two_ranks(tmp_path / str(number), small, run, function, name)
+        assert -signal.SIGKILL in train_on_two_ranks(tmp_path / str(number), small, run, function, name)
         assert saved_steps(run) == steps
         assert not json.loads(worldreel("status", run, "--json"))["complete"]
 
-    assert two_ranks(tmp_path / "last", small, run) == {0}
-    assert two_ranks(tmp_path / "other", small, tmp_path / "calm") == {0}
+    assert train_on_two_ranks(tmp_path / "last", small, run) == {0}
+    assert train_on_two_ranks(tmp_path / "other", small, tmp_path / "calm") == {0}
     assert weights(run) == weights(tmp_path / "calm")
     assert losses(run) == losses(tmp_path / "calm")
     assert [name for name in files.list_folder(run / "checkpoints") if ".damaged" not in name] == ["00000004/"]

@@ -17,7 +17,7 @@ from worldreel.train import loop
 from worldreel.train.run.checkpoint import export
 from worldreel.train.run.request import WENT_BACK, Command
 
-ONE = ranks.quick(("generator", 1))
+ONE_STEP = ranks.quick(("generator", 1))
 
 
 @pytest.mark.slow
@@ -25,18 +25,18 @@ def test_checkpoints_may_link_to_another_disk(small, tmp_path):
     for name in ("run", "disk"):
         (tmp_path / name).mkdir()
     (tmp_path / "run" / "checkpoints").symlink_to(tmp_path / "disk")
-    train(ONE, small, tmp_path / "run")
+    train(ONE_STEP, small, tmp_path / "run")
     assert os.listdir(tmp_path / "disk") == ["00000001"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])
 def test_user_file_in_a_model_subfolder_is_backed_up_when_the_model_is_replaced(small, tmp_path, is_of_earlier_release):
-    train(ONE, small, tmp_path)
+    train(ONE_STEP, small, tmp_path)
     record = tmp_path / "model" / "training.json"
     if is_of_earlier_release:
-        forget(record, "files")
-        forget(record, "checksums")
+        delete_json_key(record, "files")
+        delete_json_key(record, "checksums")
     added = tmp_path / "model" / "transformer" / "fp16.safetensors"
     added.write_bytes(b"mine")
     os.utime(added, (0, record.stat().st_mtime + 1))
@@ -52,12 +52,12 @@ def test_repeated_back_to_command_rewinds_only_once_even_with_differently_spelle
     small, tmp_path, monkeypatch, is_of_earlier_release
 ):
     monkeypatch.chdir(small.parent)
-    loop.train(ONE, small.name, str(tmp_path), back_to=0)
+    loop.train(ONE_STEP, small.name, str(tmp_path), back_to=0)
     if is_of_earlier_release:
-        forget(tmp_path / WENT_BACK, "places")
+        delete_json_key(tmp_path / WENT_BACK, "places")
 
     monkeypatch.chdir(tmp_path)
-    loop.train(ONE, f"{small}/", ".", back_to=0)
+    loop.train(ONE_STEP, f"{small}/", ".", back_to=0)
 
     assert len(events(tmp_path, "went_back")) == 1
 
@@ -65,12 +65,12 @@ def test_repeated_back_to_command_rewinds_only_once_even_with_differently_spelle
 @pytest.mark.slow
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])
 def test_edited_model_file_is_backed_up_when_the_model_is_replaced(small, tmp_path, is_of_earlier_release):
-    train(ONE, small, tmp_path)
+    train(ONE_STEP, small, tmp_path)
     record = tmp_path / "model" / "training.json"
     edited = tmp_path / "model" / "pipeline.py"
     edited.write_bytes(b"mine")
     if is_of_earlier_release:
-        forget(record, "checksums")
+        delete_json_key(record, "checksums")
     os.utime(edited, (0, record.stat().st_mtime + (1 if is_of_earlier_release else -1)))
 
     train(ranks.quick(("generator", 2)), small, tmp_path)
@@ -105,8 +105,10 @@ def test_tilde_expands_to_the_home_folder_in_training_paths_and_options(small, t
     monkeypatch.setenv("HOME", str(home))
     monkeypatch.chdir(tmp_path)
 
-    loop.train(ONE.changed(latent_cache="~/latents", reading={"workers": 0, "cache": "~/fetched"}), "~/out", "~/run")
-    loop.train(ONE.changed(model={"base": "~/run/model"}), "~/out", "~/second")
+    loop.train(
+        ONE_STEP.changed(latent_cache="~/latents", reading={"workers": 0, "cache": "~/fetched"}), "~/out", "~/run"
+    )
+    loop.train(ONE_STEP.changed(model={"base": "~/run/model"}), "~/out", "~/second")
 
     assert {"run", "second", "latents", "fetched"} <= set(os.listdir(home))
     assert not list(tmp_path.rglob("~"))
@@ -130,12 +132,12 @@ def test_commands_are_equal_if_their_paths_resolve_to_the_same_files():
 
 
 def test_resumed_run_keeps_the_saved_spelling_of_its_base_model_path():
-    saved, same, other = (ONE.changed(model=ONE.model.changed(base=base)) for base in ("a", "./a/", "b"))
-    assert path_options.spelled_as(saved, same) == saved
-    assert path_options.spelled_as(saved, other) == other
+    saved, same, other = (ONE_STEP.changed(model=ONE_STEP.model.changed(base=base)) for base in ("a", "./a/", "b"))
+    assert path_options.with_saved_path_spelling(saved, same) == saved
+    assert path_options.with_saved_path_spelling(saved, other) == other
 
 
-def forget(path, key):
+def delete_json_key(path, key):
     content = json.loads(path.read_text())
     del content[key]
     path.write_text(json.dumps(content))

@@ -50,7 +50,7 @@ def kill(*_):
     raise Killed
 
 
-class Scripted:
+class ScriptedTrainer:
     """A fake trainer without tensors. In place of weights, its checkpoints store the list of the steps taken."""
 
     diverges = True
@@ -119,7 +119,7 @@ class Scripted:
         return "trained"
 
     def check(self, model: Model, is_last: bool) -> None:
-        for path in checkpoints.committed(self.run / "checkpoints"):
+        for path in checkpoints.list_committed(self.run / "checkpoints"):
             assert self._parse(checkpoints.read_state(path)["weights"]) == model.saved[int(path.name)]
         if model.exported:
             assert self._parse(json.loads((self.run / "model" / "weights").read_text())) == model.exported
@@ -147,7 +147,7 @@ class Scripted:
         return tuple(Step(*step) for step in steps)
 
 
-class Mirrored(Scripted):
+class MirroredTrainer(ScriptedTrainer):
     """A fake trainer whose user adds and edits files after every command, and backs the run folder up.
 
     The backup never deletes a file, so it also collects discarded checkpoints.
@@ -173,7 +173,7 @@ class Mirrored(Scripted):
             next(unedited, path / f"{note}.txt").write_text(note)
 
         shutil.copytree(self.run, self.mirror, dirs_exist_ok=True)
-        current = {int(path.name): path for path in checkpoints.committed(self.mirror / "checkpoints")}
+        current = {int(path.name): path for path in checkpoints.list_committed(self.mirror / "checkpoints")}
         assert max(current, default=0) == max(model.saved, default=0)
         newest = model.saved.get(max(current, default=0), ())
         for step, path in current.items():
@@ -185,7 +185,7 @@ class Mirrored(Scripted):
         (folder / "readme.txt").write_text("new")
 
 
-class Real:
+class RealTrainer:
     """Runs real training from a saved base model, behind the same interface as the fake trainers.
 
     It mixes synthetic rooms with a dataset whose folder has the same name as theirs.
@@ -237,7 +237,7 @@ def recipe_of(options: histories.Options, base: Path):
     return quick(*options.phases, checkpoints=SAVING, adam=adam, **changes)
 
 
-def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
+def run_random_commands(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
     """Runs random training commands, and compares the run folder with the reference model after each.
 
     Returns how often each outcome, such as "killed" or "refused", occurred.
@@ -295,7 +295,7 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
 
         steps = set(runs.saved_steps(run))
         assert model.needed | model.kept <= steps <= model.saved.keys()
-        assert set(checkpoints.kept(run / "checkpoints")) == model.kept
+        assert set(checkpoints.list_kept_steps(run / "checkpoints")) == model.kept
         assert (run / "model").exists() == (model.exported is not None)
         model.forget(lambda step: step not in steps)
         trainer.check(model, is_last=False)
@@ -362,7 +362,7 @@ def scripted(tmp_path_factory):
     with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
         # JSON is YAML, and is written many times faster
         patch.setattr(config, "save", lambda recipe: recipe.model_dump_json().encode())
-        yield lambda folder, trainer=Scripted: trainer(folder, base=base, world=world)
+        yield lambda folder, trainer=ScriptedTrainer: trainer(folder, base=base, world=world)
 
 
 @pytest.mark.timeout(3600)
@@ -374,7 +374,7 @@ def test_random_sequences_of_training_commands_and_kills_match_the_reference_mod
 ):
     seen = Counter()
     for seed in seeds:
-        seen += live(seed, scripted(tmp_path / str(seed)), 8, monkeypatch)
+        seen += run_random_commands(seed, scripted(tmp_path / str(seed)), 8, monkeypatch)
         shutil.rmtree(tmp_path / str(seed))
 
     # The sequences must have covered every kind of outcome.
@@ -396,7 +396,7 @@ def test_random_sequences_of_training_commands_and_kills_match_the_reference_mod
 def test_random_training_commands_keep_user_files_and_leave_backups_resumable(scripted, tmp_path, monkeypatch):
     seen = Counter()
     for seed in range(6):
-        seen += live(seed, scripted(tmp_path / str(seed), Mirrored), 8, monkeypatch)
+        seen += run_random_commands(seed, scripted(tmp_path / str(seed), MirroredTrainer), 8, monkeypatch)
     assert seen["went back"] >= 2, seen
 
 
@@ -418,10 +418,10 @@ AWAY = {
 """The files that are removed at step 6, and the step at which the run resumes if they return one step later."""
 
 
-class Interrupted:
+class InterruptedRun:
     """A fake training run that exported a model at step 4 and was stopped at step 6. It prunes no checkpoint."""
 
-    def __init__(self, trainer: Mirrored) -> None:
+    def __init__(self, trainer: MirroredTrainer) -> None:
         self.trainer = trainer
         self.run = trainer.run
         self.train(num_steps=4)
@@ -457,7 +457,7 @@ def test_run_resumes_correctly_and_loses_no_file_if_files_vanish_and_are_later_r
 ):
     """Training continues while the files are missing. With `trains_past`, it overtakes the missing checkpoints."""
     patterns, expected_step = AWAY[case]
-    interrupted = Interrupted(scripted(tmp_path, Mirrored))
+    interrupted = InterruptedRun(scripted(tmp_path, MirroredTrainer))
     run = interrupted.run
     for path in [path for pattern in patterns for path in run.glob(pattern)]:
         os.renames(path, tmp_path / "away" / path.relative_to(run))
@@ -472,14 +472,14 @@ def test_run_resumes_correctly_and_loses_no_file_if_files_vanish_and_are_later_r
 
     assert interrupted.start(monkeypatch) == (9 if trains_past else expected_step)
     assert interrupted.count_contents() >= interrupted.contents
-    for path in checkpoints.committed(run / "checkpoints"):
+    for path in checkpoints.list_committed(run / "checkpoints"):
         with suppress(InputError):  # a file of it was replaced by one that came back
             rates = [step[2] for step in checkpoints.read_state(path)["weights"]]
             assert rates == [step.rate for step in interrupted.trainer.weights[: len(rates)]]
 
 
 def test_checkpoints_and_model_restored_after_a_rewind_are_preserved_but_not_used(scripted, tmp_path, monkeypatch):
-    interrupted = Interrupted(scripted(tmp_path, Mirrored))
+    interrupted = InterruptedRun(scripted(tmp_path, MirroredTrainer))
     run = interrupted.run
     backup = shutil.copytree(run, tmp_path / "backup")
     interrupted.train(rate=2e-3, stop_at=3, back_to=2)
@@ -496,4 +496,4 @@ def test_checkpoints_and_model_restored_after_a_rewind_are_preserved_but_not_use
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
 def test_random_interruptions_give_the_weights_of_an_uninterrupted_run(seed, small, tmp_path, before_step, monkeypatch):
-    live(seed, Real(tmp_path, small, before_step, monkeypatch), 5, monkeypatch)
+    run_random_commands(seed, RealTrainer(tmp_path, small, before_step, monkeypatch), 5, monkeypatch)

@@ -29,7 +29,7 @@ from worldreel.train.run.preflight import checks
 from worldreel.train.step import health, parallel
 
 
-def follow(advice: str) -> str:
+def run_suggested_commands(advice: str) -> str:
     """Runs the commands that an error message suggests, and returns their output."""
     return "".join(worldreel(*shlex.split(command)) for command in re.findall("`worldreel ([^`]+)`", advice))
 
@@ -76,7 +76,7 @@ def test_finished_run_rejects_options_that_conflict_with_its_trained_steps_and_s
 
 @pytest.mark.slow
 def test_lengthening_a_finished_phase_suggests_a_command_that_appends_the_extra_steps(small, run):
-    assert "Trained 5 steps" in follow(refusal("train", small, run, "--set", "phases.0.steps=4"))
+    assert "Trained 5 steps" in run_suggested_commands(refusal("train", small, run, "--set", "phases.0.steps=4"))
     shown = re.findall(r"steps (\d) to (\d): (\w+)", worldreel("status", run))
     assert shown == [("1", "2", "generator"), ("3", "3", "decoder"), ("4", "5", "generator")]
 
@@ -103,7 +103,7 @@ def test_finished_run_accepts_a_new_dataset_only_with_permission_and_additional_
     message = refusal("train", root, run, "--set", "allow_other_selection=true")
     assert "was trained on another selection" in message
 
-    assert "Trained 4 steps" in follow(message)
+    assert "Trained 4 steps" in run_suggested_commands(message)
 
     # The model card lists both datasets.
     card = publishing.publish(str(run), "card", dry_run=True)

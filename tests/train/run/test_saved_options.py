@@ -45,6 +45,6 @@ def test_resumed_ablation_inherits_the_saved_options_except_the_ablated_ones(tmp
     requested = config.load(TrainRecipe, {"phases": phases})
     saved = config.load(TrainRecipe, requested, [f"phases.1.{FOREGROUND}=9", "model.decoder=small"])
     (tmp_path / f"{arm}-7" / "checkpoints").mkdir(parents=True)
-    (tmp_path / f"{arm}-7" / "recipe.yaml").write_bytes(config.save(arms.recipe_of(saved, arm, 7)))
+    (tmp_path / f"{arm}-7" / "recipe.yaml").write_bytes(config.save(arms.make_arm_recipe(saved, arm, 7)))
 
     assert ablation._with_saved_options(tmp_path, requested) == saved

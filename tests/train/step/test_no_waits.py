@@ -27,14 +27,14 @@ def mode(monkeypatch):
     monkeypatch.setattr(torch, "autocast", lambda *_, **__: contextlib.nullcontext())  # knows no device without numbers
     copy = Tensor.to
     tensor = torch.tensor
-    monkeypatch.setattr(Tensor, "to", lambda self, *args, **kwargs: copied(copy, self, *args, **kwargs))
-    monkeypatch.setattr(torch, "tensor", lambda *args, **kwargs: made(tensor, *args, **kwargs))
+    monkeypatch.setattr(Tensor, "to", lambda self, *args, **kwargs: checked_to(copy, self, *args, **kwargs))
+    monkeypatch.setattr(torch, "tensor", lambda *args, **kwargs: checked_tensor(tensor, *args, **kwargs))
     monkeypatch.setattr(Tensor, "new_tensor", lambda self, *_, **__: pytest.fail(f"a copy of numbers to {self.device}"))
     with FakeTensorMode(allow_non_fake_inputs=True) as fake:
         yield fake
 
 
-def copied(original, tensor, *args, **kwargs):
+def checked_to(original, tensor, *args, **kwargs):
     """Calls `Tensor.to`, and fails the test if that is a blocking copy to another device."""
     result = original(tensor, *args, **kwargs)
     if result.device != tensor.device and not kwargs.get("non_blocking"):
@@ -42,7 +42,7 @@ def copied(original, tensor, *args, **kwargs):
     return result
 
 
-def made(original, *args, device=None, **kwargs):
+def checked_tensor(original, *args, device=None, **kwargs):
     """Calls `torch.tensor`, and fails the test if it targets the device, which would be a blocking copy."""
     if device is not None and torch.device(device) == DEVICE:
         pytest.fail(f"a copy of {args} to {device}")
@@ -71,7 +71,7 @@ class HostNoise(Noise):
             return super().uniform(purpose, torch.empty(0))
 
 
-def moved(mode, module):
+def move_to_fake_device(mode, module):
     """Replaces a module's parameters and buffers by fake tensors on the simulated device."""
     for part in module.modules():
         for name, value in part._parameters.items():
@@ -94,7 +94,7 @@ def test_forward_and_backward_pass_need_no_host_device_synchronization(stage, mo
     for module in stages.trainable(stage, built).values():
         module.requires_grad_(True)
     for module in (built.vae, built.dit, built.dpt):
-        moved(mode, module)
+        move_to_fake_device(mode, module)
     built = replace(built, text=Text(mode.from_tensor(text)))
     batch = batch.map_tensors(mode.from_tensor).to(DEVICE)
 

@@ -23,7 +23,7 @@ from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, P
 from worldreel.train.data.noise import Noise
 from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import record
-from worldreel.train.run.checkpoint.checkpoints import committed
+from worldreel.train.run.checkpoint.checkpoints import list_committed
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks
 from worldreel.train.step import parallel, stages
@@ -146,7 +146,7 @@ def test_all_ranks_stop_a_run_that_has_diverged(two_ranks):
     first, second = ((two_ranks / f"diverged-{rank}.txt").read_text() for rank in range(2))
     assert first == second
     assert "--back-to 2 " in first
-    assert [int(path.name) for path in committed(two_ranks / "diverged" / "checkpoints")] == [2, 6]
+    assert [int(path.name) for path in list_committed(two_ranks / "diverged" / "checkpoints")] == [2, 6]
 
 
 @pytest.mark.slow

@@ -66,7 +66,7 @@ class PatchVAE(ModelMixin, ConfigMixin):
             (self.first_in, self.first_out, 1),
             (self.later_in, self.later_out, GROUP),
         ):
-            basis, spread = (part[:width] for part in _cosines(frames))
+            basis, spread = (part[:width] for part in _dct_basis(frames))
             spread = spread.clamp_min(spread[channels])[:, None]  # weak coefficients are not amplified
             input_layer.weight.copy_(basis / spread)
             output_layer.weight.copy_((basis * spread).T)
@@ -84,8 +84,8 @@ class PatchVAE(ModelMixin, ConfigMixin):
 
         Each latent frame depends only on its own video frames.
         """
-        first = self.first_in(_patches(video[:, :, :1], 1))
-        later = self.later_in(_patches(video[:, :, 1:], GROUP))
+        first = self.first_in(_patchify(video[:, :, :1], 1))
+        later = self.later_in(_patchify(video[:, :, 1:], GROUP))
         latent = self.to_latent(self.encoder(torch.cat((first, later), dim=1).movedim(-1, 1)))
         mean = self.unit(latent.to(self.unit.get_buffer("running_mean").dtype)).float()
         return AutoencoderKLOutput(
@@ -95,8 +95,8 @@ class PatchVAE(ModelMixin, ConfigMixin):
     def decode(self, latent: Float[Tensor, "B C F h w"]) -> Any:
         """Decodes latents. `.sample` of the result is the video, in -1..1 or slightly beyond."""
         vectors = self.decoder(self.from_latent(latent)).movedim(1, -1)
-        first = _frames(self.first_out(vectors[:, :1]), 1)
-        later = _frames(self.later_out(vectors[:, 1:]), GROUP)
+        first = _unpatchify(self.first_out(vectors[:, :1]), 1)
+        later = _unpatchify(self.later_out(vectors[:, 1:]), GROUP)
         return DecoderOutput(sample=torch.cat((first, later), dim=2))
 
 
@@ -140,7 +140,7 @@ class Residual(nn.Module):
         return x + self.conv2(F.gelu(self.conv1(F.gelu(x))))
 
 
-def _cosines(frames: int) -> tuple[Float[Tensor, "P P"], Float[Tensor, " P"]]:
+def _dct_basis(frames: int) -> tuple[Float[Tensor, "P P"], Float[Tensor, " P"]]:
     """Returns the orthonormal DCT basis of a video patch, and the typical standard deviation of each coefficient.
 
     Both are sorted by decreasing standard deviation.
@@ -157,12 +157,12 @@ def _cosines(frames: int) -> tuple[Float[Tensor, "P P"], Float[Tensor, " P"]]:
     return basis[order], spread[order]
 
 
-def _patches(video: Float[Tensor, "B 3 T H W"], frames: int) -> Float[Tensor, "B F h w P"]:
+def _patchify(video: Float[Tensor, "B 3 T H W"], frames: int) -> Float[Tensor, "B F h w P"]:
     """Splits a video into patches of `frames` frames, and flattens each patch into a vector."""
     split = video.unflatten(4, (-1, SIDE)).unflatten(3, (-1, SIDE)).unflatten(2, (-1, frames))  # B 3 F t h y w x
     return split.permute(0, 2, 4, 6, 1, 3, 5, 7).flatten(4)
 
 
-def _frames(patches: Float[Tensor, "B F h w P"], frames: int) -> Float[Tensor, "B 3 T H W"]:
+def _unpatchify(patches: Float[Tensor, "B F h w P"], frames: int) -> Float[Tensor, "B 3 T H W"]:
     split = patches.unflatten(4, (3, frames, SIDE, SIDE))  # B F h w 3 t y x
     return split.permute(0, 4, 1, 5, 2, 6, 3, 7).flatten(6, 7).flatten(4, 5).flatten(2, 3)

@@ -28,7 +28,7 @@ LEFT, RIGHT = (0.0, 0.25, 0.25), (0.25, 0.25, 0.0)
 
 
 @torch.no_grad()
-def start(vae: Any) -> Any:
+def init_as_average_pooling(vae: Any) -> Any:
     """Sets the weights of an `AutoencoderKLCogVideoX` so that it encodes by average pooling, and needs no training.
 
     The VAE is changed in place and returned. It must have one norm group and at least (8, 8, 12, 26) channels, the last
@@ -38,13 +38,13 @@ def start(vae: Any) -> Any:
         for resnet in (part for part in module.modules() if type(part).__name__ == "CogVideoXResnetBlock3D"):
             _zero(resnet.conv2.conv)
             if resnet.in_channels != resnet.out_channels:
-                _copy(resnet.conv_shortcut)
-    _start_encoder(vae.encoder)
-    _start_decoder(vae.decoder)
+                _set_to_identity(resnet.conv_shortcut)
+    _init_encoder(vae.encoder)
+    _init_decoder(vae.decoder)
     return vae
 
 
-def _start_encoder(encoder: Any) -> None:
+def _init_encoder(encoder: Any) -> None:
     """Sets the VAE encoder's weights so that each of 12 latent channels is one color's mean over 4 x 4 pixels.
 
     A latent pixel covers 8 x 8 pixels, so it has four such quarters. The architecture itself averages over time.
@@ -68,14 +68,14 @@ def _start_encoder(encoder: Any) -> None:
 
     # Cancel the last norm and activation: silu(x) - silu(-x) = x, and large constants fix the norm's divisor.
     doubled = encoder.down_blocks[3].resnets[0].conv_shortcut
-    _double(doubled, SIGNALS)
+    _set_to_signed_pairs(doubled, SIGNALS)
     num_constants = doubled.out_channels - 2 * SIGNALS
     encoder.norm_out.weight.fill_(NORM_CONSTANT * (num_constants / doubled.out_channels) ** 0.5)
-    _undouble(encoder.conv_out.conv, SIGNALS, LATENT_GAIN)
+    _set_to_pair_differences(encoder.conv_out.conv, SIGNALS, LATENT_GAIN)
     encoder.conv_out.conv.bias[len(encoder.conv_out.conv.bias) // 2 :] = LOG_VARIANCE
 
 
-def _start_decoder(decoder: Any) -> None:
+def _init_decoder(decoder: Any) -> None:
     """Sets the VAE decoder's weights so that it upsamples average-pooled latents back to an RGB video.
 
     Each of 12 latent channels holds one color of one quarter of an 8 x 8 block of pixels.
@@ -93,16 +93,16 @@ def _start_decoder(decoder: Any) -> None:
         column = signal % 2
         rows, columns = (torch.tensor(RIGHT if side else LEFT) for side in (row, column))
         place.weight[color, signal] = rows[:, None] * columns
-    _copy(spread)
+    _set_to_identity(spread)
 
     # Cancel the last norm and activation, as in the encoder.
-    _double(last, COLORS)
+    _set_to_signed_pairs(last, COLORS)
     num_constants = last.out_channels - 2 * COLORS
     decoder.norm_out.norm_layer.weight.fill_(NORM_CONSTANT * (num_constants / last.out_channels) ** 0.5)
     for conv, value in ((decoder.norm_out.conv_y.conv, 1.0), (decoder.norm_out.conv_b.conv, 0.0)):
         _zero(conv)
         conv.bias.fill_(value)
-    _undouble(decoder.conv_out.conv, COLORS, 1.0)
+    _set_to_pair_differences(decoder.conv_out.conv, COLORS, 1.0)
 
 
 def _zero(conv: Any) -> None:
@@ -110,14 +110,14 @@ def _zero(conv: Any) -> None:
         value.zero_()
 
 
-def _copy(conv: Any) -> None:
+def _set_to_identity(conv: Any) -> None:
     """Sets a convolution to the identity, for the channels that input and output share."""
     _zero(conv)
     for channel in range(min(conv.in_channels, conv.out_channels)):
         _center(conv)[channel, channel] = 1
 
 
-def _double(conv: Any, signals: int) -> None:
+def _set_to_signed_pairs(conv: Any, signals: int) -> None:
     """Sets a convolution to output x and -x for each of its first `signals` input channels.
 
     The other output channels become large constants of alternating sign, which fix the divisor of the next norm.
@@ -130,7 +130,7 @@ def _double(conv: Any, signals: int) -> None:
     conv.bias[2 * signals + 1 :: 2] = -NORM_CONSTANT
 
 
-def _undouble(conv: Any, signals: int, gain: float) -> None:
+def _set_to_pair_differences(conv: Any, signals: int, gain: float) -> None:
     _zero(conv)
     for signal in range(signals):
         _center(conv)[signal, 2 * signal] = gain

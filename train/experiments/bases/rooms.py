@@ -20,7 +20,7 @@ from ...bases import diffusion
 from ...bases.base import ImageChannels, Noisy, Text, Times, pretrained
 from ...bases.cogvideox import CogVideoX
 from ...config import ModelConfig, TextConfig
-from ...data.sample import sent
+from ...data.sample import copy_to_device
 from ...encoding import latents, text_encoders
 from . import words
 from .patch_vae import GROUP, PatchVAE
@@ -78,10 +78,10 @@ class Rooms(CogVideoX):
         if str(folder) != self.name:
             return super().text(folder, config)
         tokenizer = words.tokenizer(WORDS, config.skipped)
-        return text_encoders.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)
+        return text_encoders.T5(tokenizer, words.build_encoder(len(tokenizer), config.width), config.length)
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
-        signal = sent(self.alpha_bar(transformer), noisy.device)[t]
+        signal = copy_to_device(self.alpha_bar(transformer), noisy.device)[t]
         clean = super().predict(transformer, self._prepare(transformer, noisy, signal), image, text, t)
         return diffusion.velocity_of(noisy, clean, signal)
 

@@ -56,7 +56,7 @@ class SmallCogVideoX(CogVideoX):
     """A small model with random weights, which needs no file."""
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
-        vae = pooling.start(AutoencoderKLCogVideoX(scaling_factor=VAE_SCALING_FACTOR, **VAE_SHAPE))
+        vae = pooling.init_as_average_pooling(AutoencoderKLCogVideoX(scaling_factor=VAE_SCALING_FACTOR, **VAE_SHAPE))
         return vae, new_transformer(CogVideoXTransformer3DModel, config, SHAPES[config.base])
 
 

@@ -32,7 +32,7 @@ def tokenizer(words: str, skipped: Sequence[str] = ()) -> Any:
 
 
 @torch.no_grad()
-def encoder(num_words: int, width: int) -> Any:
+def build_encoder(num_words: int, width: int) -> Any:
     """Builds a one-layer T5 text encoder with hand-set weights, which needs no training.
 
     Each word has a random embedding. Attention head h mixes in the word h + 1 places earlier, so that the output also

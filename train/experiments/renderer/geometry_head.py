@@ -95,12 +95,15 @@ class GeometryHead(nn.Module):
             pair_features = F.layer_norm(pair_features.float(), pair_features.shape[-1:])
             log_depth, logit, u, v, gain = F.pixel_shuffle(self.dense_out(fine), self.patch).unbind(1)
             corrections = _Estimates(
-                log_depth / 4, 4 * logit, self._cameras(coarse.float(), pair_features), self._motion(pair_features)
+                log_depth / 4,
+                4 * logit,
+                self._predict_cameras(coarse.float(), pair_features),
+                self._predict_motion(pair_features),
             )
             log_depth, logit, cameras, motion = (
                 value + weight * dpt_value
                 for value, weight, dpt_value in zip(
-                    corrections, self.dpt_weight, _from_dpt(predicted, corrections.motion)
+                    corrections, self.dpt_weight, _convert_dpt_output(predicted, corrections.motion)
                 )
             )
 
@@ -116,14 +119,16 @@ class GeometryHead(nn.Module):
                 motion=motion,
             )
 
-    def _cameras(self, first: Float[Tensor, "B D h w"], by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T 9"]:
+    def _predict_cameras(
+        self, first: Float[Tensor, "B D h w"], by_pair: Float[Tensor, "B G h w D"]
+    ) -> Float[Tensor, "B T 9"]:
         """Predicts each frame's camera as an offset from a camera at rest. All frames have the same intrinsics."""
         steps = self.pose_out(by_pair.mean((2, 3))).unflatten(-1, (self.frames, 7)).flatten(1, 2)
         poses = _integrate(steps) / self.frames
         intrinsics = self.intrinsics_out(first.mean((2, 3)))[:, None].expand(-1, poses.shape[1], -1)
         return torch.cat((poses, intrinsics), dim=-1) * pose.row(poses, *pose.SPREAD)
 
-    def _motion(self, by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T h w 3"]:
+    def _predict_motion(self, by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T h w 3"]:
         steps = self.motion_out(by_pair).unflatten(-1, (self.frames, 3)).movedim(-2, 2).flatten(1, 2)
         return _integrate(steps) * TYPICAL_STEP / self.frames
 
@@ -146,7 +151,7 @@ class _Estimates(NamedTuple):
     motion: Tensor
 
 
-def _from_dpt(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
+def _convert_dpt_output(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
     """Converts the DPT's output to the first frame's log depth and mask logits, and per-frame cameras and motion.
 
     The geometry head adds its corrections to these. Objects keep the velocity of their first step. `like` gives the

@@ -104,7 +104,7 @@ class Renderer(nn.Module):
         """
         decoded = decoded[:, frames]
         size = image.shape[1:3]
-        static, dynamic = _layers(geometry, frames)
+        static, dynamic = _splat_layers(geometry, frames)
         mask = geometry.dynamic_logit.detach().sigmoid()[..., None]
         shadow = (image - geometry.background).mean(-1, keepdim=True) * (1 - mask)  # it moves with the nearest object
 
@@ -122,7 +122,9 @@ class Renderer(nn.Module):
 
         # the factors bring all inputs and outputs of the U-Net to about the same range
         cues = static.coverage[..., None], 2 * static.log_z[..., None], 4 * in_front * alpha, 4 * dynamic.flow / size[1]
-        residuals = self._residuals(composite(), foreground, decoded, alpha, inpainted, in_view, 4 * shadow, *cues)
+        residuals = self._predict_residuals(
+            composite(), foreground, decoded, alpha, inpainted, in_view, 4 * shadow, *cues
+        )
         d_foreground, d_background, d_mask, d_log_z, d_color = residuals.split((1, 1, 1, 1, 3), dim=-1)
 
         dynamic_logit = (BLEND_SHARPNESS * (alpha - 0.5) + 4 * d_mask)[..., 0]
@@ -135,7 +137,7 @@ class Renderer(nn.Module):
             in_view=in_view[..., 0],
         )
 
-    def _residuals(self, *maps: Float[Tensor, "B P H W _"]) -> Float[Tensor, "B P H W 7"]:
+    def _predict_residuals(self, *maps: Float[Tensor, "B P H W _"]) -> Float[Tensor, "B P H W 7"]:
         """Runs the U-Net on each frame of the concatenated maps."""
         patches = F.pixel_unshuffle(torch.cat(maps, dim=-1).flatten(0, 1).movedim(-1, 1), self.patch)
         residuals = F.pixel_shuffle(self.out(self.blend(patches)[0]), self.patch)
@@ -148,7 +150,7 @@ def _warp(layer: splatting.Layer, *maps: Float[Tensor, "B H W _"]) -> tuple[Floa
 
 
 @torch.no_grad()
-def _layers(geometry: Geometry, frames: slice) -> tuple[splatting.Layer, splatting.Layer]:
+def _splat_layers(geometry: Geometry, frames: slice) -> tuple[splatting.Layer, splatting.Layer]:
     """Splats the first frame's static background and its moving objects into `frames`, and returns the two layers.
 
     Pixels at object boundaries belong to neither layer, because their depth is a mix of both.

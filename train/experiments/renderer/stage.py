@@ -10,7 +10,7 @@ from ....shared.clip import num_keys
 from ...bases import diffusion
 from ...config import Rendering
 from ...data.noise import Noise
-from ...data.sample import Batch, sent, unit
+from ...data.sample import Batch, copy_to_device, normalize_rgb
 from ...encoding import latents
 from ...encoding.geometry import cell_weights, geometry_video
 from ...losses import supervised
@@ -27,10 +27,10 @@ def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Loss
     If `stage.latent_weight` is positive, the transformer is trained too, with an added loss on the latents.
     """
     assert isinstance(models.renderer, Renderer)
-    coarse = detail.downscale_video(unit(batch.rgb), models.config.detail)
+    coarse = detail.downscale_video(normalize_rgb(batch.rgb), models.config.detail)
     inputs = replace(conditioning.from_batch(models, batch, noise), first=coarse[:, 0])
     with torch.set_grad_enabled(stage.latent_weight > 0):
-        z = _generate(models, inputs, coarse.shape[1], noise)
+        z = _generate_in_one_step(models, inputs, coarse.shape[1], noise)
         decoded, predicted = detail.decode(models, z)
 
     terms = weighted_losses(stage, models.renderer, z, decoded, predicted, batch)
@@ -39,7 +39,9 @@ def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Loss
     return terms
 
 
-def _generate(models: Models, inputs: conditioning.Inputs, frames: int, noise: Noise) -> Float[Tensor, "B F Z h w"]:
+def _generate_in_one_step(
+    models: Models, inputs: conditioning.Inputs, frames: int, noise: Noise
+) -> Float[Tensor, "B F Z h w"]:
     """Generates clean latents from pure noise in a single denoising step.
 
     More steps give nearly the same result if the image and the caption determine the clip.
@@ -52,7 +54,7 @@ def _generate(models: Models, inputs: conditioning.Inputs, frames: int, noise: N
     image, context = conditioning.assemble(models, inputs, num_latent, noise, blur=False)
     t = torch.full((len(first_frame),), len(models.alpha_bar) - 1, device=first_frame.device)
     v = dit.predict(models.dit, pure_noise, image, context, t)
-    return diffusion.x0_of(pure_noise, v, sent(models.alpha_bar, first_frame.device)[t])
+    return diffusion.x0_of(pure_noise, v, copy_to_device(models.alpha_bar, first_frame.device)[t])
 
 
 def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
@@ -66,7 +68,7 @@ def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -
         return supervised.diffusion(generated, target, batch.overlay, weight)
 
     channels = models.base.channels
-    total = error(z[:, :, :channels], unit(batch.rgb))
+    total = error(z[:, :, :channels], normalize_rgb(batch.rgb))
     if dit.has_geometry(models.dit):
         geometry = geometry_video(batch, models.config.latent)[0]
         total = total + error(z[:, :, channels:], geometry, cell_weights(batch, z))

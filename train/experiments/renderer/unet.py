@@ -9,7 +9,7 @@ from torch import Tensor, nn
 from torch.nn import functional as F
 
 from ....shared import camera
-from ...models.dpt import Block, Residual
+from ...models.dpt import Block, ResidualConvUnit
 
 HEAD_CHANNELS = 32
 
@@ -66,8 +66,8 @@ def zero_init(layer: nn.Module) -> nn.Module:
     return layer
 
 
-def _residual(width: int) -> Residual:
+def _residual(width: int) -> ResidualConvUnit:
     """A residual block that starts as the identity."""
-    residual = Residual(width)
+    residual = ResidualConvUnit(width)
     zero_init(residual.conv2)
     return residual

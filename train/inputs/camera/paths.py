@@ -42,7 +42,7 @@ class CameraPath:
     """The depth of those images in the unit of the translations; 0 where it is not known."""
 
     @classmethod
-    def of(cls, clip: AnnotatedClip) -> "CameraPath":
+    def from_clip(cls, clip: AnnotatedClip) -> "CameraPath":
         """Returns the camera trajectory of a clip that has cameras."""
         assert clip.cameras is not None
         return cls(

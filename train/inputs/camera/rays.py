@@ -39,15 +39,17 @@ def channels(values: Float[Tensor, "B K 20"], rows: int, columns: int) -> Float[
         directions = F.normalize(camera.rays(uv, intrinsics[:, :, None, None]), dim=-1)
         first = directions[:, :1].expand_as(directions)
         cam_from_world = camera.invert(world_from_cam)
-        since_first = _change(cam_from_world[:, :1] @ world_from_cam, directions, first)
-        since_previous = _change(cam_from_world[:, :-1] @ world_from_cam[:, 1:], directions[:, 1:], directions[:, :-1])
+        since_first = _subtract_plucker_rays(cam_from_world[:, :1] @ world_from_cam, directions, first)
+        since_previous = _subtract_plucker_rays(
+            cam_from_world[:, :-1] @ world_from_cam[:, 1:], directions[:, 1:], directions[:, :-1]
+        )
 
     # The first latent frame gets the step that follows it, because its flow shows that step.
     since_previous = torch.cat((since_previous[:, :1], since_previous), dim=1)
     return torch.cat((first, GAIN * since_first, GAIN * since_previous), dim=-1).movedim(-1, 2)
 
 
-def _change(
+def _subtract_plucker_rays(
     earlier_from_cam: Float[Tensor, "B K 4 4"],
     directions: Float[Tensor, "B K h w 3"],
     earlier_directions: Float[Tensor, "B K h w 3"],

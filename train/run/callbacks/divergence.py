@@ -99,7 +99,7 @@ class Divergence(Callback):
         sentence = (
             f"{self._describe_divergence()} Training continues for up to {health.PATIENCE} steps, in case it recovers."
         )
-        kept_steps = checkpoints.kept(folder)
+        kept_steps = checkpoints.list_kept_steps(folder)
         if kept_steps:
             step = kept_steps[-1]
             release = checkpoints.release_command(folder, step)

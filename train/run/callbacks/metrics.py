@@ -11,8 +11,8 @@ from ....shared.process import messages
 from ...config import Generator, Joint, ScheduledPhase
 from ...models.world_model import Models
 from ...step import stages
-from ...step.costs.flops import Meter
-from ...step.sums import Sums
+from ...step.costs.flops import ThroughputMeter
+from ...step.sums import WeightedMeans
 from ..data import Data
 from ..monitoring import waiting
 from ..monitoring.log import Record
@@ -36,11 +36,13 @@ class Metrics(Callback):
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
         world = self.state.world
-        self._sums = Sums()
+        self._sums = WeightedMeans()
         self._recent_lines = deque[Record](maxlen=NUM_TIMED_STEPS)
         self._has_warned_of_waiting = False
         self._step_ends = deque[float](maxlen=NUM_TIMED_STEPS)
-        self._meter = Meter(self.models, stages.networks([phase.options], self.models), world.device, world.size)
+        self._meter = ThroughputMeter(
+            self.models, stages.networks([phase.options], self.models), world.device, world.size
+        )
 
     def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
         stage = step.phase.stage

@@ -30,7 +30,7 @@ Show = Callable[[AnnotatedClip, str], object]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Example:
+class PreviewInput:
     """The first frame, prompt and settings from which one preview video is generated during training."""
 
     image: UInt8[np.ndarray, "H W 3"]
@@ -49,7 +49,7 @@ class Previews(Callback):
     """Generates a clip from each example every `every` steps and after the last step, with the EMA weights if any."""
 
     networks: Networks
-    examples: Sequence[Example]
+    examples: Sequence[PreviewInput]
     every: int
     show: Show | None
 
@@ -90,7 +90,7 @@ class Previews(Callback):
         self._write_page()
         state.log.videos(state.step, videos)
 
-    def _generate(self, example: Example) -> AnnotatedClip:
+    def _generate(self, example: PreviewInput) -> AnnotatedClip:
         """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError."""
         models = self.networks.models
         clip, reason = None, ""
@@ -121,7 +121,7 @@ class Previews(Callback):
         self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", prompts, notes))
 
 
-def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example]:
+def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewInput]:
     """Reads the first frame, prompt and conditions of each preview video from the table file `table`.
 
     Without a table, there is one preview, which starts from the first training sample.
@@ -132,7 +132,7 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
         image = batch.rgb[0, 0].numpy()
         size = size_for(image.shape, sizes)
         return [
-            Example(
+            PreviewInput(
                 image=image, prompt=batch.captions[0], size=size, seed=stream.seed, fps=stream.row(stream[0])["fps"]
             )
         ]
@@ -155,6 +155,8 @@ def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[Example
         }
         prompt = str(row.cells.get("prompt", ""))
         examples.append(
-            Example(image=image, prompt=prompt, size=size, seed=stream.seed, suffix=f"-{number}", conditions=conditions)
+            PreviewInput(
+                image=image, prompt=prompt, size=size, seed=stream.seed, suffix=f"-{number}", conditions=conditions
+            )
         )
     return examples

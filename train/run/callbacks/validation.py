@@ -12,7 +12,7 @@ from ...data.sample import Batch
 from ...data.stream import Stream
 from ...step import stages
 from ...step.networks import Networks
-from ...step.sums import Sums
+from ...step.sums import WeightedMeans
 from ..data import Data
 from ..monitoring import baseline
 from . import Callback, Step
@@ -50,8 +50,8 @@ class Validation(Callback):
     def _validate(self, stream: Stream, stage: Stage) -> dict[str, float]:
         """Returns the mean losses on the validation samples, and the decoder's errors if the stage trains it."""
         models = self.networks.models
-        sums = Sums()
-        for batch, noise in self._read(stream, stage, self.config.num_validation):
+        sums = WeightedMeans()
+        for batch, noise in self._load_samples(stream, stage, self.config.num_validation):
             with self.networks.autocast():
                 losses = stages.loss(stage, models, batch, noise, torch.ones((), device=self.state.world.device))
             sums.add(losses, stages.divisors(losses, stage, models, batch))
@@ -61,12 +61,12 @@ class Validation(Callback):
 
     @torch.no_grad()
     def _relative_errors(self, stream: Stream, stage: Stage, num_samples: int) -> dict[str, float]:
-        sums = Sums()
-        for batch, _ in self._read(stream, stage, num_samples):
+        sums = WeightedMeans()
+        for batch, _ in self._load_samples(stream, stage, num_samples):
             self._add_errors(sums, stage, batch)
         return baseline.relative_errors(sums.take_means(self.state.world))
 
-    def _add_errors(self, sums: Sums, stage: Stage, batch: Batch) -> None:
+    def _add_errors(self, sums: WeightedMeans, stage: Stage, batch: Batch) -> None:
         """Decodes the clean latent, and adds the errors of the outputs that the stage supervises."""
         with self.networks.autocast():
             predicted = self.networks.models.dpt(stages.clean(self.networks.models, batch))
@@ -74,7 +74,7 @@ class Validation(Callback):
             weight = batch.weight * batch.has(stage.labels_of(name.partition(".")[2], self.data.model))
             sums.add({name: (errors * weight).sum()}, {name: weight.sum()})
 
-    def _read(self, stream: Stream, stage: Stage, num_samples: int) -> Iterator[tuple[Batch, Noise]]:
+    def _load_samples(self, stream: Stream, stage: Stage, num_samples: int) -> Iterator[tuple[Batch, Noise]]:
         """Yields this rank's share of the first `num_samples` samples of a stream, each with fixed noise.
 
         The samples are padded with ones of weight 0, so that all ranks run equally many forward passes.

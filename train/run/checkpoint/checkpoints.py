@@ -9,7 +9,7 @@ renamed. A checkpoint with a file named `keep` is deleted only by going back. Ot
 and stay there when it is deleted.
 
 On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in
-place. Each file stays on the disk of its machine until it is uploaded, and `send_unsent` uploads what an outage has
+place. Each file stays on the disk of its machine until it is uploaded, and `upload_leftovers` uploads what an outage has
 left.
 """
 
@@ -48,7 +48,7 @@ _OWN_FILE = re.compile(r"(rank-\d{5}\.safetensors|state\.json)(\.sha256)?|keep")
 _START = ".start"
 """This file in a bucket has a random name for the run's last start. Unsent checkpoints of other starts are outdated."""
 
-Pieces = dict[str, list[tuple[int, Any, str]]]
+TensorShards = dict[str, list[tuple[int, Any, str]]]
 """The saved shards of each tensor. A shard is given by its first row, its open file, and its name in that file."""
 
 
@@ -88,7 +88,7 @@ class Checkpoints:
         self._has_surplus = world.is_first
 
         if world.is_first:
-            _prepare(folder, history.list_steps(target, STATE, with_abandoned=True))
+            _prepare_folder(folder, history.list_steps(target, STATE, with_abandoned=True))
         if isinstance(folder, BucketPath):
             shutil.rmtree(local_copy.place(folder / "unsent"), ignore_errors=True)
         world.wait()
@@ -114,8 +114,8 @@ class Checkpoints:
             if goes_back and self._target is not None:
                 history.abandon_after(self._target, STATE, step, _list_sealed(self.folder))
 
-            abandoned = history.find_abandoned(self.folder.parent, STATE, _list(self.folder))
-            for path in reversed(_list(self.folder)):
+            abandoned = history.find_abandoned(self.folder.parent, STATE, _list_folders(self.folder))
+            for path in reversed(_list_folders(self.folder)):
                 is_later = int(path.name) > step
                 if is_later and _find_damage(path):
                     _set_aside(path, "damaged")
@@ -181,7 +181,11 @@ class Checkpoints:
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
 
         state = {**state, "ranks": self.world.size}
-        self._pending = (partial, state, self._writer.submit(self._write_part, partial, tensors, first_rows, state))
+        self._pending = (
+            partial,
+            state,
+            self._writer.submit(self._write_rank_file, partial, tensors, first_rows, state),
+        )
         self._is_committed = False
         if wait:
             self.finish()
@@ -238,11 +242,11 @@ class Checkpoints:
             return False
         return True
 
-    def _write_part(
+    def _write_rank_file(
         self, checkpoint: AnyPath, tensors: dict[str, Tensor], rows: dict[str, int], state: dict[str, Any]
     ) -> None:
         """Writes this rank's file of a checkpoint. For a bucket, it writes to the local disk first and then uploads."""
-        name = _part_name(self.world.rank)
+        name = _rank_file_name(self.world.rank)
         self._is_kept = False
         if isinstance(checkpoint, Path):
             _write(checkpoint / name, tensors, rows)
@@ -269,9 +273,9 @@ class Checkpoints:
         InputError if the checkpoint lacks anything else.
         """
         with ExitStack() as open_files, torch.no_grad():
-            shards: Pieces = defaultdict(list)
+            shards: TensorShards = defaultdict(list)
             for rank in range(read_state(path)["ranks"]):  # a mirror may have kept the parts of more ranks
-                file: Any = open_files.enter_context(tensor_files.open_file(path / _part_name(rank)))
+                file: Any = open_files.enter_context(tensor_files.open_file(path / _rank_file_name(rank)))
                 for name, row in json.loads(file.metadata()["rows"]).items():
                     shards[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
 
@@ -280,12 +284,14 @@ class Checkpoints:
                 parameters = nn.ModuleDict(dict(trained)).named_parameters()
                 create_state(optimizer, [value for name, value in parameters if f"optimizer/{name}/step" in shards])
 
-            saved_networks = {_network(name) for name in shards}
+            saved_networks = {_network_name(name) for name in shards}
             for name, tensor in _named_tensors(trained, optimizer, ema):
                 stored_name = name if name in shards else re.sub("^ema/", "model/", name)
-                if stored_name in shards or (_network(name) in saved_networks and not upgrade.may_be_missing(name)):
+                if stored_name in shards or (
+                    _network_name(name) in saved_networks and not upgrade.may_be_missing(name)
+                ):
                     _read_rows(tensor, stored_name, shards, path)
-                elif _network(name) in saved_networks:
+                elif _network_name(name) in saved_networks:
                     upgrade.fill_missing(name, tensor)
 
     def _commit(self) -> None:
@@ -302,7 +308,7 @@ class Checkpoints:
 
         self._before_commit()
         if self._target is not None:
-            history.enter(self._target, STATE, _to_json(state), range(self._newest_step + 1, state["step"] + 1))
+            history.register(self._target, STATE, _to_json(state), range(self._newest_step + 1, state["step"] + 1))
         _write_state(partial, state)
         if self.unsent is not None:
             shutil.rmtree(self.unsent / partial.name, ignore_errors=True)
@@ -322,7 +328,7 @@ class Checkpoints:
 
     def _list_reached(self) -> list[AnyPath]:
         """Lists the checkpoints up to the run's newest one, without later ones that were restored during training."""
-        return [path for path in committed(self.folder) if int(path.name) <= self._newest_step]
+        return [path for path in list_committed(self.folder) if int(path.name) <= self._newest_step]
 
     def _newest_healthy(self, paths: list[AnyPath]) -> AnyPath | None:
         healthy = [path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step]
@@ -345,7 +351,7 @@ def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPa
     With a `world`, the ranks share the verification, and all must call it. Raises InputError if there is no such
     checkpoint.
     """
-    paths = committed(folder)
+    paths = list_committed(folder)
     damage = list[str]()
     for path in reversed(paths):
         if step not in (None, int(path.name)):
@@ -367,7 +373,7 @@ def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPa
 
 def read_state(path: AnyPath) -> dict[str, Any]:
     """Reads a checkpoint's state.json. Raises InputError if it is damaged."""
-    if not _is_whole(path / STATE):
+    if not _matches_checksum(path / STATE):
         raise InputError(f"{path / STATE} is damaged")
     return json.loads((path / STATE).read_text())
 
@@ -377,16 +383,16 @@ def checksum(path: AnyPath) -> str:
     return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(path.glob("*.sha256"), key=str))).hexdigest()
 
 
-def committed(folder: AnyPath) -> list[AnyPath]:
+def list_committed(folder: AnyPath) -> list[AnyPath]:
     """Lists the checkpoints that were written completely and not abandoned, oldest first."""
     sealed = _list_sealed(folder)
     abandoned = history.find_abandoned(folder.parent, STATE, sealed)
     return [path for path in sealed if path not in abandoned]
 
 
-def kept(folder: AnyPath) -> list[int]:
+def list_kept_steps(folder: AnyPath) -> list[int]:
     """Lists the steps of the checkpoints that a `keep` file protects from pruning."""
-    return [int(path.name) for path in committed(folder) if keep_file(folder, int(path.name)).exists()]
+    return [int(path.name) for path in list_committed(folder) if keep_file(folder, int(path.name)).exists()]
 
 
 def keep_file(folder: AnyPath, step: int) -> AnyPath:
@@ -399,25 +405,25 @@ def release_command(folder: AnyPath, step: int) -> str:
     return terminal.command(*program, "rm", str(keep_file(folder, step)))
 
 
-def _list(folder: AnyPath) -> list[AnyPath]:
+def _list_folders(folder: AnyPath) -> list[AnyPath]:
     return sorted(folder.glob("[0-9]" * 8), key=str)
 
 
 def _list_sealed(folder: AnyPath) -> list[AnyPath]:
-    return [path for path in _list(folder) if _checksum_file(path / STATE).exists()]
+    return [path for path in _list_folders(folder) if _checksum_file(path / STATE).exists()]
 
 
-def _list_own(path: AnyPath) -> list[AnyPath]:
+def _list_checkpoint_files(path: AnyPath) -> list[AnyPath]:
     """Lists the files that training wrote into a checkpoint, ending with the one that marks it as complete."""
     checkpoint_files = (file for file in path.glob("*") if _OWN_FILE.fullmatch(file.name))
     return sorted(checkpoint_files, key=lambda file: (file == _checksum_file(path / STATE), file.name))
 
 
-def _part_name(rank: int) -> str:
+def _rank_file_name(rank: int) -> str:
     return f"rank-{rank:05d}.safetensors"
 
 
-def send_unsent(folder: AnyPath, world: World) -> None:
+def upload_leftovers(folder: AnyPath, world: World) -> None:
     """Uploads the checkpoints that an outage of the bucket has left on the local disks. Every rank must call it."""
     unsent = _unsent_folder(folder)
     if unsent is None:
@@ -447,7 +453,7 @@ def send_unsent(folder: AnyPath, world: World) -> None:
 
 def upgrade_all(folder: AnyPath) -> None:
     """Converts all legacy checkpoints in a folder to the current format, in place."""
-    for path in _list(folder):
+    for path in _list_folders(folder):
         if _checksum_file(path / STATE).exists():
             continue
         if isinstance(path, BucketPath):
@@ -462,7 +468,7 @@ def upgrade_all(folder: AnyPath) -> None:
         if legacy_checkpoint is None:
             continue
         tensors, state = legacy_checkpoint
-        _write(path / _part_name(0), tensors, dict.fromkeys(tensors, 0))
+        _write(path / _rank_file_name(0), tensors, dict.fromkeys(tensors, 0))
         _write_state(path, state | {"ranks": 1})
         for file in (path / ".metadata", *path.glob("*.distcp")):
             file.unlink()
@@ -483,7 +489,7 @@ def _named_tensors(
         yield f"ema/{name}", average
 
 
-def _network(name: str) -> str:
+def _network_name(name: str) -> str:
     """Returns the network that a tensor belongs to, such as `dpt` for `model/dpt.embed.weight`."""
     return name.partition("/")[2].partition(".")[0]
 
@@ -514,7 +520,7 @@ def _is_writer(tensor: Tensor, world: World) -> bool:
     )
 
 
-def _read_rows(tensor: Tensor, name: str, shards: Pieces, path: AnyPath) -> None:
+def _read_rows(tensor: Tensor, name: str, shards: TensorShards, path: AnyPath) -> None:
     """Loads this rank's shard of a tensor in place, from a checkpoint that any number of ranks may have written.
 
     Raises InputError if the saved shards do not cover all of its rows.
@@ -602,14 +608,14 @@ def _checksum_file(path: AnyPath) -> AnyPath:
 
 def _find_damage(path: AnyPath, rank: int = 0, num_ranks: int = 1) -> str:
     """Names the first file of a checkpoint that fails its checksum, or returns "". Each rank checks its share."""
-    if not _is_whole(path / STATE):
+    if not _matches_checksum(path / STATE):
         return f"{path / STATE} is damaged"
     ranks = json.loads((path / STATE).read_text())["ranks"]
-    share = (path / _part_name(part) for part in range(rank, ranks, num_ranks))
-    return next((f"{file} is damaged" for file in share if not _is_whole(file)), "")
+    share = (path / _rank_file_name(part) for part in range(rank, ranks, num_ranks))
+    return next((f"{file} is damaged" for file in share if not _matches_checksum(file)), "")
 
 
-def _is_whole(path: AnyPath) -> bool:
+def _matches_checksum(path: AnyPath) -> bool:
     try:
         return files.read_bytes(_checksum_file(path)).startswith(_checksum_line(path).split()[0])
     except files.NotFound:
@@ -617,7 +623,9 @@ def _is_whole(path: AnyPath) -> bool:
 
 
 def _remove(path: AnyPath) -> None:
-    for file in reversed(_list_own(path)):  # in this order, a half-removed folder never counts as a checkpoint
+    for file in reversed(
+        _list_checkpoint_files(path)
+    ):  # in this order, a half-removed folder never counts as a checkpoint
         files.remove(file)
     files.sweep(path)
     files.remove_folder_if_empty(path)
@@ -625,12 +633,12 @@ def _remove(path: AnyPath) -> None:
 
 def _move(path: AnyPath, to: AnyPath) -> None:
     """Moves a checkpoint to a folder that may hold files of the user's."""
-    for file in _list_own(path):
+    for file in _list_checkpoint_files(path):
         files.move(file, to / file.name)
     _remove(path)
 
 
-def _prepare(folder: AnyPath, registered_steps: set[int]) -> None:
+def _prepare_folder(folder: AnyPath, registered_steps: set[int]) -> None:
     """Creates the checkpoint folder, and deletes the checkpoints that a killed process left half written.
 
     In a bucket, those of `registered_steps` are spared, because they may once have been complete.
@@ -641,7 +649,7 @@ def _prepare(folder: AnyPath, registered_steps: set[int]) -> None:
             files.remove_folder(path)
     else:
         files.write_whole(folder / _START, uuid.uuid4().hex.encode())
-        for path in set(_list(folder)) - set(_list_sealed(folder)):
+        for path in set(_list_folders(folder)) - set(_list_sealed(folder)):
             if int(path.name) not in registered_steps:
                 _remove(path)
 

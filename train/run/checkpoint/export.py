@@ -54,10 +54,10 @@ def folder(run_folder: AnyPath, step: int | None = None) -> Path:
             return snapshot.fetch(str(finished), ["*"])
 
     with local_copy.alone(run_folder):
-        return _of_checkpoint(run_folder, step)
+        return _export_checkpoint(run_folder, step)
 
 
-def _of_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
+def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     """Exports the checkpoint of `step`, by default the newest, as the model folder `model-STEP`, and returns it.
 
     An existing export of the same checkpoint is reused.
@@ -69,13 +69,13 @@ def _of_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     training = record.of_checkpoint(checkpoint)
 
     if step is None and training.health.num_diverged:
-        healthy_steps = checkpoints.kept(checkpoint.parent)
+        healthy_steps = checkpoints.list_kept_steps(checkpoint.parent)
         advice = f", such as the last healthy one: --step {healthy_steps[-1]}" if healthy_steps else ""
         raise InputError(
             f"{run_folder}: had diverged at its newest checkpoint, that of step {training.step}. "
             f"Choose an earlier step{advice}"
         )
-    if _read_about(path).get("checkpoint") == checksum:
+    if _read_metadata(path).get("checkpoint") == checksum:
         return path
 
     recipe = training.recipe
@@ -109,10 +109,10 @@ def abandon_after(run_folder: AnyPath, step: int, target: Output | None) -> None
     if isinstance(run_folder, Path):
         for model in list(run_folder.glob("model*")):
             is_export = re.fullmatch(r"model(-\d+)?", model.name)  # people keep copies under other names
-            if is_export and _read_about(model).get("step", 0) > step:
+            if is_export and _read_metadata(model).get("step", 0) > step:
                 _delete(_discard(model))
     elif target is not None and int(target.results.get("model", RecordEntry()).fingerprint or 0) > step:
-        _rescue_in_bucket(run_folder / "model", ())
+        _back_up_user_files_in_bucket(run_folder / "model", ())
         files.remove(run_folder / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
         target.commit({"model": None})
 
@@ -139,7 +139,7 @@ def set_aside_abandoned(run_folder: AnyPath, target: Output | None) -> None:
     log.warning(f"{model}: comes from training steps that this run has discarded or replaced. It was moved to {place}.")
 
 
-def settle(run_folder: AnyPath) -> None:
+def recover_interrupted_upload(run_folder: AnyPath) -> None:
     """Completes or undoes the upload of a model whose trainer was killed."""
     if not output.is_settled(run_folder):
         with output.write(run_folder, kinds.TRAINING):
@@ -186,11 +186,11 @@ def _upload(models: Models, local: Path, training: TrainingHistory, target: Outp
         with (local / name).open("rb") as file:
             shutil.copyfileobj(file, to)
 
-    metadata = _fill(models, local, training)
+    metadata = _save_with_metadata(models, local, training)
     names = integrity.list_files(local)
-    _rescue_in_bucket(BucketPath(target.uri("model")), names)
+    _back_up_user_files_in_bucket(BucketPath(target.uri("model")), names)
 
-    history.enter(target, TRAINING, metadata)
+    history.register(target, TRAINING, metadata)
     contents: dict[str, output.Content] = {f"model/{name}": functools.partial(copy, name) for name in names}
     contents[f"model/{TRAINING}"] = metadata  # bytes appear only after the commit
     target.put("model", str(training.step), contents)
@@ -209,16 +209,16 @@ def _write(
         raise InputError(f"{path}: is not a model that worldreel wrote, and would be replaced; move it away")
 
     partial = path.with_name(f"{path.name}.partial")
-    metadata = _fill(models, partial, training, checkpoint)
+    metadata = _save_with_metadata(models, partial, training, checkpoint)
     if target is not None:
-        history.enter(target, TRAINING, metadata)
+        history.register(target, TRAINING, metadata)
 
     old = _discard(path)
     partial.rename(path)
     _delete(old)
 
 
-def _fill(models: Models, path: Path, training: TrainingHistory, checkpoint: str = "") -> bytes:
+def _save_with_metadata(models: Models, path: Path, training: TrainingHistory, checkpoint: str = "") -> bytes:
     """Empties a folder, saves the model and its training.json there, and returns the bytes of that JSON file."""
     shutil.rmtree(path, ignore_errors=True)
     models.save(path)
@@ -230,7 +230,7 @@ def _fill(models: Models, path: Path, training: TrainingHistory, checkpoint: str
     return content
 
 
-def _read_about(model: AnyPath) -> dict[str, Any]:
+def _read_metadata(model: AnyPath) -> dict[str, Any]:
     """Reads a model's training.json, or returns {} if it is missing, as in a half-deleted model."""
     return json.loads((model / TRAINING).read_text()) if (model / TRAINING).exists() else {}
 
@@ -244,10 +244,10 @@ def _discard(path: Path) -> Path:
 
 def _delete(old: Path) -> None:
     """Deletes a discarded model, except for the user's files."""
-    metadata = _read_about(old)
+    metadata = _read_metadata(old)
     if metadata:
         for name in _find_users_files(old, metadata):
-            os.renames(old / name, _rescue_place(old, metadata, name))
+            os.renames(old / name, _find_backup_path(old, metadata, name))
     shutil.rmtree(old, ignore_errors=True)
 
 
@@ -277,21 +277,21 @@ def _find_changed(model: AnyPath, metadata: dict[str, Any], names: Iterable[str]
     return [name for name in names if name != TRAINING and not is_intact(name)]
 
 
-def _rescue_in_bucket(model: BucketPath, new_names: Collection[str]) -> None:
+def _back_up_user_files_in_bucket(model: BucketPath, new_names: Collection[str]) -> None:
     """Backs up the files that the user edited or added, before a model in a bucket is deleted or replaced.
 
     `new_names` are the files of the new model. Added files with other names are safe, and stay where they are.
     """
-    metadata = _read_about(model)
+    metadata = _read_metadata(model)
     if "checksums" not in metadata:
         return
 
     endangered = [name for name in sorted({*metadata["files"], *new_names}) if (model / name).exists()]
     for name in _find_changed(model, metadata, endangered):
         with files.open_input(model / name) as file:
-            files.write_whole(_rescue_place(model, metadata, name), functools.partial(shutil.copyfileobj, file))
+            files.write_whole(_find_backup_path(model, metadata, name), functools.partial(shutil.copyfileobj, file))
 
 
-def _rescue_place(model: AnyPath, metadata: dict[str, Any], name: str) -> AnyPath:
+def _find_backup_path(model: AnyPath, metadata: dict[str, Any], name: str) -> AnyPath:
     places = (model.parent / f"from-model-{metadata['step']}{'+' * number}" / name for number in count())
     return next(place for place in places if not place.exists())

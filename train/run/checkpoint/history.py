@@ -19,7 +19,7 @@ from ....shared.files.paths import AnyPath
 from ....shared.output import Output, RecordEntry, checksums
 
 
-def enter(locked_folder: Output, json_name: str, content: bytes, trained_steps: range = range(0)) -> None:
+def register(locked_folder: Output, json_name: str, content: bytes, trained_steps: range = range(0)) -> None:
     """Registers a new checkpoint or model as part of the run, by the name and content of its JSON file.
 
     Call it before writing that file. `trained_steps` are the steps since the previous checkpoint. Existing entries for

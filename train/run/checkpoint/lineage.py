@@ -28,7 +28,7 @@ from .record import Ancestry, EarlierRun, LicensedClips, TrainingHistory
 
 Terms = tuple[str, tuple[str, ...]]
 """The licence of a clip's pixels, and those of its annotators."""
-Licensed = list[LicensedClips | None]
+LicenceCounts = list[LicensedClips | None]
 """The number of clips under each licence. None stands for clips whose licences are not known."""
 _COLUMNS = ("clip_id", "status", "licence", "annotator_licences")
 _INDEXES_AT_ONCE = 256
@@ -36,10 +36,10 @@ _INDEXES_AT_ONCE = 256
 
 def ancestry_of(history: TrainingHistory) -> Ancestry:
     """Returns the origin of a run's first weights, from its record or else from its base model."""
-    return history.ancestry or _trace(history.recipe.model, frozenset())
+    return history.ancestry or _trace_ancestry(history.recipe.model, frozenset())
 
 
-def remember(history: TrainingHistory, run_folder: AnyPath, dataset_folders: Sequence[str]) -> None:
+def record_training_data(history: TrainingHistory, run_folder: AnyPath, dataset_folders: Sequence[str]) -> None:
     """Saves the list of clips that the run trains on, and counts their licences in `history` for the model card.
 
     This is done at the start, because the data may be deleted before the model is published. One process calls it.
@@ -67,7 +67,7 @@ def remember(history: TrainingHistory, run_folder: AnyPath, dataset_folders: Seq
             history.licences[selection] = list(filter(None, clips))
 
 
-def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancestry, Licensed]:
+def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancestry, LicenceCounts]:
     """Collects the licences of all clips that a model was trained on, for its model card.
 
     Returns the earlier runs that produced its base model, and this run's number of clips under each licence. Both
@@ -75,13 +75,13 @@ def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancest
     """
     ancestry = ancestry_of(history)
     clip_table = _list_clips(history, run_folder, ancestry)
-    folders_by_selection = trained_on.find_places(run_folder)
+    folders_by_selection = trained_on.find_dataset_folders(run_folder)
 
-    licences: Licensed = []
-    for selection in _selections(history, folders_by_selection):
+    licences: LicenceCounts = []
+    for selection in _list_selection_hashes(history, folders_by_selection):
         clips = clip_table.filter(trained_on.where(len(ancestry.runs), selection or ""))
         licences += _count_selection(history, clips, selection)
-        if not len(clips) and _has_other_terms(folders_by_selection.get(selection, ()), licences):
+        if not len(clips) and _has_uncounted_licences(folders_by_selection.get(selection, ()), licences):
             licences.append(None)  # any clip there may have been in the selection
 
     # Selections of one dataset folder have most of their clips in common, so take the largest count, not the sum.
@@ -101,12 +101,12 @@ def _update_ancestry(ancestry: Ancestry, clip_table: pa.Table) -> Ancestry:
     """Adds the licences that the clips of the earlier runs have now to those that were recorded."""
     runs = []
     for run_index, earlier in enumerate(ancestry.runs):
-        present = _count(clip_table.filter(trained_on.where(run_index)))
-        runs.append(earlier.model_copy(update={"clips": _unite(earlier.clips, present)}))
+        present = _count_licences(clip_table.filter(trained_on.where(run_index)))
+        runs.append(earlier.model_copy(update={"clips": _merge_counts(earlier.clips, present)}))
     return ancestry.model_copy(update={"runs": runs})
 
 
-def _selections(history: TrainingHistory, logged_hashes: Collection[str | None]) -> list[str | None]:
+def _list_selection_hashes(history: TrainingHistory, logged_hashes: Collection[str | None]) -> list[str | None]:
     """Lists the hashes of the selections that a run trained on. For early releases, every logged start counts."""
     hashes = [span.selection for span in history.spans]
     if None in hashes and logged_hashes:
@@ -126,8 +126,8 @@ def _list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestr
     tables = [stored]
 
     recipe = history.recipe
-    folders_by_selection = trained_on.find_places(run_folder)
-    for selection in filter(None, _selections(history, folders_by_selection)):
+    folders_by_selection = trained_on.find_dataset_folders(run_folder)
+    for selection in filter(None, _list_selection_hashes(history, folders_by_selection)):
         is_listed = len(stored.filter(trained_on.where(run_index, selection))) > 0
         if is_listed or selection not in folders_by_selection:
             continue
@@ -137,7 +137,7 @@ def _list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestr
 
     if not len(stored) and ancestry.runs:
         *runs, base = ancestry.runs
-        base_history = _read_record(base.model)
+        base_history = _read_history(base.model)
         if base_history and base_history.describe() == base.steps:
             base_clips = _list_clips(base_history, find_run(base.model), ancestry.model_copy(update={"runs": runs}))
             tables.append(base_clips.filter(pc.field("run") < run_index))
@@ -149,7 +149,7 @@ def find_run(model: str) -> AnyPath:
     return paths.of(paths.canonical(model)).parent
 
 
-def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
+def _trace_ancestry(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
     """Follows a model's chain of base models back to the first one, and collects the training runs along it.
 
     `seen` has the models visited so far. It ends a cycle, which arises if a model has replaced its own base.
@@ -164,8 +164,8 @@ def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
         rooms = EarlierRun(model="the model that ships with worldreel", steps=["rendered rooms (CC0-1.0)"], clips=[])
         return Ancestry(first_base=options.base, licence=None, runs=[rooms])
 
-    history = _read_record(name)
-    ancestry = (history and history.ancestry) or _trace(options, seen | {name})
+    history = _read_history(name)
+    ancestry = (history and history.ancestry) or _trace_ancestry(options, seen | {name})
     if history is None:
         base_run = EarlierRun(model=name, steps=[], clips=[None])
     else:
@@ -174,7 +174,7 @@ def _trace(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
     return ancestry.model_copy(update={"runs": [*ancestry.runs, base_run]})
 
 
-def _read_record(model: str) -> TrainingHistory | None:
+def _read_history(model: str) -> TrainingHistory | None:
     path = snapshot.find_file(model, record.TRAINING)
     try:
         return path and record.of_model(path.parent)
@@ -191,13 +191,13 @@ def _stated_licence(base: str) -> str | None:
     return stated[1] if stated else "other"
 
 
-def _count_selection(history: TrainingHistory, clips: pa.Table, selection: str | None) -> Licensed:
-    present = _count(clips)
+def _count_selection(history: TrainingHistory, clips: pa.Table, selection: str | None) -> LicenceCounts:
+    present = _count_licences(clips)
     recorded = history.licences.get(selection or "")
-    return _unite(recorded, present) if recorded else present or [None]
+    return _merge_counts(recorded, present) if recorded else present or [None]
 
 
-def _unite(recorded: Sequence[LicensedClips | None], present: Licensed) -> Licensed:
+def _merge_counts(recorded: Sequence[LicensedClips | None], present: LicenceCounts) -> LicenceCounts:
     """Merges two counts of the same clips, by taking the larger count for each licence."""
     before = _total(recorded)
     grown = {terms for terms, count in _total(present).items() if count > before[terms]}
@@ -216,15 +216,15 @@ def _terms(clips: LicensedClips) -> Terms:
     return clips.licence, clips.annotators
 
 
-def _count(clips: pa.Table) -> Licensed:
+def _count_licences(clips: pa.Table) -> LicenceCounts:
     """Counts these clips by dataset and licence, as their shard indexes state it now.
 
     A None in the result means that some clips were not found, so that their licences are unknown.
     """
-    licences: Licensed = []
+    licences: LicenceCounts = []
     for place in clips.group_by(["out", "shards"]).aggregate([("clip_id", "distinct")]).to_pylist():
         clip_ids = set(place["clip_id_distinct"])
-        counts = Counter(terms for clip_id, terms in _read_terms(place["shards"]) if clip_id in clip_ids)
+        counts = Counter(terms for clip_id, terms in _read_licences(place["shards"]) if clip_id in clip_ids)
         licences += [
             LicensedClips(out=config.digest(place["out"]), licence=licence, annotators=annotators, count=count)
             for (licence, annotators), count in sorted(counts.items())
@@ -234,22 +234,22 @@ def _count(clips: pa.Table) -> Licensed:
     return licences
 
 
-def _has_other_terms(dataset_folders: Iterable[str], counted: Licensed) -> bool:
-    stated = {terms for folder in filter(None, dataset_folders) for _, terms in _read_terms(folder)}
+def _has_uncounted_licences(dataset_folders: Iterable[str], counted: LicenceCounts) -> bool:
+    stated = {terms for folder in filter(None, dataset_folders) for _, terms in _read_licences(folder)}
     return bool(stated - _total(counted).keys())
 
 
-def _read_terms(folder: str) -> Iterator[tuple[str, Terms]]:
+def _read_licences(folder: str) -> Iterator[tuple[str, Terms]]:
     """Yields the ID and the licences of each annotated clip in a dataset, until a shard index cannot be read."""
     with suppress(InputError):
         folder = current.folder_of(folder)
         tars = [files.join(folder, f"{name}.tar") for name in current.list_current(folder)]
         for first in range(0, len(tars), _INDEXES_AT_ONCE):
-            for terms in files.for_each(_read_terms_of_tar, tars[first : first + _INDEXES_AT_ONCE]):
+            for terms in files.for_each(_read_shard_licences, tars[first : first + _INDEXES_AT_ONCE]):
                 yield from terms
 
 
-def _read_terms_of_tar(tar: str) -> list[tuple[str, Terms]]:
+def _read_shard_licences(tar: str) -> list[tuple[str, Terms]]:
     (index,) = shards.iter_index(tar, _COLUMNS)
     rows = (row for row in index.to_pylist() if row["status"] == "annotated")
     return [(row["clip_id"], (row["licence"] or "", tuple(row["annotator_licences"] or ()))) for row in rows]

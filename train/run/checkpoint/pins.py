@@ -78,7 +78,7 @@ def secure(model: ModelConfig, run_folder: AnyPath, saved_pins: Pins) -> Pins:
                 "started with. Write the cache again with the original encoder, or start a new run."
             )
         if pins != saved_pins:
-            _check_cache(model, _locate_model(model, run_folder, pins))
+            _check_text_cache(model, _locate_model(model, run_folder, pins))
     return pins
 
 
@@ -102,12 +102,12 @@ def _pin_weights(model: ModelConfig, option: str, name: str, run_folder: AnyPath
         return saved_pin
 
     source = local_copy.fetch(paths.of(name), patterns)
-    pin = _copy(source, patterns, local_copy.place(run_folder / FOLDER), saved_pin)
+    pin = _copy_model(source, patterns, local_copy.place(run_folder / FOLDER), saved_pin)
     local_copy.send(run_folder / FOLDER / pin)
     return pin
 
 
-def _check_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
+def _check_text_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
     """Raises InputError unless the cached text embeddings come from the model's own text encoder.
 
     The encoder is loaded on the CPU for this. A pretrained base without a text encoder only causes a warning.
@@ -145,7 +145,7 @@ def sources(model: ModelConfig) -> dict[str, str]:
     return {"vae": model.vae} if model.base.startswith("rooms") and model.vae not in ("", "dct") else {}
 
 
-def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str | None) -> str:
+def _copy_model(source: Path, patterns: tuple[str, ...], folder: Path, expected: str | None) -> str:
     """Copies a model into a subfolder of `folder` that is named after the hash of its files, and returns the hash.
 
     Raises InputError if the hash is not the `expected` one, or if the source changes while it is copied.
@@ -159,7 +159,7 @@ def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str |
         )
 
     shutil.rmtree(copy, ignore_errors=True)
-    for name, path in _list(source, patterns).items():
+    for name, path in _list_files(source, patterns).items():
         with files.explain_errors(path, "read"), path.open("rb") as file:
             files.write_whole(copy / name, partial(shutil.copyfileobj, file))
     if _stamp(source, patterns) != source_stamp:
@@ -187,20 +187,20 @@ def _is_intact(copy: Path, patterns: tuple[str, ...]) -> bool:
     return is_intact
 
 
-def _list(model: Path, patterns: tuple[str, ...]) -> dict[str, Path]:
+def _list_files(model: Path, patterns: tuple[str, ...]) -> dict[str, Path]:
     matches = (path for pattern in patterns for path in model.glob(pattern) if path.is_file())
     return {str(path.relative_to(model)): path for path in matches}
 
 
 def _stamp(model: Path, patterns: tuple[str, ...]) -> str:
     """Hashes the sizes and modification times of a model's files, which is a cheap way to notice changes."""
-    stats = {name: path.stat() for name, path in _list(model, patterns).items()}
+    stats = {name: path.stat() for name, path in _list_files(model, patterns).items()}
     return config.digest({name: (stat.st_size, stat.st_mtime_ns) for name, stat in stats.items()})
 
 
 def _fingerprint(model: Path, patterns: tuple[str, ...]) -> str:
     digests = {}
-    for name, path in _list(model, patterns).items():
+    for name, path in _list_files(model, patterns).items():
         with path.open("rb") as file:
             digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
     return config.digest(digests)

@@ -156,4 +156,6 @@ def is_abandoned(model: AnyPath) -> bool:
 
 def _parse(state: dict[str, Any], run_folder: AnyPath) -> TrainingHistory:
     state["recipe"] = config.load(TrainRecipe, state["recipe"])
-    return TrainingHistory.model_validate(state if "spans" in state else upgrade.add_record(state, run_folder))
+    return TrainingHistory.model_validate(
+        state if "spans" in state else upgrade.add_training_history(state, run_folder)
+    )

@@ -78,7 +78,7 @@ def list_sampled(
     return pa.concat_tables(tables)
 
 
-def find_places(run_folder: AnyPath) -> dict[str | None, list[str]]:
+def find_dataset_folders(run_folder: AnyPath) -> dict[str | None, list[str]]:
     """Reads from a run's event log in which dataset folders each selection was last. Early releases logged one."""
     events: list[Any] = log.read(run_folder / "events.jsonl")
     starts = (event for event in events if event["event"] == "start")

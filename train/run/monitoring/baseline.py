@@ -34,7 +34,10 @@ NO_BETTER = 0.95
 def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dict[str, Tensor]:
     """Returns the per-sample errors of the decoder as `error.NAME`, and those of the baseline as `trivial.NAME`."""
     with torch.autocast(predicted.depth.device.type, enabled=False):
-        errors = {"error": _errors(predicted, batch), "trivial": _errors(_trivial(predicted, batch), batch)}
+        errors = {
+            "error": _compute_errors(predicted, batch),
+            "trivial": _compute_errors(_predict_baseline(predicted, batch), batch),
+        }
     return {f"{kind}.{name}": errors[kind][name] for kind in errors for name in TRIVIAL if name in outputs}
 
 
@@ -69,7 +72,7 @@ def describe(errors: Mapping[str, float], clips: str) -> list[str]:
     return [line.replace("_", " ") for line in lines]
 
 
-def _trivial(like: Predicted, batch: Batch) -> Predicted:
+def _predict_baseline(like: Predicted, batch: Batch) -> Predicted:
     """Builds the trivial baseline: constant depth and points, a fixed camera, empty masks and no motion.
 
     The constants are each clip's medians, which have the lowest absolute error.
@@ -89,7 +92,7 @@ def _trivial(like: Predicted, batch: Batch) -> Predicted:
     )
 
 
-def _errors(predicted: Predicted, batch: Batch) -> dict[str, Tensor]:
+def _compute_errors(predicted: Predicted, batch: Batch) -> dict[str, Tensor]:
     """Computes the error of each decoder output for each sample.
 
     That is the absolute error of depth, points and camera poses, the share of wrong pixels in the masks, and the scene

@@ -34,7 +34,7 @@ def write(samples: Iterable[Batch], config: LatentConfig, run_folder: AnyPath) -
     """
     rows = []
     for batch in samples:
-        columns = [_draw(target) for target in _targets(batch, config)]
+        columns = [_draw(target) for target in _visualize_targets(batch, config)]
         translation, rotation, field_of_view = batch.camera_weight[0, [0, 3, 7]].tolist()
         cameras = f"translation {translation:.2g}, rotation {rotation:.2g}, field of view {field_of_view:.2g}"
         title = f"clip {batch.ids[0]}: targets above their weights (white is 1). Weights of the camera: {cameras}"
@@ -42,7 +42,7 @@ def write(samples: Iterable[Batch], config: LatentConfig, run_folder: AnyPath) -
     sheet.write(run_folder / FILE_NAME, rows)
 
 
-def _targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
+def _visualize_targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
     """Yields a color image and the loss weights of each training target, for the middle frame of one sample."""
     key = batch.key_depth.shape[1] // 2
     rgb = batch.rgb[:, key * KEY_STRIDE].numpy()

@@ -67,7 +67,7 @@ class Log:
         self._upload_due = 0.0
         self.writes = writes
         self._drawn_bytes = -1
-        self._trackers: list[_TensorBoard | _WandB] = []
+        self._trackers: list[_TensorBoardTracker | _WandBTracker] = []
         self._bar = messages.ProgressBar() if writes and config.bar else None
         self._last_step = last_step
         if not writes:
@@ -86,9 +86,9 @@ class Log:
                     f"TensorBoard is not installed. The losses are plotted in {run}/loss.png at each checkpoint.",
                 )
             else:
-                self._trackers.append(_TensorBoard(self._local, first_step))
+                self._trackers.append(_TensorBoardTracker(self._local, first_step))
         if config.wandb:
-            self._trackers.append(_WandB(self._local, config.wandb))
+            self._trackers.append(_WandBTracker(self._local, config.wandb))
 
     def metrics(self, step: int, record: Record) -> None:
         """Appends the metrics of an optimizer step to metrics.jsonl, and sends them to TensorBoard and W&B if used."""
@@ -179,7 +179,7 @@ def drop_after(path: Path, step: int) -> None:
 def read(path: AnyPath) -> list[Record]:
     """Reads a JSON Lines log. It skips invalid lines, such as one that was cut short when the process was killed."""
     lines = path.read_text().splitlines() if path.exists() else []
-    return [record for line in lines if (record := _record(line)) is not None]
+    return [record for line in lines if (record := _parse_line(line)) is not None]
 
 
 def plot(metrics: Path, png: Path) -> None:
@@ -187,7 +187,11 @@ def plot(metrics: Path, png: Path) -> None:
 
     Thin lines are the logged values, and thick ones are smoothed. A phase with a single logged step has no panel.
     """
-    phases = {phase: curves for phase, curves in _curves(read(metrics)).items() if max(map(len, curves.values())) > 1}
+    phases = {
+        phase: curves
+        for phase, curves in _group_loss_curves(read(metrics)).items()
+        if max(map(len, curves.values())) > 1
+    }
     if not phases:
         return
     from matplotlib.backends.backend_agg import FigureCanvasAgg
@@ -221,7 +225,7 @@ def plot(metrics: Path, png: Path) -> None:
     files.write_whole(png, FigureCanvasAgg(figure).print_png)
 
 
-def _curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]]]]:
+def _group_loss_curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]]]]:
     """Groups the logged losses into lists of (step, value), by phase and then by the name of the loss.
 
     The losses by noise level are left out, because there are too many of them for one plot.
@@ -252,14 +256,14 @@ def _smooth(values: tuple[float, ...]) -> list[float]:
     return smooth
 
 
-def _record(line: str) -> Record | None:
+def _parse_line(line: str) -> Record | None:
     try:
         return json.loads(line)
     except ValueError:
         return None
 
 
-class _TensorBoard:
+class _TensorBoardTracker:
     """Logs metrics and preview videos to TensorBoard.
 
     When a run resumes, the old entries after `first_step` are hidden, because those steps are trained again.
@@ -281,7 +285,7 @@ class _TensorBoard:
         from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore
 
         for number, (prompt, path) in enumerate(clips):
-            gif, width, height = _gif(path)
+            gif, width, height = _convert_to_gif(path)
             image = Summary.Image(height=height, width=width, colorspace=3, encoded_image_string=gif)
             metadata = SummaryMetadata(summary_description=prompt)
             self._writer.file_writer.add_summary(
@@ -293,7 +297,7 @@ class _TensorBoard:
         self._writer.close()
 
 
-def _gif(mp4: AnyPath) -> tuple[bytes, int, int]:
+def _convert_to_gif(mp4: AnyPath) -> tuple[bytes, int, int]:
     """Converts an MP4 file to a small looping GIF, and returns the GIF's bytes, width and height."""
     from PIL import Image
 
@@ -307,7 +311,7 @@ def _gif(mp4: AnyPath) -> tuple[bytes, int, int]:
     return file.getvalue(), *frames[0].size
 
 
-class _WandB:
+class _WandBTracker:
     """Writes to W&B. The ID of the W&B run is kept in the run folder, so that a resumed training continues there.
 
     The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop everything

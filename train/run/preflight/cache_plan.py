@@ -88,7 +88,7 @@ def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, e
     plan.needed_bytes += needed_bytes
 
     num_samples = [len(stream_range.positions) for stream_range in ranges]
-    if fitting_share == 1 and pre_encoding.pays(windows.total(), sum(num_samples)):
+    if fitting_share == 1 and pre_encoding.is_worthwhile(windows.total(), sum(num_samples)):
         plan.pre_encoded += windows
         plan.uses |= {phase.index: CacheUse(miss_share=0.0) for phase in phases}
         return

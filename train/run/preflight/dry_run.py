@@ -71,7 +71,7 @@ def report(
     data = checks.open_data(recipe, dataset_folders, selection, machine)
 
     back_to = typed.back_to if typed else None
-    recipe = _resolve(
+    recipe = _resolve_recipe(
         Request(
             recipe=recipe,
             outs=dataset_folders,
@@ -135,7 +135,7 @@ def report(
     return Forecast(rows=rows, details=details, findings=findings)
 
 
-def _resolve(request: Request) -> TrainRecipe:
+def _resolve_recipe(request: Request) -> TrainRecipe:
     """Returns the recipe that the run would use, with its inherited options and the place of its base model."""
     recipe = request.recipe if request.is_done() else request.start().record.recipe
     pinned = pins.read(request.run)
@@ -159,32 +159,32 @@ def _describe_memory(
     where = "for weights, optimizer and activations"
     if world.device.type == "cuda":
         where = "on one GPU" if world.size == 1 else f"on each of {world.size} GPUs"
-    yield "Memory", f"{_gib(memory.of_step(actual_recipe, models, world))} {where}"
+    yield "Memory", f"{_format_gib(memory.of_step(actual_recipe, models, world))} {where}"
 
     largest = memory.largest_size(recipe.sizes)
     if memory.largest_size((*data.sizes, largest)) not in data.sizes:
-        needed = _gib(memory.of_step(recipe, models, world))
+        needed = _format_gib(memory.of_step(recipe, models, world))
         yield "", f"{needed} with clips of the recipe's largest size, {overview.describe_size(largest)}"
     if recipe.validation.prompts or recipe.logging.sample_every:
-        yield "", f"{_gib(memory.of_video(recipe, models, world))} while generating a preview"
+        yield "", f"{_format_gib(memory.of_video(recipe, models, world))} while generating a preview"
     if recipe.parallel.offload:
-        yield "", f"{_gib(memory.of_host(recipe, models))} of host memory, over all machines"
+        yield "", f"{_format_gib(memory.of_host(recipe, models))} of host memory, over all machines"
 
 
 def _describe_disk(
     recipe: TrainRecipe, models: world_model.Models, run_folder: paths.AnyPath
 ) -> Iterator[tuple[str, str]]:
     """Yields the (title, text) rows of the dry run's report that compare the needed and the free disk space."""
-    in_run_folder = f"{_gib(memory.on_disk(recipe, models))} for checkpoints and the model"
+    in_run_folder = f"{_format_gib(memory.on_disk(recipe, models))} for checkpoints and the model"
     local_gib, free_gib = checks.disk_gib(recipe, models, run_folder)
     if files.is_remote(run_folder):
         yield "Disk", f"{in_run_folder}, in the bucket"
-        yield "", f"{_gib(local_gib * 2**30)} on local disks during their upload ({free_gib:,.0f} GiB free here)"
+        yield "", f"{_format_gib(local_gib * 2**30)} on local disks during their upload ({free_gib:,.0f} GiB free here)"
     else:
         yield "Disk", f"{in_run_folder} ({free_gib:,.0f} GiB free)"
 
 
-def _gib(num_bytes: float) -> str:
+def _format_gib(num_bytes: float) -> str:
     return "under 1 GiB" if num_bytes < 2**30 else f"about {num_bytes / 2**30:,.0f} GiB"
 
 

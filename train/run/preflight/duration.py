@@ -128,16 +128,16 @@ class Forecaster:
         """Estimates the GPU seconds that one sample takes in each network of a training phase, from their FLOPs."""
         sizes = Counter(map(self.data.stream_of(phase).size, range(NUM_COUNTED_STEPS)))
         trained = stages.networks([phase.options], self.models)
-        seconds = {"the VAE": _mean(sizes, partial(self._count_vae_in_step, phase, use)) / ENCODER_FLOPS}
+        seconds = {"the VAE": _mean(sizes, partial(self._count_vae_flops, phase, use)) / ENCODER_FLOPS}
         if "dit" in trained:
-            seconds["the transformer"] = _mean(sizes, self._count_transformer) / TRAINING_FLOPS
+            seconds["the transformer"] = _mean(sizes, self._count_transformer_flops) / TRAINING_FLOPS
             conditioning = _mean(sizes, lambda size: self._encoder_flops(size).conditioning)
             seconds["encoding the prompt and the first frame"] = conditioning / ENCODER_FLOPS
         if "dpt" in trained:
             seconds["the decoder"] = _mean(sizes, partial(flops.per_sample, self.models, {"dpt"})) / TRAINING_FLOPS
         return seconds
 
-    def _count_transformer(self, size: Size) -> float:
+    def _count_transformer_flops(self, size: Size) -> float:
         """Estimates the FLOPs of the transformer for one sample on one rank, adjusted for activation checkpointing."""
         shape = flops.transformer(self.models)
         tokens = shape.tokens(size)
@@ -146,7 +146,7 @@ class Forecaster:
         slowdown = shape.executed(tokens, config.activation_checkpointing) / shape.executed(tokens, "selective")
         return slowdown * flops.per_sample(self.models, {"dit"}, size) / config.sequence_parallel
 
-    def _count_vae_in_step(self, phase: ScheduledPhase, use: CacheUse, size: Size) -> float:
+    def _count_vae_flops(self, phase: ScheduledPhase, use: CacheUse, size: Size) -> float:
         """Estimates the mean FLOPs of the VAE per training sample, given the miss rate of the latent cache.
 
         A miss on any rank counts, because the other ranks have to wait for it.

@@ -73,8 +73,8 @@ class TransformerBytes:
 
 def of_transformer(models: Models, workload: Workload) -> TransformerBytes:
     """Estimates the transformer's activation memory in training, by extrapolating from one and two blocks."""
-    stored_by_one, peak_of_one = _train_transformer(models, workload, num_layers=1)
-    stored_by_two, peak_of_two = _train_transformer(models, workload, num_layers=2)
+    stored_by_one, peak_of_one = _measure_training_pass(models, workload, num_layers=1)
+    stored_by_two, peak_of_two = _measure_training_pass(models, workload, num_layers=2)
     stored_by_others = (models.dit.config.num_layers - 2) * (stored_by_two - stored_by_one)
 
     num_ranks = workload.config.sequence_parallel
@@ -85,7 +85,7 @@ def of_transformer(models: Models, workload: Workload) -> TransformerBytes:
     )
 
 
-def _train_transformer(models: Models, workload: Workload, num_layers: int) -> tuple[float, float]:
+def _measure_training_pass(models: Models, workload: Workload, num_layers: int) -> tuple[float, float]:
     """Measures the activation memory of a transformer with `num_layers` blocks.
 
     Returns the bytes that the forward pass stores, and the peak bytes of the forward and backward passes.
@@ -138,7 +138,7 @@ def of_decoder(models: Models, stage: Decoder | Joint | SelfSupervised, workload
     shapes = empty_batch(workload.size, workload.micro_batch)
     with workload.counting():
         batch = shapes.map_tensors(lambda tensor: torch.ones(tensor.shape, dtype=tensor.dtype))
-        decoder, latent = dpt.example(models.dpt.config, workload.size, models.base.channels, models.base.cell)
+        decoder, latent = dpt.build_example(models.dpt.config, workload.size, models.base.channels, models.base.cell)
         latent = torch.randn(workload.micro_batch, *latent.shape[1:])
         _prepare_for_training(decoder, workload)
 

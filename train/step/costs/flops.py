@@ -25,7 +25,7 @@ PEAK_TFLOPS = {"H200": 989.0, "H100": 989.0, "H800": 989.0, "A100": 312.0, "A800
 
 
 @dataclass(frozen=True, kw_only=True)
-class Transformer:
+class TransformerFlops:
     """Computes the FLOPs of a video diffusion transformer from its dimensions, which default to the paper's model."""
 
     layers: int = 42
@@ -74,11 +74,11 @@ def peak(device: torch.device) -> float | None:
     return next((tflops for part, tflops in PEAK_TFLOPS.items() if part in name), None)
 
 
-def transformer(models: Models) -> Transformer:
+def transformer(models: Models) -> TransformerFlops:
     """Reads the dimensions of a model's transformer, from which its FLOPs can be computed."""
     config = models.dit.config
     width = config.num_attention_heads * config.attention_head_dim
-    return Transformer(
+    return TransformerFlops(
         layers=config.num_layers,
         width=width,
         text_tokens=getattr(config, "max_text_seq_length", 0),
@@ -93,7 +93,7 @@ def decoder_forward(config: DecoderConfig, size: Size, channels: int = 16, cell:
     """Counts the FLOPs of the temporal DPT's forward pass on one sample, by running it on the device `meta`."""
     # the counter does not know the fused attention of CPUs, hence MATH
     with torch.device("meta"), sdpa_kernel(SDPBackend.MATH), FlopCounterMode(display=False) as counter:
-        decoder, latent = dpt.example(config, size, channels, cell)
+        decoder, latent = dpt.build_example(config, size, channels, cell)
         decoder(latent)
     return float(counter.get_total_flops())
 
@@ -111,7 +111,7 @@ def per_sample(models: Models, trained: set[str], size: Size) -> float:
     return total
 
 
-class Meter:
+class ThroughputMeter:
     """Measures the training throughput of all ranks together since it was last read."""
 
     def __init__(self, models: Models, trained: set[str], device: torch.device, ranks: int) -> None:

@@ -80,8 +80,8 @@ def _gathered_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, 
     by_network = []
     for name in stages.networks([phase.options], models):
         network = getattr(models, name)
-        block_sizes = [_size(block) for block in parallel.blocks(network)]
-        outside_blocks = _size(network) - sum(block_sizes)
+        block_sizes = [_num_weights(block) for block in parallel.blocks(network)]
+        outside_blocks = _num_weights(network) - sum(block_sizes)
         # One block's gradient is being computed, while that of the block after it is reduced in float32.
         bytes_per_weight = GATHERED_BLOCKS * itemsize + itemsize + 4
         by_network.append(itemsize * outside_blocks + bytes_per_weight * max(block_sizes, default=0))
@@ -97,7 +97,7 @@ def average_bytes(recipe: TrainRecipe, models: Models, world: World) -> float:
     """Returns the bytes of the weights' moving averages on each device."""
     if recipe.adam.ema_decay is None:
         return 0.0
-    return 4.0 * _trained(recipe, models) * _device_share(recipe, world)
+    return 4.0 * _num_weights_of_trained_networks(recipe, models) * _device_share(recipe, world)
 
 
 def _device_share(recipe: TrainRecipe, world: World) -> float:
@@ -109,7 +109,7 @@ def _device_share(recipe: TrainRecipe, world: World) -> float:
 
 def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
     """Estimates the bytes that a device needs to generate a video between two steps, when it holds no gradient."""
-    state = state_bytes(recipe, models) - 4.0 * _largest_phase(recipe, models)
+    state = state_bytes(recipe, models) - 4.0 * _max_trained_weights(recipe, models)
     dtype = parallel.computes_in(recipe.parallel, world.device)
     decoding = activations.of_vae_decoder(models, largest_size(recipe.sizes), dtype)
     return frozen_bytes(recipe, models, world.device) + state * _device_share(recipe, world) + decoding
@@ -127,7 +127,7 @@ def on_disk(recipe: TrainRecipe, models: Models) -> float:
 
 def checkpoint_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Returns the size of the largest checkpoint. It holds Adam's two moments in float32, but no gradients."""
-    return _weight_bytes(recipe, models) + 2 * 4.0 * _largest_phase(recipe, models)
+    return _weight_bytes(recipe, models) + 2 * 4.0 * _max_trained_weights(recipe, models)
 
 
 def model_bytes(models: Models) -> float:
@@ -137,13 +137,13 @@ def model_bytes(models: Models) -> float:
 
 def state_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Bytes of the trained weights, their moving averages, and the largest phase's gradient and optimizer state."""
-    return _weight_bytes(recipe, models) + (4.0 + 2 * recipe.adam.bits / 8) * _largest_phase(recipe, models)
+    return _weight_bytes(recipe, models) + (4.0 + 2 * recipe.adam.bits / 8) * _max_trained_weights(recipe, models)
 
 
 def _weight_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Returns the bytes of the trained networks and of their moving averages, over all ranks."""
     copies = 1 if recipe.adam.ema_decay is None else 2
-    return 4.0 * copies * _trained(recipe, models)
+    return 4.0 * copies * _num_weights_of_trained_networks(recipe, models)
 
 
 def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
@@ -151,25 +151,25 @@ def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> f
     itemsize = parallel.computes_in(recipe.parallel, device).itemsize
     networks = *models.frozen(stages.networks(recipe.phases, models)), *models.extra_networks
     text = models.text.encoder.parameters() if isinstance(models.text, text_encoders.T5) else ()
-    return float(sum(itemsize * _size(part) for part in networks) + sum(p.nbytes for p in text))
+    return float(sum(itemsize * _num_weights(part) for part in networks) + sum(p.nbytes for p in text))
 
 
-def _trained(recipe: TrainRecipe, models: Models) -> int:
+def _num_weights_of_trained_networks(recipe: TrainRecipe, models: Models) -> int:
     """The number of weights of all networks that some phase trains."""
-    return sum(_size(getattr(models, name)) for name in stages.networks(recipe.phases, models))
+    return sum(_num_weights(getattr(models, name)) for name in stages.networks(recipe.phases, models))
 
 
-def _largest_phase(recipe: TrainRecipe, models: Models) -> int:
+def _max_trained_weights(recipe: TrainRecipe, models: Models) -> int:
     """The largest number of weights that one phase trains."""
     return max(_num_trained(phase.stage, models) for phase in recipe.phases)
 
 
 def _num_trained(stage: Stage, models: Models) -> int:
     """Returns the number of weights that a stage trains."""
-    return sum(_size(module) for module in stages.trainable(stage, models).values())
+    return sum(_num_weights(module) for module in stages.trainable(stage, models).values())
 
 
-def _size(module: nn.Module) -> int:
+def _num_weights(module: nn.Module) -> int:
     return sum(parameter.numel() for parameter in module.parameters())
 
 

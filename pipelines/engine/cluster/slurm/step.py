@@ -81,7 +81,7 @@ class Step:
         end = time.monotonic() + timeout_s
         while not condition() and time.monotonic() < min(end, self._deadline):
             with suppress(queue.Empty):
-                self._handle(self._events.get(timeout=0.5))
+                self._handle_event(self._events.get(timeout=0.5))
             if not self.is_stopping and time.monotonic() >= self._next_time_check:
                 self._check_time_limit()
 
@@ -104,7 +104,7 @@ class Step:
                 self._events.put(json.loads(event))
         self._events.put({"kind": "step_ended", "status": self._srun.wait()})
 
-    def _handle(self, event: dict[str, Any]) -> None:
+    def _handle_event(self, event: dict[str, Any]) -> None:
         """Updates the state of the Slurm job step after an event, such as the end of a command."""
         node = event.get("node", "")
         match event["kind"]:

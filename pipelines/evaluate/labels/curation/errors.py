@@ -12,7 +12,7 @@ from .....shared.clip import KEY_STRIDE, AnnotatedClip
 from .....shared.geometry import metrics
 from .....shared.labels.weights import LabelWeights
 from ...ground_truth.truth import GroundTruth, stack
-from ..tracks import TruePoints, find_static_scale
+from ..tracks import GroundTruthTracks, find_static_scale
 
 MAX_PIXELS = 200_000
 """A label with more pixels in one clip is measured on a random sample of this size."""
@@ -21,7 +21,7 @@ Pixels = Int[np.ndarray, "3 N"]
 """The frame, the row and the column of some pixels of a clip."""
 
 
-class Label(NamedTuple):
+class MeasuredLabel(NamedTuple):
     """Describes how the per-pixel error of one training target, such as depth, is titled, capped and weighted."""
 
     title: str
@@ -37,12 +37,12 @@ def _weigh_rotation(weights: LabelWeights) -> np.ndarray:
 
 
 LABELS = {
-    "depth": Label("depth", "AbsRel", 2.0, LabelWeights.depth),
-    "masks": Label("motion masks", "1 - IoU", 1.0, LabelWeights.dynamic),
-    "scene_flow_across": Label("scene flow across the ray", "relative", 2.0, lambda of: of.scene_flow().across),
-    "scene_flow_along": Label("scene flow along the ray", "relative", 2.0, lambda of: of.scene_flow().along),
-    "rotation": Label("camera rotation", "degrees", 10.0, _weigh_rotation),
-    "flow": Label("optical flow", "pixels", 20.0, LabelWeights.flow),
+    "depth": MeasuredLabel("depth", "AbsRel", 2.0, LabelWeights.depth),
+    "masks": MeasuredLabel("motion masks", "1 - IoU", 1.0, LabelWeights.dynamic),
+    "scene_flow_across": MeasuredLabel("scene flow across the ray", "relative", 2.0, lambda of: of.scene_flow().across),
+    "scene_flow_along": MeasuredLabel("scene flow along the ray", "relative", 2.0, lambda of: of.scene_flow().along),
+    "rotation": MeasuredLabel("camera rotation", "degrees", 10.0, _weigh_rotation),
+    "flow": MeasuredLabel("optical flow", "pixels", 20.0, LabelWeights.flow),
 }
 
 
@@ -83,7 +83,7 @@ def measure_errors(clip: AnnotatedClip, ground_truth: GroundTruth) -> dict[str, 
     return capped
 
 
-def _sample(mask: Bool[np.ndarray, "K H W"], times: list[int]) -> tuple[tuple[np.ndarray, ...], Pixels]:
+def _sample_pixels(mask: Bool[np.ndarray, "K H W"], times: list[int]) -> tuple[tuple[np.ndarray, ...], Pixels]:
     """Samples the true pixels of a mask whose frames are `times`. Returns their indices in the mask and in the clip."""
     chosen = np.flatnonzero(mask)
     if len(chosen) > MAX_PIXELS:
@@ -97,7 +97,7 @@ def _measure_depth(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None
     if clip.depth is None or not (times := list(true.depth)):
         return None
     true_z = stack(true.depth)
-    indices, pixels = _sample(clip.depth.valid[times] & (true_z > 0), times)
+    indices, pixels = _sample_pixels(clip.depth.valid[times] & (true_z > 0), times)
     ratio = clip.depth.z[*pixels] / true_z[indices]
     return PixelErrors(pixels, np.abs(ratio / np.median(ratio) - 1)) if len(ratio) else None
 
@@ -107,7 +107,7 @@ def _measure_masks(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None
     if clip.motion is None or not (times := list(true.dynamic)):
         return None
     true_masks = stack(true.dynamic)
-    indices, pixels = _sample(clip.motion.dynamic[times] | true_masks, times)
+    indices, pixels = _sample_pixels(clip.motion.dynamic[times] | true_masks, times)
     return PixelErrors(pixels, clip.motion.dynamic[*pixels] != true_masks[indices])
 
 
@@ -115,7 +115,7 @@ def _measure_flow(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None:
     if clip.flow is None or not (times := list(true.flow)):
         return None
     true_flow = stack(true.flow)
-    indices, pixels = _sample(np.ones(true_flow.shape[:3], bool), times)
+    indices, pixels = _sample_pixels(np.ones(true_flow.shape[:3], bool), times)
     return PixelErrors(pixels, np.linalg.norm(clip.flow.forward[*pixels] - true_flow[indices], axis=-1))
 
 
@@ -139,7 +139,7 @@ def _measure_scene_flow(clip: AnnotatedClip, true: GroundTruth) -> dict[str, Pix
 
     Only valid scene flow is scored. The errors are divided by the mean length of the true displacements.
     """
-    true_motion = _steps_of_maps(true) or _steps_of_tracks(true)
+    true_motion = _sample_dense_motion(true) or _collect_track_motion(true)
     if true_motion is None or clip.motion is None or clip.depth is None or clip.cameras is None:
         return {}
 
@@ -160,7 +160,7 @@ def _measure_scene_flow(clip: AnnotatedClip, true: GroundTruth) -> dict[str, Pix
     }
 
 
-def _steps_of_maps(true: GroundTruth) -> _TrueSteps | None:
+def _sample_dense_motion(true: GroundTruth) -> _TrueSteps | None:
     """Samples moving pixels from dense ground truth, with their 3-D position and scene flow in camera coordinates."""
     needed = (true.dynamic, true.depth, true.world_from_cam, true.intrinsics)
     if not (times := [t for t in true.scene_flow if all(t in label for label in needed)]):
@@ -172,19 +172,19 @@ def _steps_of_maps(true: GroundTruth) -> _TrueSteps | None:
     if true.scene_flow_valid:
         is_known &= stack(true.scene_flow_valid, times)
 
-    indices, pixels = _sample(is_known, times)
+    indices, pixels = _sample_pixels(is_known, times)
     frame, row, column = indices
     rays = camera.rays(np.column_stack((column, row)) + camera.CENTER, stack(true.intrinsics, times)[frame])
     steps = _rotate_into(stack(true.world_from_cam, times)[frame], scene_flow[indices])
     return _TrueSteps(pixels, rays * z[indices][:, None], steps)
 
 
-def _steps_of_tracks(true: GroundTruth) -> _TrueSteps | None:
+def _collect_track_motion(true: GroundTruth) -> _TrueSteps | None:
     """Collects the 3-D positions and frame-to-frame displacements of visible tracked points, in camera coordinates.
 
     Returns None if the ground truth has no tracks. Without poses, the camera is taken to be fixed.
     """
-    if (tracks := TruePoints.of(true)) is None:
+    if (tracks := GroundTruthTracks.from_ground_truth(true)) is None:
         return None
     steps = np.diff(tracks.p_world, axis=0)
     frame, point = np.nonzero(tracks.is_seen[:-1] & np.isfinite(steps).all(-1))

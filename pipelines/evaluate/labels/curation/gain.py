@@ -11,7 +11,7 @@ from jaxtyping import Float
 from .....shared.clip import AnnotatedClip
 from ...ground_truth.truth import GroundTruth
 from .errors import LABELS, measure_errors
-from .weights import Verdicts, weigh_pixels
+from .weights import SelectionLookup, weigh_pixels
 
 MIN_CLIPS_FOR_INTERVALS = 5
 NUM_RESAMPLES = 2000
@@ -28,7 +28,7 @@ class CurationGain:
     """
 
     def __init__(self, folder: str) -> None:
-        self._verdicts = Verdicts(folder)
+        self._verdicts = SelectionLookup(folder)
         self._labels = {name: LabelGain(label.max_error) for name, label in LABELS.items()}
         self.num_uncurated = 0
         """The number of clips that were left out, because they are newer than the selection."""
@@ -57,8 +57,8 @@ class LabelGain:
         self.clips: list[tuple[float, float, float]] = []
         """The mean error, the mean weight and the mean weighted error of each clip."""
         self._max_error = max_error
-        self._by_weight = _Ranking()
-        self._by_error = _Ranking()
+        self._by_weight = _SparsificationHistogram()
+        self._by_error = _SparsificationHistogram()
 
     def add(self, errors: Values, weights: Values) -> None:
         """Adds the pixels of one clip. Their weights are between 0 and 1."""
@@ -81,10 +81,10 @@ class LabelGain:
             "curated": self._by_weight.error_of_best(_SHARES).tolist(),
             "perfect": self._by_error.error_of_best(_SHARES).tolist(),
         }
-        return {"clips": len(clips), **figures, "intervals": _resample(clips), "curves": curves}
+        return {"clips": len(clips), **figures, "intervals": _bootstrap_intervals(clips), "curves": curves}
 
 
-class _Ranking:
+class _SparsificationHistogram:
     """A histogram of pixel errors, from which a sparsification curve is computed without storing the pixels.
 
     Pixels are binned by a rank from 0 (kept first) to 1 (kept last). Pixels of equal rank are kept in equal parts.
@@ -114,7 +114,7 @@ def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
     return figures
 
 
-def _resample(clips: Float[np.ndarray, "C 3"]) -> dict[str, list[float]]:
+def _bootstrap_intervals(clips: Float[np.ndarray, "C 3"]) -> dict[str, list[float]]:
     """Returns a 95 % confidence interval for each statistic by resampling the clips, unless there are too few."""
     if len(clips) < MIN_CLIPS_FOR_INTERVALS:
         return {}

@@ -28,7 +28,7 @@ class Verdict(NamedTuple):
     windows: Windows
 
 
-class Verdicts:
+class SelectionLookup:
     """Looks up by clip ID what `curate` decided: how often the clip is sampled, and which labels are excluded where.
 
     It reads the selection as a trainer with `partial_clips` does, but includes every split.

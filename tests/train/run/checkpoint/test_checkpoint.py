@@ -13,7 +13,7 @@ from tests.support.processes import forked
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import StorageError
 from worldreel.train.experiments.recipes import TINY
-from worldreel.train.run.checkpoint.checkpoints import Checkpoints, committed, find, read_state, upgrade_all
+from worldreel.train.run.checkpoint.checkpoints import Checkpoints, find, list_committed, read_state, upgrade_all
 from worldreel.train.step import parallel
 
 
@@ -23,7 +23,7 @@ def world():
         yield world
 
 
-def model(seed=0):
+def build_model(seed=0):
     torch.manual_seed(seed)
     net = nn.Sequential(nn.Linear(4, 8), nn.Linear(8, 2))
     return {"net": net}, torch.optim.AdamW(net.parameters(), lr=0.1)
@@ -47,7 +47,7 @@ def assert_equal(left, right):
 @pytest.fixture
 def saved(world, tmp_path):
     """Saves checkpoints after steps 1 and 2. Returns their `Checkpoints` object, and the weights of both steps."""
-    networks, optimizer = model()
+    networks, optimizer = build_model()
     checkpoints = Checkpoints(tmp_path, world)
     saved_weights = []
     for number in (1, 2):
@@ -58,14 +58,14 @@ def saved(world, tmp_path):
 
 
 def test_restored_checkpoint_continues_training_bit_for_bit(world, tmp_path):
-    networks, optimizer = model()
+    networks, optimizer = build_model()
     ema = {"net.0.weight": torch.full((8, 4), 3.0)}
     checkpoints = Checkpoints(tmp_path, world)
     step(networks, optimizer)
     checkpoints.save(networks, optimizer, ema, {"step": 1, "norms": [0.5]}, wait=True)
     step(networks, optimizer)
 
-    restored, new_optimizer = model(seed=7)
+    restored, new_optimizer = build_model(seed=7)
     restored_ema = {"net.0.weight": torch.zeros(8, 4)}
     path = find(tmp_path, None, world)
     assert (path.name, read_state(path)) == ("00000001", {"step": 1, "norms": [0.5], "ranks": 1})
@@ -77,7 +77,7 @@ def test_restored_checkpoint_continues_training_bit_for_bit(world, tmp_path):
 
 
 def test_background_save_is_unaffected_by_later_training_steps(world, tmp_path):
-    networks, optimizer = model()
+    networks, optimizer = build_model()
     step(networks, optimizer)
     before = weights(networks)
     checkpoints = Checkpoints(tmp_path, world)
@@ -87,14 +87,14 @@ def test_background_save_is_unaffected_by_later_training_steps(world, tmp_path):
         step(networks, optimizer)
     checkpoints.finish()
 
-    restored, new_optimizer = model(seed=7)
-    checkpoints.restore(committed(tmp_path)[0], restored, new_optimizer, {})
+    restored, new_optimizer = build_model(seed=7)
+    checkpoints.restore(list_committed(tmp_path)[0], restored, new_optimizer, {})
     assert_equal(weights(restored), before)
     assert new_optimizer.state_dict()["state"][0]["step"] == 1
 
 
 def test_only_the_newest_checkpoints_are_kept(world, tmp_path):
-    networks, optimizer = model()
+    networks, optimizer = build_model()
     step(networks, optimizer)
     checkpoints = Checkpoints(tmp_path, world, keep=2)
 
@@ -108,16 +108,16 @@ def test_only_the_newest_checkpoints_are_kept(world, tmp_path):
 
 def test_pruning_keeps_the_last_healthy_checkpoint_until_a_newer_one_is_confirmed(world, tmp_path):
     """A checkpoint is healthy once `confirm` has reported that training had not diverged at its step."""
-    networks, optimizer = model()
+    networks, optimizer = build_model()
     checkpoints = Checkpoints(tmp_path, world, keep=1)
 
     checkpoints.confirm(2)
     for number in (1, 2, 3, 4):
         checkpoints.save(networks, optimizer, {}, {"step": number}, wait=True)
-    assert [int(path.name) for path in committed(tmp_path)] == [2, 4]
+    assert [int(path.name) for path in list_committed(tmp_path)] == [2, 4]
 
     checkpoints.confirm(4)
-    assert [int(path.name) for path in committed(tmp_path)] == [4]
+    assert [int(path.name) for path in list_committed(tmp_path)] == [4]
 
 
 def die_while_saving(folder):
@@ -138,7 +138,7 @@ def test_kill_during_a_save_leaves_the_previous_checkpoint_usable(world, saved, 
     assert sorted(path.name for path in tmp_path.iterdir()) == ["00000001", "00000002"]
 
 
-def flipped(path):
+def flip_one_bit(path):
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
@@ -147,8 +147,8 @@ def flipped(path):
 @pytest.mark.parametrize(
     "harm",
     [
-        lambda path: flipped(path / "rank-00000.safetensors"),
-        lambda path: flipped(path / "state.json"),
+        lambda path: flip_one_bit(path / "rank-00000.safetensors"),
+        lambda path: flip_one_bit(path / "state.json"),
         lambda path: (path / "state.json").write_text('{"step": 2, "ra'),
         lambda path: (path / "rank-00000.safetensors").unlink(),
     ],
@@ -162,7 +162,7 @@ def test_damaged_checkpoint_is_renamed_and_the_previous_one_is_restored(saved, t
     checkpoints.start_at(1)
     assert "00000002" in caplog.text
 
-    restored, new_optimizer = model(seed=7)
+    restored, new_optimizer = build_model(seed=7)
     checkpoints.restore(path, restored, new_optimizer, {})
     assert_equal(weights(restored), saved_weights[0])
     assert sorted(path.name for path in tmp_path.iterdir()) == ["00000001", "00000002.damaged"]
@@ -170,10 +170,10 @@ def test_damaged_checkpoint_is_renamed_and_the_previous_one_is_restored(saved, t
 
 def test_resuming_fails_if_all_checkpoints_are_damaged(saved, tmp_path):
     for name in ("00000001", "00000002"):
-        flipped(tmp_path / name / "state.json")
+        flip_one_bit(tmp_path / name / "state.json")
     with pytest.raises(InputError, match=r"00000002/state.json is damaged, and no older checkpoint is intact"):
         find(tmp_path, None)
-    assert len(committed(tmp_path)) == 2
+    assert len(list_committed(tmp_path)) == 2
 
 
 def test_legacy_checkpoint_with_a_malicious_pickle_is_rejected_without_running_it(tmp_path):
@@ -191,9 +191,9 @@ def test_legacy_checkpoint_with_a_malicious_pickle_is_rejected_without_running_i
 
 
 def test_failed_checkpoint_write_raises_a_storage_error(world, tmp_path):
-    networks, optimizer = model()
+    networks, optimizer = build_model()
     checkpoints = Checkpoints(tmp_path, world)
     (tmp_path / "00000001.partial").write_text("a file where the folder should be")
     with pytest.raises(StorageError, match=r"00000001.partial.*cannot write it"):
         checkpoints.save(networks, optimizer, {}, {"step": 1}, wait=True)
-    assert committed(tmp_path) == []
+    assert list_committed(tmp_path) == []

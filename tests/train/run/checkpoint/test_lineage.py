@@ -19,11 +19,11 @@ from worldreel.train.run.checkpoint import lineage, trained_on
 pytestmark = pytest.mark.slow
 
 NC = "CC-BY-NC-4.0"
-WARNS = "videos or labels are non-commercial"
-EXCLUDED_BY_MARK = "may be non-commercial"
+NON_COMMERCIAL_WARNING = "videos or labels are non-commercial"
+UNKNOWN_LICENCE_WARNING = "may be non-commercial"
 
 
-def store(dataset_folder: Path, *licences: str, commercial_ok: bool = False) -> None:
+def write_dataset(dataset_folder: Path, *licences: str, commercial_ok: bool = False) -> None:
     """Writes and curates a dataset with one clip for each licence, replacing what the folder held."""
     shutil.rmtree(dataset_folder, ignore_errors=True)
     clip = scene.tiny("orbit", frames=9)
@@ -39,7 +39,7 @@ def store(dataset_folder: Path, *licences: str, commercial_ok: bool = False) -> 
     )
 
 
-def as_released(model: Path, *unknown: str) -> None:
+def imitate_earlier_release(model: Path, *unknown: str) -> None:
     """Makes a run look like one of an earlier release, whose record lacks these entries."""
     (model.parent / trained_on.FILE_NAME).unlink()
     record = json.loads((model / "training.json").read_text())
@@ -48,12 +48,12 @@ def as_released(model: Path, *unknown: str) -> None:
 
 def trained(folder: Path, licence: str, base: Path | str = "tiny", **model) -> Path:
     """Trains `folder`/run on a clip with this licence in `folder`/out, and returns the model's folder."""
-    store(folder / "out", licence)
+    write_dataset(folder / "out", licence)
     train(quick(("generator", 1), model={"base": str(base), **model}), folder / "out", folder / "run")
     return folder / "run" / "model"
 
 
-def card_of(model: Path) -> str:
+def model_card(model: Path) -> str:
     return publish(str(model.parent), str(model.parents[1] / "published"), dry_run=True)
 
 
@@ -65,26 +65,26 @@ def test_model_card_lists_the_data_licences_of_all_base_models_even_after_their_
     third = trained(tmp_path / "third", "CC0-1.0", second)
     shutil.rmtree(tmp_path / "second")
 
-    card = card_of(third)
+    card = model_card(third)
     assert card.index("CC0-1.0") < card.index("MIT") < card.index("CC-BY-NC-4.0")
     assert "videos or labels are non-commercial" in card
 
 
 def test_model_card_has_no_restriction_if_all_training_data_is_permissive(tmp_path):
-    assert "commercial" not in card_of(trained(tmp_path / "second", "MIT", trained(tmp_path / "first", "CC0-1.0")))
+    assert "commercial" not in model_card(trained(tmp_path / "second", "MIT", trained(tmp_path / "first", "CC0-1.0")))
 
 
 def test_model_card_recovers_the_licences_of_a_base_model_from_an_earlier_release(tmp_path):
     first = trained(tmp_path / "first", "CC-BY-NC-4.0")
-    as_released(first, "ancestry", "licences")
-    assert "CC-BY-NC-4.0" in card_of(trained(tmp_path / "second", "MIT", first))
+    imitate_earlier_release(first, "ancestry", "licences")
+    assert "CC-BY-NC-4.0" in model_card(trained(tmp_path / "second", "MIT", first))
 
 
 @pytest.fixture(scope="module")
 def free_run(tmp_path_factory):
     """A run on two free clips, in a dataset folder whose third clip is non-commercial and not selected."""
     folder = tmp_path_factory.mktemp("free")
-    store(folder / "out", "MIT", "MIT", NC, commercial_ok=True)
+    write_dataset(folder / "out", "MIT", "MIT", NC, commercial_ok=True)
     train(quick(("generator", 1)), folder / "out", folder / "run")
     return folder
 
@@ -93,12 +93,12 @@ def free_run(tmp_path_factory):
     ("release", "licences", "commercial_ok", "expected"),
     [
         ("today", ("MIT", "MIT", NC), False, ""),
-        ("today", (NC, "MIT", NC), True, WARNS),
+        ("today", (NC, "MIT", NC), True, NON_COMMERCIAL_WARNING),
         ("0aa322a", ("MIT", "MIT", NC), True, ""),
-        ("0aa322a", (NC, "MIT"), False, WARNS),
-        ("0aa322a", (NC, "MIT"), True, EXCLUDED_BY_MARK),
+        ("0aa322a", (NC, "MIT"), False, NON_COMMERCIAL_WARNING),
+        ("0aa322a", (NC, "MIT"), True, UNKNOWN_LICENCE_WARNING),
         ("30c196c", ("MIT", "MIT", NC), True, ""),
-        ("30c196c", (NC, "MIT"), True, EXCLUDED_BY_MARK),
+        ("30c196c", (NC, "MIT"), True, UNKNOWN_LICENCE_WARNING),
     ],
 )
 def test_model_card_reflects_licence_corrections_made_after_training(
@@ -110,42 +110,42 @@ def test_model_card_reflects_licence_corrections_made_after_training(
     """
     model = shutil.copytree(free_run / "run", tmp_path / "run") / "model"
     if release != "today":
-        as_released(model, *(("ancestry", "licences") if release == "30c196c" else ()))
-    store(free_run / "out", *licences, commercial_ok=commercial_ok)
+        imitate_earlier_release(model, *(("ancestry", "licences") if release == "30c196c" else ()))
+    write_dataset(free_run / "out", *licences, commercial_ok=commercial_ok)
 
-    card = card_of(model)
+    card = model_card(model)
     assert expected in card if expected else "commercial" not in card
 
 
 def test_model_card_keeps_a_non_commercial_licence_that_any_training_start_saw(tmp_path):
     model = trained(tmp_path, "MIT")
-    store(tmp_path / "out", NC)
+    write_dataset(tmp_path / "out", NC)
     train(quick(("generator", 2)), tmp_path / "out", model.parent)
-    store(tmp_path / "out", "MIT")
-    assert WARNS in card_of(model)
+    write_dataset(tmp_path / "out", "MIT")
+    assert NON_COMMERCIAL_WARNING in model_card(model)
 
 
 def test_resuming_on_unchanged_data_does_not_read_the_licences_again(tmp_path, monkeypatch):
     model = trained(tmp_path, NC)
     with monkeypatch.context() as patch:
-        patch.setattr(lineage, "_read_terms", lambda folder: pytest.fail(f"{folder} is read again"))
+        patch.setattr(lineage, "_read_licences", lambda folder: pytest.fail(f"{folder} is read again"))
         train(quick(("generator", 2)), tmp_path / "out", model.parent)
     shutil.rmtree(tmp_path / "out")
-    assert WARNS in card_of(model)
+    assert NON_COMMERCIAL_WARNING in model_card(model)
 
 
 def test_licence_correction_reaches_a_finetuned_model_whose_base_run_was_deleted(tmp_path):
     second = trained(tmp_path / "second", "CC0-1.0", trained(tmp_path / "first", "MIT"))
     shutil.rmtree(tmp_path / "first" / "run")
-    store(tmp_path / "first" / "out", NC)
-    card = card_of(second)
-    assert WARNS in card
+    write_dataset(tmp_path / "first" / "out", NC)
+    card = model_card(second)
+    assert NON_COMMERCIAL_WARNING in card
     assert card.index("Before that") < card.index(NC)
 
 
 def test_model_card_warns_if_the_training_data_of_the_base_is_unknown(tmp_path):
     world_model.build(ModelConfig()).save(tmp_path / "base")
-    assert "may be non-commercial" in card_of(trained(tmp_path, "MIT", tmp_path / "base"))
+    assert "may be non-commercial" in model_card(trained(tmp_path, "MIT", tmp_path / "base"))
 
 
 def test_lora_readme_gives_the_path_and_checksum_of_the_base_weights(tmp_path):

@@ -16,7 +16,7 @@ from worldreel.shared.shards import codecs
 from worldreel.train.config import Logging
 from worldreel.train.run.monitoring.log import Log, _smooth, check, drop_after, plot, read
 from worldreel.train.step import parallel
-from worldreel.train.step.sums import Sums
+from worldreel.train.step.sums import WeightedMeans
 
 QUIET = Logging(bar=False, tensorboard=False)
 
@@ -94,7 +94,7 @@ def test_loss_plot_has_a_colored_curve_for_each_nonzero_loss(tmp_path):
 
 
 def test_loss_accumulator_returns_the_means_of_weighted_terms_and_resets():
-    sums = Sums()
+    sums = WeightedMeans()
     for value in (1.0, 2.5):
         sums.add({"a": torch.tensor(value, requires_grad=True)}, {"a": torch.tensor(1)})
     sums.add({"without weight": torch.tensor(0)}, {"without weight": torch.tensor(0)})
@@ -104,7 +104,7 @@ def test_loss_accumulator_returns_the_means_of_weighted_terms_and_resets():
         assert sums.take_means(world) == {}
 
 
-def twice(folder, config):
+def log_resumed_run(folder, config):
     """Logs a run that is killed at step 5 and resumes from step 3. Each of the two sessions logs a video."""
     video = folder / "made.mp4"
     video.write_bytes(
@@ -120,7 +120,7 @@ def twice(folder, config):
 
 def test_tensorboard_shows_a_resumed_run_without_the_discarded_losses_and_videos(tmp_path):
     accumulator = pytest.importorskip("tensorboard.backend.event_processing.event_accumulator")
-    twice(tmp_path, Logging(bar=False))
+    log_resumed_run(tmp_path, Logging(bar=False))
 
     logged = accumulator.EventAccumulator(str(tmp_path / "run" / "tensorboard")).Reload()
     assert [(event.step, event.value) for event in logged.Scalars("loss/total")] == [
@@ -136,7 +136,7 @@ def test_resumed_training_continues_the_same_wandb_run(tmp_path, monkeypatch):
     pytest.importorskip("wandb")
     monkeypatch.setenv("WANDB_MODE", "offline")
     check(Logging(wandb="project"))
-    twice(tmp_path, Logging(bar=False, tensorboard=False, wandb="project"))
+    log_resumed_run(tmp_path, Logging(bar=False, tensorboard=False, wandb="project"))
 
     run_id = (tmp_path / "run" / "wandb-run").read_text()
     sessions = list((tmp_path / "run" / "wandb").glob(f"offline-run-*/run-{run_id}.wandb"))

@@ -6,7 +6,7 @@ from tests.support.command import terminal_output
 from tests.support.training import ranks
 from tests.support.training.runs import events, train
 from worldreel.train.run.monitoring import waiting
-from worldreel.train.step.costs.flops import Meter
+from worldreel.train.step.costs.flops import ThroughputMeter
 
 RECIPE = ranks.quick(("generator", 100))
 
@@ -42,7 +42,7 @@ def test_brief_or_small_data_loading_stalls_cause_no_warning(lines):
 def test_train_and_status_advise_more_workers_only_if_data_loading_is_slow(
     small, tmp_path, monkeypatch, before_step, share, num_warnings
 ):
-    monkeypatch.setattr(Meter, "read", lambda _: {"samples_per_second": 0.01, "data_wait": share})
+    monkeypatch.setattr(ThroughputMeter, "read", lambda _: {"samples_per_second": 0.01, "data_wait": share})
     before_step[5] = lambda _, stop: stop.set()
 
     train(ranks.quick(("generator", 8)), small, tmp_path)

@@ -9,9 +9,9 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from worldreel.train.config import SIZES, ModelConfig, Size
 from worldreel.train.models.world_model import build
-from worldreel.train.step.costs.flops import Meter, Transformer, decoder_forward, peak, per_sample
+from worldreel.train.step.costs.flops import ThroughputMeter, TransformerFlops, decoder_forward, peak, per_sample
 
-BASE = Transformer()
+BASE = TransformerFlops()
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_transformer_flop_formula_matches_torchs_flop_counter():
         block = CogVideoXBlock(dim=3072, num_attention_heads=48, attention_head_dim=64, time_embed_dim=512)
         block(torch.empty(1, tokens - 226, 3072), torch.empty(1, 226, 3072), torch.empty(1, 512))
 
-    one_layer = Transformer(layers=1)
+    one_layer = TransformerFlops(layers=1)
     assert counter.get_total_flops() == pytest.approx(one_layer.forward(tokens), rel=0.01)
 
 
@@ -64,7 +64,7 @@ def test_decoder_flops_grow_faster_than_the_number_of_pixels():
 
 def test_mfu_is_not_reported_on_a_cpu():
     assert peak(torch.device("cpu")) is None
-    assert "mfu" not in Meter(build(ModelConfig()), {"dit"}, torch.device("cpu"), 1).read()
+    assert "mfu" not in ThroughputMeter(build(ModelConfig()), {"dit"}, torch.device("cpu"), 1).read()
 
 
 def test_upsampling_by_the_renderer_adds_no_transformer_flops() -> None:
