@@ -1,4 +1,7 @@
-"""Lays out the wheel. An editable installation gets no folder `worldreel`, which would hide the checkout's `worldreel.py`."""
+"""Lays out the wheel.
+
+An editable installation gets no folder `worldreel`, which would hide the checkout's `worldreel.py`.
+"""
 
 import tempfile
 from contextlib import suppress
@@ -8,10 +11,12 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 STUBS = "build/editors/worldreel-stubs"
-"""Type checkers take this folder for the package `worldreel`, and Python cannot import it. Its parent is in `dev-mode-dirs`."""
+"""Type checkers take this folder for the package `worldreel`, and Python cannot import it. Its parent is in
+`dev-mode-dirs`."""
 PACKAGES = ("annotate", "curate", "pipelines", "shared", "train")
 ALIASES = "worldreel_aliases"
-"""The installed folder with one small module for each of the `PACKAGES`, which keeps imports such as `shared.shards` working."""
+"""The installed folder with one small module for each of the `PACKAGES`, which keeps imports such as `shared.shards`
+working."""
 ALIAS = """\
 import worldreel_old_imports
 

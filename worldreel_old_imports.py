@@ -1,8 +1,9 @@
-"""Keeps the imports of earlier releases working: `shared.shards` is `worldreel.shared.shards`, unless the user has a `shared`.
+"""Keeps the imports of earlier releases working: `shared.shards` is `worldreel.shared.shards`, unless the user has a
+`shared`.
 
-No code runs when Python starts. An installation only adds a folder of five small modules with the old names to the end of
-`sys.path` (see hatch_build.py). When a program imports one of those modules, the module calls `redirect`.
-This module stands outside the package `worldreel`, so that `redirect` can return a user's package without importing ours.
+No code runs when Python starts. An installation only adds a folder of five small modules with the old names to the end
+of `sys.path` (see hatch_build.py). When a program imports one of those modules, the module calls `redirect`. This
+module stands outside the package `worldreel`, so that `redirect` can return a user's package without importing ours.
 """
 
 import os
@@ -37,7 +38,8 @@ _RENAMED = {
         "*": "train.experiments.recipes",
     },
 }
-"""What the documented names of a module are called today. The module may be gone; then `*` names the module of all other names."""
+"""What the documented names of a module are called today. The module may be gone; then `*` names the module of all
+other names."""
 
 
 def install() -> None:

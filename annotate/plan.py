@@ -125,7 +125,8 @@ class Plan:
             for label in stage.requires:
                 if not any(label in other.provides for other in producers(label, stage)):
                     raise InputError(
-                        f"The stage {stage} requires {label}, which no stage provides. Add an annotator for that label to the "
+                        f"The stage {stage} requires {label}, which no stage provides. "
+                        "Add an annotator for that label to the "
                         "recipe."
                     )
                 dependencies[stage] += producers(label, stage)
@@ -161,7 +162,8 @@ def _drop_unneeded_fallbacks(stages: list[Stage]) -> Iterator[Stage]:
             other = owners.setdefault(name, stage)
             if other is not stage:
                 raise InputError(
-                    f"The stages {other} and {stage} both provide {name}, but a label can have only one source. Change the"
+                    f"The stages {other} and {stage} both provide {name}, "
+                    "but a label can have only one source. Change the"
                     " option `kind` of one of them."
                 )
         yield stage

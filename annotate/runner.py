@@ -79,7 +79,8 @@ class Runner:
             if duplicates:
                 name = next(iter(duplicates))
                 raise InputError(
-                    f"{clip.id}: {stage} gave the score {name}, which exists already. Give the score another name in your "
+                    f"{clip.id}: {stage} gave the score {name}, which exists already. "
+                    "Give the score another name in your "
                     "annotator."
                 )
             all_labels |= result.labels

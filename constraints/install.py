@@ -1,4 +1,5 @@
-"""The first steps of an installation, which `make` runs. It needs only the standard library, and starts on any Python 3.6 or newer.
+"""The first steps of an installation, which `make` runs. It needs only the standard library, and starts on any Python
+3.6 or newer.
 
 python3 constraints/install.py venv FOLDER             creates a virtual environment, if this Python is supported
 FOLDER/bin/python constraints/install.py torch INDEX   installs the locked torch, in the build that suits this machine
@@ -24,7 +25,8 @@ def create_venv(folder: str) -> None:
     version = sys.version_info[:2]
     if not OLDEST_PYTHON <= version <= NEWEST_PYTHON:
         sys.exit(
-            f"{sys.executable} is Python {dotted(version)}, expected {dotted(OLDEST_PYTHON)} to {dotted(NEWEST_PYTHON)}; "
+            f"{sys.executable} is Python {dotted(version)}, "
+            f"expected {dotted(OLDEST_PYTHON)} to {dotted(NEWEST_PYTHON)}; "
             "name another, as in `make demo PYTHON=python3.12`"
         )
     if not all(importlib.util.find_spec(name) for name in ("venv", "ensurepip")):
@@ -42,7 +44,8 @@ def dotted(version: "tuple[int, int]") -> str:
 def install_torch(index: str) -> None:
     """Installs a special build of torch if this machine needs one. The default build comes with the other dependencies.
 
-    `index` has a package index for each build below it. It is asked only if pip's own sources lack the build, and may be empty.
+    `index` has a package index for each build below it. It is asked only if pip's own sources lack the build, and may
+    be empty.
     """
     build = choose_build()
     if build == "default":

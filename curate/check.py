@@ -1,6 +1,7 @@
 """The base class of checks: scores that are measured once, and thresholds on them that users may change at any time.
 
-`measure` runs when a clip is annotated, and its scores are stored. `curate.verdicts.rules` compares them with the thresholds.
+`measure` runs when a clip is annotated, and its scores are stored. `curate.verdicts.rules` compares them with the
+thresholds.
 """
 
 from collections import defaultdict
@@ -23,7 +24,8 @@ OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 """The outcomes of a check, from best to worst."""
 
 EFFECTS = ("fail", "exclude", "flag", "note")
-"""What a threshold can do, the strongest first: reject the clip, exclude a region, sample it less often, or only report."""
+"""What a threshold can do, the strongest first: reject the clip, exclude a region, sample it less often, or only
+report."""
 
 WHOLE_CLIP = with_dependents("video")
 FLOW = with_dependents("flow")
@@ -38,11 +40,12 @@ ray."""
 INSTANCE_SEPARATOR = "#"
 """The separator in `NAME#ID`, under which the score of one instance is stored. The threshold of `NAME` judges it."""
 MAX_INSTANCES = 256
-"""The number of instance IDs with scores of their own, each a column of the index. Higher IDs count only for the whole clip."""
+"""The number of instance IDs with scores of their own, each a column of the index. Higher IDs count only for the whole
+clip."""
 
 FAST_PX = 20.0
-"""The flow, in px per frame at 720 wide, above which errors are judged relative to the flow. Chosen on `mujoco:100-111`: with 20,
-scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
+"""The flow, in px per frame at 720 wide, above which errors are judged relative to the flow. Chosen on
+`mujoco:100-111`: with 20, scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
 
 
 class Threshold(NamedTuple):
@@ -139,10 +142,11 @@ class Check(Config):
     advice: ClassVar[Mapping[str, str]] = {}
     """For some scores, a note that tells the user what to do about the clips that the score rejects or flags."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
-    """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel evaluate
-    calibrate` measures how many of them the threshold rejects."""
+    """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel
+    evaluate calibrate` measures how many of them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
-    """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
+    """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their
+    thresholds."""
     exceptions: ClassVar[Mapping[str, str]] = {}
     """Maps a score to a derived score that rejects only some clips. Setting where the first fails switches the
     second off."""
@@ -289,7 +293,10 @@ def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str
             else "the 3-D motion of the objects that exceed the threshold"
         )
         return f"keeps the clip, and excludes {region}"
-    return f"excludes {', '.join(label for label in labels if label != ACROSS)} from training; the other labels stay usable"
+    return (
+        f"excludes {', '.join(label for label in labels if label != ACROSS)} from training; "
+        "the other labels stay usable"
+    )
 
 
 def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:

@@ -1,6 +1,7 @@
 """A clip's labels on a sparse grid of pixels, and the geometry that checks share.
 
-A few thousand pixels a frame are enough for statistics. Labels are looked up where those pixels lead, so images are never resized.
+A few thousand pixels a frame are enough for statistics. Labels are looked up where those pixels lead, so images are
+never resized.
 """
 
 import math

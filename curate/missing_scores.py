@@ -1,7 +1,8 @@
 """Tells from a clip's index row which scores it lacks, so that `tools score` need not read complete clips.
 
 No clip has every score. For example, a clip without moving objects has no score for their speed. The tables below say
-when a built-in score can be expected. A score that they do not name is expected of every clip, so a new one is measured.
+when a built-in score can be expected. A score that they do not name is expected of every clip, so a new one is
+measured.
 """
 
 import contextlib

@@ -1,9 +1,10 @@
-"""From scores and thresholds to a selection: which clips are kept, how often they are sampled, and why the others are not.
+"""From scores and thresholds to a selection: which clips are kept, how often they are sampled, and why the others are
+not.
 
-One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
-depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only to verify duplicates.
-Memory stays bounded: some 150 bytes a clip, 1.5 kB to search its sketch, and the sort's share. The same clips give the same
-selection, whatever files and order they come in.
+One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then
+follows what depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only
+to verify duplicates. Memory stays bounded: some 150 bytes a clip, 1.5 kB to search its sketch, and the sort's share.
+The same clips give the same selection, whatever files and order they come in.
 """
 
 from collections import deque
@@ -41,11 +42,13 @@ BATCH = 50_000
 BATCH_BYTES = 32 << 20
 """The size limit of a batch, which matters because embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
-"""Rows in a Parquet row group. The trainer reads a whole group to get one row, if a selection is too large for its memory."""
+"""Rows in a Parquet row group. The trainer reads a whole group to get one row, if a selection is too large for its
+memory."""
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _SCALE_FACTS = [name for name in scale.COLUMNS if name != "annotators"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
-"""The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object motion."""
+"""The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object
+motion."""
 
 
 class _PreviousSelection(NamedTuple):
@@ -120,7 +123,8 @@ def _select(
             if not summary.found:
                 raise InputError(f"{dataset_folder}: holds no clips: run `worldreel annotate` first")
             raise InputError(
-                f"{dataset_folder}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
+                f"{dataset_folder}: annotated none of the {summary.found} clips "
+                f"that it found ({summary.not_annotated}); "
                 "there is nothing to curate. Fix that cause, and run `worldreel annotate` again"
             )
         unjudged.check_names(dataset_folder, summary.not_judged_by, summary.status["annotated"])

@@ -1,4 +1,5 @@
-"""Reads what earlier releases stored differently: names of checks and scores, scores that are no longer measured, and reviews."""
+"""Reads what earlier releases stored differently: names of checks and scores, scores that are no longer measured, and
+reviews."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar

@@ -1,7 +1,7 @@
 """The camera model: projection, unprojection and their Jacobians, for any batch shape. Conventions: see `shared`.
 
-Intrinsics broadcast like the points, so each frame may have its own. Functions of an `Array` take numpy or torch, and return the
-same kind.
+Intrinsics broadcast like the points, so each frame may have its own. Functions of an `Array` take numpy or torch, and
+return the same kind.
 """
 
 from typing import Any, TypeVar
@@ -14,7 +14,8 @@ from torch import Tensor
 Array = TypeVar("Array", np.ndarray, Tensor)
 
 CENTER = 0.5
-"""The pixel coordinate of the first pixel's center. Subtract it for array indices and for OpenCV, which counts from there."""
+"""The pixel coordinate of the first pixel's center. Subtract it for array indices and for OpenCV, which counts from
+there."""
 
 
 def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[Tensor, "H W 2"]:

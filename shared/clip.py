@@ -1,7 +1,7 @@
 """The value that passes through every stage: a clip with its labels.
 
-A `Clip` has pixels and their source. An `AnnotatedClip` also has at most one `Depth`, `Cameras`, `Flow`, ... Datasets with
-ground truth provide some of these labels, and annotators add the missing ones.
+A `Clip` has pixels and their source. An `AnnotatedClip` also has at most one `Depth`, `Cameras`, `Flow`, ... Datasets
+with ground truth provide some of these labels, and annotators add the missing ones.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,7 +19,8 @@ from .source_map import SourceMap
 _ScaledLabel = TypeVar("_ScaledLabel", bound="Scaled")
 
 KEY_STRIDE = 4
-"""Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video VAE."""
+"""Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the
+video VAE."""
 IMPORTED = "has_imported_cameras"
 """The score that marks a clip whose cameras another tool has estimated. Its depth and masks may be imported too."""
 
@@ -44,7 +45,8 @@ class Scaled(ShortRepr):
         """Where the scale comes from, which tells you how far you can rely on lengths.
 
         * `"measured"`: meters from a sensor, from metric camera poses or from a dataset's ground truth.
-        * `"checked"`: meters from a depth network, which agree with the heights of people or cars within a factor of 1.5.
+        * `"checked"`: meters from a depth network, which agree with the heights of people or cars within a factor of
+          1.5.
         * `"network"`: meters that only a network guessed. They may be off by a factor of three or more.
         * `"arbitrary"`: an unknown unit, which is the same throughout the clip. `metric` is then False.
         """
@@ -350,7 +352,8 @@ class AnnotatedClip(Clip):
     """A record of which annotation stage made each label. A generated clip has its model and options under the key
     `generate`."""
     input_image: UInt8[np.ndarray, "y x 3"] | None = None
-    """The image that a generated clip was made from, cropped and resized as the model got it; None for all other clips."""
+    """The image that a generated clip was made from, cropped and resized as the model got it; None for all other
+    clips."""
 
     def __post_init__(self) -> None:
         if "." in self.id or not self.id:
@@ -404,7 +407,8 @@ class AnnotatedClip(Clip):
 
     @property
     def has_given_cameras(self) -> bool:
-        """True if the cameras were imported or are a dataset's ground truth, and False if an annotator estimated them."""
+        """True if the cameras were imported or are a dataset's ground truth, and False if an annotator estimated
+        them."""
         if self.cameras is None:
             return False
         if not self.provenance:  # early releases did not record it

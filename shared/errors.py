@@ -1,4 +1,7 @@
-"""The errors that are not bugs. Any other exception is a bug: it keeps its traceback, and counts toward the failure limit."""
+"""The errors that are not bugs.
+
+Any other exception is a bug: it keeps its traceback, and counts toward the failure limit.
+"""
 
 import traceback
 import warnings

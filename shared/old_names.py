@@ -10,10 +10,12 @@ FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "larges
 FORMER_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
 """The fields of the column `instances` that have another name in the column `things`."""
 _FORMER_COLUMNS = {"things": "instances"} | {f"score.{old}": f"score.{new}" for old, new in FORMER_SCORES.items()}
-"""Former column name -> present one. Other programs read indexes directly, so these columns are written under both names."""
+"""Former column name -> present one. Other programs read indexes directly, so these columns are written under both
+names."""
 
 OldOptions = Mapping[str, str]
-"""Maps an old option to its replacement: another path, or `path=value path=value`, or nothing if it has no effect any more.
+"""Maps an old option to its replacement: another path, or `path=value path=value`, or nothing if it has no effect any
+more.
 
 `path=value` on the left matches this value only, and `*` matches every index of a list, on both sides.
 """

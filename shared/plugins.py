@@ -1,8 +1,8 @@
 """Finds the classes that other installed packages add to worldreel.
 
 A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.stages`, `.datasets`, `.checks`,
-`.losses`, `.conditions` or `.augmentations`; see `docs/extend.md`. If a plug-in has the name of a built-in class, the name
-means the plug-in, because it may be older than our class.
+`.losses`, `.conditions` or `.augmentations`; see `docs/extend.md`. If a plug-in has the name of a built-in class, the
+name means the plug-in, because it may be older than our class.
 """
 
 from collections.abc import Callable, Mapping
@@ -36,11 +36,13 @@ def load_installed(group: str) -> dict[str, type[Config]]:
             classes[entry.name] = entry.load()
         except Exception as error:
             raise InputError(
-                f"The plug-in {entry.value} of the package {package} cannot be loaded ({error}). Fix or uninstall that package."
+                f"The plug-in {entry.value} of the package {package} cannot be loaded ({error}). "
+                "Fix or uninstall that package."
             ) from error
         if not isinstance(classes[entry.name], type) or not issubclass(classes[entry.name], Config):
             raise InputError(
-                f"The package {package} registers {entry.value} under worldreel.{group}, but that is not a plug-in class. "
+                f"The package {package} registers {entry.value} under worldreel.{group}, "
+                "but that is not a plug-in class. "
                 "Derive it from one of the base classes in docs/extend.md."
             )
     return classes
@@ -150,5 +152,8 @@ def with_installed(
 
 
 def _drop_replaced(plugin: type[Config], value: Any) -> Any:
-    """Returns None where a built-in recipe uses the class that a plug-in replaces. Only the user switches a plug-in on."""
+    """Returns None where a built-in recipe uses the class that a plug-in replaces.
+
+    Only the user switches a plug-in on.
+    """
     return None if _is_built_in(type(value)) and not isinstance(value, plugin) else value

@@ -21,7 +21,8 @@ _METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3"
 _DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
 """The built-in dataset readers that may give cameras without depth."""
 _SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
-"""Scores that a dataset's ground truth never has. Only plain videos get the first, and only network depth the others."""
+"""Scores that a dataset's ground truth never has. Only plain videos get the first, and only network depth the
+others."""
 _SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
 
 COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))

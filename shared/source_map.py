@@ -17,7 +17,8 @@ Box = tuple[int, int, int, int]
 """Left, top, right and bottom in pixels; right and bottom are not included."""
 
 MAX_FOV_DEG = 110.0
-"""The widest field of view along the longer side of undistorted frames. A wider pinhole spends most pixels on stretched borders."""
+"""The widest field of view along the longer side of undistorted frames. A wider pinhole spends most pixels on stretched
+borders."""
 _MIN_UNDISTORTED_SHARE = 0.25
 """The least share of the source's pixels that undistorted frames must show."""
 
@@ -33,7 +34,8 @@ class SourceMap:
     crop: Box
     """The part of the source frame that shows the scene: without bars or padding, and one eye of stereo."""
     window: tuple[float, float, float, float]
-    """Left, top, width and height of what the clip shows. With distortion, it lies in the image of a pinhole with `intrinsics`."""
+    """Left, top, width and height of what the clip shows. With distortion, it lies in the image of a pinhole with
+    `intrinsics`."""
     pixel_aspect: float = 1.0
     """Width of a source pixel over its height."""
     intrinsics: tuple[float, float, float, float] | None = None
@@ -41,13 +43,15 @@ class SourceMap:
     distortion_model: distortions.Model | None = None
     distortion: tuple[float, ...] = ()
     is_estimated: bool = False
-    """Whether intrinsics and distortion were fitted to the clip. They then undistort it, but the focal length may be wrong."""
+    """Whether intrinsics and distortion were fitted to the clip. They then undistort it, but the focal length may be
+    wrong."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
     first_frame: int | None = None
     """For frames that were cut out of a clip, the number in the source of the frame that has `first_pts`."""
     seconds: tuple[float, ...] | None = None
-    """When the source shows each of the clip's frames, if their steps are uneven or follow a gap in time; otherwise None."""
+    """When the source shows each of the clip's frames, if their steps are uneven or follow a gap in time; otherwise
+    None."""
 
     @classmethod
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":

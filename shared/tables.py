@@ -42,7 +42,8 @@ _SPREADSHEETS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 """First bytes of .xlsx, .ods and .numbers, and of .xls."""
 _NOT_WESTERN = re.compile(
     r"\ufffd|[À-ÿ]{4}|[ÐÝÞðýþ]"  # Cyrillic, Greek, Hebrew, Arabic, Turkish
-    r"|[A-Za-zÀ-ÿ][‚ƒ„†‡ˆ‰˜¡-©¬®-³µ¶¸-º¼-¿]+[A-Za-zÀ-ÿ]|[¢-¾]{2}|[‚ƒ][^A-Za-zÀ-ÿ0-9\s/]"  # Polish, Chinese, Korean, Japanese
+    # Polish, Chinese, Korean, Japanese
+    r"|[A-Za-zÀ-ÿ][‚ƒ„†‡ˆ‰˜¡-©¬®-³µ¶¸-º¼-¿]+[A-Za-zÀ-ÿ]|[¢-¾]{2}|[‚ƒ][^A-Za-zÀ-ÿ0-9\s/]"
     r"|[ÂÃ][^\0-\x9fÀ-ÿ]|â€"  # UTF-8 that was cut or damaged
 )
 """What other encodings look like if their bytes are read as Windows-1252."""
@@ -57,7 +58,8 @@ _HEADER_LENGTH = 10_000
 _NO_VALUE = frozenset(
     ("", "#N/A", "#NA", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N", "```")
 )
-"""Cells that pandas, R, spreadsheets and databases write where there is no value, and the end of a table copied from a chat."""
+"""Cells that pandas, R, spreadsheets and databases write where there is no value, and the end of a table copied from a
+chat."""
 _LIST_TOKEN = re.compile(r"""'(?:[^'\\]|\\[\\'"nrtxuU])*'|"(?:[^"\\]|\\[\\'"nrtxuU])*"|[\[\]()]|[^\s,\[\]()]+""")
 """Matches a quoted text, a bracket or a bare word of a list that was written into a cell."""
 

@@ -38,7 +38,8 @@ os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONP
 
 
 FORKING = ("api", "lock", "system")
-"""Files that fork pytest's process. They come before all others, because a fork can crash in Ray's library once Ray has run."""
+"""Files that fork pytest's process. They come before all others, because a fork can crash in Ray's library once Ray has
+run."""
 LONGEST = (
     "last_release",
     "cache_law",
@@ -55,7 +56,8 @@ LONGEST = (
     "loop",
     "histories",
 )
-"""Files that keep a worker for half a minute, or wait for processes: they begin early, so that none is left alone at the end."""
+"""Files that keep a worker for half a minute, or wait for processes: they begin early, so that none is left alone at
+the end."""
 
 
 @pytest.hookimpl(wrapper=True)
@@ -115,7 +117,10 @@ def kept_memory() -> Iterator[None]:
 
 @pytest.fixture
 def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To draw the losses at each checkpoint takes longer than to train such small models. `test_log` looks at the plot."""
+    """To draw the losses at each checkpoint takes longer than to train such small models.
+
+    `test_log` looks at the plot.
+    """
     monkeypatch.setattr("worldreel.train.run.monitoring.log.Log.draw", lambda _: None)
 
 
@@ -210,7 +215,8 @@ def s3_server() -> Iterator[str]:
 
 @pytest.fixture
 def bucket(s3_server: str, monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> str:
-    """An empty bucket, reached through the usual environment variables, and an empty cache for the copies of its files."""
+    """An empty bucket, reached through the usual environment variables, and an empty cache for the copies of its
+    files."""
     settings = {"AWS_ENDPOINT_URL": s3_server, "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache"))}
     for variable, value in (minio.CREDENTIALS | settings).items():
         monkeypatch.setenv(variable, value)

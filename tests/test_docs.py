@@ -1,4 +1,7 @@
-"""README and docs are true: commands parse, options exist, links lead somewhere, code runs. `make docs-check` runs the commands."""
+"""README and docs are true: commands parse, options exist, links lead somewhere, code runs.
+
+`make docs-check` runs the commands.
+"""
 
 import json
 import re

@@ -23,7 +23,10 @@ def run(name: str, monkeypatch: pytest.MonkeyPatch, *arguments: object) -> dict:
 
 
 def commands(name: str, *arguments: object) -> list[list[str]]:
-    """The commands that bash makes of a script. Running them in this process saves the start of one process for each."""
+    """The commands that bash makes of a script.
+
+    Running them in this process saves the start of one process for each.
+    """
     script = f'worldreel() {{ printf "%q " "$@"; echo; }}; source {shlex.quote(str(ROOT / "examples" / name))}'
     done = subprocess.run(
         ["bash", "-c", script, name, *map(str, arguments)], capture_output=True, text=True, check=True

@@ -1,4 +1,7 @@
-"""Runs the tests marked `gpu` on the simulated GPU. That takes a process of its own, because the device cannot be removed again."""
+"""Runs the tests marked `gpu` on the simulated GPU.
+
+That takes a process of its own, because the device cannot be removed again.
+"""
 
 import os
 import re

@@ -1,7 +1,7 @@
 """The registry through which `train/experiments` extends the paper's model, which never imports it.
 
-A module that can be extended declares a `Slot` with the type of what it needs. The entry point `worldreel.py` adds the provider
-that fills the slots. Training and sampling with the paper's options read no slot, so they load no experiment.
+A module that can be extended declares a `Slot` with the type of what it needs. The entry point `worldreel.py` adds the
+provider that fills the slots. Training and sampling with the paper's options read no slot, so they load no experiment.
 """
 
 from collections.abc import Callable

@@ -36,12 +36,13 @@ class LabelReader(Config):
     """
 
     labels: ClassVar[tuple[str, ...]] = ()
-    """The labels that it needs, among `depth`, `flow`, `cameras` and `dynamic`. It is not applied to a sample that lacks one."""
+    """The labels that it needs, among `depth`, `flow`, `cameras` and `dynamic`. It is not applied to a sample that
+    lacks one."""
     parts: ClassVar[frozenset[str]] = frozenset()
     """Further parts of a clip to read, such as `motion.instances`."""
     needs_all_frames: ClassVar[bool] = True
-    """Set it to False to read faster. A sample with cached latents then has only its first image, and the labels of its latent
-    frames."""
+    """Set it to False to read faster. A sample with cached latents then has only its first image, and the labels of its
+    latent frames."""
 
     def declared(self, name: str) -> Any:
         """Returns the class attribute `labels` or `parts`, or () if a plug-in uses that name for an option."""
@@ -55,7 +56,8 @@ class LabelReader(Config):
         labels = self.declared("labels")
         if not _PARTS_OF_LABEL.keys() >= set(labels):
             raise InputError(
-                f"The plug-in {type(self).__name__} has labels = {labels!r}, but `labels` must be a tuple of names among "
+                f"The plug-in {type(self).__name__} has labels = {labels!r}, "
+                "but `labels` must be a tuple of names among "
                 f"{', '.join(_PARTS_OF_LABEL)}. To read another member of a shard, list it in `parts`."
             )
 
@@ -66,7 +68,8 @@ class LabelReader(Config):
 class Term(LabelReader):
     """A loss on the decoder's output.
 
-    A loss of your own is called with a `Predicted` and a `Batch` (see `train.data.sample`), and returns one number for each sample.
+    A loss of your own is called with a `Predicted` and a `Batch` (see `train.data.sample`), and returns one number for
+    each sample.
     """
 
     weight: Weight = 1.0

@@ -67,7 +67,8 @@ class Vipe(Annotator):
         """Rejects ViPE's panorama preset, because worldreel stores only pinhole cameras."""
         if preset == "panorama":
             raise InputError(
-                "ViPE's panorama pipeline gives 360° cameras, expected pinhole cameras; render perspective views of the video first"
+                "ViPE's panorama pipeline gives 360° cameras, expected pinhole cameras; "
+                "render perspective views of the video first"
             )
         return preset
 

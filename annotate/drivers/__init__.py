@@ -1,6 +1,7 @@
 """Scripts that run in the environment of an external model (docs/external-models.md). `annotate.external` starts them.
 
-Python looks for packages beside a script first, so their names begin with `run_`: a `vipe.py` would hide the package `vipe`.
+Python looks for packages beside a script first, so their names begin with `run_`: a `vipe.py` would hide the package
+`vipe`.
 """
 
 from pathlib import Path

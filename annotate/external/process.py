@@ -158,7 +158,8 @@ class _ScriptProcess:
             raise ModelError(
                 "load",
                 (
-                    f"{name}: cannot start {command[0]}: {error.strerror}. The command must begin with the Python of the "
+                    f"{name}: cannot start {command[0]}: {error.strerror}. "
+                    "The command must begin with the Python of the "
                     "model's environment."
                 ),
             ) from None

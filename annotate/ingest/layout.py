@@ -426,7 +426,8 @@ def _is_equirectangular(lumas: Lumas) -> bool:
     if across > 2 * np.abs(left - second).mean() + 1 or across > 0.3 * np.abs(left - inner).mean():
         return False
 
-    # Two plain borders are equal too. So the scene must change beside each border, and not symmetrically as in a vignette.
+    # Two plain borders are equal too. So the scene must change beside each border, and not symmetrically as in a
+    # vignette.
     offset = width // 16
     near_left = lumas[:, :, offset]
     near_right = lumas[:, :, -1 - offset]

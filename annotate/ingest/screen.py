@@ -39,7 +39,8 @@ class Screen(Config):
     contrast: Range | None = Range(min=1)
     """Allowed contrast, measured as the standard deviation of brightness (0 to 255) within a typical frame."""
     frozen: Range | None = Range(max=0.98)
-    """The allowed range for the share of frames that repeat the previous frame. A clip outside this range is skipped."""
+    """The allowed range for the share of frames that repeat the previous frame. A clip outside this range is
+    skipped."""
     blur: Range | None = None
     """Allowed sharpness, measured as the variance of the Laplacian in a typical frame. Blurry clips have low values,
     so set `min` to skip them."""

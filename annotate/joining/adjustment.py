@@ -74,7 +74,10 @@ class Adjustment:
     def describe_evidence(self) -> str:
         assert self.held_out_errors_px is not None
         chain_px, adjusted_px = self.held_out_errors_px
-        return f"held-out features are off by {adjusted_px:.2f} px in a joint solution, and by {chain_px:.2f} px in the chain"
+        return (
+            f"held-out features are off by {adjusted_px:.2f} px in a joint solution, "
+            f"and by {chain_px:.2f} px in the chain"
+        )
 
 
 def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is_undistorted: bool) -> Adjustment:

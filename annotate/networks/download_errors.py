@@ -60,7 +60,8 @@ def explain(weights_name: str, error: BaseException) -> InputError:
     for cause in _walk_causes(error):
         if isinstance(cause, RevisionNotFoundError):
             return InputError(
-                f"{weights_name}: the Hugging Face Hub has no such revision; update worldreel or your mirror, {offline_advice}"
+                f"{weights_name}: the Hugging Face Hub has no such revision; "
+                f"update worldreel or your mirror, {offline_advice}"
             )
         if isinstance(cause, ssl.SSLCertVerificationError):
             fault = f"the hub's certificate is not trusted ({cause.verify_message})"

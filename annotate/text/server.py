@@ -155,7 +155,8 @@ class _ChatClient:
     def _post(self, body: bytes) -> bytes:
         """Sends one POST request to the caption server, and returns the response body.
 
-        Raises `_ServerUnavailable` if a retry may succeed, `_BadRequest` for HTTP 400 and 422, and otherwise InputError.
+        Raises `_ServerUnavailable` if a retry may succeed, `_BadRequest` for HTTP 400 and 422, and otherwise
+        InputError.
         """
         request = urllib.request.Request(self._url, body, {"Content-Type": "application/json"})
         if self._key:

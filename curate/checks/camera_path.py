@@ -1,8 +1,9 @@
 """Whether cameras move as real ones do, and SpatialVID's statistics of how they move.
 
-SpatialVID measures the cam-from-world translation, which a turning camera changes while it stands still. We measure camera centers,
-take q and -q for one rotation, count no turns of a motionless camera, and tell forward from the moving camera, not from the first.
-SpatialVID's lengths are in units in which near surfaces (the 98th percentile of inverse depth) are half a unit away; so are ours.
+SpatialVID measures the cam-from-world translation, which a turning camera changes while it stands still. We measure
+camera centers, take q and -q for one rotation, count no turns of a motionless camera, and tell forward from the moving
+camera, not from the first. SpatialVID's lengths are in units in which near surfaces (the 98th percentile of inverse
+depth) are half a unit away; so are ours.
 """
 
 from typing import TYPE_CHECKING, ClassVar

@@ -19,8 +19,8 @@ REACH_PX = 24
 OFF_RATIO = 0.1
 """The relative depth error over four frames above which a pixel is wrong, even if its depth explains its flow."""
 MIN_FLOW_RANGE_PX = 2 * OFF_PX
-"""The least variation of flow within `REACH_PX` of a judged pixel. With less (a static camera, distant walls), a surface whose
-depth spills over its boundary moves like the one behind it, so the error cannot be seen."""
+"""The least variation of flow within `REACH_PX` of a judged pixel. With less (a static camera, distant walls), a
+surface whose depth spills over its boundary moves like the one behind it, so the error cannot be seen."""
 
 
 class DepthEdges(Check):

@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 
 
 MIN_MASK = 0.02
-"""Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little harm."""
+"""Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little
+harm."""
 STRAY_SHARE = MIN_MASK / 4
 """The share of a frame that stray pixels may cover. It is added to the denominators of the mask scores."""
 DERIVED_MASKS = ("motion_unet(", "rigid(")

@@ -13,7 +13,8 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 OFF_PX, OFF_SHARE = 4.0, 0.05
-"""The outlier threshold, in px at 720 wide and as a share of the flow. On texture, the flow's own errors stay below it."""
+"""The outlier threshold, in px at 720 wide and as a share of the flow. On texture, the flow's own errors stay below
+it."""
 
 
 class RigidFlow(FormerRigidFlow):

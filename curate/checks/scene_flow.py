@@ -1,4 +1,5 @@
-"""Checks that scene flow agrees with optical flow, is zero on static pixels, preserves a body's size, and was observed."""
+"""Checks that scene flow agrees with optical flow, is zero on static pixels, preserves a body's size, and was
+observed."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, ClassVar
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 SIZE_NOISE = 0.005
-"""The relative change of size per frame that skin, clothes and the bias of flow cause in correct labels. It counts as motion."""
+"""The relative change of size per frame that skin, clothes and the bias of flow cause in correct labels. It counts as
+motion."""
 
 
 class SceneFlow(Check):

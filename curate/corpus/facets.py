@@ -1,4 +1,7 @@
-"""A facet, such as camera motion, puts each clip into one group. `curate` balances the groups, and the report counts them."""
+"""A facet, such as camera motion, puts each clip into one group.
+
+`curate` balances the groups, and the report counts them.
+"""
 
 from collections import Counter, defaultdict
 from typing import Any, get_args
@@ -19,7 +22,8 @@ MOTION_AMOUNTS = {"none": 0.0, "little": 0.002, "some": 0.03, "much": 0.15}
 UNKNOWN = "unknown"
 
 MOST_COUNTED, MOST_SHOWN = 1000, 12
-"""How many groups of one facet are counted, and how many shown. Clips come in hash order, so large groups appear early."""
+"""How many groups of one facet are counted, and how many shown. Clips come in hash order, so large groups appear
+early."""
 
 
 def groups(table: pa.Table, facet: Facet) -> pa.Array:

@@ -1,4 +1,7 @@
-"""Ranks all clips to drop duplicates, apply caps, and weight them for balance and mixture. It holds about 100 bytes a clip."""
+"""Ranks all clips to drop duplicates, apply caps, and weight them for balance and mixture.
+
+It holds about 100 bytes a clip.
+"""
 
 import logging
 from collections import Counter
@@ -29,7 +32,8 @@ log = logging.getLogger(__name__)
 
 Columns = dict[str, np.ndarray]
 _EMBEDDING_CANDIDATES = 3
-"""The number of best clips with a like embedding that a clip is compared with. One camera may have thousands of takes."""
+"""The number of best clips with a like embedding that a clip is compared with. One camera may have thousands of
+takes."""
 
 
 class Corpus:
@@ -47,7 +51,8 @@ class Corpus:
         self._dataset_codes: dict[str, int] = {}
         self._embeddings = Embeddings()
         self._rejections: list[tuple[np.ndarray, str, pa.Array | None]] = []
-        """For each reason: the sorted hashes of the rejected clips, the reason, and for duplicates the IDs of their originals."""
+        """For each reason: the sorted hashes of the rejected clips, the reason, and for duplicates the IDs of their
+        originals."""
         self._balanced = np.zeros(0, np.uint64), np.zeros(0, np.float32)
         """Sorted hashes of the kept clips, and their factors."""
         self._mixture_factors: dict[str, float] = {}
@@ -172,7 +177,8 @@ class Corpus:
                     ", ".join(sorted(name for name, number in dataset_weights.items() if number)) or "none at all"
                 )
                 raise InputError(
-                    f"mixture: asks for {name}, but no clip of that dataset is kept. Datasets with kept clips: {available}."
+                    f"mixture: asks for {name}, but no clip of that dataset is kept. "
+                    f"Datasets with kept clips: {available}."
                 )
         shares = sum(recipe.mixture.values())
         total = sum(dataset_weights.values())

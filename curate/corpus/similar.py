@@ -1,7 +1,8 @@
 """Near-duplicates by embedding: duplicates that were re-encoded, cropped or mirrored, which a perceptual hash misses.
 
-Embeddings wait in a temporary file. FAISS proposes neighbors from short codes, and the whole embeddings confirm them. Its cells
-grow in number with the clips and are themselves found through a graph, so the time per clip stays about the same.
+Embeddings wait in a temporary file. FAISS proposes neighbors from short codes, and the whole embeddings confirm them.
+Its cells grow in number with the clips and are themselves found through a graph, so the time per clip stays about the
+same.
 """
 
 import tempfile

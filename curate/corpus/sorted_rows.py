@@ -1,7 +1,7 @@
 """Sorts any number of rows by the hash of their clip, on disk if they are too many for memory.
 
-So the order of a selection does not depend on how its index was cut into files. Hashes are evenly spread: rows are divided into
-parts by the first bits of their hash, each part is sorted by itself, and the parts follow one another.
+So the order of a selection does not depend on how its index was cut into files. Hashes are evenly spread: rows are
+divided into parts by the first bits of their hash, each part is sorted by itself, and the parts follow one another.
 """
 
 import hashlib

@@ -57,7 +57,8 @@ class Splitter:
         previous = read_split_keys(dataset_folder)
         source = self.hash_sources(previous)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
-        """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier releases."""
+        """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier
+        releases."""
         keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
         clip = hash_texts(previous["clip_id"])
         self._by_clip = _MinLookup(clip, keys)
@@ -145,7 +146,8 @@ class Splitter:
         self._report_predefined_splits(source, given_splits, splits)
         if moved := len(set(source[(by_clip != _NONE) & (self._random_split(by_clip) != sampled)])):
             log.warning(
-                f"Moved {number(moved, 'video')} to another split, so that videos grouped by `splits.group` stay together."
+                f"Moved {number(moved, 'video')} to another split, "
+                "so that videos grouped by `splits.group` stay together."
             )
         self._report_leaks(source, related, splits, is_given=self._of_duplicates(source) < TRAIN)
 
@@ -207,7 +209,8 @@ class Splitter:
                 named: list[int] = rows[:NAMED_CLIPS].tolist()
                 names = self._find_names(np.r_[source[named], other[named]])
                 examples = (
-                    f"{names[int(source[row])]} in {_SPLITS[splits[row]]}, like {names[int(other[row])]} in {_SPLITS[winning[row]]}"
+                    f"{names[int(source[row])]} in {_SPLITS[splits[row]]}, "
+                    f"like {names[int(other[row])]} in {_SPLITS[winning[row]]}"
                     for row in named
                 )
                 log.warning(plain(message.format(number(len(rows), "video"), "; ".join(examples))))

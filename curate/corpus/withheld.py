@@ -1,6 +1,7 @@
 """Footage that the user withholds from training, by dropping a clip or by giving its video a held-out split.
 
-The decision is about the footage, so it bars every clip of another video that shows some of it. Reasons are bits of a mask.
+The decision is about the footage, so it bars every clip of another video that shows some of it. Reasons are bits of a
+mask.
 """
 
 import numpy as np

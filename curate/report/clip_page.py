@@ -110,7 +110,9 @@ def page(
         }
 
     return pages.get_template("clip.html").render(
-        title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
+        title=(
+            f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}"
+        ),
         verdict=verdict,
         names=names,
         back=back,

@@ -22,7 +22,8 @@ from ..verdicts.explain import describe_usable_labels, object_words, plain_reaso
 from . import clip_page
 
 MOST_ROWS = 20_000
-"""The number of rows of the selection that the gallery is sampled from. Rows are in hash order, so the first are a fair sample."""
+"""The number of rows of the selection that the gallery is sampled from. Rows are in hash order, so the first are a fair
+sample."""
 THUMBNAIL_PX = 224
 """Pixels of the longer side of one label's panel."""
 PAGE_VERSION = 5
@@ -190,7 +191,10 @@ def _write_pages(
 
 def _file_name(row: SelectionRow) -> str:
     """The stem of a clip's files. It ends in a fingerprint of the clip's labels and of the format of the pages."""
-    key = f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} {row.get(VERSION) or ''}"
+    key = (
+        f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} "
+        f"{row['parts'][0]['offset']} {row.get(VERSION) or ''}"
+    )
     return f"{_stem(row['clip_id'])}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
 
 

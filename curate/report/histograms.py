@@ -36,7 +36,8 @@ class Histogram:
     """The number of sampled clips that have this score."""
     svg: str
     moves: list[tuple[str, list[tuple[float, float]]]]
-    """For each threshold that rejects (`above 2`): other values for it, and the share of the sample that each would keep."""
+    """For each threshold that rejects (`above 2`): other values for it, and the share of the sample that each would
+    keep."""
 
 
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:

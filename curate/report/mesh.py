@@ -14,10 +14,11 @@ from ...shared.clip import AnnotatedClip
 MAX_DEPTH_IN_MEDIANS = 12.0
 """Points beyond this many median depths are drawn at that depth, so that 16 bits resolve the near ones."""
 EDGE_THRESHOLD = 0.05
-"""Neighboring pixels are on two surfaces if their inverse depths differ by this share of the larger one, or of the clip's
-median if that is larger. The median keeps distant ground whole, where depth grows quickly from row to row."""
+"""Neighboring pixels are on two surfaces if their inverse depths differ by this share of the larger one, or of the
+clip's median if that is larger. The median keeps distant ground whole, where depth grows quickly from row to row."""
 EDGE_FOCAL_PX = 300.0
-"""The focal length, in vertices, below which the edge threshold grows, because a slanted surface then makes larger steps."""
+"""The focal length, in vertices, below which the edge threshold grows, because a slanted surface then makes larger
+steps."""
 MIN_PIXELS = 9
 """The size of the smallest connected region that is drawn, in pixels. Smaller ones are noise."""
 COARSE_STRIDE = 3

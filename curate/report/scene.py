@@ -22,7 +22,8 @@ Range = tuple[int, int]
 Mode = Literal["surfaces", "hatched", "sky", "lines", "image"]
 
 LARGEST_CARD = 0.3
-"""The largest share of the frame that is drawn as a flat card. A larger dynamic region without depth is fog or water."""
+"""The largest share of the frame that is drawn as a flat card. A larger dynamic region without depth is fog or
+water."""
 DYNAMIC_VERTICES, FLOW_LINES, TRACKS = 400_000, 60, 400
 """The largest numbers of vertices of dynamic objects in a clip, of flow lines in a frame, and of tracks in a clip."""
 FLOW_SECONDS, TRACK_FRAMES = 0.25, 8

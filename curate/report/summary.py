@@ -78,7 +78,8 @@ class Summary:
     newly_partial: int = 0
     """The number of clips that are partly usable, and that the previous selection dropped."""
     sample: pa.Table | None = None
-    """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, sampled by hash whatever the order of the index."""
+    """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, sampled by hash whatever the order of the
+    index."""
 
     def count(self, judged: JudgedTable) -> None:
         """Counts a batch's clips by their annotation status, and by the thresholds and filters that they violate."""

@@ -71,7 +71,8 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
 
     if summary.kept and not summary.split["train"]:
         yield (
-            "All kept clips are held out for validation or testing, so none is left for training. To train on them, add "
+            "All kept clips are held out for validation or testing, so none is left for training. "
+            "To train on them, add "
             "`--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
         )
 
@@ -102,7 +103,10 @@ def notes(summary: Summary, out: str) -> Iterator[str]:
             f"See why with {messages.command('clips', out)}."
         )
     if repeated := summary.found - summary.outcome.total():
-        yield f"Some clips are stored in several shards. Each is used once, which leaves out {number(repeated, 'repeat')}."
+        yield (
+            "Some clips are stored in several shards. "
+            f"Each is used once, which leaves out {number(repeated, 'repeat')}."
+        )
     yield from dict.fromkeys(filter(None, map(advice, sorted(summary.failed_by | summary.flagged_by))))
     for source in scale.SCALE_SOURCES:
         if count := summary.scale_sources[source]:

@@ -1,4 +1,5 @@
-"""The user's lists of clips to keep or to drop: a clip's ID or a video's path on each line, or a table with a column of them."""
+"""The user's lists of clips to keep or to drop: a clip's ID or a video's path on each line, or a table with a column of
+them."""
 
 import logging
 import unicodedata

@@ -1,7 +1,8 @@
-"""The quality of a clip: a grade from 0 to 1 that ranks clips by their stored scores. Its formula is set by hand, not fitted.
+"""The quality of a clip: a grade from 0 to 1 that ranks clips by their stored scores. Its formula is set by hand, not
+fitted.
 
-Each check gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error over the threshold that rejects: 1 without an
-error, and a half at the threshold. The quality is the product of these grades.
+Each check gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error over the threshold that rejects: 1
+without an error, and a half at the threshold. The quality is the product of these grades.
 """
 
 import numpy as np
@@ -17,10 +18,11 @@ from .rules import JudgedTable
 
 STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}
-"""The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal length.
-A clip that is kept without the motion of its objects ranks as one that fails."""
+"""The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal
+length. A clip that is kept without the motion of its objects ranks as one that fails."""
 USUAL_FLOW_PX = 4.0
-"""The mean flow of a usual clip, in px per frame at 720 wide. Faster clips may err more, or static ones would always rank first."""
+"""The mean flow of a usual clip, in px per frame at 720 wide. Faster clips may err more, or static ones would always
+rank first."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 

@@ -1,4 +1,7 @@
-"""The duplicates of clips that `worldreel remove` took out. The removed frames are gone, so only the selection remembers them."""
+"""The duplicates of clips that `worldreel remove` took out.
+
+The removed frames are gone, so only the selection remembers them.
+"""
 
 import pyarrow.compute as pc
 

@@ -71,7 +71,10 @@ def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) ->
     if not unknown:
         return
 
-    problem = f"{uri}: reviews {terminal.number(len(unknown), 'clip')} that {dataset_folder} does not have, such as {min(unknown)[:80]}"
+    problem = (
+        f"{uri}: reviews {terminal.number(len(unknown), 'clip')} that {dataset_folder} does not have, "
+        f"such as {min(unknown)[:80]}"
+    )
     if unknown == marks.keys() and not absent.is_partial(dataset_folder):
         raise InputError(
             f"{problem}, and no other clips. Pass the reviews file that you saved in this dataset's report."

@@ -14,12 +14,16 @@ from .markdown import table
 def blocks() -> Iterator[str]:
     """Yields the Markdown blocks of the manual's section on the built-in recipes."""
     yield "## Built-in recipes"
-    yield "The recipes of `annotate` differ in the methods that compute the labels. [Annotate](../annotate.md) helps you choose."
+    yield (
+        "The recipes of `annotate` differ in the methods that compute the labels. "
+        "[Annotate](../annotate.md) helps you choose."
+    )
     header = ("Recipe", "Flow", "Cameras", "Depth", "Objects", "Captions")
     yield table(header, (_list_methods(name, recipe) for name, recipe in recipes.ANNOTATE.items()))
     yield "`curate` has one built-in recipe, called `default`."
     yield (
-        "The recipes of `train` differ in the model and the training schedule. There is also the recipe `finetune`, which\n"
+        "The recipes of `train` differ in the model and the training schedule. "
+        "There is also the recipe `finetune`, which\n"
         "takes its settings from the worldreel model that you continue to train. [Train](../train.md) helps you choose."
     )
     current = {name: recipe for name, recipe in recipes.TRAIN.items() if name not in upgrade.TRAIN_RECIPES}

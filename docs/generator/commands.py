@@ -16,7 +16,8 @@ def blocks() -> Iterator[str]:
     commands = dict(list_commands(typer.main.get_command(cli.app), "worldreel"))
     yield "# Commands"
     yield (
-        "This page lists every command with its arguments. `worldreel COMMAND --help` prints the same text. The settings that\n"
+        "This page lists every command with its arguments. "
+        "`worldreel COMMAND --help` prints the same text. The settings that\n"
         "you change with `--set` or `--recipe` are listed in [Options and recipes](options.md)."
     )
     yield table(("Command", "Purpose"), ((link(name), one.help.partition("\n\n")[0]) for name, one in commands.items()))

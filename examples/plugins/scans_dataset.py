@@ -9,7 +9,8 @@ from worldreel.shared import files
 
 
 class MyScans(Choice):
-    """Scenes in .npz files: `rgb` (T H W 3, uint8), `world_from_cam` (T 4 4) and `intrinsics` (T 4: fx fy cx cy, pixels)."""
+    """Scenes in .npz files: `rgb` (T H W 3, uint8), `world_from_cam` (T 4 4) and `intrinsics` (T 4: fx fy cx cy,
+    pixels)."""
 
     kind: Literal["my_scans"] = "my_scans"
     licence: ClassVar[str] = "CC-BY-4.0"

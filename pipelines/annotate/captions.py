@@ -1,7 +1,7 @@
 """`worldreel tools caption` and `embed`: add captions or embeddings to the index of a dataset. No tar changes.
 
-Workers look at one clip at a time, and the main process alone writes the indexes. A clip that has the label is skipped, so the same
-command resumes.
+Workers look at one clip at a time, and the main process alone writes the indexes. A clip that has the label is skipped,
+so the same command resumes.
 """
 
 import time
@@ -159,7 +159,8 @@ def _create_pool(
         raise InputError(f"{label}.kind is {model.kind}, expected a model; add `--set {label}.kind=transformers`")
     if label == "embedding" and saved_model and model.model_name() != saved_model.model_name():
         raise InputError(
-            f"{dataset_folder}: has embeddings of {saved_model.model_name()}, which cannot be mixed with those of another model. "
+            f"{dataset_folder}: has embeddings of {saved_model.model_name()}, "
+            "which cannot be mixed with those of another model. "
             "To replace them all, run `worldreel annotate` with `--redo` and the new embedding options."
         )
 

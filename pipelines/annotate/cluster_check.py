@@ -77,7 +77,8 @@ def report(answers: dict[str, machines.Answer], *, needs_gpus: bool) -> None:
     if not labeling_machines:
         raise InputError(
             f"no worker was checked, because the cluster has no machine with a {device_kind} now. "
-            "If it scales automatically, run `worldreel annotate` with --address and --limit to start one, then check again."
+            "If it scales automatically, run `worldreel annotate` with --address and --limit to start one, "
+            "then check again."
         )
 
 

@@ -1,4 +1,5 @@
-"""`worldreel annotate --dry-run`: the stages that would run, what they download, and a forecast for the whole source."""
+"""`worldreel annotate --dry-run`: the stages that would run, what they download, and a forecast for the whole
+source."""
 
 from ...annotate.networks import weights
 from ...annotate.networks.weights import Network

@@ -1,4 +1,7 @@
-"""Estimates the clips, hours and disk space of an annotation before it starts. It writes nothing to the dataset folder."""
+"""Estimates the clips, hours and disk space of an annotation before it starts.
+
+It writes nothing to the dataset folder.
+"""
 
 import array
 import contextlib
@@ -31,7 +34,8 @@ from .worker import TaskRunner, assumed_fps
 
 _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
-"""One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays quick."""
+"""One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays
+quick."""
 _TRIAL_SECONDS = 10.0
 """How many seconds of a video are searched for the trial clip."""
 _ADVICE = "For a better forecast, label a few videos with `--limit 20`, then repeat this dry run."

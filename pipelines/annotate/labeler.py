@@ -65,7 +65,8 @@ class Labeler:
     def trial(self) -> None:
         """Run all annotators on a small synthetic clip, so that setup errors appear before real clips are annotated.
 
-        It is skipped if the recipe needs no weights and no GPU, or has passed before. Raises InputError with the stage's name.
+        It is skipped if the recipe needs no weights and no GPU, or has passed before. Raises InputError with the
+        stage's name.
         """
         plan = self._recipe.plan.without(self._skipped)
         has_own_networks = any(not network.is_pretrained for stage in plan.stages for network in stage.networks)

@@ -10,8 +10,8 @@ from ...shared.shards import members
 def decode(key: str, data: bytes) -> Any:
     """Decodes one member of a shard. Use it as `webdataset.WebDataset(urls).decode(worldreel.decode)`.
 
-    `key` is the member's name without the clip ID, such as `"depth.wrz"`, and `data` is its content. The frames and each
-    label become a NumPy array. `cameras.npz` becomes a dict with the arrays `world_from_cam` and `intrinsics`. The
+    `key` is the member's name without the clip ID, such as `"depth.wrz"`, and `data` is its content. The frames and
+    each label become a NumPy array. `cameras.npz` becomes a dict with the arrays `world_from_cam` and `intrinsics`. The
     metadata becomes a dict, to which the clip's `scale_source` is added. For any other member, the result is None, so
     `webdataset` tries its next decoder.
 

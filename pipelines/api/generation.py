@@ -30,18 +30,19 @@ def generate(
     pages: bool = False,
     **options: Any,
 ) -> Iterator[AnnotatedClip]:
-    """Generates clips into the folder `out`, as `worldreel generate` does, and returns an iterator over the finished clips.
+    """Generates clips into the folder `out`, as `worldreel generate` does, and returns an iterator over the finished
+    clips.
 
-    `inputs` is a table of images and prompts, a curated dataset folder, or a list of (image, prompt) pairs. In a pair, the
-    image is a file name or a uint8 RGB array. For a dataset folder, `test_set` chooses `"general"` or `"complex"`.
+    `inputs` is a table of images and prompts, a curated dataset folder, or a list of (image, prompt) pairs. In a pair,
+    the image is a file name or a uint8 RGB array. For a dataset folder, `test_set` chooses `"general"` or `"complex"`.
 
-    `run` is a run folder or a model. By default, the small model that is included with worldreel is used. `step` selects a
-    checkpoint of the run, and `frames` sets the length of the videos. With `pages=True`, a 3-D view of each clip is written to
-    the subfolders `0`, `1`, ... of `out`.
+    `run` is a run folder or a model. By default, the small model that is included with worldreel is used. `step`
+    selects a checkpoint of the run, and `frames` sets the length of the videos. With `pages=True`, a 3-D view of each
+    clip is written to the subfolders `0`, `1`, ... of `out`.
 
-    The keywords `seed`, `steps`, `guidance`, `negative_prompt`, `fps`, `match_objects`, `render`, `camera`, `camera_scale`
-    and `redo` work like the command's options with the same names. `method` is the option `--sampler`, and
-    `gate_scene_flow` is `--gate`. A plug-in's condition is passed as a keyword with the condition's name.
+    The keywords `seed`, `steps`, `guidance`, `negative_prompt`, `fps`, `match_objects`, `render`, `camera`,
+    `camera_scale` and `redo` work like the command's options with the same names. `method` is the option `--sampler`,
+    and `gate_scene_flow` is `--gate`. A plug-in's condition is passed as a keyword with the condition's name.
     """
     if isinstance(inputs, str | os.PathLike):
         items = test_sets.read(os.fspath(inputs), test_set)

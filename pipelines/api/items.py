@@ -98,7 +98,8 @@ class ItemReader:
         """
         if files.identity(selection_uri(self._dataset_folder)) != self._identity:
             raise InputError(
-                f"{self._dataset_folder}: was curated again after this dataset object was created. Create the object again."
+                f"{self._dataset_folder}: was curated again after this dataset object was created. "
+                "Create the object again."
             )
         for kept in self._kept_rows(groups):
             yield kept.filter((kept_lengths(kept) >= self.frames) & self._has_required_labels(kept))
@@ -177,7 +178,8 @@ class ItemReader:
             )
         if example_ids:
             warnings.warn(
-                f"{self._dataset_folder}: some clips are left out of this dataset, such as {', '.join(example_ids)} ({explanation})",
+                f"{self._dataset_folder}: some clips are left out of this dataset, "
+                f"such as {', '.join(example_ids)} ({explanation})",
                 stacklevel=4,
             )
         return longest, sizes

@@ -119,7 +119,8 @@ def _refuse_text(item: Any) -> Any:
     if isinstance(item, Mapping) and (texts := [name for name, value in item.items() if isinstance(value, str)]):
         raise InputError(
             f"an item has text ({', '.join(texts)}), which accelerate cannot send to other ranks; give the Accelerator "
-            "`dataloader_config=DataLoaderConfiguration(dispatch_batches=False)`, or the loader a `collate_fn` that returns tensors"
+            "`dataloader_config=DataLoaderConfiguration(dispatch_batches=False)`, "
+            "or the loader a `collate_fn` that returns tensors"
         )
     return item
 

@@ -11,7 +11,9 @@ from .common import MORE, app, set_option
 SHORT_FORM = {
     "annotate": "cut.frames cut.fps cut.height cut.width cut.max_clips_per_shot depth.kind caption.kind fleet.workers",
     "curate": "keep best.hours licences.commercial_ok balance.by splits.validation",
-    "train": "model.base model.lora_rank batch sizes phases.0.steps phases.0.learning_rate parallel.offload logging.wandb",
+    "train": (
+        "model.base model.lora_rank batch sizes phases.0.steps phases.0.learning_rate parallel.offload logging.wandb"
+    ),
 }
 """The options that people change most, by command."""
 
@@ -26,8 +28,8 @@ def config(
 ) -> None:
     """Show the options that you can change with --set.
 
-    Without COMMAND, this prints the most commonly changed options. With COMMAND, it prints all options of that command as
-    YAML, which you can save, edit and pass to --recipe.
+    Without COMMAND, this prints the most commonly changed options. With COMMAND, it prints all options of that command
+    as YAML, which you can save, edit and pass to --recipe.
     """
     from ...shared.config import summarize
     from .. import recipes

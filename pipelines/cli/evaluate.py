@@ -79,8 +79,8 @@ def calibrate(
 ) -> None:
     """Measure how well the checks of `curate` find wrong labels.
 
-    Pass --truth, --filmed or --reviews to say which clips are right. Without any of them, the dataset folder must hold exact
-    labels, and the command corrupts those labels in memory to see which errors the checks detect.
+    Pass --truth, --filmed or --reviews to say which clips are right. Without any of them, the dataset folder must hold
+    exact labels, and the command corrupts those labels in memory to see which errors the checks detect.
     """
     from ...shared.files import paths
     from .. import recipes
@@ -180,8 +180,9 @@ def evaluate_model(
 ) -> None:
     """Measure motion, image quality and geometry of generated clips, in the layout of the paper's tables.
 
-    The tables also show a repeated first frame as a baseline, and with --real the true clips. Some columns need networks,
-    which `worldreel tools weights fetch --recipe evaluate` downloads. They are then used unless you pass other weights.
+    The tables also show a repeated first frame as a baseline, and with --real the true clips. Some columns need
+    networks, which `worldreel tools weights fetch --recipe evaluate` downloads. They are then used unless you pass
+    other weights.
     """
     from .. import recipes
     from ..evaluate.model import judge, run

@@ -45,7 +45,8 @@ def export(
             "--format",
             metavar="NAME",
             help="The format to write: "
-            "realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), tapvid3d (point tracks), "
+            "realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), "
+            "npz (plain arrays), tapvid3d (point tracks), "
             "control (videos for VACE and Cosmos-Transfer), colmap, or nerfstudio.",
         ),
     ] = None,
@@ -57,7 +58,8 @@ def export(
         typer.Option(
             metavar="SIZE",
             help="The resolution of the export. WIDTHxHEIGHT resizes and crops at the center, `source` is the "
-            "resolution of the source video, and `stored` is that of the shards. The default is `source` with --format, "
+            "resolution of the source video, and `stored` is that of the shards. "
+            "The default is `source` with --format, "
             "and `stored` without it.",
         ),
     ] = None,
@@ -78,11 +80,13 @@ def export(
 ) -> None:
     """Write clips in the format of another tool. Run it again to resume.
 
-    Without --format, write one clip with all its labels: COLMAP model, nerfstudio transforms.json, PNG, EXR and .flo files.
+    Without --format, write one clip with all its labels: COLMAP model, nerfstudio transforms.json, PNG, EXR and .flo
+    files.
     """
     if format_ is None and (kept or commercial):
         raise InputError(
-            "--kept and --commercial filter many clips, so they need a --format. `worldreel export --help` lists the formats."
+            "--kept and --commercial filter many clips, so they need a --format. "
+            "`worldreel export --help` lists the formats."
         )
     if format_ is None and address is not None:
         raise InputError("--address spreads many clips over a cluster, so it needs a --format")

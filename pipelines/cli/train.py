@@ -36,7 +36,10 @@ def train(
         int | None,
         typer.Option(
             min=1,
-            help="The number of training processes, one per GPU. The default is 1, or with --address all GPUs of the cluster.",
+            help=(
+                "The number of training processes, one per GPU. "
+                "The default is 1, or with --address all GPUs of the cluster."
+            ),
         ),
     ] = None,
     back_to: Annotated[

@@ -58,8 +58,10 @@ def resolve(
         uri = selection.selection_uri(dataset_folder)
         if not (fresh or reviews_file or any(override.startswith(clip_lists.OPTIONS) for override in overrides)):
             raise InputError(
-                f"{uri}: was edited by another program, and curate would overwrite the edit. To apply the edit, save the "
-                "table under another name and add `--set keep_list=FILE`. To discard the edit, add `--set keep_list=null`."
+                f"{uri}: was edited by another program, and curate would overwrite the edit. "
+                "To apply the edit, save the "
+                "table under another name and add `--set keep_list=FILE`. "
+                "To discard the edit, add `--set keep_list=null`."
             )
         notes.append(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
 
@@ -99,7 +101,8 @@ def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
                 continue
             if thresholds.model_fields_set & {"flag_above", "exclude_above"} == {"flag_above"}:
                 yield (
-                    f"You set only flag_above for {score}, but exclude_above={thresholds.exclude_above:g} applies too, and "
+                    f"You set only flag_above for {score}, "
+                    f"but exclude_above={thresholds.exclude_above:g} applies too, and "
                     "excludes the affected labels from training. "
                     f"To only flag clips, add `--set checks.{name}.{score}.exclude_above=null`."
                 )
@@ -112,7 +115,8 @@ def _check_list_urls(recipe: CurateRecipe) -> None:
         if uri and files.is_web(uri) and _is_unavailable(uri):
             raise InputError(
                 f"{uri}: this list of clips cannot be downloaded. If the URL was signed, pass it again with "
-                f"`--set {option}=URL`, because signatures are never stored. To stop using the list, add `--set {option}=null`."
+                f"`--set {option}=URL`, because signatures are never stored. "
+                f"To stop using the list, add `--set {option}=null`."
             )
 
 

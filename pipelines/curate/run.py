@@ -44,7 +44,8 @@ def curate(
     messages.result(f"Report: {page}")
     if not (summary.kept or summary.with_kept_frames):
         raise InputError(
-            f"{out}: none of {summary.status['annotated']} annotated clips is kept. Open {page} to see why, then loosen a "
+            f"{out}: none of {summary.status['annotated']} annotated clips is kept. "
+            f"Open {page} to see why, then loosen a "
             "threshold or filter with `--set`."
         )
     return summary

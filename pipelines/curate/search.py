@@ -88,7 +88,8 @@ def show_similar(
         print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(fields)))
     if matches.num_without:
         log.warning(
-            f"The search skipped {terminal.number(matches.num_without, 'clip')} without an embedding; {_how_to_embed(dataset_folder)}"
+            f"The search skipped {terminal.number(matches.num_without, 'clip')} without an embedding; "
+            f"{_how_to_embed(dataset_folder)}"
         )
 
 

@@ -60,7 +60,8 @@ def run_demo(folder: str) -> None:
 
     messages.result(f"Finished the demo in {messages.duration(time.monotonic() - started)}.")
     messages.next_step(
-        f"open {page.path} in a browser, then label your own video with {messages.command('annotate', 'video.mp4', 'out')}"
+        f"open {page.path} in a browser, then label your own video with "
+        f"{messages.command('annotate', 'video.mp4', 'out')}"
     )
 
 

@@ -1,10 +1,10 @@
 """A batch in progress, and its artifacts: a list of clips for each cut video, and a file for each finished clip.
 
-Artifacts are written atomically, and `annotate` resumes from them: a clip is finished if its artifact exists or its tar is
-committed.
+Artifacts are written atomically, and `annotate` resumes from them: a clip is finished if its artifact exists or its tar
+is committed.
 
-The short videos of a batch fill one series of tars in their order, and each long video fills a series of its own. A tar is
-packed as soon as its clips are finished, and which clips these are does not depend on when they were finished.
+The short videos of a batch fill one series of tars in their order, and each long video fills a series of its own. A tar
+is packed as soon as its clips are finished, and which clips these are does not depend on when they were finished.
 """
 
 import itertools
@@ -32,7 +32,8 @@ from .task_arguments import AnnotateArguments, CutArguments, DraftRow, PackArgum
 from .tasks import TIME_LIMITS, Failure, PendingTask, Task, TaskKind, is_given_up
 
 FindRows = Callable[[VideoBatch, Entry], Sequence[ColumnValues]]
-"""Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.DatasetContents.rows`."""
+"""Gives the rows that the tars had of a video when the command began; see
+`pipelines.maintain.stored.DatasetContents.rows`."""
 
 _CUT_BYTES = 512 << 20
 """Memory for a decoder and the few frames that it holds at once."""
@@ -133,7 +134,8 @@ class OpenBatch:
         self.waiting_bytes = 0
         """The size of the finished clips that are not packed."""
         self._clips: dict[str, tuple[str, str, int]] = {}
-        """For each clip ID: the key of its video, the file that describes it, and its index in the list of that video's clips."""
+        """For each clip ID: the key of its video, the file that describes it, and its index in the list of that video's
+        clips."""
         self._num_clips: Counter[str] = Counter()
         self._num_wanted: Counter[str] = Counter()
         """How many clips of each video are known, and how many of them are not screened out."""

@@ -1,4 +1,7 @@
-"""The options `fleet`: how `annotate` uses its machines. They change no label; the first two decide which clips share a shard."""
+"""The options `fleet`: how `annotate` uses its machines.
+
+They change no label; the first two decide which clips share a shard.
+"""
 
 from typing import Annotated
 
@@ -9,7 +12,8 @@ from ...shared.files.buckets import PATIENCE_SECONDS
 
 
 class Fleet(Config):
-    """The number of worker processes, their limits on time and memory, and retries. These options do not change any label."""
+    """The number of worker processes, their limits on time and memory, and retries. These options do not change any
+    label."""
 
     videos_per_shard: Annotated[int, Field(ge=1)] = 64
     """Videos are processed in batches of this size. Only clips from the same batch are stored in the same shard (tar

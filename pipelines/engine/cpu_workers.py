@@ -62,7 +62,8 @@ class CpuWorkers:
             activity: The first word of the progress line, such as "Exporting".
             unit: What the progress line counts, if not clips.
             total_clips: The number of clips at which the progress bar is full, if it is known.
-            workers: The number of workers. The default is one per core. With 1 and no cluster, this process does the work.
+            workers: The number of workers. The default is one per core. With 1 and no cluster, this process does the
+                work.
             address: The address of a Ray cluster. By default, the workers run on this machine.
             inputs: The files and folders that every machine of the cluster must be able to read.
             outputs: The folders to which the workers write.

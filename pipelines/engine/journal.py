@@ -2,7 +2,8 @@
 
 No label depends on the journal. Exports recognize a dataset that has moved by its first line.
 
-Objects in a bucket, mounted or not, cannot be appended to, so there the journal is a folder with a new object every few seconds.
+Objects in a bucket, mounted or not, cannot be appended to, so there the journal is a folder with a new object every few
+seconds.
 """
 
 import json

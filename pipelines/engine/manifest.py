@@ -1,8 +1,10 @@
-"""The manifest: which videos are in which batch. It is written before the work, so that batches stay when the source changes.
+"""The manifest: which videos are in which batch. It is written before the work, so that batches stay when the source
+changes.
 
 `manifest/HASH-000000.jsonl` and so on: a header, then one line for each video. The source is listed on demand, with one
-file for every 10,000 videos. A resumed `annotate` finishes the recorded videos, then lists the source again for new ones. A
-file changes only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
+file for every 10,000 videos. A resumed `annotate` finishes the recorded videos, then lists the source again for new
+ones. A file changes only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of
+signed addresses.
 
 HASH is a hash of the source and the first recipe. The header has the setup (`LabelingSetup`) whose labels are current.
 """

@@ -50,7 +50,8 @@ class Progress:
     """The size of the videos in the batches that were unfinished when `annotate` last started."""
     cut_bytes: int = 0
     cut_clips: int = 0
-    """The number of clips that the videos which are cut or being cut will give; `cut_bytes` is the size of those videos."""
+    """The number of clips that the videos which are cut or being cut will give; `cut_bytes` is the size of those
+    videos."""
     listed_clips: int = 0
     """The part of `cut_clips` that is found already."""
     shards: int = 0

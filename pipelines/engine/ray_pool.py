@@ -1,4 +1,7 @@
-"""Workers on a Ray cluster. Ray only places actors and passes calls: what is restarted or retried is the scheduler's decision."""
+"""Workers on a Ray cluster.
+
+Ray only places actors and passes calls: what is restarted or retried is the scheduler's decision.
+"""
 
 import atexit
 import contextlib
@@ -35,7 +38,8 @@ _PATIENCE_S = 600.0
 """How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0
 _ROOT = Path(__file__).resolve().parents[2]
-"""The folder of our packages. Ray's processes import from the folder in which it starts, and a user's may hold a `random.py`."""
+"""The folder of our packages. Ray's processes import from the folder in which it starts, and a user's may hold a
+`random.py`."""
 _OBJECT_STORE_BYTES = 80_000_000
 """The size of Ray's object store: the minimum that it accepts. Only paths and numbers pass through it."""
 _MAX_TMPDIR_BYTES = 35
@@ -369,7 +373,8 @@ def _check_address(address: str) -> None:
     host, colon, port = address.removeprefix(_CLIENT).rpartition(":")
     if "/" in host or not colon or not port.isdigit():
         raise InputError(
-            f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, or ray://HOST:10001 from outside"
+            f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, "
+            "or ray://HOST:10001 from outside"
         )
     if uses_client and importlib.util.find_spec("grpc") is None:
         raise InputError(f"--address {address}: this address needs Ray's client: pip install 'ray[client]'")

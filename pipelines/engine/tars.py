@@ -1,7 +1,8 @@
 """What the record of a dataset folder (`shared.output`) says of its tars and batches.
 
-A tar is a result. One that replaces clips is staged: it is not current until `pipelines.maintain.replacement` commits it, and its
-fact `replaced` lists the rows that are waiting for that. A batch is a result without files once all its tars are written.
+A tar is a result. One that replaces clips is staged: it is not current until `pipelines.maintain.replacement` commits
+it, and its fact `replaced` lists the rows that are waiting for that. A batch is a result without files once all its
+tars are written.
 """
 
 import re
@@ -13,11 +14,13 @@ from . import manifest
 from .manifest import LabelingSetup
 
 RUN = "run"
-"""The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still current."""
+"""The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still
+current."""
 REOPENED = RecordEntry(facts={"reopened": True})
 """The state of a finished batch of which some videos are labeled again."""
 NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
-"""Matches the name of a batch, and that of a tar. The number after the dot counts how often clips were taken out of the tar."""
+"""Matches the name of a batch, and that of a tar. The number after the dot counts how often clips were taken out of the
+tar."""
 
 
 class Tars:

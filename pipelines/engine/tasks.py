@@ -1,4 +1,5 @@
-"""What travels between the scheduler and its workers (paths and numbers, never pixels), and what a failed task costs: `RULES`."""
+"""What travels between the scheduler and its workers (paths and numbers, never pixels), and what a failed task costs:
+`RULES`."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -37,9 +38,11 @@ class RetryRule:
     """The retry policy for one kind of task failure, such as a crash or a timeout."""
 
     blames: bool = False
-    """Whether the failure counts against the video or clip. Such an attempt is recorded, and still counts after resuming."""
+    """Whether the failure counts against the video or clip. Such an attempt is recorded, and still counts after
+    resuming."""
     attempts: int | None = None
-    """The task is given up after this many such failures. None: `fleet.attempts`; for storage, `fleet.storage_patience_s`."""
+    """The task is given up after this many such failures. None: `fleet.attempts`; for storage,
+    `fleet.storage_patience_s`."""
     then: FailureKind | None = None
     """The kind that failures count as after `attempts`. None: the task is set aside until the command is repeated."""
     wait_s: float = 0.0
@@ -110,7 +113,8 @@ class Failure:
     log: str = ""
     """The worker's last output, or the traceback."""
     is_fatal: bool = False
-    """Whether the process that reported the failure must be replaced, for example because CUDA no longer works in it."""
+    """Whether the process that reported the failure must be replaced, for example because CUDA no longer works in
+    it."""
     starting: bool = False
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
     unloaded_stages: tuple[str, ...] = ()
@@ -183,15 +187,16 @@ class Worker:
     """Describes a worker process: its code, and the resources it needs."""
 
     factory: str
-    """`module:Class`. Called with `arguments`; the instance is called with each task and returns numbers and strings."""
+    """`module:Class`. Called with `arguments`; the instance is called with each task and returns numbers and
+    strings."""
     arguments: dict[str, Any] = field(default_factory=dict)
     path: tuple[str, ...] = ()
     """Folders that are added to the module search path."""
     kinds: frozenset[TaskKind] = frozenset(("pack", "annotate", "cut"))
     """The kinds of tasks that the worker accepts."""
     at_first: "Worker | None" = None
-    """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so it starts
-    cutting at once, and the first clips are ready when the other workers have loaded their models."""
+    """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so
+    it starts cutting at once, and the first clips are ready when the other workers have loaded their models."""
     threads: int = 1
     """The threads of torch and other libraries. The recipe fixes it, so that sums do not depend on the machine."""
     cpus: float = 1.0
@@ -199,8 +204,8 @@ class Worker:
     memory_bytes: int = 0
     """The estimated memory of the worker while it annotates a clip."""
     networks: "Worker | None" = None
-    """The network process of the worker's `group`, whose `cpus` and `gpus` are reserved for the whole group. Its instance is
-    called with a worker's number and request."""
+    """The network process of the worker's `group`, whose `cpus` and `gpus` are reserved for the whole group. Its
+    instance is called with a worker's number and request."""
     group: int = 0
     limits: Fleet = field(default_factory=Fleet)
 

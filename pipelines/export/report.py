@@ -92,7 +92,8 @@ class ExportReport:
         show_units(self.scale_sources)
         if self.held_out:
             messages.note(
-                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing. "
+                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} "
+                "as held out for validation or testing. "
                 "Do not train on those clips."
             )
 

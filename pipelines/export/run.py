@@ -1,7 +1,7 @@
 """`worldreel export`: writes clips and shots in the formats of other tools.
 
-Workers stage the files of each clip, and this process commits them. Clips that are up to date are skipped, so the same command
-resumes an interrupted export.
+Workers stage the files of each clip, and this process commits them. Clips that are up to date are skipped, so the same
+command resumes an interrupted export.
 """
 
 from collections import Counter

@@ -47,7 +47,8 @@ Image = UInt8[np.ndarray, "H W 3"]
 
 
 class ClipGenerator:
-    """Generates a clip from an image and a prompt. Raises InputError at once if the model cannot run on this machine."""
+    """Generates a clip from an image and a prompt. Raises InputError at once if the model cannot run on this
+    machine."""
 
     def __init__(
         self,

@@ -55,7 +55,8 @@ class GenerationInput:
 
 
 class ImageList:
-    """A table with one clip to generate in each row. Raises InputError at once if a row lacks an image or a usable name."""
+    """A table with one clip to generate in each row. Raises InputError at once if a row lacks an image or a usable
+    name."""
 
     def __init__(self, uri: str) -> None:
         self._uri = uri

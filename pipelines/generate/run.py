@@ -1,6 +1,7 @@
 """`worldreel generate`: clips with all labels from images and prompts, by a trained model or the included one.
 
-Each clip is one result of the output folder: a shard, `videos/NAME.mp4`, and the image that it starts with as `images/NAME.png`.
+Each clip is one result of the output folder: a shard, `videos/NAME.mp4`, and the image that it starts with as
+`images/NAME.png`.
 """
 
 import logging
@@ -27,7 +28,8 @@ from .lists import GenerationInput, ImageList
 log = logging.getLogger(__name__)
 
 _NOTABLE_CROP = 0.2
-"""A crop that removes more than this share of an image gets a warning. Cropping 16:9 to 3:2, or 3:2 to 4:3, removes less."""
+"""A crop that removes more than this share of an image gets a warning. Cropping 16:9 to 3:2, or 3:2 to 4:3, removes
+less."""
 _MAX_LISTED = 5
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 """The ID, the members and the index row of a clip. A rank sends them to the first rank, which alone writes files."""

@@ -34,7 +34,8 @@ def read(source: str, test_set: str | None = None) -> ImageList | list[Generatio
 
     if test_set is not None:
         raise InputError(
-            f"{source}: is not a folder, but --test-set needs a curated dataset folder. For a table, leave that option out."
+            f"{source}: is not a folder, but --test-set needs a curated dataset folder. "
+            "For a table, leave that option out."
         )
     paths.require_local(source, "a table of images")
     return ImageList(source)
@@ -66,7 +67,8 @@ def rows(dataset_folder: str, test_set: str) -> list[SelectionRow]:
     ]
     if len(test_rows) < len(ids):
         raise InputError(
-            f"{dataset_folder}: {len(ids) - len(test_rows)} clips of the test set {test_set} are gone; run `{curate}` again"
+            f"{dataset_folder}: {len(ids) - len(test_rows)} clips of the test set {test_set} are gone; "
+            f"run `{curate}` again"
         )
     if not (present_rows := [row for row in test_rows if row["shard"] not in absent_shards]):
         raise InputError(

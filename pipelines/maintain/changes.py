@@ -81,14 +81,16 @@ class SourceChanges:
         sentences = []
         if self.with_bad_rows:
             sentences.append(
-                f"{source}: {_describe_videos(self.with_bad_rows, 'could not be updated')} because of an error in a row. The "
+                f"{source}: {_describe_videos(self.with_bad_rows, 'could not be updated')} "
+                "because of an error in a row. The "
                 "clips keep their earlier captions and licences. Correct the row, and repeat the command."
             )
         if self.with_unread_metadata:
             sentences.append(_describe_unread_metadata(self.with_unread_metadata))
         if self.lost_label_files:
             sentences.append(
-                f"{source}: {_describe_videos(self.lost_label_files, 'could not be updated, because a label file is missing')}. "
+                f"{source}: "
+                f"{_describe_videos(self.lost_label_files, 'could not be updated, because a label file is missing')}. "
                 "The clips keep their imported labels. Restore the files, or annotate into a new folder."
             )
         return sentences
@@ -100,7 +102,8 @@ class SourceChanges:
         if self.missing:
             remove = messages.command("remove", dataset_folder, "--list", files.join(dataset_folder, MISSING))
             messages.warning(
-                f"{source}: {_describe_videos(self.missing, 'missing')}; the clips are kept. To delete them, run {remove}."
+                f"{source}: {_describe_videos(self.missing, 'missing')}; "
+                f"the clips are kept. To delete them, run {remove}."
             )
         if self.unreachable:
             messages.warning(
@@ -120,7 +123,8 @@ class SourceChanges:
             )
         if (self.changed or self.corrected) and has_selection(dataset_folder):
             messages.warning(
-                f"{dataset_folder}: clips have changed, so the training selection is out of date; run `worldreel curate` again."
+                f"{dataset_folder}: clips have changed, so the training selection is out of date; "
+                "run `worldreel curate` again."
             )
 
     def _show_notes(self, source: str) -> None:
@@ -632,7 +636,8 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
     first_file, *other_files = dict.fromkeys(file_by_video.values())
     others = f" and {number(len(other_files), 'other file')}" if other_files else ""
     return (
-        f"{first_file}{others}: cannot be read, so {_describe_videos(list(file_by_video), 'could not be updated')}. The clips "
+        f"{first_file}{others}: cannot be read, "
+        f"so {_describe_videos(list(file_by_video), 'could not be updated')}. The clips "
         "keep their earlier captions, licences and splits. Correct or delete each such file, and repeat the command."
     )
 

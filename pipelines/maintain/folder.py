@@ -34,7 +34,8 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
             target.commit(dict.fromkeys(rewriting.list_drafts(target)))
         if moved := target.set_aside_superseded("shards"):
             messages.warning(
-                f"{dataset_folder}: has {number(len(moved), 'outdated shard file')} with clips that were replaced or removed. "
+                f"{dataset_folder}: has {number(len(moved), 'outdated shard file')} "
+                "with clips that were replaced or removed. "
                 f"Such files are renamed so that no reader uses them, for example to {moved[0]}. You may delete them."
             )
         yield target
@@ -49,5 +50,6 @@ def _check_manifest(target: Output) -> None:
     is_whole = bool(uris) and uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")
     if Tars(target).by_batch and not is_whole:
         raise InputError(
-            f"{target.uri('manifest')}: lacks files that say which videos are labeled; restore them, or choose another folder"
+            f"{target.uri('manifest')}: lacks files that say which videos are labeled; "
+            "restore them, or choose another folder"
         )

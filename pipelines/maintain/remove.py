@@ -166,7 +166,8 @@ def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
         if name not in clip_ids and files.absolute(name) not in uris:
             listing = terminal.command("worldreel", "clips", dataset_folder)
             raise InputError(
-                f"{name}: is neither a video nor a clip of {dataset_folder}, so nothing was removed. `{listing}` lists them."
+                f"{name}: is neither a video nor a clip of {dataset_folder}, so nothing was removed. "
+                f"`{listing}` lists them."
             )
     return len(names)
 

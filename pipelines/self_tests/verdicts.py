@@ -117,7 +117,8 @@ def require(subject: NetworkUnderTest, *, again: bool = False) -> Verdict:
     verdict = run_self_test(subject, can_reuse=lambda earlier: earlier.is_right and not again)
     if not verdict.is_right:
         raise InputError(
-            f"{subject.name}: {_describe_failure(subject, verdict)}. Download its weights again, or choose another network. "
+            f"{subject.name}: {_describe_failure(subject, verdict)}. "
+            "Download its weights again, or choose another network. "
             f"To use it anyway, set the environment variable {SKIP_VARIABLE}=1."
         )
     return verdict

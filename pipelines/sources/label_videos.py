@@ -94,7 +94,8 @@ def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_reco
         examples = ", ".join(map(files.printable, uncertain[:3]))
         log.warning(
             terminal.plain(
-                f"{terminal.number(len(uncertain), 'video')} may show labels such as depth or masks, but will be used as "
+                f"{terminal.number(len(uncertain), 'video')} may show labels such as depth or masks, "
+                "but will be used as "
                 f"footage (for example {examples}). To take a video out of the dataset, use `worldreel remove`."
             )
         )

@@ -123,7 +123,8 @@ def read_range(row: tables.Row) -> Range:
         describe = "frame {:.0f}".format if any(in_frames) else "{:g} s".format
         description = f"starts at {describe(start)}" + ("" if end is None else f" and ends at {describe(end)}")
         raise InputError(
-            f"{row.where}: the time range {description}, expected 0 <= start < end. Leave the end empty to use the video "
+            f"{row.where}: the time range {description}, expected 0 <= start < end. "
+            "Leave the end empty to use the video "
             "up to its end."
         )
     if any(in_frames):

@@ -1,4 +1,5 @@
-"""Synthetic training data: `worldreel train rooms:4000 run` first renders 4000 rooms into run/data, at the training size."""
+"""Synthetic training data: `worldreel train rooms:4000 run` first renders 4000 rooms into run/data, at the training
+size."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -113,7 +114,8 @@ def render(
     if rendered != {(source.clip_id(number), size.frames, size.height, size.width) for number in for_training}:
         advice = "use a new run folder, or make a dataset of the new clips with `worldreel annotate`"
         raise InputError(
-            f"{dataset_folder}: holds {len(rendered)} other {source.name} than {source.name}:{numbers} at {size}; {advice}"
+            f"{dataset_folder}: holds {len(rendered)} other {source.name} than "
+            f"{source.name}:{numbers} at {size}; {advice}"
         )
     return str(dataset_folder)
 

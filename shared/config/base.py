@@ -15,7 +15,8 @@ R = TypeVar("R", bound="Config")
 
 
 class Tuning(Enum):
-    """Marks an option of an annotator that trades speed against memory, as in `Annotated[int, FREE]`. It may change on resume."""
+    """Marks an option of an annotator that trades speed against memory, as in `Annotated[int, FREE]`. It may change on
+    resume."""
 
     FREE = "It changes labels by rounding at most, so no cache key depends on it."
     RECORDED = "It changes labels slightly, so each clip records its value, and `--redo` applies it to finished clips."

@@ -47,8 +47,8 @@ def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
 def _find_similar(path: str, options: list[str]) -> str | None:
     """Returns the option whose name is most similar to the last part of `path`. The whole path breaks ties.
 
-    The name must look like a typo, or differ by whole words. The threshold of 0.75 misses one typo in fifty; a lower one
-    would suggest `decoder` for `device`.
+    The name must look like a typo, or differ by whole words. The threshold of 0.75 misses one typo in fifty; a lower
+    one would suggest `decoder` for `device`.
     """
     name = path.rpartition(".")[2]
     candidates = {}

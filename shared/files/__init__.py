@@ -2,8 +2,8 @@
 
 For URIs, and the environment variables that configure buckets, see `shared.files.buckets`.
 
-Errors are one sentence that begins with the URI: `NotFound`, an InputError, if there is no such file, and `StorageError` if
-storage is unavailable. Transient errors are retried first.
+Errors are one sentence that begins with the URI: `NotFound`, an InputError, if there is no such file, and
+`StorageError` if storage is unavailable. Transient errors are retried first.
 """
 
 from ..errors import NotFound, StorageError

@@ -1,13 +1,14 @@
 """Resolves URIs, connects to buckets, and explains storage errors.
 
-A URI is a local path, `file://`, `s3://bucket/key`, `gs://bucket/key`, or a URL (see `shared.files.web`). Keys are never
-percent-decoded.
-Buckets are read and written by pyarrow, and configured by environment variables alone:
+A URI is a local path, `file://`, `s3://bucket/key`, `gs://bucket/key`, or a URL (see `shared.files.web`). Keys are
+never percent-decoded. Buckets are read and written by pyarrow, and configured by environment variables alone:
 
 * s3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_PROFILE` and the rest of the AWS chain;
   `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other S3-compatible servers;
-  `AWS_S3_ADDRESSING_STYLE=virtual` for those that need the bucket in the host name; `AWS_CA_BUNDLE` for a private certificate.
-* gs: `GOOGLE_APPLICATION_CREDENTIALS` and the rest of Google's chain; `STORAGE_EMULATOR_HOST` for an emulator (anonymous).
+  `AWS_S3_ADDRESSING_STYLE=virtual` for those that need the bucket in the host name; `AWS_CA_BUNDLE` for a private
+  certificate.
+* gs: `GOOGLE_APPLICATION_CREDENTIALS` and the rest of Google's chain; `STORAGE_EMULATOR_HOST` for an emulator
+  (anonymous).
 """
 
 import contextlib
@@ -37,7 +38,8 @@ log = logging.getLogger(__name__)
 
 
 PATIENCE_SECONDS = 300.0
-"""How long a busy or unreachable bucket is retried, in seconds. S3 can answer "slow down" for minutes while it scales up."""
+"""How long a busy or unreachable bucket is retried, in seconds. S3 can answer "slow down" for minutes while it scales
+up."""
 patience_seconds = PATIENCE_SECONDS
 """The retry time of this process. Workers of `annotate` have less, because the scheduler waits for them."""
 BRIEF_SECONDS = 4.0
@@ -60,7 +62,8 @@ _TRANSIENT_ERRNOS = {errno.EAGAIN, errno.EINTR, errno.EIO, errno.ESTALE, errno.E
 _BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)|Status\(INTERNAL", re.I)
 """Matches errors in which a server asks the client to back off."""
 _TRANSIENT_WORDS = re.compile(
-    r"REQUEST_TIMEOUT|NETWORK_CONNECTION|UNAVAILABLE|curlCode|connection reset|broken pipe|timed? ?out|DEADLINE_EXCEEDED"
+    r"REQUEST_TIMEOUT|NETWORK_CONNECTION|UNAVAILABLE|curlCode|connection "
+    r"reset|broken pipe|timed? ?out|DEADLINE_EXCEEDED"
     r"|Retry policy exhausted",
     re.I,
 )

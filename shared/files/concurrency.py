@@ -11,7 +11,10 @@ T = TypeVar("T")
 
 
 def for_each(action: Callable[[str], T], uris: Collection[str]) -> list[T]:
-    """Calls a function for many files. In a bucket it sends several requests at once, because each costs a round trip."""
+    """Calls a function for many files.
+
+    In a bucket it sends several requests at once, because each costs a round trip.
+    """
     if len(uris) < 2 or not is_remote(next(iter(uris))):
         return [action(uri) for uri in uris]
     with ThreadPoolExecutor(_REQUESTS) as requests:

@@ -13,7 +13,8 @@ from .reading import exists, has_no_target, refuse_broken_link, stat
 from .uris import is_remote
 
 Choose = Callable[[str, Collection[str]], Collection[str]]
-"""A filter for listings. Given a folder and the names in it (those of folders end in a slash), it returns the names to keep."""
+"""A filter for listings. Given a folder and the names in it (those of folders end in a slash), it returns the names to
+keep."""
 OnSkip = Callable[[str, str], None]
 """A callback that gets the URI of each file or folder that a listing skips, and the reason."""
 NO_TARGET = "absent"

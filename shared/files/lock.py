@@ -1,13 +1,13 @@
 """A lock on a folder, so that it has one writer at a time: commands take it through `shared.output`.
 
-On a disk it is a `flock` on the file `lock`: the kernel frees it when the process ends, however it ends. On a network disk that
-does not pass `flock` on to other machines, it works among the processes of one machine.
+On a disk it is a `flock` on the file `lock`: the kernel frees it when the process ends, however it ends. On a network
+disk that does not pass `flock` on to other machines, it works among the processes of one machine.
 
-Buckets, and file systems such as Lustre by default, have no `flock`, and that of a mounted bucket reaches no other machine.
-There each writer has a file `lock.HOST-PID-...`, which it
-rewrites every few seconds (a heartbeat). It first writes its own file, then looks for others, so that of two writers that start at
-once at least one sees the other. Clocks are not compared: the writer of a file that changes is alive. If a file does not change for
-`STALE_SECONDS`, its writer is dead, and the file is removed.
+Buckets, and file systems such as Lustre by default, have no `flock`, and that of a mounted bucket reaches no other
+machine. There each writer has a file `lock.HOST-PID-...`, which it rewrites every few seconds (a heartbeat). It first
+writes its own file, then looks for others, so that of two writers that start at once at least one sees the other.
+Clocks are not compared: the writer of a file that changes is alive. If a file does not change for `STALE_SECONDS`, its
+writer is dead, and the file is removed.
 """
 
 import contextlib
@@ -31,7 +31,8 @@ STALE_SECONDS = 60.0
 """The time without a heartbeat, in seconds, after which other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
 _OBJECT_BYTES = 1000
-"""Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after it."""
+"""Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after
+it."""
 
 
 class Lock:
@@ -205,7 +206,8 @@ class _HeartbeatLock:
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
                 raise InputError(
-                    f"{self._folder}: this command has lost the folder's lock and stops, because another command has taken over"
+                    f"{self._folder}: this command has lost the folder's lock and stops, "
+                    "because another command has taken over"
                 )
             self._send_heartbeat()
 

@@ -1,7 +1,7 @@
 """Reads whole arrays or single frames of an npz file, on a disk or in a bucket.
 
-Unlike `numpy.load`, this module checks an array's header before it allocates memory, and needs the memory of only one frame.
-It never unpickles.
+Unlike `numpy.load`, this module checks an array's header before it allocates memory, and needs the memory of only one
+frame. It never unpickles.
 """
 
 import contextlib
@@ -23,7 +23,8 @@ _MAX_HEADER_BYTES = 4096
 _MAX_AXIS_LENGTH = 10_000_000
 _BLOCK_BYTES = 1 << 20
 _LOCAL_HEADER = struct.Struct("<26xHH")
-"""The start of a zip member. It ends with the lengths of the name and the extra field, which lie between it and the data."""
+"""The start of a zip member. It ends with the lengths of the name and the extra field, which lie between it and the
+data."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -83,8 +84,8 @@ class NpzFile:
     def read_frames(self, name: str, indices: Iterable[int]) -> Iterator[np.ndarray]:
         """Yields the read-only entries of an array at these indices of its first axis.
 
-        An uncompressed array is read by byte ranges. A compressed one is decompressed up to the last index, so the indices
-        should ascend.
+        An uncompressed array is read by byte ranges. A compressed one is decompressed up to the last index, so the
+        indices should ascend.
         """
         header = self.read_header(name)
         indices = list(indices)
@@ -145,7 +146,8 @@ class NpzFile:
     def _check_size(self, name: str, header: ArrayHeader, num_bytes: int, max_bytes: int) -> None:
         if num_bytes > max_bytes:
             raise InputError(
-                f"{self.uri}: `{name}` announces the shape {header.shape}, which needs {num_bytes >> 20:,} MiB at once, "
+                f"{self.uri}: `{name}` announces the shape {header.shape}, "
+                f"which needs {num_bytes >> 20:,} MiB at once, "
                 f"expected {max_bytes >> 20:,} MiB at most"
             )
 

@@ -77,7 +77,8 @@ def of(uri: files.Uri) -> AnyPath:
 
 
 def expand(text: str) -> str:
-    """Turns `file://` and `~` into a plain path, and leaves other texts as they are. A shell leaves the tilde in `--to=~/folder`.
+    """Turns `file://` and `~` into a plain path, and leaves other texts as they are. A shell leaves the tilde in
+    `--to=~/folder`.
 
     `./~` is a folder of that name. It is made absolute, because `pathlib` would shorten it to `~`.
     """

@@ -85,7 +85,8 @@ def read_range(uri: Uri, offset: int, length: int) -> bytes:
     data = read_up_to(uri, offset, length)
     if len(data) != length:
         raise InputError(
-            f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}, so it is truncated. Copy it again."
+            f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}, "
+            "so it is truncated. Copy it again."
         )
     return data
 
@@ -206,7 +207,8 @@ def _read_part(uri: Uri, handle: Any, offset: int, length: int) -> bytes:
     try:
         return handle.read_at(length, offset)
     except OSError as error:
-        # pyarrow reports this for any refusal that is longer than the range. Opening the object shows whether it is gone.
+        # pyarrow reports this for any refusal that is longer than the range. Opening the object shows whether it is
+        # gone.
         if "INTERNAL_FAILURE" in str(error) and not isinstance(handle, _TarMember):
             filesystem, path = resolve(uri)
             filesystem.open_input_file(path)

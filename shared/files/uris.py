@@ -32,7 +32,10 @@ def has_path(uri: Uri) -> bool:
 
 
 def join(folder: Uri, *names: str) -> str:
-    """Returns the URI of a name below a folder. If the first name is absolute (a path or a URI), the folder is ignored."""
+    """Returns the URI of a name below a folder.
+
+    If the first name is absolute (a path or a URI), the folder is ignored.
+    """
     if names and (os.path.isabs(names[0]) or "://" in names[0]):
         return "/".join(names)
     return "/".join([os.fspath(folder).rstrip("/"), *names])

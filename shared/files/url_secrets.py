@@ -9,7 +9,8 @@ import re
 from urllib.parse import unquote
 
 DIGEST = "worldreel"
-"""The parameter that stands for all unknown ones in a public address, so that videos which differ only in them stay apart."""
+"""The parameter that stands for all unknown ones in a public address, so that videos which differ only in them stay
+apart."""
 
 _PARTS = re.compile(r"(?P<start>[a-z][a-z0-9+]*://[^?#]*)(?:\?(?P<query>[^#]*))?(?P<fragment>.*)", re.I | re.S)
 _HOST = r"(?:[\w.-]+|\[[\w:.%]+\])(?::\d+)?"
@@ -18,12 +19,14 @@ _PLAIN_HOST = r"(?:[\w-]+(?:\.[\w-]+)+\.?|localhost|\[[\w:.%]+\])(?::\d+)?"
 _HARMLESS = re.compile(
     rf"(id|v|video_?id|versionid|generation|snapshot|{DIGEST})=[\w .,:/+-]*|(dl|download|raw)=(1|true)", re.I
 )
-"""Matches the parameters that may be shown. Their values are restricted too, because one may hold a whole signed address."""
+"""Matches the parameters that may be shown. Their values are restricted too, because one may hold a whole signed
+address."""
 _SIGNING = re.compile(
     r"x-(amz|goog)-.*|x-(oss|cos|obs|tos)-(?!process).*|q-(ak|sign.*|key-time|.*-list)|(aws|oss)?accesskeyid"
     r"|googleaccessid|signature|sig|(access_|security-)token|api_?key|password"
 )
-"""Matches the parameters that are known never to name a video. They are not in the digest, so renewing them changes nothing."""
+"""Matches the parameters that are known never to name a video. They are not in the digest, so renewing them changes
+nothing."""
 _WITH_SIGNATURE = {
     "x-amz-signature": re.compile(r"x-id|response-.*"),
     "x-goog-signature": re.compile(r"response-.*"),

@@ -1,7 +1,7 @@
 """Reads files at http:// and https:// URLs: in ranges where the server allows it, else from a temporary copy.
 
-A failure that concerns one URL (it is gone or forbidden, or its host does not exist) is a `NotFound`, so that a dead link
-costs only its own row. Everything else is an OSError that `buckets.retry` retries.
+A failure that concerns one URL (it is gone or forbidden, or its host does not exist) is a `NotFound`, so that a dead
+link costs only its own row. Everything else is an OSError that `buckets.retry` retries.
 """
 
 import base64
@@ -30,7 +30,8 @@ _CHUNK_BYTES = 1 << 20
 _TRANSIENT_STATUSES = (408, 425, 429)
 """HTTP statuses below 500 that ask for a retry."""
 _pauses: dict[str, tuple[float, int]] = {}
-"""For each host that sent `Retry-After`: until when it gets no request from this process, and the status that it answered."""
+"""For each host that sent `Retry-After`: until when it gets no request from this process, and the status that it
+answered."""
 
 
 class File:
@@ -41,7 +42,8 @@ class File:
         self._copy = None
         with request(address, "bytes=0-0") as response:
             self._target = response.url
-            """Where redirects led. Ranges are asked for there, because a hub counts the requests for the first address."""
+            """Where redirects led. Ranges are asked for there, because a hub counts the requests for the first
+            address."""
             if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
                 self._size = int(total[1])
                 return
@@ -167,7 +169,8 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
             if header := error.headers.get("Retry-After"):
                 _pauses[host] = time.monotonic() + parse_retry_after(header), error.code
             raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
-        answer = f"{error.code} {http.client.responses.get(error.code, 'Error')}"  # the error's own message may quote a secret
+        # the error's own message may quote a secret
+        answer = f"{error.code} {http.client.responses.get(error.code, 'Error')}"
         raise NotFound(f"{name}: the server answers {answer}, expected a file") from None
     except http.client.InvalidURL:
         raise NotFound(f"{name}: not a valid address, expected a host, and a number as its port") from None

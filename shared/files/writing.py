@@ -21,9 +21,11 @@ from .reading import exists, forget, is_folder, open_input, read_bytes, size
 from .uris import is_remote, join
 
 _MAX_COPY_BYTES = 64 << 20
-"""The largest object that a server is asked to copy. It is silent meanwhile, so a larger one could outlast any timeout."""
+"""The largest object that a server is asked to copy. It is silent meanwhile, so a larger one could outlast any
+timeout."""
 _SEND_BYTES = 80 << 20
-"""The bytes of an upload that are under way at once. They are held in memory, and a lock's heartbeat waits behind them."""
+"""The bytes of an upload that are under way at once. They are held in memory, and a lock's heartbeat waits behind
+them."""
 
 
 def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
@@ -49,7 +51,8 @@ def upload(path: Uri, to: Uri) -> None:
 
 
 def open_to_readers(folder: Path) -> None:
-    """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can read."""
+    """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can
+    read."""
     for path in folder.rglob("*.safetensors"):
         path.chmod(path.parent.stat().st_mode & 0o666)
 
@@ -207,7 +210,8 @@ def _send(uri: Uri, content: Any) -> None:
     if len(content) <= _SEND_BYTES:
         write()
     else:
-        # Signals reach only the main thread. Between two writes, one would close the stream and publish half of the object.
+        # Signals reach only the main thread. Between two writes, one would close the stream and publish half of the
+        # object.
         with ThreadPoolExecutor(1) as thread:
             thread.submit(write).result()
     forget(uri)

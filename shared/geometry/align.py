@@ -13,7 +13,10 @@ from ..errors import InputError
 
 
 def median_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> float:
-    """Returns median(reference / depth), which is robust to outliers. For an even count it takes the lower middle value."""
+    """Returns median(reference / depth), which is robust to outliers.
+
+    For an even count it takes the lower middle value.
+    """
     _check_not_empty(depth)
     return float((reference / depth).median())
 
@@ -29,8 +32,8 @@ def lad_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> flo
 def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> tuple[float, float]:
     """Returns the (s, t) that minimize Σ |s·depth + t - reference|.
 
-    For a given s the best t is the median residual. The remaining cost is convex in s, so its subgradient is bisected to
-    nine digits. Constant depth keeps s = 1.
+    For a given s the best t is the median residual. The remaining cost is convex in s, so its subgradient is bisected
+    to nine digits. Constant depth keeps s = 1.
     """
     _check_not_empty(depth)
     d = depth.double()

@@ -1,6 +1,8 @@
-"""Lens distortion, in OpenCV's two models and nerfstudio's. It acts on normalized coordinates: x / z and y / z in the camera frame.
+"""Lens distortion, in OpenCV's two models and nerfstudio's. It acts on normalized coordinates: x / z and y / z in the
+camera frame.
 
-`distort` takes numpy or torch, and is differentiable by the points and by the coefficients, so a solver can estimate them.
+`distort` takes numpy or torch, and is differentiable by the points and by the coefficients, so a solver can estimate
+them.
 """
 
 import importlib
@@ -17,7 +19,8 @@ COEFFICIENTS: dict[Model, tuple[str, ...]] = {
     "fisheye": ("k1", "k2", "k3", "k4"),
     "nerfstudio": ("k1", "k2", "k3", "k4", "p1", "p2"),
 }
-"""The names of each model's coefficients, in its authors' order. Missing last ones are 0; with all 0, a fisheye is equidistant."""
+"""The names of each model's coefficients, in its authors' order. Missing last ones are 0; with all 0, a fisheye is
+equidistant."""
 
 _NEWTON_STEPS = 20
 _DELTA = 1e-6

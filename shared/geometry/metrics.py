@@ -1,7 +1,7 @@
 """The standard error metrics of labels against ground truth. Each function returns its values by name.
 
-The caller aligns the prediction first (`shared.geometry.align`), except for cameras, whose metrics include the alignment. Fractions
-are between 0 and 1, lengths are in the unit of the ground truth, and angles are in degrees.
+The caller aligns the prediction first (`shared.geometry.align`), except for cameras, whose metrics include the
+alignment. Fractions are between 0 and 1, lengths are in the unit of the ground truth, and angles are in degrees.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +15,8 @@ from torch import Tensor
 from . import align
 
 MAX_STILL_PATH = 1e-3
-"""The trajectory length, as a share of the scene's depth, below which a camera is static: a similarity would fit noise."""
+"""The trajectory length, as a share of the scene's depth, below which a camera is static: a similarity would fit
+noise."""
 
 
 def psnr(predicted: UInt8[Tensor, "T H W 3"], ground_truth: UInt8[Tensor, "T H W 3"]) -> float:

@@ -12,7 +12,8 @@ Size = tuple[int, int]
 """Height and width."""
 
 _SAME_SURFACE = 0.03
-"""Depth is interpolated only where that changes it by less than this share, so that no point lies between two surfaces."""
+"""Depth is interpolated only where that changes it by less than this share, so that no point lies between two
+surfaces."""
 
 
 def covering_size(source: tuple[int, int | float], size: Size) -> Size:
@@ -29,8 +30,8 @@ class Resize:
     resized: Size
     size: Size
     exact_ties: bool = True
-    """A pixel center on the border of two source pixels takes the second. If False, floating-point rounding decides: imported
-    datasets and training samples are made that way, and their bytes must stay the same."""
+    """A pixel center on the border of two source pixels takes the second. If False, floating-point rounding decides:
+    imported datasets and training samples are made that way, and their bytes must stay the same."""
 
     @classmethod
     def covering(cls, source: Size, size: Size, *, exact_ties: bool = True) -> "Resize":
@@ -86,11 +87,15 @@ class Resize:
         return self._interpolate(image, cv2.INTER_LINEAR)
 
     def nearest(self, image: np.ndarray) -> np.ndarray:
-        """Resamples one map `H W ...` by nearest neighbor: for masks, IDs and everything else that must not be blended."""
+        """Resamples one map `H W ...` by nearest neighbor: for masks, IDs and everything else that must not be
+        blended."""
         return self.nearest_frames(image[None])[0]
 
     def nearest_frames(self, maps: np.ndarray) -> np.ndarray:
-        """Resamples maps `N H W ...` by nearest neighbor. The result is contiguous and writable, and may share their memory."""
+        """Resamples maps `N H W ...` by nearest neighbor.
+
+        The result is contiguous and writable, and may share their memory.
+        """
         if maps.shape[1:3] == self.source == self.resized:
             return np.require(maps[:, *self.window], requirements=["C", "W"])
         u, v = self.source_coordinates()

@@ -39,7 +39,10 @@ def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: 
 
 
 def to_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"], size: Size) -> Float64[np.ndarray, "N 4"]:
-    """Divides fx and cx by the width, and fy and cy by the height. Raises InputError if no real camera has the result."""
+    """Divides fx and cx by the width, and fy and cy by the height.
+
+    Raises InputError if no real camera has the result.
+    """
     height, width = size
     fractions = intrinsics / np.array((width, height, width, height), np.float64)
     if (fractions[:, 2:] > 1).any():
@@ -59,7 +62,8 @@ def check_plausible(uri: str, fractions: Float64[np.ndarray, "N 4"]) -> None:
     if len(implausible):
         raise InputError(
             f"{uri}: its intrinsics give a field of view of {implausible[0]:.3g}°, expected {_MIN_FOV_DEG:g}° to "
-            f"{_MAX_FOV_DEG:g}°. Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
+            f"{_MAX_FOV_DEG:g}°. "
+            "Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
         )
 
 
@@ -77,14 +81,16 @@ def check_map_size(where: str, size: Size) -> None:
 
 
 def can_be_resized(video_size: Size, image_size: Size, rounding_px: int) -> bool:
-    """Tells whether images of this size can be the video's frames, resized with each side rounded by up to `rounding_px`."""
+    """Tells whether images of this size can be the video's frames, resized with each side rounded by up to
+    `rounding_px`."""
     height, width = image_size
     stretch = (width / height) / (video_size[1] / video_size[0])
     return abs(math.log(stretch)) <= _ASPECT_TOLERANCE + rounding_px / min(height, width)
 
 
 def find_size_before_megasam_crop(video_size: Size, image_size: Size) -> tuple[float, float]:
-    """Returns the size to which MegaSaM resized the video, before it cropped the right and the bottom to `image_size`."""
+    """Returns the size to which MegaSaM resized the video, before it cropped the right and the bottom to
+    `image_size`."""
     if video_size == image_size:  # the video consists of the file's own frames
         return float(image_size[0]), float(image_size[1])
 

@@ -72,7 +72,10 @@ class LabelFile:
         return is_complete
 
     def verify(self) -> None:
-        """Raises InputError for damage that reading single clips would miss. It may read the whole file, so call it once."""
+        """Raises InputError for damage that reading single clips would miss.
+
+        It may read the whole file, so call it once.
+        """
         if zips.is_zip(self.uri):
             zips.verify_directory(self.uri)
         for maps in (self.depth, self.masks):
@@ -82,12 +85,14 @@ class LabelFile:
     def window(self, video_size: Size) -> tuple[float, float, float, float]:
         """Returns the left, top, width and height of the rectangle that the labels cover, in pixels of the video.
 
-        Raises InputError if the labeled images have another aspect ratio, so that one of the two was cropped or rotated.
+        Raises InputError if the labeled images have another aspect ratio, so that one of the two was cropped or
+        rotated.
         """
         height, width = video_size
         if self.size and not image_geometry.can_be_resized(video_size, self.size, _ROUNDING_PX.get(self.format, 1)):
             raise InputError(
-                f"{self.uri}: labels images of {self.size[1]} x {self.size[0]} pixels, but the video has another aspect "
+                f"{self.uri}: labels images of {self.size[1]} x {self.size[0]} pixels, "
+                "but the video has another aspect "
                 f"ratio, {width} x {height}. Use the video that was labeled, without cropping or rotating it."
             )
         if self.size and self.format == "megasam":
@@ -125,7 +130,10 @@ class LabelFile:
         return fractions * (width, height, width, height) + (0, 0, left, top)
 
     def read_depth(self, positions: Positions, fit: FitMap | None = None) -> Float32[np.ndarray, "T H W"]:
-        """Reads the depth maps of the poses at these whole positions. Unknown depth is 0, but the sky may have depth."""
+        """Reads the depth maps of the poses at these whole positions.
+
+        Unknown depth is 0, but the sky may have depth.
+        """
         assert self.depth is not None
         return self._read_maps(self.depth, positions, fit)
 
@@ -145,7 +153,8 @@ class LabelFile:
         positions = np.asarray(positions, np.float64)
         if positions.max() > len(self.numbers) - 1:
             raise InputError(
-                f"{self.uri}: has only {len(self.numbers)} poses, so it has changed since its video was cut into clips. "
+                f"{self.uri}: has only {len(self.numbers)} poses, "
+                "so it has changed since its video was cut into clips. "
                 "Run the command again."
             )
         return positions

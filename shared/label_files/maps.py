@@ -37,7 +37,10 @@ def clear_unknown_depth(depth: np.ndarray, near: float = 0.0, far: float = np.in
 
 
 def to_instances(masks: Int32[np.ndarray, "T H W"], phrases: Mapping[int, str], source: str) -> Instances:
-    """Separates the sky from the objects in these masks. The objects get the IDs 1, 2, ... and their phrases as class names."""
+    """Separates the sky from the objects in these masks.
+
+    The objects get the IDs 1, 2, ... and their phrases as class names.
+    """
     pixel_counts = np.bincount(masks.ravel())
     visible_ids = np.flatnonzero(pixel_counts).tolist()
     object_ids = [file_id for file_id in visible_ids if file_id != 0 and phrases.get(file_id) != SKY]

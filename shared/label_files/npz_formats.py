@@ -1,4 +1,5 @@
-"""Parses the npz files of MegaSaM, Depth Anything 3 and `worldreel export`, each of which holds all labels of one video."""
+"""Parses the npz files of MegaSaM, Depth Anything 3 and `worldreel export`, each of which holds all labels of one
+video."""
 
 import contextlib
 from collections.abc import Iterator, Sequence

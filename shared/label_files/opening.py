@@ -46,7 +46,8 @@ def open_labels(uri: str, with_depth: bool = True) -> LabelFile:
             case _:
                 raise InputError(
                     f"{uri}: holds {', '.join(sorted(arrays.names)[:10]) or 'nothing'}, expected the cameras of ViPE "
-                    "(data, inds), MegaSaM (cam_c2w), Depth Anything 3 (extrinsics) or `worldreel export` (poses, intrinsics)"
+                    "(data, inds), MegaSaM (cam_c2w), "
+                    "Depth Anything 3 (extrinsics) or `worldreel export` (poses, intrinsics)"
                 )
     return labels if with_depth else replace(labels, depth=None)
 

@@ -1,7 +1,8 @@
 """Parses the text files that have one pose in each line: those of RealEstate10K, and TUM trajectories.
 
 A line of RealEstate10K has the time in microseconds, fx, fy, cx, cy as fractions of the image, two zeros, and a 3 x 4
-world-to-camera matrix. A line of TUM has the time in seconds, and the camera's position and quaternion, with the real part last.
+world-to-camera matrix. A line of TUM has the time in seconds, and the camera's position and quaternion, with the real
+part last.
 """
 
 import itertools
@@ -38,7 +39,10 @@ class RealEstateCameras(NamedTuple):
 
 
 def is_pose_text(text: str) -> bool:
-    """Tells whether a text, or its start, holds camera poses instead of prose. Their format may be one that we cannot read."""
+    """Tells whether a text, or its start, holds camera poses instead of prose.
+
+    Their format may be one that we cannot read.
+    """
     counts = _count_numbers_by_line(text)
     num_pose_lines = sum(count >= _MIN_POSE_COLUMNS for count in counts)
     num_matrix_rows = counts.count(4)
@@ -75,7 +79,8 @@ def open_text(uri: str) -> LabelFile:
     label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
     if label_format is None:
         raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
+            f"{uri}: has {rows.shape[1]} numbers in a line, "
+            f"expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
             f"file or the {TUM_COLUMNS} of a TUM trajectory (time, x y z, qx qy qz qw)"
         )
     is_finite = np.isfinite(rows).all(axis=1)
@@ -106,7 +111,8 @@ def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
     rows = tables.numbers(uri, is_header=lambda line: _is_title(line) or tables.begins_with_word(line))
     if rows.shape[1] != _REALESTATE10K_COLUMNS:
         raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
+            f"{uri}: has {rows.shape[1]} numbers in a line, "
+            f"expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
             "file. To write such a file for a labeled video, run `worldreel export --format realestate10k`."
         )
     return rows
@@ -142,7 +148,10 @@ def _check_quaternions(uri: str, quaternions: Float64[np.ndarray, "N 4"]) -> Non
 
 
 def _is_title(line: str) -> bool:
-    """Tells a path such as `2024/walk.mp4` from a pose. A damaged pose is no title, since skipping it would shift the others."""
+    """Tells a path such as `2024/walk.mp4` from a pose.
+
+    A damaged pose is no title, since skipping it would shift the others.
+    """
     words = re.split(r"[\s,;]+", line)
     num_numbers = sum(_count_numbers(word) for word in words)
     return num_numbers < _MIN_POSE_COLUMNS - 1 and _count_numbers(line) == 0

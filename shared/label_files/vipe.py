@@ -186,6 +186,9 @@ def _read_numbered_lines(uri: str) -> dict[int, str]:
 
 
 def _exists(uri: str) -> bool:
-    """Tells whether an optional file exists. A broken link is an error, so that its labels are not silently estimated."""
+    """Tells whether an optional file exists.
+
+    A broken link is an error, so that its labels are not silently estimated.
+    """
     refuse_broken_link(uri)
     return files.exists(uri)

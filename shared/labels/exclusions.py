@@ -49,7 +49,8 @@ class Exclusion(NamedTuple):
 
 UNSURE_DEPTH = Exclusion("depth", region="low_confidence")
 BEHIND_SCENE = Exclusion("depth", region="behind_scene")
-"""The moving pixels that lie behind the static scene, as `occlusion.py` finds them. Their scene flow is excluded too."""
+"""The moving pixels that lie behind the static scene, as `occlusion.py` finds them. Their scene flow is excluded
+too."""
 
 
 def with_dependents(label: str) -> tuple[str, ...]:

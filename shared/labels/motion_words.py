@@ -1,7 +1,7 @@
 """Camera motion and object motion in words, from poses and depth. The words are SpatialVID's, plus zoom and orbit.
 
-Every motion is measured by how much it changes the view: rotation in radians, translation in median depths of the scene, and zoom
-as the logarithm of the ratio of focal lengths. So the words do not depend on the unit of the clip.
+Every motion is measured by how much it changes the view: rotation in radians, translation in median depths of the
+scene, and zoom as the logarithm of the ratio of focal lengths. So the words do not depend on the unit of the clip.
 """
 
 from collections.abc import Iterator, Sequence
@@ -34,7 +34,8 @@ MIN_REVERSAL = np.radians(10)
 """The least motion in each direction of an axis at which a camera gets the words of both."""
 MIN_ORBIT = np.radians(8)
 ORBIT_RADII = (0.2, 2.0)
-"""The smallest and largest distance, in median depths, of the point that an orbit (a truck with a pan against it) circles."""
+"""The smallest and largest distance, in median depths, of the point that an orbit (a truck with a pan against it)
+circles."""
 SLOW_BELOW, FAST_ABOVE = 0.1, 0.4
 """The change of the view per second below which a camera is `slow`, and above which it is `fast`."""
 SHAKY_ABOVE = np.radians(0.25)
@@ -45,7 +46,8 @@ DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
 MIN_DISPLACEMENT = 0.08
 """The displacement, as a fraction of the distance from the camera, below which an instance moves `in_place`."""
 DEPTH_WEIGHT = 0.5
-"""The weight of displacement along the optical axis. It is below 1, because the depth of dynamic instances is uncertain."""
+"""The weight of displacement along the optical axis. It is below 1, because the depth of dynamic instances is
+uncertain."""
 
 Trajectory = Float64[np.ndarray, "T 7"]
 """The motion along `AXES`, summed from the first frame on."""

@@ -1,8 +1,8 @@
 """The pixel filter finds unreliable pixels of labels. They get no weight (`weights.py`), or are marked as not valid for
 readers that take no weights. Shards are not changed.
 
-`curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels of an image
-whose longer side is 720, whatever the size of the labels.
+`curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels
+of an image whose longer side is 720, whatever the size of the labels.
 """
 
 import json
@@ -33,19 +33,22 @@ class PixelFilter(Config):
     edge_px: Positive | None = None
     """Depth is not used within this many pixels of a depth discontinuity, where neighbors differ by more than 15 %."""
     residual_px: Positive | None = None
-    """The depth of a static pixel is not used if its reprojection differs from the optical flow by more than this many pixels."""
+    """The depth of a static pixel is not used if its reprojection differs from the optical flow by more than this many
+    pixels."""
     cycle_px: Positive | None = None
     """Scene flow is not used where the forward-backward error of the optical flow is larger than this many pixels."""
     uncertainty: Positive | None = None
     """Scene flow is not used where the flow network's uncertainty is above this threshold."""
     min_confidence: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """Depth is not used where its stored confidence is below this threshold. Depth without a confidence is always used."""
+    """Depth is not used where its stored confidence is below this threshold. Depth without a confidence is always
+    used."""
     soft_weights: bool = True
     """Whether training down-weights uncertain depth, flow and focal lengths gradually. If false, each pixel is
     either used fully or ignored."""
 
     def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
-        """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it is set."""
+        """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it
+        is set."""
         unset = (("min_confidence", 0.0), ("soft_weights", True))
         return (option for option in super().__repr_args__() if option not in unset)
 

@@ -24,7 +24,8 @@ FULL_CONFIDENCE = 0.5
 GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a default focal length, for cameras that state none."""
 UNCONFIRMED_FLOW = 0.5
-"""The weight of an object's estimated flow where it failed the tests of scene flow, such as the forward-backward test."""
+"""The weight of an object's estimated flow where it failed the tests of scene flow, such as the forward-backward
+test."""
 PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})
 """The members of a shard that the weights of all frames are computed from, beside those of the pixel filter."""
 
@@ -132,7 +133,10 @@ class LabelWeights:
 
     @cached_property
     def has_own_depth(self) -> Mask:
-        """True where the depth belongs to the pixel. An unknown pixel may show a limb, but has the depth of what is behind it."""
+        """True where the depth belongs to the pixel.
+
+        An unknown pixel may show a limb, but has the depth of what is behind it.
+        """
         return self.has_depth if self._unknown is None else self.has_depth & ~self._unknown
 
     @cached_property
@@ -218,7 +222,8 @@ class LabelWeights:
 
     @property
     def has_object_motion(self) -> bool:
-        """False if the vectors of scene flow are rejected, or lack the cameras and the depth that give them axes and a unit."""
+        """False if the vectors of scene flow are rejected, or lack the cameras and the depth that give them axes and a
+        unit."""
         return (
             ACROSS not in self._exclusions.labels and self.clip.cameras is not None and bool(self.has_own_depth.any())
         )

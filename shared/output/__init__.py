@@ -1,7 +1,7 @@
 """Output folders: which command owns each, which files are current, and what may be replaced or deleted.
 
-Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic step, and
-then deletes what they supersede. A file that worldreel did not write is never replaced or deleted.
+Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic
+step, and then deletes what they supersede. A file that worldreel did not write is never replaced or deleted.
 
     with output.write(folder, kinds.EXPORT, inputs=[dataset_folder]) as target:
         if not target.is_up_to_date(key, fingerprint):

@@ -68,8 +68,8 @@ ALL = tuple(kind for kind in dict(vars()).values() if isinstance(kind, Kind))
 CURATION = Kind(
     "curation", "a selection", ("selection.parquet",), "report/index.html report/summary.json report/clips/*-????????.*"
 )
-"""The selection and the report. They lie in the folder of the clips that they judge, and have a record and a lock of their own, so
-that `curate` can run beside `annotate`."""
+"""The selection and the report. They lie in the folder of the clips that they judge, and have a record and a lock of
+their own, so that `curate` can run beside `annotate`."""
 WITH_CLIPS = (ANNOTATION, PUBLICATION, GENERATION, REPAIR, ROOMS, CLIPS)
 """The kinds that can be curated."""
 

@@ -60,7 +60,8 @@ class RecordEntry:
     facts: Mapping[str, Any] = field(default_factory=dict)
     """Further values that the command stores with the result. They must be JSON-serializable."""
     is_current: bool = True
-    """Whether readers see the result. A replacement is not current until the commit that drops the results it replaces."""
+    """Whether readers see the result. A replacement is not current until the commit that drops the results it
+    replaces."""
 
 
 @dataclass(kw_only=True)
@@ -93,7 +94,8 @@ class FolderRecord:
         self.results: dict[str, RecordEntry] = {}
         self.working: set[str] = set()
         self.uses: Counter[str] = Counter()
-        """The reference count of each file that worldreel has written or reserved. A file that no result uses is deleted."""
+        """The reference count of each file that worldreel has written or reserved. A file that no result uses is
+        deleted."""
         self.checksums: dict[str, str] = {}
         self._deleted: dict[str, str] = {}
         self.moves: Mapping[str, str] = {}
@@ -170,7 +172,10 @@ class FolderRecord:
         self.moves = commit.moves
 
     def forget(self, name: str) -> None:
-        """Notes that a file is deleted. Only a hash of its name stays, because the name may be that of a removed clip."""
+        """Notes that a file is deleted.
+
+        Only a hash of its name stays, because the name may be that of a removed clip.
+        """
         del self.uses[name]
         checksum = self.checksums.pop(name, "")
         if checksum or name.endswith(SHARD_SUFFIXES):

@@ -1,6 +1,7 @@
 """Makes a worker's memory management cheap. `keep` and `release` need glibc, and do nothing with another C library.
 
-By default every large array gets fresh pages, which the kernel must map and clear: a tenth or more of a clip's CPU time.
+By default every large array gets fresh pages, which the kernel must map and clear: a tenth or more of a clip's CPU
+time.
 """
 
 import contextlib

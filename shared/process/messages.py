@@ -1,8 +1,8 @@
 """Formats what the commands print: first the result, then warnings with their remedies, then the next step.
 
 Results go to standard output. Everything else goes to standard error through the logger `worldreel`, so that a program
-which uses the Python API can silence it. Library code simply logs: `log.info` gives a plain status line, `log.warning` gives a
-line that begins with `warning:`, and `log.debug` is shown only with `--verbose`.
+which uses the Python API can silence it. Library code simply logs: `log.info` gives a plain status line, `log.warning`
+gives a line that begins with `warning:`, and `log.debug` is shown only with `--verbose`.
 """
 
 import logging

@@ -34,7 +34,8 @@ def check_supported() -> None:
     """Raises InputError on Windows."""
     if sys.platform == "win32":
         raise InputError(
-            "this system is Windows, where only `read_clips` and `ClipDataset` work; run everything else in WSL 2 (`wsl --install`)"
+            "this system is Windows, where only `read_clips` and `ClipDataset` work; "
+            "run everything else in WSL 2 (`wsl --install`)"
         )
 
 

@@ -8,7 +8,8 @@ import shlex
 import sys
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff]")
-"""Characters that color a terminal, begin a line, or reverse or hide what follows; and file name bytes that are not text."""
+"""Characters that color a terminal, begin a line, or reverse or hide what follows; and file name bytes that are not
+text."""
 
 
 def plain(text: str) -> str:

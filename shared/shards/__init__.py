@@ -1,8 +1,8 @@
 """Shards: plain WebDataset tars, each with a Parquet index beside it. Only this package knows the tar format.
 
-`x.tar` holds the members of one clip after the other, `{clip_id}.json` first. `x.parquet` has the sha256 of the tar and one row for
-each clip (`shared.shards.index`), also for clips that were screened out or failed. `shared.shards.current` says which
-shards of a folder are read. The same clips give the same bytes.
+`x.tar` holds the members of one clip after the other, `{clip_id}.json` first. `x.parquet` has the sha256 of the tar and
+one row for each clip (`shared.shards.index`), also for clips that were screened out or failed. `shared.shards.current`
+says which shards of a folder are read. The same clips give the same bytes.
 """
 
 from ..config.store import Store

@@ -26,8 +26,10 @@ def warn_of_missing_files(listing: ShardListing, selected: Mapping[str, int] | N
 
     if unindexed := [name for name, shard in listing.present.items() if not shard.has_index]:
         _warn_once(
-            f"{listing.folder}: lacks the index of {number(len(unindexed), 'tar')}, such as {unindexed[0]}.parquet. Their clips can be "
-            "read, but without embeddings or later changes to their captions and splits. Copy the missing .parquet files too, "
+            f"{listing.folder}: lacks the index of {number(len(unindexed), 'tar')}, "
+            f"such as {unindexed[0]}.parquet. Their clips can be "
+            "read, but without embeddings or later changes to their captions and splits. "
+            "Copy the missing .parquet files too, "
             "and the files selection.* to keep the splits and the decisions of `curate`."
         )
 
@@ -49,7 +51,10 @@ def describe(listing: ShardListing, selected: Mapping[str, int] | None = None) -
     clips = f" with {at_least}{number(sum(clip_counts), 'clip')}" if clip_counts else ""
     shards = f"{len(missing_names)} of {number(len(missing_names) + len(listing.present), 'shard')}{clips}"
     effect = "Only the other shards are used" if listing.present else "No clip can be read"
-    return f"{listing.folder}: lacks {shards}, such as {missing_names[0]}.tar. {effect} until you fetch or restore the missing tars."
+    return (
+        f"{listing.folder}: lacks {shards}, such as {missing_names[0]}.tar. "
+        f"{effect} until you fetch or restore the missing tars."
+    )
 
 
 def is_partial(shards_uri: files.Uri) -> bool:

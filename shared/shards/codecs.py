@@ -4,13 +4,15 @@ A `compact` member is one line of JSON (kind, step, offset, shape, version), the
 
 * `log`: u16 codes of ln x, for depth. Code 0 is "not valid".
 * `linear`: u16 codes of x, for flow in pixels. Both have a coarse step for estimates and a fine one for exact labels.
-* `half`: f16 of x / step, where step is the power of two that brings the largest value just under 2^14. Zeros stay exact zeros.
-* `track`: i32 of x / step, where step is the power of two that brings the largest value just under 2^22, differenced over time.
+* `half`: f16 of x / step, where step is the power of two that brings the largest value just under 2^14. Zeros stay
+  exact zeros.
+* `track`: i32 of x / step, where step is the power of two that brings the largest value just under 2^22, differenced
+  over time.
 * `bits`: packed booleans. `int32`: integers. Both exact.
 
-Dense images are differenced in both directions (d = q[y, x] - q[y, x-1] - q[y-1, x] + q[y-1, x-1], modulo 2^16) and zigzagged, and
-everything is split into byte planes before zstd: smooth images become mostly small numbers. Differenced members have `delta` in
-their header.
+Dense images are differenced in both directions (d = q[y, x] - q[y, x-1] - q[y-1, x] + q[y-1, x-1], modulo 2^16) and
+zigzagged, and everything is split into byte planes before zstd: smooth images become mostly small numbers. Differenced
+members have `delta` in their header.
 
 A decoder that takes `frames` decodes only those entries of the first axis. The others are 0, and take no memory.
 Every decoder raises InputError, one sentence, for bytes that are not a member of its kind.
@@ -130,7 +132,8 @@ def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 
 
 
 def encode_scene_flow(scene_flow: Float32[np.ndarray, "P H W 3"]) -> bytes:
-    """Encodes as f16, off by at most the larger of 2^-11 of a component and 2^-38 of the largest one. 0 stays exactly 0."""
+    """Encodes as f16, off by at most the larger of 2^-11 of a component and 2^-38 of the largest one. 0 stays exactly
+    0."""
     step = _half_step(scene_flow)
     sample = scene_flow[::_TRIAL_STRIDE]  # differences make smooth flow smaller, but noise larger
     delta = len(_pack_half(sample, step, delta=True)) < len(_pack_half(sample, step))
@@ -143,7 +146,8 @@ def encode_points(p_cam: Float32[np.ndarray, "T H W 3"]) -> bytes:
 
 
 def encode_tracks(p_world: Float32[np.ndarray, "T N 3"]) -> bytes:
-    """Encodes tracks to within 2^-22 of the largest coordinate. 0 stays exactly 0, and static points take almost no space."""
+    """Encodes tracks to within 2^-22 of the largest coordinate. 0 stays exactly 0, and static points take almost no
+    space."""
     largest = _largest_magnitude(p_world)
     step = math.ldexp(1.0, math.frexp(largest)[1] - _TRACK_EXPONENT) if largest else 1.0
     codes = np.rint(p_world.astype(np.float64) / step).astype(np.int32)
@@ -159,7 +163,10 @@ def decode_tracks(data: bytes) -> Float32[np.ndarray, "T N 3"]:
 
 
 def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
-    """Encodes uncertainty to within 0.5 %, or 2^-38 of the largest value. It is used as a weight, so it need not be exact."""
+    """Encodes uncertainty to within 0.5 %, or 2^-38 of the largest value.
+
+    It is used as a weight, so it need not be exact.
+    """
     return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
 
@@ -313,10 +320,11 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
 
 
 X264 = "threads=1:lookahead-threads=1:sliced-threads=0:open-gop=0:cpu-independent=1"
-"""The x264 options that make encoding deterministic. With AVX-512, the bytes would differ from one process to the next."""
+"""The x264 options that make encoding deterministic. With AVX-512, the bytes would differ from one process to the
+next."""
 _SCALER = 0x20 | 0x2000 | 0x40000 | 0x80000
-"""libswscale's SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT: the same result on every processor. Without full
-chroma interpolation every frame gets one or two levels too dark."""
+"""libswscale's SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT: the same result on every processor.
+Without full chroma interpolation every frame gets one or two levels too dark."""
 
 
 def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:
@@ -430,7 +438,8 @@ class _Header:
             fields = json.loads(line)
             if (version := fields["wrz"]) > VERSION:
                 raise InputError(
-                    f"the array is stored in format version {version}, but this worldreel reads up to {VERSION}: update it"
+                    f"the array is stored in format version {version}, "
+                    f"but this worldreel reads up to {VERSION}: update it"
                 )
             header = cls(
                 kind=str(fields["kind"]),
@@ -446,7 +455,8 @@ class _Header:
 
         if header.kind != kind or min(header.shape, default=0) < 0:
             raise InputError(
-                f"the stored array has the encoding {header.kind} and the shape {header.shape}, expected the encoding {kind}"
+                f"the stored array has the encoding {header.kind} and the shape {header.shape}, "
+                f"expected the encoding {kind}"
             )
         return header
 

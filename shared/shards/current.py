@@ -1,7 +1,8 @@
 """Which shards of a folder are current. Every reader asks this module, so all agree.
 
-The folder's record decides (`shared.output`). A shard that no record knows is current if it has an index: it is of an earlier
-release, or somebody has copied it there. The record also knows the shards that were deleted, which a mirror may still have.
+The folder's record decides (`shared.output`). A shard that no record knows is current if it has an index: it is of an
+earlier release, or somebody has copied it there. The record also knows the shards that were deleted, which a mirror may
+still have.
 
 A folder may be a partial copy. A current shard is absent if its tar is; a tar without its index can still be read.
 """
@@ -35,9 +36,11 @@ class CurrentShard(NamedTuple):
     index: str
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
     version: str
-    """The shard's version, which changes whenever anything that `curate` judges does. It is empty if no record knows the shard."""
+    """The shard's version, which changes whenever anything that `curate` judges does. It is empty if no record knows
+    the shard."""
     has_index: bool
-    """Whether `index` is an index. Its URI does not tell: a committed file has no suffix until it is moved into place."""
+    """Whether `index` is an index. Its URI does not tell: a committed file has no suffix until it is moved into
+    place."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,7 +1,7 @@
 """The schema of the index beside every shard, which has one row for each clip.
 
-Each score has its own column `score.NAME`, float32 and null where a clip has none, so that scores can be added and thresholds tried
-without reading a shard.
+Each score has its own column `score.NAME`, float32 and null where a clip has none, so that scores can be added and
+thresholds tried without reading a shard.
 """
 
 import numpy as np
@@ -17,7 +17,8 @@ FORMAT = 1
 
 SCORE = "score."
 VERSION = "shard_version"
-"""The column with the version of a row's shard (`shared.shards.current`). It is in selections, and `iter_index` can add it."""
+"""The column with the version of a row's shard (`shared.shards.current`). It is in selections, and `iter_index` can add
+it."""
 
 PARTS = pa.list_(
     pa.struct(
@@ -144,7 +145,8 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
             outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore
             if len(outside):
                 raise InputError(
-                    f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, so this table is damaged or forged."
+                    f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, "
+                    "so this table is damaged or forged."
                 )
 
     if "parts" in table.column_names and tar_bytes is not None:

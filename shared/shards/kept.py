@@ -1,8 +1,8 @@
 """What "kept" means: which clips, frames and labels of a selection its consumers get.
 
-A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples windows from
-them. All others need one sequence of each clip, and take the longest frame range. The pixel filter applies to all.
-With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
+A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples
+windows from them. All others need one sequence of each clip, and take the longest frame range. The pixel filter applies
+to all. With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
 """
 
 from collections.abc import Collection, Sequence
@@ -61,7 +61,8 @@ def exclusions_in(row: ClipRow, window: Frames, pixels: PixelFilter = NO_EXCLUSI
 
 
 def pixel_filter_of(row: ClipRow, pixels: PixelFilter) -> PixelFilter:
-    """Extends the selection's pixel filter, so that it also removes what `mark_behind_scene` marks in this row's clip."""
+    """Extends the selection's pixel filter, so that it also removes what `mark_behind_scene` marks in this row's
+    clip."""
     if not exclusion_columns.excludes_behind_scene(row):
         return pixels
     # `mark_behind_scene` only sets a confidence, which masks and weights of 0 or 1 would otherwise ignore.

@@ -1,4 +1,5 @@
-"""Reads a tar that was copied without its index: the members `json` and `facts.json` of its clips give most of their rows.
+"""Reads a tar that was copied without its index: the members `json` and `facts.json` of its clips give most of their
+rows.
 
 These rows lack what only an index has: later corrections and scores, embeddings and motion words.
 """
@@ -22,7 +23,8 @@ from .tars import index_plain_tar, iter_tar
 UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
 """Stands for the licences of the annotators, so that the clip does not pass as free for commercial use."""
 PACKED = ("split", "source_sha256", "phash")
-"""The columns that `json` gets when a tar is packed, so that a clip has the same split and duplicates without the index."""
+"""The columns that `json` gets when a tar is packed, so that a clip has the same split and duplicates without the
+index."""
 _SUFFIXES = {published: suffix for suffix, published in PUBLISHED_NAMES.items()}
 _METADATA_COLUMNS = ("source", "caption", "caption_source", "licence", "fps")
 _PUBLISHED_COLUMNS = ("dataset", "annotator_licences", "split")

@@ -1,7 +1,8 @@
 """Encodes an AnnotatedClip as the members that it has in a shard, and decodes them.
 
-Each array is a member: `rgb.mp4`, `cameras.npz`, `depth.wrz`, `flow.forward.wrz`, `motion.dynamic.wrz`, ... Everything else
-(sources, units, scores) is in `json`, with the checksum of every member, so that any members can be verified together with `json`.
+Each array is a member: `rgb.mp4`, `cameras.npz`, `depth.wrz`, `flow.forward.wrz`, `motion.dynamic.wrz`, ... Everything
+else (sources, units, scores) is in `json`, with the checksum of every member, so that any members can be verified
+together with `json`.
 """
 
 import json
@@ -25,7 +26,8 @@ from .index import FORMAT
 Members = Mapping[str, bytes]
 
 PUBLISHED_NAMES = {"json": "worldreel.txt"}
-"""Renames the JSON member of a published clip to a text file: its fields differ between clips, which loaders of tables reject."""
+"""Renames the JSON member of a published clip to a text file: its fields differ between clips, which loaders of tables
+reject."""
 PUBLISHED_FACTS = "facts.json"
 """The member of a published clip with the fields that all clips have."""
 
@@ -78,8 +80,8 @@ _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
 
 _ADDED = {"motion.unknown": "motion.dynamic"}
-"""Members that were added to the format later, each with the member that it is read with. `json` has their checksums under
-`crc32_added` and names them in no slot, so that earlier releases, which would fail on them, skip them."""
+"""Members that were added to the format later, each with the member that it is read with. `json` has their checksums
+under `crc32_added` and names them in no slot, so that earlier releases, which would fail on them, skip them."""
 
 
 def encode(

@@ -1,4 +1,5 @@
-"""Reads removed.jsonl, in which `worldreel remove` records the videos and clips that it has deleted from a dataset folder."""
+"""Reads removed.jsonl, in which `worldreel remove` records the videos and clips that it has deleted from a dataset
+folder."""
 
 import json
 from collections.abc import Callable

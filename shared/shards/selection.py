@@ -44,7 +44,8 @@ OPTIONS = "selection.yaml"
 _WRITER = b"worldreel.writer"
 """A key of the metadata. The footer says `worldreel`, but the schema, which other programs copy, says `other`."""
 _CHECKSUM = b"worldreel.crc32"
-"""A key of the footer, with the number of the bytes before the footer and their checksum. An edit may keep all metadata."""
+"""A key of the footer, with the number of the bytes before the footer and their checksum. An edit may keep all
+metadata."""
 _OPTION_OF_MARKED = "keep_list"
 """An option that came with the key `_WRITER`. If `OPTIONS` has it, `curate` has marked the selection."""
 DUPLICATE_OF = "duplicates: looks like "
@@ -87,8 +88,8 @@ USABILITY = pa.schema(
 """What can be used of each clip, and its quality."""
 
 CURATED = pa.schema([*SELECTION, *WORDS, *USABILITY, ("split_key", pa.uint64()), (VERSION, pa.string())])
-"""The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`.
-`split_key` lets a video keep its split."""
+"""The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only
+`SELECTION`. `split_key` lets a video keep its split."""
 
 
 def selection_uri(dataset_folder: str | Path) -> str:
@@ -172,9 +173,12 @@ def _warn_of_edit(dataset_folder: str) -> None:
     """Warns that another program has edited selection.parquet. The cache makes it warn only once for each dataset."""
     is_lost = _lacks_pixel_filter(dataset_folder)
     message = (
-        f"{selection_uri(dataset_folder)}: was edited by another program{', which dropped its pixel filter' if is_lost else ''}. "
-        "Setting `keep` to false drops a clip only if its `partial_weight` is 0 too. To make your edit permanent, save the "
-        f"table under another name and run `{terminal.command('worldreel', 'curate', dataset_folder, '--set', 'keep_list=FILE')}`."
+        f"{selection_uri(dataset_folder)}: "
+        f"was edited by another program{', which dropped its pixel filter' if is_lost else ''}. "
+        "Setting `keep` to false drops a clip only if its `partial_weight` is 0 too. "
+        "To make your edit permanent, save the "
+        "table under another name and run "
+        f"`{terminal.command('worldreel', 'curate', dataset_folder, '--set', 'keep_list=FILE')}`."
     )
     log.warning(terminal.plain(message))
 
@@ -206,7 +210,8 @@ def check_current(dataset_folder: str | Path) -> frozenset[str]:
     if stale_counts:
         clips = "1 clip" if sum(stale_counts) == 1 else f"{sum(stale_counts):,} clips"
         raise InputError(
-            f"{selection_uri(dataset_folder)}: is out of date, because the shards of {clips} have changed since they were curated; "
+            f"{selection_uri(dataset_folder)}: is out of date, "
+            f"because the shards of {clips} have changed since they were curated; "
             f"run `{terminal.command('worldreel', 'curate', str(dataset_folder))}`"
         )
     absent.warn_of_missing_files(listing, {PurePosixPath(tar).stem: count for tar, count in missing_counts.items()})
@@ -259,13 +264,17 @@ def _open_selection(dataset_folder: str | Path) -> Iterator["ParquetFile"]:
             selection = parquet.ParquetFile(file)
         except pa.ArrowInvalid as error:
             raise InputError(
-                f"{selection_uri(dataset_folder)}: is damaged ({error}). Restore it, or delete it and run `worldreel curate` again."
+                f"{selection_uri(dataset_folder)}: is damaged ({error}). "
+                "Restore it, or delete it and run `worldreel curate` again."
             ) from None
         yield selection
 
 
 def read_selection(dataset_folder: str | Path, columns: list[str] | None = None) -> pa.Table | None:
-    """Reads these columns of the selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
+    """Reads these columns of the selection, by default those of `SELECTION`.
+
+    Returns None if there is no selection yet.
+    """
     if not has_selection(dataset_folder):
         return None
     with _open_selection(dataset_folder) as selection:
@@ -383,7 +392,8 @@ def drop_clips(dataset_folder: str, clip_ids: Collection[str]) -> None:
         problem = f"the removed footage is also in {terminal.number(len(remaining), 'clip')} of other videos"
         log.warning(
             terminal.plain(
-                f"{dataset_folder}: {problem}, such as {remaining[0]}. To delete the footage completely, remove those clips too."
+                f"{dataset_folder}: {problem}, such as {remaining[0]}. "
+                "To delete the footage completely, remove those clips too."
             )
         )
 

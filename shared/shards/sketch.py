@@ -1,4 +1,7 @@
-"""A clip's sketch: each of its frames as a tiny gray image. With it, `curate` looks for shared footage without decoding videos."""
+"""A clip's sketch: each of its frames as a tiny gray image.
+
+With it, `curate` looks for shared footage without decoding videos.
+"""
 
 import base64
 from typing import Any

@@ -1,4 +1,5 @@
-"""The tar format: members without date and owner, so that the same clips give the same bytes, and a reader that notices damage."""
+"""The tar format: members without date and owner, so that the same clips give the same bytes, and a reader that notices
+damage."""
 
 import io
 import os

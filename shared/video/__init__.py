@@ -1,8 +1,9 @@
 """Reads frames of a video by number: exactly those frames, or an InputError.
 
-A video is a file, a folder of numbered images, or the frames in an npz file. `probe` returns its metadata, `frames` decodes all
-of it once, and `read` returns any frames by number. `scan` decodes all of it to thumbnails for screening, and also checks whether
-single windows of the file can be read exactly. Functions import `decoding` late: recipes need `Decoder`, but not PyAV.
+A video is a file, a folder of numbered images, or the frames in an npz file. `probe` returns its metadata, `frames`
+decodes all of it once, and `read` returns any frames by number. `scan` decodes all of it to thumbnails for screening,
+and also checks whether single windows of the file can be read exactly. Functions import `decoding` late: recipes need
+`Decoder`, but not PyAV.
 """
 
 from .metadata import Decoder, Video, even_times

@@ -1,7 +1,9 @@
-"""Reads video files with PyAV: their metadata, and their frames, exactly or not at all. `colors` converts frames to RGB.
+"""Reads video files with PyAV: their metadata, and their frames, exactly or not at all. `colors` converts frames to
+RGB.
 
-After a seek a decoder may return the wrong frame, and a damaged file may decode to wrong pixels without an error. So every window
-of frames is checked against the presentation timestamps (pts) of the file's packets, and decoding is strict (`err_detect=explode`).
+After a seek a decoder may return the wrong frame, and a damaged file may decode to wrong pixels without an error. So
+every window of frames is checked against the presentation timestamps (pts) of the file's packets, and decoding is
+strict (`err_detect=explode`).
 """
 
 import contextlib
@@ -29,10 +31,12 @@ MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320
 """Larger frames are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
 ANY_METADATA: dict[str, Any] = {"metadata_errors": "replace"} if int(av.__version__.partition(".")[0]) < 19 else {}
-"""The options with which `av.open` accepts metadata that is not UTF-8. PyAV 19 always accepts it, and has no such option."""
+"""The options with which `av.open` accepts metadata that is not UTF-8. PyAV 19 always accepts it, and has no such
+option."""
 
 _FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,mpegvideo,flv,asf,ogg,mxf,m4v,h264,hevc,obu,ivf"
-"""The allowed demuxers. FFmpeg's others would read playlists (which name other files), still images and text as videos."""
+"""The allowed demuxers. FFmpeg's others would read playlists (which name other files), still images and text as
+videos."""
 _WITHOUT_INDEX = ("mpegts", "mpeg", "mpegvideo", "h264", "hevc", "obu", "m4v")
 _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
 """How far before the wanted frames each attempt seeks. None decodes from the beginning, without a seek."""

@@ -14,7 +14,8 @@ from . import bit_depth, frame_names
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
 JITTER = 1.6
-"""Steps in time within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as long."""
+"""Steps in time within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as
+long."""
 LABEL_WORD = re.compile(
     r"(?<![a-z])(depth(map)?s?|disp|disparit(y|ies)|masks?|mattes?|alpha|seg|segmentations?|semantics?|instances?|labels?"
     r"|annotations?|normals?|flows?|conf|confidence)(?![a-z])"

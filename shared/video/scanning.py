@@ -27,7 +27,8 @@ class Thumbnail:
     size: tuple[int, int]
     """Height and width of the frame."""
     is_first: bool
-    """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to damage."""
+    """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to
+    damage."""
     luma: UInt8[np.ndarray, "h w"]
     """Luma with at most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
     bgr: UInt8[np.ndarray, "h2 w2 3"]

@@ -1,7 +1,7 @@
 """Finds gradual transitions in small gray frames: dissolves, fades and wipes.
 
-Fast motion also replaces all that a frame shows, so each kind is recognized by how it does that. `bench_transitions` measures
-the misses and the false cuts.
+Fast motion also replaces all that a frame shows, so each kind is recognized by how it does that. `bench_transitions`
+measures the misses and the false cuts.
 """
 
 import functools
@@ -189,7 +189,10 @@ def _align(first: Frame, second: Frame) -> tuple[Sequence[float], float]:
 
 
 def _is_pan(frames: Frames) -> bool:
-    """Whether the image travels by a third of its size. An edge in it then passes the strips in order, as a wipe does."""
+    """Whether the image travels by a third of its size.
+
+    An edge in it then passes the strips in order, as a wipe does.
+    """
     shifts = [_align(first, second)[0] for first, second in pairwise(frames)]
     travel = len(shifts) * np.median(shifts, axis=0) / (_WIDTH, _HEIGHT)
     return bool(np.abs(travel).max() > 1 / 3)

@@ -3,10 +3,11 @@
     python tests/benchmarks/bench_audit.py [--scenes 200] [--first SEED]
     python tests/benchmarks/bench_audit.py --filmed FOLDER
 
-Every scene is audited with its true labels, and again with one error. `found` counts the errors that the audit reports, `named`
-those whose first cause is the right one, and `repaired` says how far the repaired labels are from the ground truth. Every fourth
-scene is written in the file layout of a dataset and read by its importer. Errors that are unobservable are left out: see `BLIND`.
-With `--filmed`, the first frames of each video with sensor depth and poses are audited, as they are and with each of their errors.
+Every scene is audited with its true labels, and again with one error. `found` counts the errors that the audit reports,
+`named` those whose first cause is the right one, and `repaired` says how far the repaired labels are from the ground
+truth. Every fourth scene is written in the file layout of a dataset and read by its importer. Errors that are
+unobservable are left out: see `BLIND`. With `--filmed`, the first frames of each video with sensor depth and poses are
+audited, as they are and with each of their errors.
 """
 
 import argparse

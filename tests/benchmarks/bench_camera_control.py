@@ -1,8 +1,8 @@
 """Measures camera control on real footage, for a model of any size.
 
-The model gets one frame of a static scene, and the path that the real camera took from there. Four generated frames are compared
-with the real ones, beside baselines that need no generator: the repeated frame, a homography, and warps with depth.
-docs/contributing/benchmark.md describes the data that it needs.
+The model gets one frame of a static scene, and the path that the real camera took from there. Four generated frames are
+compared with the real ones, beside baselines that need no generator: the repeated frame, a homography, and warps with
+depth. docs/contributing/benchmark.md describes the data that it needs.
 """
 
 import argparse
@@ -54,7 +54,8 @@ class Window:
     later_frames: np.ndarray
     """The real frames after each quarter of the path."""
     path: np.ndarray
-    """A pose for each frame of the model, relative to the first. The unit is the scene's mean distance in the first frame."""
+    """A pose for each frame of the model, relative to the first. The unit is the scene's mean distance in the first
+    frame."""
     intrinsics: np.ndarray
 
 
@@ -107,7 +108,10 @@ def _read_frames(sequence: RealSequence) -> list[np.ndarray]:
 
 
 def _triangulate(first: np.ndarray, later: np.ndarray, first_from_later: np.ndarray, lens: np.ndarray) -> np.ndarray:
-    """Estimates rough depth from optical flow and true poses. It only sets the unit of a path that has no true depth."""
+    """Estimates rough depth from optical flow and true poses.
+
+    It only sets the unit of a path that has no true depth.
+    """
     gray = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in (first, later)]
     flow = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM).calc(*gray, None)
     later_from_first = np.linalg.inv(first_from_later)

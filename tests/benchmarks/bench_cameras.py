@@ -2,9 +2,9 @@
 
     python tests/benchmarks/bench_cameras.py [--only NAMES] [--json FILE]
 
-The clips are closed-form rooms with other trajectories, focal lengths, sizes, lengths and seeds than those of `bench_labels.py`,
-and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. The rule for right cameras is
-`CAMERAS`.
+The clips are closed-form rooms with other trajectories, focal lengths, sizes, lengths and seeds than those of
+`bench_labels.py`, and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. The
+rule for right cameras is `CAMERAS`.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 """The speed and memory of the main process of the commands after `annotate`: `make bench-commands`.
 
 The commands, the indexes, the record and MinIO are real, and each request is delayed by 25 ms. The 512 workers are
-simulated: they answer at once and write nothing. Ray's time for a call is not included. All clips are copies of one tiny
-synthetic clip, so transfers take no time. `remove` has no workers, and really rewrites its shards.
+simulated: they answer at once and write nothing. Ray's time for a call is not included. All clips are copies of one
+tiny synthetic clip, so transfers take no time. `remove` has no workers, and really rewrites its shards.
 
 `--disk --clips 400000` measures the memory for a large dataset, without a bucket. The dataset is curated only if
 `publish-kept` is among the commands. The memory includes the modules of all commands, and torch.

@@ -1,10 +1,12 @@
-"""The CPU seconds that a clip takes beside its networks, by stage. With a fast GPU, they decide how many cores keep it busy.
+"""The CPU seconds that a clip takes beside its networks, by stage. With a fast GPU, they decide how many cores keep it
+busy.
 
     python tests/benchmarks/bench_cpu.py [DATA] [--only PATTERNS] [--recipe NAME] [--set OPTIONS]
     python tests/benchmarks/bench_cpu.py --runs BEFORE AFTER
 
-The first form annotates one clip of each shot at 49x480x720; without DATA, of synthetic scenes. The second compares runs
-that exist, such as those of two checkouts. The figures come from the journal: `cpu` less `network_cpu`, which includes flow.
+The first form annotates one clip of each shot at 49x480x720; without DATA, of synthetic scenes. The second compares
+runs that exist, such as those of two checkouts. The figures come from the journal: `cpu` less `network_cpu`, which
+includes flow.
 """
 
 import argparse

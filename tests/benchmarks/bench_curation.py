@@ -1,8 +1,8 @@
 """Judges each threshold of `curate`: are the labels that it removes less accurate than those that remain?
 
-Each threshold that some clip violates is switched off alone. The training weight that returns is what that threshold removes.
-Recordings are sorted by name and dealt alternately into two halves, so that a result can be confirmed on separate footage.
-The dataset folder is not changed.
+Each threshold that some clip violates is switched off alone. The training weight that returns is what that threshold
+removes. Recordings are sorted by name and dealt alternately into two halves, so that a result can be confirmed on
+separate footage. The dataset folder is not changed.
 """
 
 import argparse
@@ -33,7 +33,8 @@ OTHER_RULES = ("flagged_weight=1", "partial_weight=1", "pixels.soft_weights=fals
 _ROUNDING = 1e-6
 
 Sums = dict[tuple[str, str], list[tuple[str, float, float]]]
-"""For each variant of the recipe and each label: the video, the mean weight and the mean weighted error of every clip."""
+"""For each variant of the recipe and each label: the video, the mean weight and the mean weighted error of every
+clip."""
 
 
 def list_variants(folder: str, recipe: CurateRecipe) -> Iterator[tuple[str, CurateRecipe]]:

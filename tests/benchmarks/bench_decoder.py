@@ -2,8 +2,9 @@
 
     python tests/benchmarks/bench_decoder.py OUT [--run RUN] [--filmed FOLDER --sequences PATTERN ...]
 
-It prints each clip's errors against its labels, where 1 is a fixed camera or no motion, and their medians. With `--filmed`, it also
-prints the errors of `evaluate sweep` against the ground truth of those sequences. Without `--run`, it measures the shipped model.
+It prints each clip's errors against its labels, where 1 is a fixed camera or no motion, and their medians. With
+`--filmed`, it also prints the errors of `evaluate sweep` against the ground truth of those sequences. Without `--run`,
+it measures the shipped model.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """Time and memory of the engine itself: `python -m tests.benchmarks.bench_engine --hours 10 --short 100000`.
 
-Listing, scheduling, lists of clips, artifacts and packing are real. Decoding and labels cost nothing: a video is a sparse file
-whose size states its duration, and a clip has only its `json` member.
+Listing, scheduling, lists of clips, artifacts and packing are real. Decoding and labels cost nothing: a video is a
+sparse file whose size states its duration, and a clip has only its `json` member.
 """
 
 import argparse

@@ -5,8 +5,8 @@
     python tests/benchmarks/bench_feeding.py kills DATASET
 
 `hours` prints `worldreel train --dry-run` for networks of the published dimensions, with one sample on each GPU. The
-training times in docs/clusters.md come from it. With `--size`, the selection claims that the clips have this many frames,
-rows and columns. If they are in fact shorter, the loader cannot be timed.
+training times in docs/clusters.md come from it. With `--size`, the selection claims that the clips have this many
+frames, rows and columns. If they are in fact shorter, the loader cannot be timed.
 
 `kills` trains a tiny Wan on two ranks from MinIO. It kills the run once while it encodes and once while it trains, and
 resumes with empty local disks. It fails unless the losses equal those of an undisturbed run without a cache, or if any
@@ -76,7 +76,10 @@ def print_hours(selection_file: str, bucket: str, work: Path, recipes: list[str]
 
 
 def run_on_empty_disks(command: list[str], kill_when: Callable[[], bool] | None = None) -> None:
-    """Runs a command with new cache and temporary folders. If `kill_when` becomes true, all its processes are killed."""
+    """Runs a command with new cache and temporary folders.
+
+    If `kill_when` becomes true, all its processes are killed.
+    """
     with tempfile.TemporaryDirectory() as disk:
         environment = os.environ | {"XDG_CACHE_HOME": disk, "TMPDIR": disk}
         with subprocess.Popen(command, env=environment, start_new_session=True) as process:

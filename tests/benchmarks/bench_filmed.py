@@ -1,4 +1,5 @@
-"""Labels of real footage against ground truth: `worldreel annotate` and `curate`, then a table, JSON and contact sheets.
+"""Labels of real footage against ground truth: `worldreel annotate` and `curate`, then a table, JSON and contact
+sheets.
 
 docs/contributing/benchmark.md lists the layouts that DATA may have, and defines the figures.
 """
@@ -116,7 +117,8 @@ def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argpars
 def compare_schedules(
     run: Path, sequences: Mapping[str, RealSequence], static: Collection[str], folder: Path, asked: argparse.Namespace
 ) -> None:
-    """Annotates a few sequences again as a GPU would, those with a track first, if the run's depth network skipped frames."""
+    """Annotates a few sequences again as a GPU would, those with a track first, if the run's depth network skipped
+    frames."""
     recipe = annotate_recipe(str(run / "recipe.yaml"), [])
     if getattr(recipe.depth, "every", 1) == 1 or recipe.depth.gpus:
         return

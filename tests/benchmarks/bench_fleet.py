@@ -1,8 +1,8 @@
 """What one scheduler can drive, and what `status` and a restart cost: `make bench-fleet`.
 
 The command, the record and MinIO are real, and each request is delayed by 25 ms. Workers are simulated: they write
-nothing, and except in the part `busy` they answer at once. Ray's time for a call is not included. The videos are on a disk, and
-give four clips each.
+nothing, and except in the part `busy` they answer at once. Ray's time for a call is not included. The videos are on a
+disk, and give four clips each.
 """
 
 import argparse
@@ -42,7 +42,8 @@ WORKERS_PER_MACHINE = 64
 CLIP_BYTES = 35_000_000
 """The size of a clip of 49x480x720 in a shard."""
 SCALE = 8
-"""The part `busy` has this many times fewer workers, less scratch space and shorter tasks, so the scheduler's load is the same."""
+"""The part `busy` has this many times fewer workers, less scratch space and shorter tasks, so the scheduler's load is
+the same."""
 TASK_SECONDS = {"cut": 4 / SCALE, "annotate": 40 / SCALE, "pack": 20 / SCALE}
 """The mean times of tasks. Workers that share a GPU take longer, and so ask less of the scheduler."""
 RECIPE = AnnotateRecipe.model_validate({"cut": {"frames": 5, "height": 32, "width": 32}})
@@ -75,7 +76,8 @@ class SimulatedPool:
 
 
 class TimedPool(SimulatedPool):
-    """Its tasks take time. Once the first backlog is done, it counts how busy its workers are, and then kills the command."""
+    """Its tasks take time. Once the first backlog is done, it counts how busy its workers are, and then kills the
+    command."""
 
     def __init__(self) -> None:
         super().__init__(0)

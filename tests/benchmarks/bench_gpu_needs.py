@@ -1,7 +1,8 @@
 """What `open` and `paper` need at 49x480x720, found without a GPU: `python tests/benchmarks/bench_gpu_needs.py`.
 
-memory  The peak of each network's work, counted on tensors without values. The workspaces of CUDA's libraries are missing.
-host    The CPU seconds of the network process for one clip of `open`, on the simulated GPU: copying, pickling, preparing and
+memory  The peak of each network's work, counted on tensors without values. The workspaces of CUDA's libraries are
+missing. host    The CPU seconds of the network process for one clip of `open`, on the simulated GPU: copying, pickling,
+preparing and
         solving. The networks return fixed answers, and operators on the device are not counted. There is no captioner.
         Transfers are copies between host and device, most of which a real GPU makes by itself.
 """
@@ -71,7 +72,8 @@ def memory() -> None:
 
 
 class _DeviceSeconds(TorchDispatchMode):
-    """Sums the CPU time of the operators that a real GPU would run, and apart from it that of copies to and from the host."""
+    """Sums the CPU time of the operators that a real GPU would run, and apart from it that of copies to and from the
+    host."""
 
     operators = transfers = 0.0
 
@@ -172,7 +174,8 @@ def host() -> None:
                 ask(k, prompts)
     parts = ", ".join(f"{name} {spent:.2f}" for name, spent in seconds.items())
     print(
-        f"  {parts}; together {seconds.total():.2f} s, or {seconds.total() - seconds['transfers']:.2f} without transfers"
+        f"  {parts}; together {seconds.total():.2f} s, "
+        f"or {seconds.total() - seconds['transfers']:.2f} without transfers"
     )
 
 

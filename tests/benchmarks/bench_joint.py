@@ -1,10 +1,12 @@
-"""Which weights should the losses of the joint stage have? It trains the rooms model on with each choice, over several seeds.
+"""Which weights should the losses of the joint stage have? It trains the rooms model on with each choice, over several
+seeds.
 
     python tests/benchmarks/bench_joint.py FOLDER         # some ten minutes on one core
     python tests/benchmarks/bench_joint.py FOLDER --table
 
-A seed decides samples and noise, which are the same for every choice, so choices are compared within a seed. The table shows each
-choice minus `none` (L_reg off, the rest as by default): the mean over seeds, ± the standard error of that mean.
+A seed decides samples and noise, which are the same for every choice, so choices are compared within a seed. The table
+shows each choice minus `none` (L_reg off, the rest as by default): the mean over seeds, ± the standard error of that
+mean.
 """
 
 import argparse
@@ -54,7 +56,8 @@ MEASURES = {
     "mask IoU": "noisy mask IoU",
     "depth gap": "made depth_gap",
 }
-"""Errors on held-out clips, from noisy or clean latents. The last says how well depth and cameras of generated clips agree."""
+"""Errors on held-out clips, from noisy or clean latents. The last says how well depth and cameras of generated clips
+agree."""
 BATCH = 4
 WARMUP = 10
 

@@ -1,14 +1,16 @@
-"""The labels of synthetic clips against their exact ground truth. It guards against regressions; see also `bench_filmed.py`.
+"""The labels of synthetic clips against their exact ground truth. It guards against regressions; see also
+`bench_filmed.py`.
 
-    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in] [--set OPTION]
+    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in] [--set
+    OPTION]
 
-The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or dataset folders whose labels are true
-(`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the layout of
-`pipelines/evaluate/ground_truth/npz.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages,
-in one thread.
+The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or dataset folders whose labels are
+true (`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the
+layout of `pipelines/evaluate/ground_truth/npz.py`. They are labeled by the plan of `embedded`. CPU seconds are those of
+all its stages, in one thread.
 
-`--stand-in` adds the depth stage of `light`. The true depth takes the network's place, with the errors that networks make
-(`tests/support/networks/stand_in.py`).
+`--stand-in` adds the depth stage of `light`. The true depth takes the network's place, with the errors that networks
+make (`tests/support/networks/stand_in.py`).
 """
 
 import argparse
@@ -188,7 +190,10 @@ def truth_of(clip: AnnotatedClip) -> WithInstances:
 
 
 def encoded(path: Path) -> tuple[AnnotatedClip, GroundTruth]:
-    """The frames as the file has them, and the ground truth beside it. Exits with a message if either cannot be read."""
+    """The frames as the file has them, and the ground truth beside it.
+
+    Exits with a message if either cannot be read.
+    """
     try:
         truth = npz.read_packed(path.with_suffix(".npz"))
         seen = video.probe(str(path))

@@ -2,8 +2,9 @@
 
 Run: python tests/benchmarks/bench_memory.py --steps 1000
 
-Generator's stage, 9 frames of 32 x 48, one rank, samples decoded here, checkpoints and validation on the way, as in a real run. The
-first fifth, in which allocators and caches fill, is not judged: growth is the slope after it, times a million steps.
+Generator's stage, 9 frames of 32 x 48, one rank, samples decoded here, checkpoints and validation on the way, as in a
+real run. The first fifth, in which allocators and caches fill, is not judged: growth is the slope after it, times a
+million steps.
 """
 
 import argparse
@@ -61,7 +62,8 @@ def main() -> None:
         row = int(np.argmin(np.abs(step - share * steps)))
         print(f"  step {int(step[row]):6d}: {mib[row]:8.1f} MiB")
     print(
-        f"after the first fifth: {np.ptp(mib[late]):.1f} MiB between least and most, {1000 * slope:+.2f} MiB in 1,000 steps"
+        f"after the first fifth: {np.ptp(mib[late]):.1f} MiB between least and most, "
+        f"{1000 * slope:+.2f} MiB in 1,000 steps"
     )
 
 

@@ -4,10 +4,11 @@
     python tests/benchmarks/bench_overlap.py --size 49 480 720 --clips 20    # the size of the recipe
     python tests/benchmarks/bench_overlap.py --real [--videos FOLDER]        # no simulation: the networks themselves, on a GPU
 
-`worldreel annotate` labels copies of one synthetic clip with a moving box. The engine and the CPU stages are real, but the networks
-are replaced by waits of their published latency (`simulated_networks.py` cites them), and there is no captioner. The throughput is
-that of a long run: each worker's first clip and its last are left out. It is compared with what the slower side allows: the
-waits, or the CPU stages on the cores that other programs left free. Further arguments go to the command.
+`worldreel annotate` labels copies of one synthetic clip with a moving box. The engine and the CPU stages are real, but
+the networks are replaced by waits of their published latency (`simulated_networks.py` cites them), and there is no
+captioner. The throughput is that of a long run: each worker's first clip and its last are left out. It is compared with
+what the slower side allows: the waits, or the CPU stages on the cores that other programs left free. Further arguments
+go to the command.
 """
 
 import argparse
@@ -154,7 +155,8 @@ def _report(events: list[dict[str, Any]], annotators: int, free: _FreeCores, tot
     if cores < 0.9 * len(os.sched_getaffinity(0)):
         print("Other programs slowed the network process, so the next figure is too low.")
     print(
-        f"Derived for 16 cores and one GPU: {60 * min(16 / cpu_s, 1 / busy_s):.1f} clips/min, the smaller of 16 cores over the CPU "
+        f"Derived for 16 cores and one GPU: {60 * min(16 / cpu_s, 1 / busy_s):.1f} clips/min, "
+        "the smaller of 16 cores over the CPU "
         f"seconds and one over the time in the network process. {cpu_s / busy_s:.1f} cores keep that process busy."
     )
 

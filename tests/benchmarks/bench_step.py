@@ -1,10 +1,13 @@
-"""One training step of the transformer, from random latents: seconds, TFLOP/s, utilization, memory, and where the time goes.
+"""One training step of the transformer, from random latents: seconds, TFLOP/s, utilization, memory, and where the time
+goes.
 
-Run: python tests/benchmarks/bench_step.py [--base wan] [--ways diffusers eager full compiled float8] [--profile] [--steps 5]
+Run: python tests/benchmarks/bench_step.py [--base wan] [--ways diffusers eager full compiled float8] [--profile]
+[--steps 5]
 
-On a GPU: the shape of CogVideoX-5B, widened, at 49x480x720, and the ceilings that its step is compared with, measured in the same
-run (a large bfloat16 product; attention by each backend). `--base wan22` takes the shape of Wan 2.2 TI2V-5B, `--base wan` that of
-Wan 2.1 14B with 8 of its 40 layers: the weights of all, their gradients and AdamW's state do not fit on one GPU. The ways:
+On a GPU: the shape of CogVideoX-5B, widened, at 49x480x720, and the ceilings that its step is compared with, measured
+in the same run (a large bfloat16 product; attention by each backend). `--base wan22` takes the shape of Wan 2.2
+TI2V-5B, `--base wan` that of Wan 2.1 14B with 8 of its 40 layers: the weights of all, their gradients and AdamW's state
+do not fit on one GPU. The ways:
 
     diffusers  as diffusers' own example trains: bfloat16 autocast over float32 weights, its checkpointing, not compiled
     full       ours, every block computed again in the backward pass
@@ -209,7 +212,8 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
     tflops = shape.step(shape.tokens(size)) / best / 1e12
     share = f" ({100 * tflops / ceiling:.1f} % of {ceiling:.0f})" if paper else ""
     print(
-        f"  {way:<10} {size!s:<12} {best:8.3f} s/step {tflops:9.3f} TFLOP/s{share}{memory(world)}, first step {seconds[0]:.0f} s",
+        f"  {way:<10} {size!s:<12} {best:8.3f} s/step {tflops:9.3f} TFLOP/s{share}{memory(world)}, "
+        f"first step {seconds[0]:.0f} s",
         flush=True,
     )
     if asked.profile and way == asked.ways[-1]:

@@ -1,8 +1,9 @@
 """Misses and false cuts of the detection of dissolves, fades and wipes.
 
-DATA holds videos of one shot each, laid out as for `bench_filmed`. Each is searched as it is. Then random pairs are joined by
-transitions of each kind and length, and compressed with H.264. A transition counts as left out if all its frames are, except
-for its first and last tenth. The check of `curate` is tried on the same frames, at the rate of a clip.
+DATA holds videos of one shot each, laid out as for `bench_filmed`. Each is searched as it is. Then random pairs are
+joined by transitions of each kind and length, and compressed with H.264. A transition counts as left out if all its
+frames are, except for its first and last tenth. The check of `curate` is tried on the same frames, at the rate of a
+clip.
 """
 
 import argparse

@@ -1,13 +1,13 @@
 """Chooses thresholds of `curate` on synthetic errors, and counts how well its verdicts hold on real footage.
 
-`--rendered N` adds errors of random kinds and sizes to the depth, masks and scene flow of N scenes with a jointed body. It prints
-the thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip is right.
-Two defaults differ from those thresholds on purpose. `depth_held_out` is stricter (0.16, not 0.19), because a real network repeats
-its errors in all frames, so wrong real depth scores less. `size_error` is looser (0.7, not 0.43), because more real clips would
-lose their motion, for which there is no ground truth.
+`--rendered N` adds errors of random kinds and sizes to the depth, masks and scene flow of N scenes with a jointed body.
+It prints the thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip
+is right. Two defaults differ from those thresholds on purpose. `depth_held_out` is stricter (0.16, not 0.19), because a
+real network repeats its errors in all frames, so wrong real depth scores less. `size_error` is looser (0.7, not 0.43),
+because more real clips would lose their motion, for which there is no ground truth.
 
-DATA is as for `bench_filmed`. `--variant` annotates its sequences again: reversed and from another start, at a lower rate, or with
-weaker settings.
+DATA is as for `bench_filmed`. `--variant` annotates its sequences again: reversed and from another start, at a lower
+rate, or with weaker settings.
 """
 
 import argparse
@@ -125,7 +125,10 @@ def _write_reversed(sequence: Reversed, folder: Path, max_images: int) -> Path:
 
 
 def reverse(sequence: filmed.RealSequence) -> Reversed:
-    """The first `MAX_IMAGES` frames of a sequence backwards, with their ground truth. True flow and scene flow are left out."""
+    """The first `MAX_IMAGES` frames of a sequence backwards, with their ground truth.
+
+    True flow and scene flow are left out.
+    """
 
     def read_truth() -> GroundTruth:
         truth = sequence.ground_truth() if sequence.ground_truth else GroundTruth(frames=())
@@ -154,7 +157,10 @@ def read_cases(run: Path, sequences: Mapping[str, filmed.RealSequence], static: 
 
 
 def render_cases(seed: int) -> Iterator[Case]:
-    """One scene with errors of its depth, masks or scene flow. Every second scene has the flow of DIS, the others exact flow."""
+    """One scene with errors of its depth, masks or scene flow.
+
+    Every second scene has the flow of DIS, the others exact flow.
+    """
     scene = jointed.scene(seed, height=128, width=192)
     rng = np.random.default_rng(seed)
     truth = scene.clip
@@ -194,7 +200,8 @@ def wrong_network(truth: AnnotatedClip, rng: np.random.Generator) -> RawDepth:
 
 
 def wrong_masks(scene: jointed.Scene, rng: np.random.Generator) -> np.ndarray:
-    """What a segmenter makes of the body: it misses some parts and takes in patches of the room, both for a few frames."""
+    """What a segmenter makes of the body: it misses some parts and takes in patches of the room, both for a few
+    frames."""
     frames, height, width = scene.clip.shape
     strength = rng.uniform(0, 1)
     lasts = int(rng.integers(2, 9))

@@ -1,13 +1,15 @@
-"""Kills schedulers and workers and takes storage away, with the options that ship, and checks that nothing was lost. `make chaos`.
+"""Kills schedulers and workers and takes storage away, with the options that ship, and checks that nothing was lost.
+`make chaos`.
 
-Real cutting, encoding and packing; labels that cost nothing. Each disturbed run must end with the bytes of an undisturbed one, no
-clip marked failed, no clip finished twice, nothing left behind:
+Real cutting, encoding and packing; labels that cost nothing. Each disturbed run must end with the bytes of an
+undisturbed one, no clip marked failed, no clip finished twice, nothing left behind:
 
 * schedulers: killed while clips are being annotated, again and again, until one gets through
 * workers: killed under a scheduler that lives
 * networks: the same, with a network process that the workers share and that is killed too
 * two schedulers: the second is refused, the first continues
-* bucket: source and output on a loopback S3 server that for a while denies, has lost its bucket, is busy, or answers slowly
+* bucket: source and output on a loopback S3 server that for a while denies, has lost its bucket, is busy, or answers
+  slowly
 * training: the same server is busy in the middle of a training
 * full disk: of the output, and of the folder where finished clips wait
 * mutants: damaged video files among good ones cost only themselves
@@ -82,7 +84,8 @@ class Chaos:
         yield from self._kill_children("networks", '{"share_networks": true}')
 
     def _kill_children(self, name: str, fleet: str) -> Iterator[str]:
-        """At most one worker is killed for each finished task: a run rightly ends if its workers never get through their start."""
+        """At most one worker is killed for each finished task: a run rightly ends if its workers never get through
+        their start."""
         out = self.folder / name
         kills = 0
         finished = 0

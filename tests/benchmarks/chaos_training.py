@@ -7,8 +7,8 @@ torchrun starts it as docs/train.md says. While it trains, and `worldreel status
 * lost: everything is killed at once, as with its machine
 * crippled: one of its ranks is killed
 
-The same command resumes it each time, without the options of the first start, once with another one. In the end every step must
-have been done once, with the loss and the gradient of an undisturbed training, bit for bit.
+The same command resumes it each time, without the options of the first start, once with another one. In the end every
+step must have been done once, with the loss and the gradient of an undisturbed training, bit for bit.
 
     python tests/benchmarks/chaos_training.py [--rounds 1] [--folder DIR]
 

@@ -2,10 +2,11 @@
 
     make docs-check [PAGES="docs/export.md"]
 
-Each page runs in a new folder with `video.mp4`, `first_frame.png`, and three small synthetic videos in `videos/`. Unless the
-page makes the dataset folder `out` itself, it also gets those videos annotated and curated. `CLIP_ID` stands for a clip of `out`.
-No weights are downloaded, so `annotate` falls back to the recipe `embedded`. `tests/support/manual.py` says how a page marks
-commands that cannot run here. Those of docs/paper.md run on tiny networks; see `docs_paper`.
+Each page runs in a new folder with `video.mp4`, `first_frame.png`, and three small synthetic videos in `videos/`.
+Unless the page makes the dataset folder `out` itself, it also gets those videos annotated and curated. `CLIP_ID` stands
+for a clip of `out`. No weights are downloaded, so `annotate` falls back to the recipe `embedded`.
+`tests/support/manual.py` says how a page marks commands that cannot run here. Those of docs/paper.md run on tiny
+networks; see `docs_paper`.
 """
 
 import os
@@ -30,11 +31,13 @@ ENVIRONMENT = os.environ | {
     "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
 }
 INPUTS = manual.ROOT / "build" / "docs-inputs"
-"""The files that every page starts with. They are kept between runs of this script; `make docs-check` makes them anew."""
+"""The files that every page starts with. They are kept between runs of this script; `make docs-check` makes them
+anew."""
 VIDEOS = {"room": "orbit", "walk": "follow", "tripod": "static"}
 """The name of each video, and the motion of its camera."""
 NEEDS_MORE = re.compile(r"^(make|pip|git|source|cd|sudo|ray|sbatch|docker|kubectl|python3 -m venv)\b|\w://|--address")
-"""Commands that would install something or contact another machine. They never run, even if a page does not mark them."""
+"""Commands that would install something or contact another machine. They never run, even if a page does not mark
+them."""
 
 
 def main(pages: list[Path]) -> None:

@@ -1,6 +1,7 @@
 """Runs every command of docs/paper.md, with tiny random networks and generated stand-ins for the datasets.
 
-Bash interprets the page. Its `worldreel` and `torchrun` hand their arguments to this process, in which the networks are tiny.
+Bash interprets the page. Its `worldreel` and `torchrun` hand their arguments to this process, in which the networks are
+tiny.
 """
 
 import json

@@ -108,7 +108,10 @@ class Scored:
 
 
 def write(run: Path, sequences: Mapping[str, RealSequence], out: Path, static: Collection[str] = ()) -> str:
-    """Writes `results.json` and `sheet-NN.png` to `out`, and returns the table. `static` names further static sequences."""
+    """Writes `results.json` and `sheet-NN.png` to `out`, and returns the table.
+
+    `static` names further static sequences.
+    """
     selection = {row["clip_id"]: row for row in read_selection(run).to_pylist()}
     rows, omitted = filmed.match_rows(run, sequences)
     out.mkdir(parents=True, exist_ok=True)

@@ -26,7 +26,10 @@ Network = Callable[[AnnotatedClip, int], np.ndarray]
 def tabulate(
     runs: Mapping[str, Path], sequences: Mapping[str, RealSequence], static: Collection[str], recipe: AnnotateRecipe
 ) -> str:
-    """The errors of the clips of these sequences in each run. The first run is that of `recipe`, whose network skipped frames."""
+    """The errors of the clips of these sequences in each run.
+
+    The first run is that of `recipe`, whose network skipped frames.
+    """
     annotate = recipe.depth.changed(every=1).load()
     flow = Dis().load()
     rows = []
@@ -46,9 +49,11 @@ def tabulate(
 
 
 def compare_unseen(clip: AnnotatedClip, seen: Collection[int], network: Network) -> float | None:
-    """The mean difference of ln z between the dynamic instances and what the network says of them in frames that it did not see.
+    """The mean difference of ln z between the dynamic instances and what the network says of them in frames that it did
+    not see.
 
-    Each instance counts with its median and by its area, after the static scene has set the scale. It needs no ground truth.
+    Each instance counts with its median and by its area, after the static scene has set the scale. It needs no ground
+    truth.
     """
     gaps = {t: min(abs(t - other) for other in seen) for t in range(len(clip.rgb))}
     errors = []

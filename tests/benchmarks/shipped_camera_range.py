@@ -2,8 +2,8 @@
 
     python tests/benchmarks/shipped_camera_range.py
 
-The model was trained before runs recorded their camera range. Its data is synthetic, so this script renders a sample of it
-again, and counts that sample as training does.
+The model was trained before runs recorded their camera range. Its data is synthetic, so this script renders a sample of
+it again, and counts that sample as training does.
 """
 
 import json

@@ -1,7 +1,8 @@
-"""The network process of `bench_overlap.py`. Each network of `open` is a wait of its published latency and a plausible answer.
+"""The network process of `bench_overlap.py`. Each network of `open` is a wait of its published latency and a plausible
+answer.
 
-Depth, boxes and masks come from the ground truth of the synthetic clip, and flow from DIS. All clips are the same, so answers are
-computed once. The published latencies are from different GPUs, and partly in half precision.
+Depth, boxes and masks come from the ground truth of the synthetic clip, and flow from DIS. All clips are the same, so
+answers are computed once. The published latencies are from different GPUs, and partly in half precision.
 """
 
 import contextlib
@@ -39,7 +40,8 @@ MOGE_S = 0.060
 DETR_S = 0.036
 """Per frame: `inf_time` of DETR R50 in the README of facebookresearch/detr."""
 SAM_S = 1 / 91.2
-"""Per frame that a stage asks about. The README of facebookresearch/sam2 gives 91.2 frames/s for SAM 2.1 tiny on an A100."""
+"""Per frame that a stage asks about. The README of facebookresearch/sam2 gives 91.2 frames/s for SAM 2.1 tiny on an
+A100."""
 
 FOLDER, FACTOR = "SIMULATION_FOLDER", "SIMULATION_FACTOR"
 """Environment variables: the folder with the ground truth and the log of the waits, and a factor on all waits."""

@@ -1,8 +1,8 @@
 """Annotates on a small cluster to which everything happens that happens to clusters: `make chaos`.
 
-The scheduler runs outside the cluster, and works from bucket to bucket. Meanwhile a worker host dies, another joins late,
-a third loses its network twice, and the head is restarted. Finally the scheduler's host dies, and the job resumes on another.
-Nothing may be lost, no clip blamed, and the bytes are those of one machine.
+The scheduler runs outside the cluster, and works from bucket to bucket. Meanwhile a worker host dies, another joins
+late, a third loses its network twice, and the head is restarted. Finally the scheduler's host dies, and the job resumes
+on another. Nothing may be lost, no clip blamed, and the bytes are those of one machine.
 
     python tests/hosts/cluster.py [VIDEOS]      # as root; exit status 0 only if all of that holds
     python tests/hosts/cluster.py short         # only one host dies
@@ -23,7 +23,8 @@ KIT = ROOT / "tests" / "support" / "workers"
 
 
 class Annotation:
-    """The same videos on one machine and on the cluster. A video gives two clips, and each of them takes two seconds."""
+    """The same videos on one machine and on the cluster. A video gives two clips, and each of them takes two
+    seconds."""
 
     def __init__(self, store: BucketServer, num_videos: int, videos_per_shard: int) -> None:
         from tests.support.workers import quick

@@ -1,7 +1,7 @@
 """Hosts on this machine: each has its own name, address, processes, environment, home folder, /tmp and /dev/shm.
 
-They are namespaces, joined by a bridge on which a store listens. The programs of this folder run in `main`: everything ends with
-them, and no address outside can be reached.
+They are namespaces, joined by a bridge on which a store listens. The programs of this folder run in `main`: everything
+ends with them, and no address outside can be reached.
 """
 
 import contextlib

@@ -64,7 +64,8 @@ def requeue_labeling() -> None:
 def reach_time_limit_while_labeling() -> None:
     job, command = start_labeling(f"{BUCKET}/time-limit")
 
-    # Slurm looks at time limits only every 30 seconds, in which the job would finish. It wakes the job before ending it.
+    # Slurm looks at time limits only every 30 seconds, in which the job would finish. It wakes the job before ending
+    # it.
     cluster().run(f"scancel --signal=STOP {job.id}; scontrol update job={job.id} EndTime=now+1")
     job.expect("stopped at the time limit; submit the same command again", STOPPED)
 

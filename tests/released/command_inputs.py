@@ -25,7 +25,10 @@ def write(work: Path, release: Path, new_names: dict[str, list[str]]) -> None:
 
 
 def install_plugins(work: Path, examples: Path, new_names: dict[str, list[str]]) -> None:
-    """Lays out the examples in `site` as pip would. A user may have given a plug-in any name that the release left free."""
+    """Lays out the examples in `site` as pip would.
+
+    A user may have given a plug-in any name that the release left free.
+    """
     shutil.copytree(examples, work / "site")
     groups = tomllib.loads((examples / "pyproject.toml").read_text())["project"]["entry-points"]
     for kind in ("losses", "checks"):

@@ -160,7 +160,8 @@ def as_file(path: str, value: Any) -> dict[str, Any]:
 
 
 def list_curate_cases() -> tuple[dict[str, Case], dict[str, Case]]:
-    """The cases whose recipes are compared, and those whose verdicts are. It writes the dataset `scores` for the second.
+    """The cases whose recipes are compared, and those whose verdicts are. It writes the dataset `scores` for the
+    second.
 
     Each clip there has one score. So one case can set a threshold of all scores, which takes far less time.
     """

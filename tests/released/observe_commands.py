@@ -1,10 +1,11 @@
-"""Runs `export`, `generate`, `remove`, `publish` and the example plug-ins, and writes the results for test_last_release.py.
+"""Runs `export`, `generate`, `remove`, `publish` and the example plug-ins, and writes the results for
+test_last_release.py.
 
 python observe_commands.py begin RESULT      # with the release, after `observe.py`
 python observe_commands.py continue RESULT   # afterwards, with the present code
 
-Each version writes new results into the folder that is named after its role. The present code also repeats the commands on
-the release's results, in `begin`. The plug-ins are installed throughout, so they must not disturb any command.
+Each version writes new results into the folder that is named after its role. The present code also repeats the commands
+on the release's results, in `begin`. The plug-ins are installed throughout, so they must not disturb any command.
 """
 
 import hashlib

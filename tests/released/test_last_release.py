@@ -1,7 +1,8 @@
-"""The last release, taken from git, is the oracle: its folders continue as they began, and its options keep their meaning.
+"""The last release, taken from git, is the oracle: its folders continue as they began, and its options keep their
+meaning.
 
-`observe.py` and `observe_commands.py` do the work once with each version. `intended.yaml` lists the differences that we want.
-WORLDREEL_COMPARE=OLD..NEW compares two other commits; without NEW, it compares OLD with this code.
+`observe.py` and `observe_commands.py` do the work once with each version. `intended.yaml` lists the differences that we
+want. WORLDREEL_COMPARE=OLD..NEW compares two other commits; without NEW, it compares OLD with this code.
 """
 
 import json
@@ -158,7 +159,10 @@ def compare(then: Any, now: Any, path: str = "") -> Iterator[tuple[str, Any, Any
 
 
 def describe(path: str, then: Any, now: Any) -> str:
-    """A difference as `intended.yaml` lists it. Hashes and clip IDs are left out, because they depend on the machine."""
+    """A difference as `intended.yaml` lists it.
+
+    Hashes and clip IDs are left out, because they depend on the machine.
+    """
     return re.sub(r"\b(?<!\d\.)([0-9a-f]{8})+\b", "HASH", f"{path} was {json.dumps(then)}, is {json.dumps(now)}")
 
 

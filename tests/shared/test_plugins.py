@@ -1,4 +1,7 @@
-"""A plug-in keeps its name if worldreel has a class of the same name. Plug-ins are found on import, so this needs a process."""
+"""A plug-in keeps its name if worldreel has a class of the same name.
+
+Plug-ins are found on import, so this needs a process.
+"""
 
 import os
 import subprocess

@@ -10,9 +10,11 @@ from worldreel.pipelines import cli
 SMALL = ("--set=cut.frames=9", "--set=cut.fps=24", "--set=cut.height=96", "--set=cut.width=128")
 """Options of `worldreel annotate` for clips that take a second."""
 KNOWN_FOCAL = "--set=cameras.horizontal_fov_deg=56"
-"""That of the tests' small rendered clips. It spares the search for the focal length in tests that are not about cameras."""
+"""That of the tests' small rendered clips. It spares the search for the focal length in tests that are not about
+cameras."""
 ONE_STEP_EACH = (
-    "--set=phases=[{stage: {kind: generator}, steps: 1}, {stage: {kind: decoder}, steps: 1}, {stage: {kind: joint}, steps: 1}]",
+    "--set=phases=[{stage: {kind: generator}, steps: 1}, {stage: {kind: decoder}, "
+    "steps: 1}, {stage: {kind: joint}, steps: 1}]",
     "--set=batch=1",
     "--set=preflight=false",
 )
@@ -33,7 +35,8 @@ def worldreel(*arguments: object, code: int = 0) -> str:
 
 
 def terminal_output(*arguments: object, code: int = 0) -> str:
-    """Runs `worldreel ARGUMENTS` in this process, and returns standard output and standard error in the order of printing."""
+    """Runs `worldreel ARGUMENTS` in this process, and returns standard output and standard error in the order of
+    printing."""
     both = io.StringIO()
     with patch.object(sys, "argv", ["worldreel", *map(str, arguments)]), redirect_stdout(both), redirect_stderr(both):
         ended = cli.run()

@@ -1,4 +1,7 @@
-"""Rendered scenes in which a jointed body moves, with exact labels of every kind. A seed decides whatever is not given."""
+"""Rendered scenes in which a jointed body moves, with exact labels of every kind.
+
+A seed decides whatever is not given.
+"""
 
 import functools
 from dataclasses import dataclass, replace

@@ -1,4 +1,5 @@
-"""Writes small label files as ViPE, MegaSaM, Depth Anything 3, RealEstate10K and TUM do, without any of worldreel's code.
+"""Writes small label files as ViPE, MegaSaM, Depth Anything 3, RealEstate10K and TUM do, without any of worldreel's
+code.
 
 All functions take camera-to-world matrices, and intrinsics as fx, fy, cx, cy in pixels, either once or for each frame.
 They return the path of the file that holds the poses.

@@ -81,7 +81,10 @@ def recorded(kind: str, **options: Any) -> AnnotatedClip:
 
 
 def record(rgb: np.ndarray) -> np.ndarray:
-    """Adds sensor noise to rendered frames and compresses them with H.264. On clean frames, methods win that fail on footage."""
+    """Adds sensor noise to rendered frames and compresses them with H.264.
+
+    On clean frames, methods win that fail on footage.
+    """
     noise = NOISE_GRAY_LEVELS * np.random.default_rng(0).standard_normal(rgb.shape, np.float32)
     return codecs.decode_rgb(codecs.encode_rgb((rgb + noise).round().clip(0, 255).astype(np.uint8), 8.0, CRF))
 
@@ -264,7 +267,8 @@ def _drawn(seed: int, texel_m: float, number: int) -> tuple[np.ndarray, np.ndarr
 
 
 def _noise(size: int, texel_m: float, rng: np.random.Generator) -> np.ndarray:
-    """Periodic color noise of unit deviation: wavelengths from 4 texels to 3 m, amplitudes falling as 1/frequency^1.2."""
+    """Periodic color noise of unit deviation: wavelengths from 4 texels to 3 m, amplitudes falling as
+    1/frequency^1.2."""
     frequency = np.hypot(np.fft.fftfreq(size)[:, None], np.fft.rfftfreq(size)[None])
     band = (frequency <= 0.25) & (frequency >= texel_m / 3.0)
     gain = np.where(band, np.maximum(frequency, 1e-9) ** -1.2, 0).astype(np.float32)

@@ -1,4 +1,5 @@
-"""A rendered shot with exact labels, stored as the engine would store it: small clips, each in its own world and unit."""
+"""A rendered shot with exact labels, stored as the engine would store it: small clips, each in its own world and
+unit."""
 
 from collections.abc import Iterable
 from dataclasses import replace

@@ -20,11 +20,13 @@ from jaxtyping import _import_hook
 ALWAYS = 2
 """So many first calls of a function in a test are checked, then those whose number is a power of two."""
 calls: Counter[str] = Counter()
-"""Cleared before each test and fixture, so that which calls are checked does not depend on the tests that ran before."""
+"""Cleared before each test and fixture, so that which calls are checked does not depend on the tests that ran
+before."""
 
 _check = jaxtyping.jaxtyped
 _beartype = beartype(conf=BeartypeConf(is_pep484_tower=True, is_random=False))
-"""An int is a float, as for pyright. Of a list, the first item is checked: a random one would fail a test only now and then."""
+"""An int is a float, as for pyright. Of a list, the first item is checked: a random one would fail a test only now and
+then."""
 
 
 def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:

@@ -42,7 +42,10 @@ def write(
     color: int | None = None,
     container_options: dict[str, str] | None = None,
 ) -> str:
-    """Encodes the images; `times_ms` makes the rate variable, `color` names the matrix (1: BT.709). Returns the path as a uri."""
+    """Encodes the images; `times_ms` makes the rate variable, `color` names the matrix (1: BT.709).
+
+    Returns the path as a uri.
+    """
     images = iter(images)
     first = next(images)
     options = dict(options or {})

@@ -98,8 +98,10 @@ class Base(ABC):
         }
         if in_channels not in inputs_by_outputs.get(transformer.config.out_channels, ()):
             raise InputError(
-                f"the transformer has {in_channels} input and {transformer.config.out_channels} output channels, expected "
-                f"{published} and {self.channels}: this variant is not supported. Use the original image-to-video model."
+                f"the transformer has {in_channels} input and {transformer.config.out_channels} output channels, "
+                "expected "
+                f"{published} and {self.channels}: this variant is not supported. "
+                "Use the original image-to-video model."
             )
 
     def negative_prompt(self) -> str:

@@ -97,7 +97,8 @@ class DecoderConfig(Config):
             raise InputError("the decoder's width must be divisible by num_heads, and its features by temporal_heads")
         if max(self.taps) >= self.depth:
             raise InputError(
-                f"`taps` includes block {max(self.taps)}, so the decoder's `depth` must be larger than that, not {self.depth}"
+                f"`taps` includes block {max(self.taps)}, "
+                f"so the decoder's `depth` must be larger than that, not {self.depth}"
             )
         return self
 

@@ -123,7 +123,8 @@ class Reading(Config):
         """Raises InputError if samples are to be kept on the training device, but loaded by worker processes."""
         if self.keep and self.workers:
             raise InputError(
-                f"keep=true with workers={self.workers} cannot work, because only the training process can keep samples "
+                f"keep=true with workers={self.workers} cannot work, "
+                "because only the training process can keep samples "
                 "on its device. In the section `reading`, set workers=0."
             )
         return self
@@ -164,7 +165,8 @@ class Parallel(Config):
             )
         if self.sequence_parallel > 1 and self.compile:
             raise InputError(
-                f"sequence_parallel={self.sequence_parallel} with compile=true is not supported: set parallel.compile=false"
+                f"sequence_parallel={self.sequence_parallel} with compile=true is not supported: "
+                "set parallel.compile=false"
             )
         return self
 

@@ -52,7 +52,8 @@ class CombinedSelection(Selection):
             )
             if mixture and name is None and not any(dataset in mixture for dataset in datasets):
                 raise InputError(
-                    f"{folder}: this folder would not be sampled, because the option mixture names neither it nor a dataset of it. "
+                    f"{folder}: this folder would not be sampled, "
+                    "because the option mixture names neither it nor a dataset of it. "
                     f"Add an entry such as `{Path(folder).name}: 0.5` to `mixture`."
                 )
 

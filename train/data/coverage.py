@@ -57,7 +57,8 @@ def measure(
     coverage = Coverage()
     if held_out := [split for split in stream.splits if split != "train"]:
         coverage.warnings["held_out_splits"] = (
-            f"The option `splits` includes {' and '.join(held_out)}, so the model is also trained on held-out clips, and "
+            f"The option `splits` includes {' and '.join(held_out)}, "
+            "so the model is also trained on held-out clips, and "
             "will score too well on them. To leave them out, start a run with `--set 'splits=[train]'`."
         )
 
@@ -132,7 +133,8 @@ def _add_condition(
             f"It needs {condition.requirement}. Run `worldreel clips` on the dataset folder to see what is missing."
         )
     coverage.warnings[f"condition_{name}"] = (
-        f"None of {number(len(samples), 'inspected sample')} gets the condition `{name}`, so this run will not train the "
+        f"None of {number(len(samples), 'inspected sample')} gets the condition `{name}`, "
+        "so this run will not train the "
         f"model to follow it. {remedy}"
     )
 
@@ -162,7 +164,8 @@ def _add_augmentation(coverage: Coverage, name: str, samples: list[SampledWindow
     coverage.rows[f"Augmentation {name}"] = _describe_share(applied, causes)
     if skipped > applied:
         coverage.warnings[f"augmentation_{name}"] = (
-            f"The augmentation `{name}` changes {applied:.0%} of the samples instead of {applied + skipped:.0%}. It skips a "
+            f"The augmentation `{name}` changes {applied:.0%} of the samples instead of {applied + skipped:.0%}. "
+            "It skips a "
             "sample if it could make the caption false, or if a label that it needs is missing. "
             "docs/training-targets.md explains which captions can be mirrored."
         )

@@ -329,7 +329,8 @@ class Stream:
         """Describes each dataset's share of the training samples and its number of clips, in one line."""
         total = sum(self._shares.values())
         return ", ".join(
-            f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} clip{'' if count == 1 else 's'} of {name}"
+            f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} "
+            f"clip{'' if count == 1 else 's'} of {name}"
             for name, count in _sum_by_dataset(self._counts).items()
         )
 
@@ -340,8 +341,10 @@ class Stream:
         fewest = min(size.frames for size in self._sizes.values())
         names = ", ".join(self._selection.row(number)["clip_id"] for number in self._too_short)
         return (
-            f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the shortest size "
-            f"has {fewest} frames and these clips have fewer (for example {names}). To use them, add a shorter size to `sizes`."
+            f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, "
+            "because the shortest size "
+            f"has {fewest} frames and these clips have fewer (for example {names}). "
+            "To use them, add a shorter size to `sizes`."
         )
 
     def describe_partial(self) -> str:
@@ -364,7 +367,8 @@ class Stream:
         """Returns the indices of the samples that one of `world` ranks processes in a training step."""
         if self.batch % world:
             raise InputError(
-                f"a global batch of {self.batch} does not divide among {world} ranks. Set `batch` to a multiple of {world}."
+                f"a global batch of {self.batch} does not divide among {world} ranks. "
+                f"Set `batch` to a multiple of {world}."
             )
         per_rank = self.batch // world
         return range(step * self.batch + rank * per_rank, step * self.batch + (rank + 1) * per_rank)

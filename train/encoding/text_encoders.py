@@ -92,7 +92,8 @@ class CachedText:
         path = _text_path(self.folder, caption)
         if not path.exists():
             raise InputError(
-                f"{self.folder} holds no embedding of {caption!r}: run `worldreel tools cache-text` with this run's options"
+                f"{self.folder} holds no embedding of {caption!r}: "
+                "run `worldreel tools cache-text` with this run's options"
             )
         return load_file(path)["embedding"]
 

@@ -49,7 +49,8 @@ TINY = TrainRecipe(
     checkpoints=Saving(every=25, keep=2),
     logging=Logging(every=1, validate_every=0, tensorboard=False),
 )
-"""A quick test on a CPU: 50 steps of tiny networks with random weights. It checks your data and setup, and learns nothing."""
+"""A quick test on a CPU: 50 steps of tiny networks with random weights. It checks your data and setup, and learns
+nothing."""
 
 _SMALL_MOTION = Decoding(
     cameras=CamerasTerm(weight=300.0, huber_delta=0.02),
@@ -74,7 +75,8 @@ DECODER = TINY.changed(
     checkpoints=Saving(every=200, keep=1),
     logging=Logging(every=10, validate_every=0, tensorboard=False),
 )
-"""Fits a tiny decoder to a few clips on a CPU, to show that their labels can be learned. The model cannot generate videos."""
+"""Fits a tiny decoder to a few clips on a CPU, to show that their labels can be learned. The model cannot generate
+videos."""
 
 _WITH_FLOW = Decoder(decoding=Decoding(flow=BranchFlowTerm()))
 _WHOLE_CAPTIONS = TextConfig(kind="bytes", length=160, dtype="float32")
@@ -95,7 +97,8 @@ SMALL = TrainRecipe(
     checkpoints=Saving(every=250, keep=1),
     logging=Logging(every=50, validate_every=0, tensorboard=False),
 )
-"""Trains small networks from random weights on a CPU. It is for comparing training options, and too small for useful videos."""
+"""Trains small networks from random weights on a CPU. It is for comparing training options, and too small for useful
+videos."""
 
 MEDIUM = TrainRecipe(
     batch=16,
@@ -168,7 +171,8 @@ SHIPPED = TrainRecipe(
     logging=Logging(every=25, validate_every=0, tensorboard=False),
     latent_cache="latents",
 )
-"""Trains the included demonstration model from random weights on synthetic rooms: first its VAE, then the paper's stages."""
+"""Trains the included demonstration model from random weights on synthetic rooms: first its VAE, then the paper's
+stages."""
 
 _READ_MOTION = Decoding(
     depth=SceneTerm(weight=2.0),
@@ -198,7 +202,8 @@ SHIPPED_MOTION = TrainRecipe(
     checkpoints=Saving(every=250, keep=2),
     logging=Logging(every=50, validate_every=0, tensorboard=False),
 )
-"""Adds a network for camera and object motion to the included model's decoder, and trains only that on synthetic clips."""
+"""Adds a network for camera and object motion to the included model's decoder, and trains only that on synthetic
+clips."""
 
 SHIPPED_CAMERA = TrainRecipe(
     batch=24,
@@ -258,7 +263,8 @@ ROOMS_DECODER = ROOMS.changed(
     phases=(Phase(stage=Decoder(), steps=1300, learning_rate=1e-3, cooldown=0.6),),
     parallel=Parallel(micro_batch=4, activation_checkpointing="none"),
 )
-"""Trains the decoder for the recipe `rooms`. It does not need the transformer, so both recipes can run at the same time."""
+"""Trains the decoder for the recipe `rooms`. It does not need the transformer, so both recipes can run at the same
+time."""
 
 ROOMS_RENDERER = ROOMS.changed(
     batch=16,
@@ -281,4 +287,5 @@ ROOMS_ARMS = ROOMS.changed(
     adam=Adam(warmup_steps=30),
     parallel=Parallel(micro_batch=8, precision="bfloat16", activation_checkpointing="none"),
 )
-"""Trains every stage briefly on synthetic rooms, for `evaluate ablate`. Set `model.base` to a model without geometry."""
+"""Trains every stage briefly on synthetic rooms, for `evaluate ablate`. Set `model.base` to a model without
+geometry."""

@@ -72,7 +72,8 @@ def generate_long(
     models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
         raise InputError(
-            f"windows of {frames} frames overlap by {overlap}, but --overlap must be 1, 5, 9, ... and less than {frames}."
+            f"windows of {frames} frames overlap by {overlap}, but --overlap must be 1, 5, 9, ... "
+            f"and less than {frames}."
         )
 
     first_frame = sample.image(image, height, width).to(models.device)

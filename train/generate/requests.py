@@ -67,7 +67,8 @@ def read(conditions: Conditions, name: str, text: str, frames: int, height: int,
     """
     if name not in conditions.active:
         raise InputError(
-            f"{files.printable(text)}: the model was trained without the condition `{name}`, so it cannot use this input. "
+            f"{files.printable(text)}: the model was trained without the condition `{name}`, "
+            "so it cannot use this input. "
             f"Leave it out, or fine-tune the model with `--set 'model.conditions.{name}={{}}'`."
         )
     return conditions.active[name].read(text, frames, height, width)

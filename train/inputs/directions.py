@@ -31,7 +31,8 @@ _REGION = _one_of("upper lower top bottom front rear")
 _PREPOSITION = _one_of("to towards? on from at")
 _ADVERB = _one_of("slowly quickly slightly gently smoothly steadily sharply gradually")
 _SIDED_NOUN = _one_of(
-    "side edge corner half third foreground background lane wall hand arm leg foot knee shoulder elbow wrist eye ear cheek paw"
+    "side edge corner half third foreground background lane wall hand arm leg "
+    "foot knee shoulder elbow wrist eye ear cheek paw"
 )
 _MOTION_VERB = _one_of(
     "(?:pan|turn|orbit|roll|drift|walk|run|swim|shift|veer|lean|tilt|swing)(?:s|[nm]?ing|n?ed) "
@@ -59,12 +60,14 @@ _OTHER_MEANING = re.compile(
     r"|\b(?:who|that|which|only)\b[^.,;]*(?:ing|ed) left\b"  # "the man who was driving left"
     r"|\b(?:clock|engine|machine|everything|nothing|finally) \w+ right\b"
     r"|(?:\bnot|n't|\bnever) \w+ right\b|\bright\b.*\bwrong\b|\bwrong\b.*\bright\b"
-    r"|right[ -](?:side[ -](?:up|out|facing|of history|of the (?:law|argument|debate))|hand (?:wo)?man)\b|\boff on the right foot"
+    r"|right[ -](?:side[ -](?:up|out|facing|of history|of the (?:law|argument|debate))|hand "
+    r"(?:wo)?man)\b|\boff on the right foot"
 )
 """Phrases that look like directions, but are none."""
 _DEPENDS_ON_SIDES = re.compile(
     _one_of(
-        r"left(?!over)\w* right\w* \w*clock[\s-]?wise c?cw l\W*(?:to\W*)?r r\W*(?:to\W*)?l [lr]hs starboard port\W?side to\sport "
+        r"left(?!over)\w* right\w* \w*clock[\s-]?wise c?cw l\W*(?:to\W*)?r "
+        r"r\W*(?:to\W*)?l [lr]hs starboard port\W?side to\sport "
         r"(?!cleft)\w+left (?!(?:b|f|up|al|out|down|copy|\w*w)right)\w+right "  # "topleft", "PanRight"
         r"(?:north|south)?(?:east|west)(?:wards?|bound|erly)? o'clock southpaw (?:driver|passenger)(?:'s)?\Wside"
     )
@@ -80,7 +83,8 @@ _ENGLISH = re.compile(
 )
 _FOREIGN_SIDE = re.compile(
     _one_of(
-        r"link(?:s|e[mnrs])\w* linke recht\w* gauche droite? izquierd\w+ derech\w+ esquer\w+ direit\w+ sinistr\w+ destr[aoei] "
+        r"link(?:s|e[mnrs])\w* linke recht\w* gauche droite? izquierd\w+ derech\w+ "
+        r"esquer\w+ direit\w+ sinistr\w+ destr[aoei] "
         r"\w*uhrzeiger\w* \w*orario \w*horaire venstre bal(?:ra)? jobb\w* lew[aoe]j? praw[aoe]j? kaliwa "
         r"(?:ke|di)?(?:kiri|kanan)"
     )

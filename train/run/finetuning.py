@@ -65,7 +65,10 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
 
 
 def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
-    """Rounds the batch up and the micro-batch down, so that all ranks get equal work. Options that the user set stay."""
+    """Rounds the batch up and the micro-batch down, so that all ranks get equal work.
+
+    Options that the user set stay.
+    """
     num_shares = max(1, num_ranks // recipe.parallel.sequence_parallel)
     is_micro_batch_set = "parallel.micro_batch" in precedence.chosen(recipe)
     multiple = num_shares * (recipe.largest_micro_batch if is_micro_batch_set else 1)

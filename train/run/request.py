@@ -148,7 +148,8 @@ class Request:
         """Explains to the user that `--back-to` is ignored, because the same command has rewound the run before."""
         return (
             f"The same command has gone back to step {self.back_to} before, so `--back-to` is ignored this time. "
-            f"To go back again, change the command, for example by adding `{terminal.command(*self._no_op_argument())}`."
+            "To go back again, change the command, "
+            f"for example by adding `{terminal.command(*self._no_op_argument())}`."
         )
 
     def is_done(self) -> bool:
@@ -225,7 +226,10 @@ class Request:
             if self._changes_data(record.of_checkpoint(self.run / "checkpoints" / f"{step:08d}")):
                 options.append("allow_other_selection=true")
         words = *self._rewind_arguments(step, options), *(word for option in options for word in ("--set", option))
-        return f"To go back to step {step} with a tenth of the learning rate, run `{self._format_command(str(self.run), *words)}`."
+        return (
+            f"To go back to step {step} with a tenth of the learning rate, "
+            f"run `{self._format_command(str(self.run), *words)}`."
+        )
 
     def _find_checkpoint(self, goes_back: bool, world: World | None) -> AnyPath | None:
         """Returns the checkpoint to resume from: that of `--back-to`, or the newest intact one. None means step 0."""
@@ -375,7 +379,8 @@ class Request:
             difference = f"on another selection of clips than the one that is now in {', '.join(self.outs)}"
         advice = self._advise_new_run(history) if fixed_options else self._advise_in_place(history, option)
         raise InputError(
-            f"{self.run}: this run was trained {difference}. The change cannot be applied, because {conflicts[option]}. {advice}"
+            f"{self.run}: this run was trained {difference}. "
+            f"The change cannot be applied, because {conflicts[option]}. {advice}"
         )
 
     def _advise_in_place(self, history: TrainingHistory, option: str) -> str:
@@ -450,7 +455,10 @@ class Request:
             f"model.base={model}",
             *self._to_set_arguments(history),
         )
-        return f"You can start a new run from its model with {export_advice}`{self._format_command(_find_unused_path(str(self.run)), *options)}`."
+        return (
+            "You can start a new run from its model with "
+            f"{export_advice}`{self._format_command(_find_unused_path(str(self.run)), *options)}`."
+        )
 
     def _to_set_arguments(self, history: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
         """Returns the `--set` arguments that turn a saved recipe into the requested one, apart from its phases.

@@ -42,7 +42,8 @@ _ALLOWED_GLOBALS = {
     (_METADATA, "_MEM_FORMAT_ENCODING"),
     ("torch.serialization", "_get_layout"),
 }
-"""The only globals that the pickled metadata of an old checkpoint may name. None of them can run code or touch a file."""
+"""The only globals that the pickled metadata of an old checkpoint may name. None of them can run code or touch a
+file."""
 
 
 def rename_checkpoint_tensor(stored: str) -> str:

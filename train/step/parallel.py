@@ -232,12 +232,14 @@ def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int)
         share, remainder = divmod(phase.batch, shares)
         if remainder:
             raise InputError(
-                f"batch is {phase.batch}, which does not divide among {shares} ranks. Every GPU needs equally many samples, "
+                f"batch is {phase.batch}, which does not divide among {shares} ranks. "
+                "Every GPU needs equally many samples, "
                 f"so set batch={(share + 1) * shares}."
             )
         if share % phase.micro_batch:
             raise InputError(
-                f"Each GPU's share of the batch is {share}, not a multiple of parallel.micro_batch={phase.micro_batch}: "
+                f"Each GPU's share of the batch is {share}, "
+                f"not a multiple of parallel.micro_batch={phase.micro_batch}: "
                 f"set parallel.micro_batch={math.gcd(share, phase.micro_batch)}"
             )
 
@@ -316,7 +318,8 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
     """
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
         raise InputError(
-            f"parallel.precision=float8 needs an H100 or newer GPU, but the device is {device}. Set parallel.precision=bfloat16."
+            f"parallel.precision=float8 needs an H100 or newer GPU, but the device is {device}. "
+            "Set parallel.precision=bfloat16."
         )
     try:
         from torchao import float8  # pyright: ignore[reportMissingImports]

@@ -51,7 +51,8 @@ class Sintel(Choice):
             if lacking := [name for name in names if not reading.frame_files(files.join(split, self.rendering, name))]:
                 problem = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
                 log.warning(
-                    f"{split}: {problem}, so the other render pass is read instead. The option source.rendering chooses the "
+                    f"{split}: {problem}, so the other render pass is read instead. "
+                    "The option source.rendering chooses the "
                     "pass."
                 )
             yield from (files.join(split, name) for name in names)

@@ -28,7 +28,8 @@ class TartanAirV2(Choice):
         where="https://tartanair.org",
         size="flights through many environments at 640 x 640",
         layout="ENV/Data_{easy,hard}/P000/: image_lcam_front/000000_lcam_front.png, "
-        "depth_lcam_front/000000_lcam_front_depth.png, pose_lcam_front.txt, flow_lcam_front/000000_000001_flow.{png,npz}",
+        "depth_lcam_front/000000_lcam_front_depth.png, pose_lcam_front.txt, "
+        "flow_lcam_front/000000_000001_flow.{png,npz}",
         brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None

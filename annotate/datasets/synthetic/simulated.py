@@ -60,7 +60,9 @@ class Mujoco(Choice):
         where="pip install mujoco; without EGL, also apt install libosmesa6",
         size="unlimited: mujoco:100 generates scenes 0 to 99, mujoco:100-199 the next hundred",
         layout="mujoco:COUNT or mujoco:FIRST-LAST",
-        brings="metric depth, cameras, flow, exact scene flow (rigid, articulated and deformable), instances, motion masks",
+        brings=(
+            "metric depth, cameras, flow, exact scene flow (rigid, articulated and deformable), instances, motion masks"
+        ),
     )
     height: Annotated[int, Option(ge=32)] = 240
     """Height of the rendered frames in pixels."""
@@ -436,12 +438,14 @@ def _sample_room_mjcf(
 
     size = 5.5
     walls = "".join(
-        f'<geom type="plane" size="{size} {size} .1" pos="{-x * size} {-y * size} 0" zaxis="{x} {y} 0" material="{names[i]}"/>'
+        f'<geom type="plane" size="{size} {size} .1" pos="{-x * size} {-y * size} '
+        f'0" zaxis="{x} {y} 0" material="{names[i]}"/>'
         for i, (x, y) in enumerate([(1, 0), (-1, 0), (0, 1), (0, -1)])
     )
     brightness = (0.9, 0.15, 0.15) if config.patterned else (0.5, 0.5, 0.5)
     lights = "".join(
-        f'<light pos="{x:.2f} {y:.2f} 4.5" dir="0 0 -1" diffuse="{b} {b} {b}" cutoff="80" castshadow="{str(i == 0).lower()}"/>'
+        f'<light pos="{x:.2f} {y:.2f} 4.5" dir="0 0 -1" diffuse="{b} {b} {b}" '
+        f'cutoff="80" castshadow="{str(i == 0).lower()}"/>'
         for i, (b, (x, y)) in enumerate(zip(brightness, rng.uniform(-2.5, 2.5, (3, 2))))
     )
 
@@ -456,7 +460,8 @@ def _sample_room_mjcf(
     return (
         f'<mujoco><option solver="CG" tolerance="1e-6"/>'
         f'<visual><quality offsamples="0" shadowsize="2048"/><global {buffer_size}/><map znear=".01" zfar="50"/>'
-        f'<headlight ambient=".35 .35 .35" diffuse=".2 .2 .2"/></visual><statistic extent="1"/><asset>{assets}</asset><worldbody>'
+        '<headlight ambient=".35 .35 .35" diffuse=".2 .2 .2"/></visual><statistic '
+        f'extent="1"/><asset>{assets}</asset><worldbody>'
         f'<geom type="plane" size="{size} {size} .1" material="{names[4]}"/>{walls}{lights}{bodies}'
         f'<body mocap="true"><camera name="eye" fovy="{fovy:.10f}"/></body></worldbody></mujoco>'
     ), textures
@@ -530,7 +535,8 @@ def _sample_falling_body(rng: np.random.Generator, names: list[str]) -> str:
     euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
     return (
         f'<body pos="{x:.3f} {y:.3f} {z:.3f}" euler="{euler}"><freejoint/>'
-        f'<geom {_shape(rng, 0.14, 0.36)} material="{rng.choice(names)}" solref="-2000 -12" friction=".6 .02 .002"/></body>'
+        f'<geom {_shape(rng, 0.14, 0.36)} material="{rng.choice(names)}" '
+        'solref="-2000 -12" friction=".6 .02 .002"/></body>'
     )
 
 
@@ -548,7 +554,8 @@ def _sample_pendulum(rng: np.random.Generator, names: list[str]) -> str:
         axis = "1 0 0" if rng.random() < 0.5 else "0 1 0"
         text += (
             f'<body pos="{position}"><joint type="hinge" axis="{axis}" damping=".02"/>'
-            f'<geom type="capsule" fromto="0 0 0 0 0 {-length:.3f}" size="{radius:.3f}" material="{rng.choice(names)}"/>'
+            f'<geom type="capsule" fromto="0 0 0 0 0 {-length:.3f}" '
+            f'size="{radius:.3f}" material="{rng.choice(names)}"/>'
         )
         closing_tags = closing_tags + "</body>"
         previous_length = length
@@ -564,8 +571,10 @@ def _sample_cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) ->
     tilt = (rng.uniform(15, 80), 0.0) if hangs else tuple(rng.uniform(-25, 25, 2))
     pins = f'<pin gridrange="0 0 0 {count - 1}"/>' if hangs else ""
     return (
-        f'<flexcomp name="cloth" type="grid" dim="2" count="{count} {count} 1" spacing="{spacing:.3f} {spacing:.3f} .1" '
-        f'pos="{x:.3f} {y:.3f} {z:.3f}" euler="{tilt[1]:.1f} {tilt[0]:.1f} {rng.uniform(0, 360):.1f}" radius=".012" mass=".4" '
+        f'<flexcomp name="cloth" type="grid" dim="2" count="{count} {count} '
+        f'1" spacing="{spacing:.3f} {spacing:.3f} .1" '
+        f'pos="{x:.3f} {y:.3f} {z:.3f}" euler="{tilt[1]:.1f} {tilt[0]:.1f} '
+        f'{rng.uniform(0, 360):.1f}" radius=".012" mass=".4" '
         f'material="{rng.choice(names)}">{pins}'
         '<contact selfcollide="none" solref=".01 1"/><edge equality="true" damping=".005"/></flexcomp>'
     )
@@ -579,7 +588,9 @@ def _sample_soft_body(rng: np.random.Generator, names: list[str], number: int) -
     kind = rng.choice(["grid", "ellipsoid"])
     return (
         f'<flexcomp name="jelly{number}" type="{kind}" dim="3" dof="trilinear" count="5 5 5" '
-        f'spacing="{side:.3f} {side:.3f} {side * rng.uniform(0.8, 1.3):.3f}" pos="{x:.3f} {y:.3f} {rng.uniform(0.9, 2.0):.3f}" '
+        f'spacing="{side:.3f} {side:.3f} {side * rng.uniform(0.8, 1.3):.3f}" '
+        f'pos="{x:.3f} {y:.3f} {rng.uniform(0.9, 2.0):.3f}" '
         f'euler="{euler}" radius=".005" mass="1.5" material="{rng.choice(names)}">'
-        f'<elasticity young="{rng.uniform(1.5e3, 5e3):.0f}" poisson=".3" damping=".02"/><contact selfcollide="none"/></flexcomp>'
+        f'<elasticity young="{rng.uniform(1.5e3, 5e3):.0f}" poisson=".3" '
+        'damping=".02"/><contact selfcollide="none"/></flexcomp>'
     )

@@ -1,4 +1,7 @@
-"""Aligns two sequences of small frames in time by what moves in them. A still scene proves nothing: all its takes show it."""
+"""Aligns two sequences of small frames in time by what moves in them.
+
+A still scene proves nothing: all its takes show it.
+"""
 
 from typing import NamedTuple
 
@@ -18,7 +21,8 @@ class Alignment(NamedTuple):
     matched: np.ndarray
     """`own` and `matched` are the indices of corresponding frames."""
     mismatch: float
-    """How much the changes of both over time differ: 0 if they are the same, 1 if they are unrelated or there are none."""
+    """How much the changes of both over time differ: 0 if they are the same, 1 if they are unrelated or there are
+    none."""
 
 
 def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray, "K T"]:

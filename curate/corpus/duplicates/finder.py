@@ -21,8 +21,8 @@ _ENLARGED_DETAIL = 0.98
 """A duplicate was enlarged if its source is larger, but it has less than this share of the detail. Real duplicates of
 twice the size have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
 _ENLARGED_EDGE_LOSS = 0.2
-"""Enlarging and encoding leave strong edges as they are, and sharpening does not. So if the larger source loses more than this
-share as much in edges as in detail, the smaller one was sharpened."""
+"""Enlarging and encoding leave strong edges as they are, and sharpening does not. So if the larger source loses more
+than this share as much in edges as in detail, the smaller one was sharpened."""
 _BLURRED_DETAIL = 0.55
 """Sharpening does not explain a smaller share of the detail than this."""
 

@@ -1,7 +1,8 @@
 """Clips that look alike: near neighbors among 64-bit perceptual hashes, without comparing all pairs.
 
-Split the 64 bits into d + 3 blocks. Two hashes that differ in at most d bits agree in at least 3 blocks. So for every choice of 3
-blocks, hashes are sorted by those blocks, and only hashes with equal ones are compared (Manku, Jain and Das Sarma, 2007).
+Split the 64 bits into d + 3 blocks. Two hashes that differ in at most d bits agree in at least 3 blocks. So for every
+choice of 3 blocks, hashes are sorted by those blocks, and only hashes with equal ones are compared (Manku, Jain and Das
+Sarma, 2007).
 """
 
 from itertools import combinations, pairwise

@@ -1,7 +1,7 @@
 """Proposes the pairs of clips whose frames are worth comparing: a few for each clip, however many look alike.
 
-If two clips overlap, the first or the last frame of one lies within the other. So a k-d tree holds only a few frames of each clip,
-its probes, and all frames look for the nearest ones.
+If two clips overlap, the first or the last frame of one lies within the other. So a k-d tree holds only a few frames of
+each clip, its probes, and all frames look for the nearest ones.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,8 @@
 """Tells from their frames whether two clips show the same recording.
 
-Hashes and embeddings cannot: takes from one fixed camera differ in a hundredth of the frame. So small frames are aligned in time,
-space and color, and no region of any frame may then differ by more than encoding and another sampling in time explain.
+Hashes and embeddings cannot: takes from one fixed camera differ in a hundredth of the frame. So small frames are
+aligned in time, space and color, and no region of any frame may then differ by more than encoding and another sampling
+in time explain.
 """
 
 from dataclasses import dataclass
@@ -20,14 +21,15 @@ _MOTION_SIZE = (12, 8)
 """Width and height at which motion is compared. It is coarse, because a duplicate may be sampled at other moments."""
 _MAX_MISMATCH = 0.2
 _UNSTEADY_SHARE = 0.02
-"""The share of the moving pixels that may differ where the motion as a whole is the same: between two frames, fine texture and
-limbs can go there and back."""
+"""The share of the moving pixels that may differ where the motion as a whole is the same: between two frames, fine
+texture and limbs can go there and back."""
 _STEADIED_FRAMES = 8
 """The number of frames that are also compared without the camera's motion."""
 _CAMERA_WINDOW_PX = 25
 """Flow that is averaged over a window of this side follows the camera, but no small object."""
 _OTHER_MOMENTS = 0.1
-"""Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to frame."""
+"""Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to
+frame."""
 _MIN_DETAIL_CORRELATION = 0.7
 """The lowest correlation between the moving details of two clips that show the same recording. Real duplicates with
 a logo or subtitles exceed 0.8. Different takes reach it only if a machine repeats its motion."""
@@ -140,7 +142,10 @@ def have_same_motion(clip: Footage, other: Footage) -> bool:
 
 
 def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
-    """Band-passed luma without its mean over time. Changes of light are too smooth to remain, and a still scene cancels."""
+    """Band-passed luma without its mean over time.
+
+    Changes of light are too smooth to remain, and a still scene cancels.
+    """
     blurred = (cv2.GaussianBlur(luma, (0, 0), _BLUR_SIGMA) for luma in frames[..., 0])
     details = np.stack([luma - cv2.blur(luma, (7, 7)) for luma in blurred])
     return details - details.mean(0)
@@ -247,7 +252,8 @@ def _stabilized_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[
 
 
 def _estimate_compression_noise(differences: Float32[np.ndarray, "..."]) -> float:
-    """The difference that encoding explains: more if most of these differences are large, as after a strong compression."""
+    """The difference that encoding explains: more if most of these differences are large, as after a strong
+    compression."""
     return NOISE_LEVELS + 2 * min(float(np.median(differences)), NOISE_LEVELS / 2)
 
 
@@ -273,7 +279,8 @@ def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask
 
 
 def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
-    """Whether a third of a clip's motion is in the overlap: different takes often begin or end with the same still scene."""
+    """Whether a third of a clip's motion is in the overlap: different takes often begin or end with the same still
+    scene."""
     moves = _local_difference(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE_LEVELS
     return bool(3 * moves[overlap[0] : overlap[-1]].sum() >= moves.sum())
 

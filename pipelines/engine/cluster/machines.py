@@ -7,7 +7,8 @@ from .. import ray_pool
 
 _PATIENCE_S = 120.0
 _SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
-"""The environment that shows a machine's GPUs to a task that reserves none. Older versions of Ray hide them otherwise."""
+"""The environment that shows a machine's GPUs to a task that reserves none. Older versions of Ray hide them
+otherwise."""
 
 
 class Answer(NamedTuple):

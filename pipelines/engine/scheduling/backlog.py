@@ -8,7 +8,8 @@ from itertools import islice
 from ..tasks import PendingTask, Task, TaskKind
 
 _NUM_CANDIDATES = 4
-"""The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no others."""
+"""The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no
+others."""
 _MAX_CLIPS = 50_000
 """No video is cut while this many clips wait. It bounds the scheduler's memory."""
 
@@ -30,7 +31,8 @@ class Backlog:
         """The waiting clips of short and of long videos, by the URI of their video."""
         self._counts = Counter[TaskKind]()
         self._cut_lead_s = 0.0
-        """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is labeled."""
+        """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is
+        labeled."""
 
     def add(self, pending: PendingTask) -> None:
         """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""

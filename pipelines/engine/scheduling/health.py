@@ -1,11 +1,11 @@
 """Tells the fault of a device from the fault of a task. A device is a GPU, or a machine if the task uses no GPU.
 
-A task that fails is tried elsewhere, and uses up no attempt there. If it succeeds, each device that failed it gets a strike,
-and a device with several strikes in a row is faulty. If it has failed in two places, its next attempt is decisive, and goes to a
-worker that is known to be sound. With only one device, every attempt is decisive.
+A task that fails is tried elsewhere, and uses up no attempt there. If it succeeds, each device that failed it gets a
+strike, and a device with several strikes in a row is faulty. If it has failed in two places, its next attempt is
+decisive, and goes to a worker that is known to be sound. With only one device, every attempt is decisive.
 
-The places are the machines, because all GPUs of one may fail together. Once all machines have failed a task, they are the GPUs.
-A machine may cut videos well and fail at labeling, so each kind of task has its own `Health`.
+The places are the machines, because all GPUs of one may fail together. Once all machines have failed a task, they are
+the GPUs. A machine may cut videos well and fail at labeling, so each kind of task has its own `Health`.
 """
 
 import time

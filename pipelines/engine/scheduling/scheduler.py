@@ -1,4 +1,5 @@
-"""The scheduler: gives tasks to workers, commits shards, and tries again what failed, as `tasks.RULES` says. Nothing else does.
+"""The scheduler: gives tasks to workers, commits shards, and tries again what failed, as `tasks.RULES` says. Nothing
+else does.
 
     while a batch is open:
         open batches while few tasks wait
@@ -55,7 +56,8 @@ _OPEN_VIDEOS_PER_WORKER = 4
 _RECENT_TASKS = 50
 """The number of recent tasks to which `fleet.max_failure_share` applies."""
 _MAX_REFUSED_VIDEOS = 1000
-"""`annotate` stops after this many refusals in a row. It is large, because a folder may hold many files that are not videos."""
+"""`annotate` stops after this many refusals in a row. It is large, because a folder may hold many files that are not
+videos."""
 _ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "labeling", "pack": "packing"}
 
 
@@ -395,7 +397,8 @@ class Scheduler:
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
             raise InputError(
-                f"stopped because {self._refused_videos} videos in a row could not be read. Run `worldreel status` on the "
+                f"stopped because {self._refused_videos} videos in a row could not be read. "
+                "Run `worldreel status` on the "
                 "dataset folder to see why."
             )
 
@@ -436,7 +439,10 @@ class Scheduler:
         )
 
     def _check_patience(self, message: str) -> None:
-        """Reports that storage is unavailable. Raises StorageError if nothing has succeeded for `storage_patience_s`."""
+        """Reports that storage is unavailable.
+
+        Raises StorageError if nothing has succeeded for `storage_patience_s`.
+        """
         now = time.monotonic()
         self._storage_down_since = self._storage_down_since or now
         self._report_storage_trouble(message)

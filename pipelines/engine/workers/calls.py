@@ -1,7 +1,7 @@
 """Calls from a worker to its network process, and the time that they take.
 
-Request and answer lie in the worker's mailbox, a file in memory that both processes have open. Only a `Call` passes through the
-two guards, which let one worker in at a time and so know whose clip the network process works on.
+Request and answer lie in the worker's mailbox, a file in memory that both processes have open. Only a `Call` passes
+through the two guards, which let one worker in at a time and so know whose clip the network process works on.
 """
 
 import os
@@ -18,7 +18,8 @@ from ....shared.process.clock import Clock
 from ..tasks import Call, Done
 
 KEPT_BYTES = 16 << 20
-"""The memory that a mailbox keeps between calls. Writing to fresh pages takes the network process three times as long."""
+"""The memory that a mailbox keeps between calls. Writing to fresh pages takes the network process three times as
+long."""
 
 
 class Caller:

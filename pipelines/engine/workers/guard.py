@@ -1,9 +1,11 @@
 """The guard supervises one worker process and reports why it failed. `tasks.RULES` decides what a failure costs.
 
-It gives the process one task at a time, so that a death has one cause, and limits its time and memory. A guard is the parent of its
-process, because only a parent learns which signal ended a process, and can kill it while it holds the interpreter lock.
+It gives the process one task at a time, so that a death has one cause, and limits its time and memory. A guard is the
+parent of its process, because only a parent learns which signal ended a process, and can kill it while it holds the
+interpreter lock.
 
-A network process has a guard too, which gives it one call at a time. Its failure in a call is a failure of the caller's task.
+A network process has a guard too, which gives it one call at a time. Its failure in a call is a failure of the caller's
+task.
 """
 
 import contextlib
@@ -41,8 +43,8 @@ _STORAGE_TIMEOUT_S = 900.0
 _EXTERNAL_SIGNALS = {signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
 """A process that ends by one of these was killed from outside: programs do not raise them by their own fault."""
 _BLAMED_MEMORY_SHARE = 0.5
-"""A process that the kernel kills is blamed only if it held this share of the machine's memory. The kernel picks the largest
-process, which may be one of many that fill the memory together."""
+"""A process that the kernel kills is blamed only if it held this share of the machine's memory. The kernel picks the
+largest process, which may be one of many that fill the memory together."""
 _CLOSING = Failure(kind="killed", message="the command ends")
 
 
@@ -55,7 +57,8 @@ class _Attempt:
     option: str
     """The option of `fleet` that sets the timeout."""
     worked_s: float = 0.0
-    """Seconds of work since the last progress. Waiting for storage or for a turn in the network process does not count."""
+    """Seconds of work since the last progress. Waiting for storage or for a turn in the network process does not
+    count."""
     num_calls: int = 0
     began: float = dataclasses.field(default_factory=time.monotonic)
 

@@ -1,4 +1,5 @@
-"""Chooses the number of workers, and which of them share a network process, from the machines' cores, memory and GPUs."""
+"""Chooses the number of workers, and which of them share a network process, from the machines' cores, memory and
+GPUs."""
 
 import math
 from dataclasses import replace
@@ -8,15 +9,16 @@ from ..config import Fleet
 from ..tasks import Worker
 
 Machine = dict[str, float]
-"""The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes. Without Ray there is also `processes`:
-how many the limit of open files allows."""
+"""The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes. Without Ray there is also
+`processes`: how many the limit of open files allows."""
 
 _UNSHARED_WORKERS_PER_GPU = 2
 """The workers on a GPU if each loads its own networks: one uses the GPU while the other does its CPU work."""
 _WAITING_WORKERS = 2
 """A group has this many workers more than cores, because a worker that waits for the network process uses no core."""
 _MAX_CORES_PER_GROUP = 16
-"""A network process answers one call at a time. The workers of this many cores keep it busy, and more would only wait."""
+"""A network process answers one call at a time. The workers of this many cores keep it busy, and more would only
+wait."""
 _MAX_ASSISTANTS_PER_GPU = 4
 """The most processes for each GPU that cut and pack, which takes a small part of a clip's CPU time."""
 _MEAN_MEMORY = 0.5
@@ -149,7 +151,8 @@ def _check_fit(
     available = ", ".join(f"{machine.get('CPU', 0):g} CPUs and {machine.get('GPU', 0):g} GPUs" for machine in machines)
     if num_fitting == 0:
         raise InputError(
-            f"{needed}, but only these are available: {available}; choose a smaller recipe, lower fleet.cpus, or give the "
+            f"{needed}, but only these are available: {available}; "
+            "choose a smaller recipe, lower fleet.cpus, or give the "
             "--address of a cluster"
         )
     if fleet.workers and fleet.workers > num_fitting:

@@ -1,4 +1,7 @@
-"""The worker process: runs tasks for its guard until the pipe closes. An exception becomes an answer and does not end it."""
+"""The worker process: runs tasks for its guard until the pipe closes.
+
+An exception becomes an answer and does not end it.
+"""
 
 import contextlib
 import gc
@@ -42,7 +45,8 @@ def main(pipe: connection.Connection) -> None:
                     outcome = failures.explain(error, is_fatal=True)
             pipe.send(outcome)
             if isinstance(message, Task):
-                gc.collect()  # it counts objects, not bytes, and would let reference cycles hold the arrays of many clips
+                # it counts objects, not bytes, and would let reference cycles hold the arrays of many clips
+                gc.collect()
 
 
 def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, Outcome]:

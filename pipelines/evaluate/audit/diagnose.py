@@ -61,7 +61,8 @@ MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25
 """The median flow over four frames that contradicts a caption, and the share of the frame in which it must be
 reliable."""
 CAMERA_PHRASE = re.compile(
-    r"\bcamera (?:\w+ly )?(?:pan|turn|move|track|truck|slide|glide|tilt)(?:s|es|ing)? (?:\w+ly )?(?:to the |towards the )?"
+    r"\bcamera (?:\w+ly )?(?:pan|turn|move|track|truck|slide|glide|tilt)(?:s|es|ing)? "
+    r"(?:\w+ly )?(?:to the |towards the )?"
     r"(left|right|up|down)\b",
     re.I,
 )
@@ -152,7 +153,10 @@ def find_object_behind_scene(clip: AnnotatedClip) -> Finding | None:
         return None
     return Finding(
         cause="depth order: a moving object lies behind the background that it hides",
-        evidence=f"up to {shares[frames].max():.0%} of it, in {len(frames)} of {len(shares)} frames, first in frame {frames[0]}",
+        evidence=(
+            f"up to {shares[frames].max():.0%} of it, in {len(frames)} of {len(shares)} frames, "
+            f"first in frame {frames[0]}"
+        ),
         repair=occlusion.remove_contradictions,
     )
 

@@ -140,7 +140,8 @@ def _check_definition(sweep_folder: Path, dataset_folder: str, recipe: SweepReci
     for name, description in descriptions.items():
         if saved.get(name) != definition.get(name):
             raise InputError(
-                f"{sweep_folder}: holds a sweep with {description}. Use the same data and its sweep.yaml, or a new folder."
+                f"{sweep_folder}: holds a sweep with {description}. "
+                "Use the same data and its sweep.yaml, or a new folder."
             )
     return definition
 

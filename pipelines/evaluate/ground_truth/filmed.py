@@ -50,7 +50,8 @@ def match_rows(
 
     if seen_names.isdisjoint(sequences):
         raise InputError(
-            f"{dataset_folder}: has no clip of the ground-truth sequences, expected videos named like {next(iter(sequences))}"
+            f"{dataset_folder}: has no clip of the ground-truth sequences, "
+            f"expected videos named like {next(iter(sequences))}"
         )
 
     omitted += [f"Not annotated: {name}" for name in sequences if name not in seen_names]

@@ -130,6 +130,7 @@ def _read_video(uri: str, clip_id: str) -> AnnotatedClip:
     if len(frames) < 2 or len(sizes) > 1:
         contents = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}"
         raise InputError(
-            f"{uri}: holds {contents}, expected at least 2 frames, all of the same size; convert the video, or remove it"
+            f"{uri}: holds {contents}, expected at least 2 frames, all of the same size; "
+            "convert the video, or remove it"
         )
     return AnnotatedClip(id=clip_id, rgb=np.stack(frames), fps=facts.fps, source=uri, frames=np.arange(len(frames)))

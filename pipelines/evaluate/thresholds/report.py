@@ -104,12 +104,15 @@ def format_report(
     thresholds = _rate_thresholds(judged, reference, recipe, criteria)
     sections += [
         "## Each check",
-        "Each cell counts the clips that a check rejects, among the right clips (`keep`) or those with one kind of error.",
+        "Each cell counts the clips that a check rejects, "
+        "among the right clips (`keep`) or those with one kind of error.",
         tables.markdown(("check", *marks), _count_rejected(judged, reference.marks, marks, recipe)),
         "## Each threshold",
-        "Each row counts the clips that a threshold rejects, the wrong ones among them, and the right ones that only it rejects. "
+        "Each row counts the clips that a threshold rejects, the wrong ones among them, "
+        "and the right ones that only it rejects. "
         "Further "
-        "columns are Spearman's rank correlations with each error, positive where a worse score goes with a larger error.",
+        "columns are Spearman's rank correlations with each error, "
+        "positive where a worse score goes with a larger error.",
         tables.markdown((*_THRESHOLDS, *(criterion.metric for criterion in criteria)), thresholds),
         "## The thresholds that would agree best",
         _propose_thresholds(judged, ~right, kept == right, recipe, reference.name),

@@ -1,4 +1,7 @@
-"""A COLMAP model as text, with images and masks. COLMAP has our pixel convention: the first pixel's center is (0.5, 0.5)."""
+"""A COLMAP model as text, with images and masks.
+
+COLMAP has our pixel convention: the first pixel's center is (0.5, 0.5).
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -89,7 +92,8 @@ def _write_clips(
 
             quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
             images.write(
-                f"{image_id} {writers.format_numbers((*quaternion, *cam_from_world[:3, 3]))} {image_id} {image_name(image_id - 1)}\n"
+                f"{image_id} {writers.format_numbers((*quaternion, *cam_from_world[:3, 3]))} "
+                f"{image_id} {image_name(image_id - 1)}\n"
             )
             observed = zip(tracked.uv[seen].tolist(), (first_point + tracked.point[seen]).tolist())
             images.write(" ".join(f"{u:.2f} {v:.2f} {point}" for (u, v), point in observed) + "\n")

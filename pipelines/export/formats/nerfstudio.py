@@ -10,7 +10,8 @@ from . import colmap, ply, points, writers
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
 DEPTH_PNG_SCALE = 1000.0
-"""Values of 16-bit PNG depth per unit of the cameras, as nerfstudio expects. Depth that does not fit is written as unknown."""
+"""Values of 16-bit PNG depth per unit of the cameras, as nerfstudio expects. Depth that does not fit is written as
+unknown."""
 
 
 def write(sequence: ExportSequence, root: Path) -> None:

@@ -1,7 +1,7 @@
 """The pose files of RealEstate10K beside videos, with the lists that CameraCtrl and VideoX-Fun read.
 
-The first line of a pose file names the exported video. Then it has one line per frame: the time in that video in microseconds, the
-intrinsics as shares of the width and height, two zeros, and the 3 × 4 world-to-camera matrix.
+The first line of a pose file names the exported video. Then it has one line per frame: the time in that video in
+microseconds, the intrinsics as shares of the width and height, two zeros, and the 3 × 4 world-to-camera matrix.
 """
 
 import json

@@ -1,4 +1,5 @@
-"""What `worldreel export` writes without `--format`: COLMAP, nerfstudio and every label as image files, in one folder."""
+"""What `worldreel export` writes without `--format`: COLMAP, nerfstudio and every label as image files, in one
+folder."""
 
 from pathlib import Path
 

@@ -1,4 +1,7 @@
-"""File types that several formats share. Videos are written frame by frame, so that memory does not grow with their length."""
+"""File types that several formats share.
+
+Videos are written frame by frame, so that memory does not grow with their length.
+"""
 
 import json
 from collections.abc import Callable, Iterable, Iterator

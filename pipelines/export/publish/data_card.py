@@ -27,7 +27,9 @@ _HUB_LICENCES = re.compile(r"cc-by(-nc)?(-sa|-nd)?-4\.0|cc0-1\.0|mit|apache-2\.0
 _ARRAYS = {
     "depth": "frames, height, width; along the optical axis, in the unit of the poses; 0 is unknown",
     "flow.forward": "pairs, height, width, 2; optical flow to the next frame, in pixels",
-    "motion.dynamic": "frames, height, width; True at dynamic objects. Pixels in `motion.unknown`, if a clip has it, may move too",
+    "motion.dynamic": (
+        "frames, height, width; True at dynamic objects. Pixels in `motion.unknown`, if a clip has it, may move too"
+    ),
 }
 """The arrays that the card's example reads, with their descriptions."""
 

@@ -1,4 +1,5 @@
-"""`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with a card."""
+"""`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with
+a card."""
 
 import json
 import logging
@@ -37,7 +38,8 @@ log = logging.getLogger(__name__)
 
 
 _IMAGE = "first.png"
-"""An image that is published with the model, for the example in its card. It is synthetic, so it may be redistributed."""
+"""An image that is published with the model, for the example in its card. It is synthetic, so it may be
+redistributed."""
 _CHECKED = (*integrity.LOADED, "model_index.json", "pipeline.py")
 _PROMPT = "a red ball rolls to the left, the camera pans right"
 

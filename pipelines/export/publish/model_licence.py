@@ -14,7 +14,8 @@ class Licence:
     """The licence that a fine-tuned model inherits from its base model, as its model card states it."""
 
     name: str | None
-    """The licence's identifier on the hub, such as apache-2.0 or other; None for weights that were trained from scratch."""
+    """The licence's identifier on the hub, such as apache-2.0 or other; None for weights that were trained from
+    scratch."""
     texts: Mapping[str, bytes]
     """The files that must accompany the weights."""
     restriction: str = ""
@@ -35,7 +36,10 @@ class Licence:
 
     def describe(self) -> str:
         if self.name is None:
-            return "Training began with random weights, so no base model's licence applies. The owner has not chosen a licence."
+            return (
+                "Training began with random weights, so no base model's licence applies. "
+                "The owner has not chosen a licence."
+            )
         files = ", ".join(f"[{name}]({name})" for name in self.texts) or "see the base's own page"
         return (
             f"The licence of its base model applies to these weights ({self.name}): {files}. {self.restriction}".strip()

@@ -1,4 +1,5 @@
-"""Follows points on objects from frame to frame: by their own flow where it holds, and otherwise with their neighbors."""
+"""Follows points on objects from frame to frame: by their own flow where it holds, and otherwise with their
+neighbors."""
 
 from itertools import pairwise
 
@@ -15,7 +16,8 @@ Indices = Int[np.ndarray, " N"]
 MAX_CARRIED = 8
 """The number of steps in a row that a point may be carried. After them it is lost."""
 _DRIFT = 3.0
-"""The error of a step as a multiple of its forward-backward error, which misses what both directions get wrong alike."""
+"""The error of a step as a multiple of its forward-backward error, which misses what both directions get wrong
+alike."""
 _REAPPEARS = 0.02
 """The largest relative difference between a carried point's depth and that of the surface on which it is seen again."""
 

@@ -22,8 +22,8 @@ def track(clip: AnnotatedClip, queries: ArrayLike | None = None) -> Tracks:
     `queries` has one row of frame, x and y for each point. The center of the first pixel is (0.5, 0.5). By default, the
     queries cover the whole scene, and dynamic objects more densely.
 
-    In the result, `valid` is False in the frames where a point is lost. A point whose query pixel has no depth is lost in
-    all frames. A point that is `valid` but not `visible` is occluded or outside the image.
+    In the result, `valid` is False in the frames where a point is lost. A point whose query pixel has no depth is lost
+    in all frames. A point that is `valid` but not `visible` is occluded or outside the image.
 
     Raises InputError if a query is outside the clip, or if the clip lacks depth, cameras, motion masks or flow.
     """

@@ -263,7 +263,10 @@ def test_external_model_is_restarted_if_it_was_killed_between_clips(command, cli
 
 @pytest.mark.slow
 def test_external_model_process_exits_when_its_parent_is_killed(command, tmp_path):
-    code = f"from worldreel.annotate.external.process import ModelProcess as P; d = P({command()}, 'm'); print(flush=True); input()"
+    code = (
+        "from worldreel.annotate.external.process import ModelProcess as P; "
+        f"d = P({command()}, 'm'); print(flush=True); input()"
+    )
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
         parent.stdout.readline()
         parent.kill()

@@ -248,7 +248,10 @@ def test_annotator_configs_can_be_imported_without_torch_or_hugging_face_librari
         "worldreel.annotate.flow.sea_raft, worldreel.annotate.depth.moge2, worldreel.annotate.depth.geometry_crafter, "
     )
     names += "worldreel.pipelines.annotate.weights"
-    program = f"import sys, {names}; assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
+    program = (
+        f"import sys, {names}; "
+        f"assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
+    )
     root = Path(__file__).resolve().parents[3]
 
     subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})

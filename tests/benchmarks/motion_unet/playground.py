@@ -186,7 +186,8 @@ def _cloth(rng: Generator, number: int, size: float, speed: float) -> _Object:
         * (0.4 + knots[:, :1])
     )
     text = (
-        f'<geom size=".001"/><flexcomp name="cloth{number}" type="grid" dim="2" count="{KNOTS} {KNOTS} 1" radius=".004" '
+        f'<geom size=".001"/><flexcomp name="cloth{number}" type="grid" '
+        f'dim="2" count="{KNOTS} {KNOTS} 1" radius=".004" '
         f'spacing="{_format(*size / KNOTS * rng.uniform(1.6, 3, 3))}" euler="{rng.uniform(60, 110)} 0 0" '
         f'material="2d{rng.integers(TEXTURES)}"><pin id="0"/><edge equality="true"/></flexcomp>'
     )
@@ -236,11 +237,15 @@ def _stage(rng: Generator, objects: list[_Object], focal: float) -> str:
     bright = rng.uniform(0.2, 0.9)
     return (
         f'<mujoco><option><flag contact="disable"/></option><statistic extent="1"/><visual>'
-        '<quality offsamples="0" shadowsize="1024" numslices="16" numstacks="10" numquads="1"/><map znear=".2" zfar="60"/>'
-        f'<headlight ambient="{_format(*0.75 - 0.55 * bright + rng.normal(0, 0.02, 3))}" diffuse=".15 .15 .15"/></visual>'
+        '<quality offsamples="0" shadowsize="1024" numslices="16" numstacks="10" '
+        'numquads="1"/><map znear=".2" zfar="60"/>'
+        f'<headlight ambient="{_format(*0.75 - 0.55 * bright + rng.normal(0, 0.02, 3))}" '
+        'diffuse=".15 .15 .15"/></visual>'
         f'<asset>{assets}</asset><worldbody><geom type="plane" size="14 14 1" material="2d0"/>{walls}'
-        f'<light pos="{_format(*lamp)}" dir="{_format(*-lamp)}" diffuse="{_format(*bright * rng.uniform(0.9, 1.1, 3))}" '
-        f'cutoff="70" exponent="1" castshadow="{str(rng.random() < 0.8).lower()}"/>{"".join(one.text for one in objects)}'
+        f'<light pos="{_format(*lamp)}" dir="{_format(*-lamp)}" '
+        f'diffuse="{_format(*bright * rng.uniform(0.9, 1.1, 3))}" '
+        'cutoff="70" exponent="1" '
+        f'castshadow="{str(rng.random() < 0.8).lower()}"/>{"".join(one.text for one in objects)}'
         f'<body mocap="true"><camera name="eye" fovy="{2 * np.degrees(np.arctan(HEIGHT / 2 / focal))}"/></body>'
         "</worldbody></mujoco>"
     )

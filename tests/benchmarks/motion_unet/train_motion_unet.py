@@ -71,7 +71,8 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
 
 
 def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """Simulates a camera's tone curve, blur, exposure changes, noise and compression, and adds drifting soft shadows."""
+    """Simulates a camera's tone curve, blur, exposure changes, noise and compression, and adds drifting soft
+    shadows."""
     blur = rng.choice([0.2, 0.2, 0.2, 0.5, 1.1])
     noise = rng.choice([0, 0, 1, 2, 4])
     gains = rng.uniform(0.7, 1.5) * np.exp(rng.normal(0, rng.choice([0, 0, 0.015]), len(rgb)).cumsum())
@@ -89,7 +90,10 @@ def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.nd
 
 
 def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray, "T H W 3"]:
-    """Compresses and decodes frames with H.264. Without `cpu-independent`, x264 is not deterministic on CPUs with AVX-512."""
+    """Compresses and decodes frames with H.264.
+
+    Without `cpu-independent`, x264 is not deterministic on CPUs with AVX-512.
+    """
     buffer = io.BytesIO()
     with av.open(buffer, "w", format="mp4") as out:
         stream: Any = out.add_stream("libx264", rate=8, options={"crf": str(crf), "x264-params": "cpu-independent=1"})

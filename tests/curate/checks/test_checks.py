@@ -1,4 +1,5 @@
-"""Each check keeps ground truth and notices the error it exists for; SpatialVID's statistics against sums done by hand."""
+"""Each check keeps ground truth and notices the error it exists for; SpatialVID's statistics against sums done by
+hand."""
 
 import re
 from collections.abc import Callable

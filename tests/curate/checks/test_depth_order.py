@@ -1,4 +1,7 @@
-"""A solution that is inside out explains the flow, and is not kept. The product's own solver makes it, from reversed depth."""
+"""A solution that is inside out explains the flow, and is not kept.
+
+The product's own solver makes it, from reversed depth.
+"""
 
 from dataclasses import replace
 from functools import cache

@@ -1,4 +1,5 @@
-"""The law of the checks: true labels pass, whether they arrive as ground truth or as estimates, and whatever the motion."""
+"""The law of the checks: true labels pass, whether they arrive as ground truth or as estimates, and whatever the
+motion."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -68,7 +68,8 @@ def test_worker_fails_to_start_if_its_flow_model_raises_in_the_smoke_test(
 
     assert isinstance(outcome, Failure)
     assert outcome.message == (
-        "flow (dis): fails on a trial of 5 frames: RuntimeError: no kernel image is available for execution on the device"
+        "flow (dis): fails on a trial of 5 frames: RuntimeError: "
+        "no kernel image is available for execution on the device"
     )
 
 

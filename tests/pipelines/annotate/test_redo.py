@@ -1,4 +1,7 @@
-"""`annotate --redo` through the command. The law that it gives the clips of a fresh run is in tests/annotate/test_owners.py."""
+"""`annotate --redo` through the command.
+
+The law that it gives the clips of a fresh run is in tests/annotate/test_owners.py.
+"""
 
 import json
 from pathlib import Path

@@ -49,7 +49,10 @@ COMMANDS = {
     "tools cache-text": "out new --recipe=tiny",
 }
 """The arguments with which each command works."""
-NO_PATHS = "set_ address retry explain reason search like clip size prompt negative_prompt then static held_out protocol arms seeds"
+NO_PATHS = (
+    "set_ address retry explain reason search like clip size prompt negative_prompt "
+    "then static held_out protocol arms seeds"
+)
 NOT_OPENED_HERE = {"remove": ("names",), "tools datasets": ("name",), "tools check-cluster": ("source", "out")}
 """Names that are only compared, and the addresses that the machines of a cluster open (`tests/hosts/commands.py`)."""
 OPTIONS = {

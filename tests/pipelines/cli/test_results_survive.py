@@ -75,7 +75,10 @@ CUT = "--set=cut.frames=5 --set=cut.min_frames=5 --set=cut.fps=8 --set=cut.heigh
 ANNOTATE = f"annotate videos to --inline --recipe=embedded {CUT}"
 TRAIN = shlex.join(ONE_STEP_EACH)
 TRAIN_MODEL = f"train out run {TRAIN} --set=model.conditions.camera={{}} --set=model.sampling_steps=2"
-ANNOTATION = "videos/a.mp4 to/shards/*.parquet+videos/a.mp4 to/shards/*.tar+videos/a.mp4 to/manifest to/recipe.yaml to/.worldreel"
+ANNOTATION = (
+    "videos/a.mp4 to/shards/*.parquet+videos/a.mp4 to/shards/*.tar+videos/a.mp4 "
+    "to/manifest to/recipe.yaml to/.worldreel"
+)
 SHARDS = "out/shards/b.tar out/shards/b.parquet out/shards/b.parquet+out/selection.*"
 DATASET = f"shot.mp4 out/selection.* {SHARDS}"
 GENERATE_VALUES = {
@@ -169,7 +172,8 @@ CASES = {
         reports="to/ablation.*",
     ),
     "sweep": Case(
-        "evaluate sweep out to --set=strictness=[null] --set=held_out=out --set=train.phases.0.steps=1 --set=train.batch=1",
+        "evaluate sweep out to --set=strictness=[null] --set=held_out=out "
+        "--set=train.phases.0.steps=1 --set=train.batch=1",
         SHARDS,
         {"--set": "seeds=[1]"},
     ),

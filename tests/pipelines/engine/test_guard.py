@@ -155,7 +155,8 @@ def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard,
 @pytest.mark.slow
 def test_worker_process_exits_when_its_parent_is_killed() -> None:
     code = (
-        "from worldreel.pipelines.engine.workers.guard import Guard; from worldreel.pipelines.engine.tasks import Task, Worker;"
+        "from worldreel.pipelines.engine.workers.guard import Guard; "
+        "from worldreel.pipelines.engine.tasks import Task, Worker;"
         f"guard = Guard(Worker(factory='tests.support.workers.wild:Wild', path=({ROOT!r},)));"
         "task = lambda name: Task(kind='annotate', key=name, batch='s', timeout_s=100);"
         "print(guard.run(task('fine.mp4')).value['pid'], flush=True); guard.run(task('gil_a.mp4'))"

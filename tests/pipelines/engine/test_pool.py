@@ -251,5 +251,8 @@ def test_kill_by_rays_memory_monitor_does_not_count_against_the_task(monkeypatch
 
 
 def test_an_error_of_the_head_is_reported_without_its_traceback() -> None:
-    message = "Initialization failure from server:\nTraceback (most recent call last):\n  File a.py, line 1\nTimeoutError: too slow\n"
+    message = (
+        "Initialization failure from server:\nTraceback (most recent call last):\n  File a.py, "
+        "line 1\nTimeoutError: too slow\n"
+    )
     assert ray_pool.explain(ConnectionError(message)) == "no Ray cluster answers (TimeoutError: too slow)"

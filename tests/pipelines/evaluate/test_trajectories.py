@@ -16,11 +16,13 @@ HALF = 0.7071067811865476
 @pytest.mark.parametrize(
     "text",
     [
-        f"# ground truth trajectory\n# timestamp tx ty tz qx qy qz qw\n1.5 0 0 0 0 0 0 1\n1.6 1 2 3 0 0 {HALF} {HALF}\n",
+        "# ground truth trajectory\n# timestamp tx ty tz qx qy qz qw\n1.5 "
+        f"0 0 0 0 0 0 1\n1.6 1 2 3 0 0 {HALF} {HALF}\n",
         f"timestamp,tx,ty,tz,qx,qy,qz,qw\r\n1.5,0,0,0,0,0,0,1\r\n1.6,1,2,3,0,0,{HALF},{HALF}\r\n",
         "1 0 0 0 0 1 0 0 0 0 1 0\n0 -1 0 1  1 0 0 2  0 0 1 3 \n",
         "# Image list with two lines of data per image:\n#   IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME\n"
-        f"2 {HALF} 0 0 {-HALF} -2 1 -3 1 frame 10.png\n12.5 7.25 -1 3.5 4 12 9 9 9 8 8 8\n1 1 0 0 0 0 0 0 1 frame 9.png\n\n",
+        f"2 {HALF} 0 0 {-HALF} -2 1 -3 1 frame 10.png\n12.5 7.25 -1 3.5 4 12 "
+        "9 9 9 8 8 8\n1 1 0 0 0 0 0 0 1 frame 9.png\n\n",
     ],
     ids=["tum", "tum as a table", "kitti", "colmap"],
 )

@@ -1,4 +1,5 @@
-"""Each format is read as its consumer reads it, and a frame is reprojected into a later one across the joins of a shot."""
+"""Each format is read as its consumer reads it, and a frame is reprojected into a later one across the joins of a
+shot."""
 
 import json
 import zipfile

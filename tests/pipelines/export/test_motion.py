@@ -1,4 +1,5 @@
-"""Flow, scene flow and tracks of a joined shot must agree with the frames, depth and cameras of the same file, at any size."""
+"""Flow, scene flow and tracks of a joined shot must agree with the frames, depth and cameras of the same file, at any
+size."""
 
 import io
 from dataclasses import replace

@@ -1,4 +1,7 @@
-"""`worldreel export`: one clip with all its labels, and a selection that resumes. For the formats see test_formats.py."""
+"""`worldreel export`: one clip with all its labels, and a selection that resumes.
+
+For the formats see test_formats.py.
+"""
 
 import json
 import shutil

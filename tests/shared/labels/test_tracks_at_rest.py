@@ -1,4 +1,5 @@
-"""Tracks of points that are labeled as static, in a clip without instance masks: a red board in front of a blue wall."""
+"""Tracks of points that are labeled as static, in a clip without instance masks: a red board in front of a blue
+wall."""
 
 from dataclasses import replace
 

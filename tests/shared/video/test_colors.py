@@ -19,7 +19,8 @@ STORED = {
     "the gamut of BT.2020": ((392, 428, 677), (9, 14, 9)),
     "the gamut of Display P3": ((355, 448, 733), (12, 1, 1)),
 }
-"""RED as Y'CbCr of 10 bits, calculated with zimg (white is 203 nits), and the numbers of primaries, curve and matrix."""
+"""RED as Y'CbCr of 10 bits, calculated with zimg (white is 203 nits), and the numbers of primaries, curve and
+matrix."""
 
 
 def write_solid_video(

@@ -1,7 +1,7 @@
 """One exact scene for all miniature datasets, and writers for their file formats.
 
-The writers follow the documentation of the formats, not what the importers expect. The scene's cameras do not start at the
-origin, so that an importer has to normalize them.
+The writers follow the documentation of the formats, not what the importers expect. The scene's cameras do not start at
+the origin, so that an importer has to normalize them.
 """
 
 import gzip

@@ -1,4 +1,5 @@
-"""OmniWorld-Game as its documentation says it is laid out, unpacked one folder deeper than its archives' names suggest."""
+"""OmniWorld-Game as its documentation says it is laid out, unpacked one folder deeper than its archives' names
+suggest."""
 
 from pathlib import Path
 from typing import Any

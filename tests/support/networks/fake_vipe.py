@@ -1,7 +1,8 @@
-"""A stand-in for the parts of ViPE that need a GPU, installed as the package `vipe` in a virtual environment of its own.
+"""A stand-in for the parts of ViPE that need a GPU, installed as the package `vipe` in a virtual environment of its
+own.
 
-It writes files in ViPE's formats, of a world known in closed form. A clip whose ID is the name of a failure (see `Pipeline.run`)
-fails that way. Each start appends its configuration to `starts.jsonl` in the environment.
+It writes files in ViPE's formats, of a world known in closed form. A clip whose ID is the name of a failure (see
+`Pipeline.run`) fails that way. Each start appends its configuration to `starts.jsonl` in the environment.
 """
 
 import ctypes
@@ -59,7 +60,10 @@ def install(folder, real_python=None):
 
     if real_python:
         modules = ("vipe", "hydra", "omegaconf", "antlr4")
-        ask = f"import vipe; print(vipe.get_config_path(), *(__import__(name).__path__[0] for name in {modules}), sep='\\n')"
+        ask = (
+            "import vipe; print(vipe.get_config_path(), "
+            f"*(__import__(name).__path__[0] for name in {modules}), sep='\\n')"
+        )
         presets, package, *libraries = map(
             Path, subprocess.check_output([real_python, "-c", ask], text=True).splitlines()
         )

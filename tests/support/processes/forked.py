@@ -1,7 +1,8 @@
 """Runs a function in a process of its own, without the ten seconds that importing the trainer takes.
 
 The process is forked from a server that has imported `preloaded`. pytest itself has threads, and cannot fork safely.
-The function must be defined at the top level of a module. It runs without the test's patches and the suite's checks of types.
+The function must be defined at the top level of a module. It runs without the test's patches and the suite's checks of
+types.
 """
 
 import contextlib
@@ -35,7 +36,10 @@ def started(function: Callable[..., object], *arguments: object) -> Iterator[Bas
 
 
 def run(function: Callable[..., object], *arguments: object, code: int = 0) -> None:
-    """Waits for the process, which must end with this exit code. An exception gives 1, and a signal its negative number."""
+    """Waits for the process, which must end with this exit code.
+
+    An exception gives 1, and a signal its negative number.
+    """
     with started(function, *arguments) as process:
         process.join()
     assert process.exitcode == code, f"exit code {process.exitcode}, expected {code}; see the captured stderr"

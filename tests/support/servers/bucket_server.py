@@ -1,4 +1,5 @@
-"""A server that speaks S3, notes every request, and can be told to deny, to have lost its buckets, to be busy or slow."""
+"""A server that speaks S3, notes every request, and can be told to deny, to have lost its buckets, to be busy or
+slow."""
 
 import http.client
 import logging

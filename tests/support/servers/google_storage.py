@@ -1,4 +1,5 @@
-"""As much of Google's storage protocol (JSON) as its client speaks with us: a bucket in memory, on a port of this machine."""
+"""As much of Google's storage protocol (JSON) as its client speaks with us: a bucket in memory, on a port of this
+machine."""
 
 import json
 import os

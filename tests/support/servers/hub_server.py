@@ -1,4 +1,5 @@
-"""The part of the Hugging Face Hub's API that uploads and downloads use, served from a folder on a port of this machine."""
+"""The part of the Hugging Face Hub's API that uploads and downloads use, served from a folder on a port of this
+machine."""
 
 import base64
 import hashlib

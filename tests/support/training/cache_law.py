@@ -19,7 +19,8 @@ TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
 
 
 def shrink(name: str, folder: Path) -> TrainRecipe:
-    """Returns a recipe with all its stages and losses, but with small networks and just enough steps to repeat a clip."""
+    """Returns a recipe with all its stages and losses, but with small networks and just enough steps to repeat a
+    clip."""
     recipe = recipes.train_recipe(name, [])
     model = recipe.model
     if not Path(model.base).is_dir():  # the decoder of a trained base cannot change

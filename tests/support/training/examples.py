@@ -1,4 +1,5 @@
-"""The smallest true batch and model, made once for all tests that need them, and predictions that are the ground truth."""
+"""The smallest true batch and model, made once for all tests that need them, and predictions that are the ground
+truth."""
 
 from dataclasses import replace
 from functools import cache

@@ -162,7 +162,10 @@ _PUBLISHED_SHAPES = {
 
 
 def write_published_configs(name: str, folder: Path) -> Path:
-    """Writes a base whose configs have the published widths and depths. It suits only dry runs, which read no weights."""
+    """Writes a base whose configs have the published widths and depths.
+
+    It suits only dry runs, which read no weights.
+    """
     write(name, folder)
     for part, shape in _PUBLISHED_SHAPES[name].items():
         path = folder / part / "config.json"

@@ -1,8 +1,9 @@
-"""All that is trained on two ranks, in one launch: to start ranks, and their first sharded step, take longer than the rest.
+"""All that is trained on two ranks, in one launch: to start ranks, and their first sharded step, take longer than the
+rest.
 
-FOLDER/NAME is the recipe of that name in `ranks.RECIPES`. FOLDER/full is `paper` at a tiny size, with an interruption in the second
-stage, and FOLDER/plain the same without validation, previews, latent cache, preflight and interruption. Runs that must fail leave
-what each rank reported in FOLDER/NAME-RANK.txt.
+FOLDER/NAME is the recipe of that name in `ranks.RECIPES`. FOLDER/full is `paper` at a tiny size, with an interruption
+in the second stage, and FOLDER/plain the same without validation, previews, latent cache, preflight and interruption.
+Runs that must fail leave what each rank reported in FOLDER/NAME-RANK.txt.
 """
 
 import os
@@ -25,7 +26,8 @@ NUM_RANKS = 2
 STEPS = 2
 """Of each stage. As in `paper`, every stage ends on a step with validation and a checkpoint."""
 PRECISION = "bfloat16" if torch.cpu._is_avx512_bf16_supported() else "float32"
-"""A GPU chooses bfloat16 by itself, but a CPU without instructions for it takes minutes. The recipe `half` always has it."""
+"""A GPU chooses bfloat16 by itself, but a CPU without instructions for it takes minutes. The recipe `half` always has
+it."""
 
 FULL = PAPER.changed(
     model=ModelConfig(),

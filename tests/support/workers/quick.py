@@ -1,6 +1,8 @@
-"""Workers that cut, encode and pack as the real ones do, but label a clip in no time, and misbehave as the video's name says.
+"""Workers that cut, encode and pack as the real ones do, but label a clip in no time, and misbehave as the video's name
+says.
 
-As a program: `worldreel annotate` with such workers, in a process of its own that can be killed: SOURCE OUT [OPTIONS [ADDRESS]].
+As a program: `worldreel annotate` with such workers, in a process of its own that can be killed: SOURCE OUT [OPTIONS
+[ADDRESS]].
 """
 
 import functools

@@ -1,4 +1,7 @@
-"""A shareable model that misbehaves on request, and workers that call it. They import no torch: many of their processes die."""
+"""A shareable model that misbehaves on request, and workers that call it.
+
+They import no torch: many of their processes die.
+"""
 
 import os
 import time

@@ -1,4 +1,7 @@
-"""Everything that happens around the optimizer steps. `run/start.py` lists the callbacks in the order of their calls."""
+"""Everything that happens around the optimizer steps.
+
+`run/start.py` lists the callbacks in the order of their calls.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

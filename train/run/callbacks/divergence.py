@@ -136,7 +136,8 @@ class Divergence(Callback):
     def _describe_divergence(self) -> str:
         state = self.state
         return (
-            f"{state.folder}: training has diverged. The loss or the gradient is far larger at step {state.step} than at step "
+            f"{state.folder}: training has diverged. "
+            f"The loss or the gradient is far larger at step {state.step} than at step "
             f"{state.record.healthy_step + 1}. {self._advise_going_back(state.phase_of_last_step)}"
         )
 

@@ -9,8 +9,8 @@ renamed. A checkpoint with a file named `keep` is deleted only by going back. Ot
 and stay there when it is deleted.
 
 On a disk, a checkpoint is written as STEP.partial and then renamed. A bucket cannot rename, so there it is written in
-place. Each file stays on the disk of its machine until it is uploaded, and `upload_leftovers` uploads what an outage has
-left.
+place. Each file stays on the disk of its machine until it is uploaded, and `upload_leftovers` uploads what an outage
+has left.
 """
 
 import hashlib
@@ -459,7 +459,8 @@ def upgrade_all(folder: AnyPath) -> None:
         if isinstance(path, BucketPath):
             if (path / ".metadata").exists():
                 raise InputError(
-                    f"{path}: this checkpoint has the format of an early release, which cannot be converted in a bucket. "
+                    f"{path}: this checkpoint has the format of an early release, "
+                    "which cannot be converted in a bucket. "
                     "Copy the run folder to a disk, and resume it there once."
                 )
             continue
@@ -556,8 +557,8 @@ def _read_rows(tensor: Tensor, name: str, shards: TensorShards, path: AnyPath) -
 def _is_quantized(tensor: Tensor) -> bool:
     """Checks whether a tensor is an optimizer moment in 8 bits.
 
-    Files hold its dequantized values, which any number of ranks can load, and the scales of its blocks, with which the same
-    number of ranks restores it exactly.
+    Files hold its dequantized values, which any number of ranks can load, and the scales of its blocks, with which the
+    same number of ranks restores it exactly.
     """
     return hasattr(tensor, "codes")
 

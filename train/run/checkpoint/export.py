@@ -1,7 +1,8 @@
 """Writes the trained model as run/model, and those of checkpoints as run/model-STEP, in the folder layout of diffusers.
 
-In a bucket, run/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks for them.
-Before a model is replaced or deleted, the files that the user has added or edited move to run/from-model-STEP.
+In a bucket, run/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks
+for them. Before a model is replaced or deleted, the files that the user has added or edited move to
+run/from-model-STEP.
 """
 
 import functools

@@ -1,7 +1,7 @@
 """Pins the pretrained weights of a run, so that its frozen networks stay those of its first start.
 
-A base or a VAE in a folder or a bucket is copied into run/pinned. One on the hub is held at its revision. Cached text embeddings
-may grow, so only their encoder is compared.
+A base or a VAE in a folder or a bucket is copied into run/pinned. One on the hub is held at its revision. Cached text
+embeddings may grow, so only their encoder is compared.
 """
 
 import hashlib
@@ -28,7 +28,8 @@ from ...models import integrity, origin, text_cache, world_model
 log = logging.getLogger(__name__)
 
 Pins = dict[str, str]
-"""For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""
+"""For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text
+embedding."""
 
 FOLDER = "pinned"
 _PINS = f"{FOLDER}/pins.json"
@@ -116,7 +117,8 @@ def _check_text_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
     encoder = world_model.encoder_behind_cache(pinned_model)
     if encoder is None and bases.is_published(model.base):
         log.warning(
-            f"{model.base} has no text encoder, so the trained model will take only the prompts that are cached in {folder}."
+            f"{model.base} has no text encoder, so the trained model will take "
+            f"only the prompts that are cached in {folder}."
         )
     elif encoder is None or not text_cache.is_written_by(folder, encoder):
         raise InputError(
@@ -154,7 +156,8 @@ def _copy_model(source: Path, patterns: tuple[str, ...], folder: Path, expected:
     source_stamp = _stamp(source, patterns)
     if expected and _fingerprint(source, patterns) != expected:
         raise InputError(
-            f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that model. "
+            f"{folder / expected}: the run's copy of {source} is missing or damaged, "
+            f"and {source} no longer holds that model. "
             "Restore one of the two folders, or start a new run."
         )
 

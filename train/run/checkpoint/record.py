@@ -87,8 +87,8 @@ class TrainingHistory(BaseModel):
     used_sizes: list[Size] = []
     """The sizes of the recipe for which the data has had clips. It is empty if an earlier release started the run."""
     camera_range: CameraRange | None = None
-    """How far the cameras of the training samples moved and turned. It is None for a model without the camera condition,
-    and if an earlier release started the run."""
+    """How far the cameras of the training samples moved and turned. It is None for a model without the camera
+    condition, and if an earlier release started the run."""
     spans: list[Span] = []
     damaged: dict[str, int] = {}
     """The clips that are left out, each with the step at which it could not be read."""

@@ -1,4 +1,7 @@
-"""The safetensors files of a checkpoint, on a disk or in a bucket. Of a bucket's file, a rank reads only its own rows."""
+"""The safetensors files of a checkpoint, on a disk or in a bucket.
+
+Of a bucket's file, a rank reads only its own rows.
+"""
 
 import json
 from collections.abc import Iterator

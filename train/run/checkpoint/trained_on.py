@@ -1,7 +1,7 @@
 """run/trained-on.parquet: the clips that a run could sample, and those of the runs that made its base.
 
-With this list, a licence that is corrected later is found even if the clip has left the selection. It names private paths, so it
-is no part of a model.
+With this list, a licence that is corrected later is found even if the clip has left the selection. It names private
+paths, so it is no part of a model.
 """
 
 import io

@@ -25,7 +25,8 @@ UPLOAD_SECONDS = 30.0
 _FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
 SMOOTHING = 0.9
 NEGLIGIBLE_LOSS = 1e-6
-"""A loss that stays below this is only listed in the legend. Its curve would flatten the others on a logarithmic axis."""
+"""A loss that stays below this is only listed in the legend. Its curve would flatten the others on a logarithmic
+axis."""
 GIF_PX = 640
 """The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
 
@@ -47,7 +48,8 @@ def check(config: Logging) -> None:
 class Log:
     """Writes the run's log files. Only the first rank writes (`writes`); on the others every call does nothing.
 
-    A bucket cannot append, so its logs are written to their local copy and uploaded. `check_lock` is called before each upload.
+    A bucket cannot append, so its logs are written to their local copy and uploaded. `check_lock` is called before each
+    upload.
     """
 
     def __init__(
@@ -314,8 +316,8 @@ def _convert_to_gif(mp4: AnyPath) -> tuple[bytes, int, int]:
 class _WandBTracker:
     """Writes to W&B. The ID of the W&B run is kept in the run folder, so that a resumed training continues there.
 
-    The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop everything
-    up to the step of the crash.
+    The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop
+    everything up to the step of the crash.
     """
 
     def __init__(self, run_folder: Path, project: str) -> None:

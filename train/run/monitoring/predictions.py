@@ -13,7 +13,8 @@ from . import sheet
 
 FILE_NAME = "predictions.png"
 MIN_SPEED = 0.01
-"""The least scene flow that gets a full color, in units of the scene. It keeps the noise of a static clip from being amplified."""
+"""The least scene flow that gets a full color, in units of the scene. It keeps the noise of a static clip from being
+amplified."""
 
 
 def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.ndarray]:

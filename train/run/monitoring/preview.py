@@ -1,4 +1,5 @@
-"""The files of the previews that a run generates: a contact sheet and a video of each, and a page that shows them all."""
+"""The files of the previews that a run generates: a contact sheet and a video of each, and a page that shows them
+all."""
 
 import html
 import re
@@ -33,7 +34,8 @@ def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = (
     style = "body { font-family: sans-serif } th { text-align: left; font-weight: normal } video { max-width: 40vw }"
     paragraphs = "".join(f"<p>{html.escape(note)}</p>" for note in notes)
     page = (
-        f"<!doctype html><meta charset='utf-8'><title>Clips of {html.escape(folder.parent.name)}</title><style>{style}</style>"
+        "<!doctype html><meta charset='utf-8'><title>Clips of "
+        f"{html.escape(folder.parent.name)}</title><style>{style}</style>"
         f"{paragraphs}<table><tr><th>step</th>{head}</tr>{body}</table>"
     )
     files.write_whole(folder / "index.html", page.encode())

@@ -1,7 +1,7 @@
 """Checks before a long run begins, so that it does not fail in its third hour.
 
-They read a sample of every source, compare the memory needed with the device's, run a step of every phase, and write and read a
-checkpoint.
+They read a sample of every source, compare the memory needed with the device's, run a step of every phase, and write
+and read a checkpoint.
 """
 
 import io
@@ -264,13 +264,17 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     host_available = limits.memory_gib()
     if host_needed > host_available:
         raise InputError(
-            f"With parallel.offload, weights, gradients and optimizer take {host_needed:.0f} GiB of this machine's memory, "
+            "With parallel.offload, weights, "
+            f"gradients and optimizer take {host_needed:.0f} GiB of this machine's memory, "
             f"which has only {host_available:.0f} GiB. Use more machines, or set adam.bits=8 or model.lora_rank=64."
         )
 
 
 def check_gradients(recipe: TrainRecipe, data: Data, networks: Networks) -> None:
-    """Takes a trial step of every phase. Raises InputError if it runs out of memory, or if its gradient is not finite."""
+    """Takes a trial step of every phase.
+
+    Raises InputError if it runs out of memory, or if its gradient is not finite.
+    """
     world = networks.world
     for phase in recipe.schedule:
         # Real steps run beside the optimizer's state and the moving averages, which do not exist yet.

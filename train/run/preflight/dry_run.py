@@ -1,4 +1,7 @@
-"""`worldreel train --dry-run`: the data, memory and time that a run would need. It loads no weights and writes nothing."""
+"""`worldreel train --dry-run`: the data, memory and time that a run would need.
+
+It loads no weights and writes nothing.
+"""
 
 import math
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,5 @@
-"""What `train` and its dry run tell the user before the first step: a few rows about the run, and warnings about its data."""
+"""What `train` and its dry run tell the user before the first step: a few rows about the run, and warnings about its
+data."""
 
 import itertools
 from collections.abc import Iterator
@@ -92,12 +93,14 @@ def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterato
         yield Finding(
             "no_captions",
             "No clip has a caption, so the model will not learn to follow descriptions of a scene. "
-            f"To add captions, run {messages.command('tools', 'caption', folder)}, then {messages.command('curate', folder)}.",
+            f"To add captions, run {messages.command('tools', 'caption', folder)}, "
+            f"then {messages.command('curate', folder)}.",
         )
     if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
         yield Finding(
             "no_motion_words",
-            f"motion_words={recipe.motion_words:g} has no effect, because no selected clip has a description of its motion.",
+            f"motion_words={recipe.motion_words:g} has no effect, "
+            "because no selected clip has a description of its motion.",
         )
 
     if isinstance(models.text, text_encoders.T5):  # `worldreel tools cache-text` has checked the prompts of a cache

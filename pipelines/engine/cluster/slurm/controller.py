@@ -48,7 +48,10 @@ def read_kill_wait_s() -> int:
 
 
 def own_node() -> str:
-    """Returns the name of this machine. Under `salloc`, Slurm does not tell it, and it need not be a node of the job."""
+    """Returns the name of this machine.
+
+    Under `salloc`, Slurm does not tell it, and it need not be a node of the job.
+    """
     return os.environ.get("SLURMD_NODENAME") or socket.gethostname().partition(".")[0]
 
 

@@ -33,7 +33,8 @@ def format_table(gains: Gains) -> list[str]:
         "What curation gains:",
         *messages.table(rows),
         "`curated` is the mean error with the weights that training gives to each clip and pixel.",
-        f"Labels with at least {MIN_CLIPS_FOR_INTERVALS} clips get 95% intervals in brackets, from resampling the clips.",
+        f"Labels with at least {MIN_CLIPS_FOR_INTERVALS} clips get 95% intervals in brackets, "
+        "from resampling the clips.",
     ]
 
 

@@ -1,4 +1,5 @@
-"""Kubric's MOVi as TFDS stores it, written from documents: MOVi's page, TFRecord's framing, protobuf's wire format, RFC 3720."""
+"""Kubric's MOVi as TFDS stores it, written from documents: MOVi's page, TFRecord's framing, protobuf's wire format, RFC
+3720."""
 
 import struct
 from collections.abc import Callable, Mapping
@@ -131,7 +132,8 @@ _TABLE = [_remainder(byte) for byte in range(256)]
 
 
 def example(flat: Mapping[str, Feature]) -> bytes:
-    """Example {1: Features {1: repeated {1: name, 2: Feature {1: bytes | 2: floats | 3: int64s}}}}; numbers are packed."""
+    """Example {1: Features {1: repeated {1: name, 2: Feature {1: bytes | 2: floats | 3: int64s}}}}; numbers are
+    packed."""
     return _field(1, b"".join(_field(1, _field(1, name.encode()) + _field(2, _feature(flat[name]))) for name in flat))
 
 

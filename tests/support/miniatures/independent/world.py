@@ -1,6 +1,7 @@
 """An exact world, ray-traced in float64: a textured room, a static box, two moving boxes, a camera that pans and rolls.
 
-Written without a look at the importers or at the other miniatures, so that a misreading of a layout would have to be made twice.
+Written without a look at the importers or at the other miniatures, so that a misreading of a layout would have to be
+made twice.
 World: right-handed, x east, y north, z up, metres. Cameras: OpenCV axes, corner-origin pixels.
 """
 
