@@ -25,8 +25,10 @@ _EMPTY_BYTES = 2
 _SCHEMA = """
 name: "example.proto"
 message_type {name: "Example" field {name: "features" number: 1 type: TYPE_MESSAGE type_name: "Features"}}
-message_type {name: "Features" field {name: "entries" number: 1 label: LABEL_REPEATED type: TYPE_MESSAGE type_name: "Entry"}}
-message_type {name: "Entry" field {name: "name" number: 1 type: TYPE_STRING} field {name: "feature" number: 2 type: TYPE_BYTES}}
+message_type {name: "Features"
+  field {name: "entries" number: 1 label: LABEL_REPEATED type: TYPE_MESSAGE type_name: "Entry"}}
+message_type {name: "Entry"
+  field {name: "name" number: 1 type: TYPE_STRING} field {name: "feature" number: 2 type: TYPE_BYTES}}
 message_type {
   name: "Feature"
   field {name: "bytes" number: 1 type: TYPE_MESSAGE type_name: "Bytes"}

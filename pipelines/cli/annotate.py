@@ -24,7 +24,8 @@ def annotate(
         str,
         typer.Option(
             help="Which methods label the clips: `embedded` (no downloads), `light` (small networks for a CPU), `open` "
-            "(large networks for a GPU), `paper` (the paper's networks), or the path of a .yaml recipe. `auto` keeps the "
+            "(large networks for a GPU), `paper` (the paper's networks), "
+            "or the path of a .yaml recipe. `auto` keeps the "
             "recipe of an existing dataset folder, and otherwise uses as much of `light` as can be downloaded."
         ),
     ] = "auto",
@@ -35,7 +36,8 @@ def annotate(
         str | None,
         typer.Option(
             metavar="WHICH",
-            help="Try again what failed earlier. `failed` retries every failed clip and video. `quarantined` retries only "
+            help="Try again what failed earlier. `failed` retries every failed clip and video. "
+            "`quarantined` retries only "
             "those that raised an error, crashed, hung or ran out of memory, and skips unreadable files.",
         ),
     ] = None,

@@ -73,7 +73,8 @@ app = Commands(
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
-    help="Turn videos into clips with depth, cameras, flow, scene flow and motion masks, and train a WorldReel model on them.",
+    help="Turn videos into clips with depth, cameras, flow, scene flow and motion masks, "
+    "and train a WorldReel model on them.",
 )
 RESULTS, MORE = "Use clips and models", "Measure and set up"
 """The panels of `worldreel --help` below that of the three main commands."""
@@ -95,7 +96,8 @@ def set_option(example: str, listed_by: str = "") -> Any:
 Source = Annotated[
     str,
     typer.Argument(
-        help="A video, a folder, a glob pattern, a list of videos (.txt, .csv, .jsonl, .parquet), an s3:// or gs:// address, or a "
+        help="A video, a folder, a glob pattern, a list of videos (.txt, .csv, .jsonl, "
+        ".parquet), an s3:// or gs:// address, or a "
         "dataset as KIND:FOLDER (see `worldreel tools datasets`)."
     ),
 ]

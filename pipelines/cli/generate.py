@@ -15,7 +15,8 @@ def generate(
         list[str],
         typer.Argument(
             metavar="[RUN] OUT",
-            help="RUN is a run folder, a model folder, or USER/NAME on the Hugging Face Hub. Without RUN, the small included "
+            help="RUN is a run folder, a model folder, or USER/NAME on the Hugging Face Hub. "
+            "Without RUN, the small included "
             "model is used. OUT is the folder that the videos are written to.",
         ),
     ],
@@ -27,14 +28,16 @@ def generate(
         str | None,
         typer.Option(
             metavar="FILE",
-            help="The path that the camera follows: a RealEstate10K pose file, or an npz that `worldreel export` wrote.",
+            help="The path that the camera follows: a RealEstate10K pose file, "
+            "or an npz that `worldreel export` wrote.",
         ),
     ] = None,
     camera_scale: Annotated[
         float,
         typer.Option(
             metavar="FACTOR",
-            help="Multiply the translations of the camera path by this factor. Rotations do not change. With 0, the camera "
+            help="Multiply the translations of the camera path by this factor. "
+            "Rotations do not change. With 0, the camera "
             "only rotates.",
         ),
     ] = 1.0,
@@ -43,14 +46,16 @@ def generate(
         typer.Option(
             "--list",
             metavar="FILE",
-            help="Generate one video for each row of this table, which has the columns image and prompt, and optionally name, "
+            help="Generate one video for each row of this table, "
+            "which has the columns image and prompt, and optionally name, "
             "camera and camera_scale. Pass a curated dataset folder instead to generate its test set.",
         ),
     ] = None,
     test_set: Annotated[
         Literal["general", "complex"] | None,
         typer.Option(
-            help="Which test set to generate if --list is a dataset folder: a random sample of its validation clips (general, "
+            help="Which test set to generate if --list is a dataset folder: "
+            "a random sample of its validation clips (general, "
             "the default), or those with the most motion (complex)."
         ),
     ] = None,
@@ -67,7 +72,8 @@ def generate(
         int | None,
         typer.Option(
             min=1,
-            help="Use the checkpoint of this training step. Default: the finished model, or else the newest checkpoint.",
+            help="Use the checkpoint of this training step. "
+            "Default: the finished model, or else the newest checkpoint.",
         ),
     ] = None,
     seed: Annotated[int, typer.Option(help="The random seed. The same seed gives the same video.")] = 0,
@@ -90,7 +96,8 @@ def generate(
     frames: Annotated[
         int | None,
         typer.Option(
-            help="The length of the video in frames: 5, 9, 13, and so on. Default: the length that the model was trained on. "
+            help="The length of the video in frames: 5, 9, 13, and so on. "
+            "Default: the length that the model was trained on. "
             "Longer videos are experimental."
         ),
     ] = None,
@@ -98,13 +105,15 @@ def generate(
         float | None,
         typer.Option(
             min=1.0,
-            help="The video's frame rate, which the model is told in the prompt. Default: the rate of most training clips.",
+            help="The video's frame rate, which the model is told in the prompt. "
+            "Default: the rate of most training clips.",
         ),
     ] = None,
     overlap: Annotated[
         int | None,
         typer.Option(
-            help="A long video is generated in several windows. This is the number of frames that neighboring windows share: "
+            help="A long video is generated in several windows. "
+            "This is the number of frames that neighboring windows share: "
             "1, 5, 9, and so on. Default: up to 9."
         ),
     ] = None,
@@ -115,13 +124,15 @@ def generate(
     match_objects: Annotated[
         bool,
         typer.Option(
-            help="If the model predicts no motion for a moving object, estimate it from the nearest object in a later frame."
+            help="If the model predicts no motion for a moving object, "
+            "estimate it from the nearest object in a later frame."
         ),
     ] = False,
     render: Annotated[
         bool,
         typer.Option(
-            help="Sharpen the video by warping the input image into every frame. This affects only models with `model.warp` "
+            help="Sharpen the video by warping the input image into every frame. "
+            "This affects only models with `model.warp` "
             "or `model.renderer`, such as the included model."
         ),
     ] = True,

@@ -66,7 +66,8 @@ def score(out: Out, workers: Workers = None, address: Address = None) -> None:
 def datasets(
     name: Annotated[str | None, typer.Argument(help="Show this dataset only, with its options.")] = None,
 ) -> None:
-    """List the datasets that `annotate` and `evaluate audit` read: their names, addresses, licences, sizes and layouts."""
+    """List the datasets that `annotate` and `evaluate audit` read: their names, addresses, licences, sizes and
+    layouts."""
     from ..sources.datasets import show
 
     show(name)
@@ -109,7 +110,8 @@ WeightsRecipe = Annotated[
     str,
     typer.Option(
         "--recipe",
-        help="The recipe whose networks you need. It is a recipe of `annotate` (embedded, light, open, paper), a recipe "
+        help="The recipe whose networks you need. "
+        "It is a recipe of `annotate` (embedded, light, open, paper), a recipe "
         "of `train` (such as wan-2.1 or wan-2.2), or a .yaml file of either command. "
         "`evaluate` selects the networks that `worldreel evaluate model` uses.",
     ),
@@ -164,7 +166,8 @@ def weights_fetch(
         ),
     ] = False,
 ) -> None:
-    """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
+    """Download the networks that are missing. Some licences must first be accepted with --set; the error message says
+    how."""
     from .. import recipes
     from ..annotate import weights
     from ..evaluate.model import vbench_weights

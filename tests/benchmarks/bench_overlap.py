@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_overlap.py                                 # three minutes on two cores
     python tests/benchmarks/bench_overlap.py --size 49 480 720 --clips 20    # the size of the recipe
-    python tests/benchmarks/bench_overlap.py --real [--videos FOLDER]        # no simulation: the networks themselves, on a GPU
+    python tests/benchmarks/bench_overlap.py --real [--videos FOLDER]        # the real networks, on a GPU
 
 `worldreel annotate` labels copies of one synthetic clip with a moving box. The engine and the CPU stages are real, but
 the networks are replaced by waits of their published latency (`simulated_networks.py` cites them), and there is no

@@ -55,7 +55,8 @@ FULL = {
         "num_attention_heads": 48, "attention_head_dim": 64, "num_layers": 42, "time_embed_dim": 512,
         "text_embed_dim": 4096, "max_text_seq_length": 226,
     },
-    "wan22": {"num_attention_heads": 24, "attention_head_dim": 128, "num_layers": 30, "ffn_dim": 14336, "text_dim": 4096},
+    "wan22": {"num_attention_heads": 24, "attention_head_dim": 128, "num_layers": 30, "ffn_dim": 14336,
+              "text_dim": 4096},
     "wan": {"num_attention_heads": 40, "attention_head_dim": 128, "num_layers": 8, "ffn_dim": 13824, "text_dim": 4096},
 }  # fmt: skip
 WHOLE_MODEL_BYTES = 135 * 2**30

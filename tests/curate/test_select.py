@@ -62,7 +62,8 @@ def test_curate_handles_failed_clips_that_have_no_metadata(tmp_path: Path) -> No
     bare = [{"clip_id": f"f{i}", "status": "failed", "reason": "it is no video"} for i in range(5)]
     out = write(tmp_path, [*bare, row("good")])
     recipe = curate_recipe(
-        {"mixture": {"video": 1}, "per_source": [{"dataset": "v*", "source": "s3*", "set": {"focal.focal_drift.fail_above": 1}}]},
+        {"mixture": {"video": 1},
+         "per_source": [{"dataset": "v*", "source": "s3*", "set": {"focal.focal_drift.fail_above": 1}}]},
         [],
     )  # fmt: skip
 

@@ -46,7 +46,8 @@ RECIPES = """
 import yaml
 from pipelines import recipes
 dump = lambda named: {name: recipe.model_dump(mode="json") for name, recipe in named.items()}
-print(yaml.safe_dump({"annotate": dump(recipes.ANNOTATE), "curate": dump(recipes.CURATE), "train": dump(recipes.TRAIN)}))
+defaults = {"annotate": dump(recipes.ANNOTATE), "curate": dump(recipes.CURATE), "train": dump(recipes.TRAIN)}
+print(yaml.safe_dump(defaults))
 """
 LEFT_OUT = ("report", "index.html", "points.ply", "loss.png", "metrics.prom", "lock")
 """Images, which no command reads."""

@@ -29,7 +29,8 @@ def row(clip_id: str, **changes: Any) -> dict[str, Any]:
     base = {
         "clip_id": clip_id, "status": "annotated", "reason": "", "source": f"s3://b/{clip_id}.mp4", "dataset": "video",
         "first_frame": 0, "last_frame": 48, "num_frames": 49, "height": 240, "width": 368, "fps": 8.0, "caption": "",
-        "licence": "CC0-1.0", "annotators": {}, "annotator_licences": ["Apache-2.0"], "degenerate": None, "metric": False,
+        "licence": "CC0-1.0", "annotators": {}, "annotator_licences": ["Apache-2.0"],
+        "degenerate": None, "metric": False,
         "phash": None, "work_key": "k",
     }  # fmt: skip
     return base | changes | {f"score.{name}": value for name, value in scores.items()}

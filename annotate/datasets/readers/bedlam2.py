@@ -22,7 +22,8 @@ class Bedlam2(Choice):
         title="BEDLAM2",
         where="https://bedlam2.is.tuebingen.mpg.de",
         size="sequences at 1280 x 720 and 30 frames/s",
-        layout="SCENE/exr_layers/{image,depth,masks}/seq_000000/seq_000000_0000_{image.png,depth.exr,env.png,00_body.png}, "
+        layout="SCENE/exr_layers/{image,depth,masks}/seq_000000/"
+        "seq_000000_0000_{image.png,depth.exr,env.png,00_body.png}, "
         "SCENE/ground_truth/meta_exr_depth_csv/seq_000000_camera.csv",
         brings="metric depth, cameras, person masks, motion masks",
     )

@@ -35,8 +35,10 @@ class Kubric(Choice):
     about: ClassVar[About] = About(
         title="Kubric MOVi",
         where="gs://kubric-public/tfds (https://github.com/google-research/kubric)",
-        size="24 frames per scene at 12 fps (use `--set cut.fps=12`); 30 MB per scene at 256 x 256; MOVi-F is 512 x 512",
-        layout="movi_{a,b,c,d,e,f}/SIZE/1.0.0/movi_e-train.tfrecord-00000-of-01024 (any number of these files); or SCENE/: "
+        size="24 frames per scene at 12 fps (use `--set cut.fps=12`); "
+        "30 MB per scene at 256 x 256; MOVi-F is 512 x 512",
+        layout="movi_{a,b,c,d,e,f}/SIZE/1.0.0/movi_e-train.tfrecord-00000-of-01024 (any number of these files); "
+        "or SCENE/: "
         "rgba_00000.png, depth_00000.{tiff,npy,png}, segmentation_00000.png, {forward,backward}_flow_00000.png, "
         "metadata.json, data_ranges.json",
         brings="metric depth, cameras, flow, exact scene flow, instances, motion masks",

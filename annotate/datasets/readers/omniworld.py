@@ -37,7 +37,8 @@ class OmniWorld(Choice):
         title="OmniWorld-Game",
         where="https://huggingface.co/datasets/InternRobotics/OmniWorld",
         size="96,000 clips, 18.5 million frames in total, at 1280 x 720 and 24 frames/s",
-        layout="{annotations,videos}/OmniWorld-Game/UID/, unpacked: color/000000.png, depth/000000.png, camera/split_0.json, "
+        layout="{annotations,videos}/OmniWorld-Game/UID/, unpacked: color/000000.png, "
+        "depth/000000.png, camera/split_0.json, "
         "subject_masks/split_0.json, gdino_mask/000000.png, text/*.json, fps.txt, split_info.json; "
         "metadata/OmniWorld-Game_metadata.csv",
         brings="depth (metric if the metadata gives a scale), estimated cameras, instances, motion masks, captions",
@@ -160,7 +161,8 @@ class _OmniWorldScene(Scene):
             )
             if len(quats) != len(numbers) or len(trans) != len(numbers):
                 raise InputError(
-                    f"{uri}: holds {len(quats)} cameras, but split {k} has {len(numbers)} frames; expected one camera for "
+                    f"{uri}: holds {len(quats)} cameras, but split {k} has {len(numbers)} frames; "
+                    "expected one camera for "
                     "each frame"
                 )
 

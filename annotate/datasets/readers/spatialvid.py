@@ -56,7 +56,8 @@ class SpatialVID(Choice):
         title="SpatialVID and SpatialVID-HQ",
         where="https://huggingface.co/datasets/SpatialVID",
         size="2.7 million clips, 7,089 hours",
-        layout="videos/group_0001/UUID.mp4, annotations/group_0001/UUID/{poses.npy,intrinsics.npy,indexes.txt,dyn_masks.npz,"
+        layout="videos/group_0001/UUID.mp4, "
+        "annotations/group_0001/UUID/{poses.npy,intrinsics.npy,indexes.txt,dyn_masks.npz,"
         "caption.json}, depths/group_0001/UUID.zip, data/train/*_metadata.csv",
         brings="captions, scores, estimated cameras; depth and motion masks at 5 frames/s",
     )
@@ -192,7 +193,8 @@ def _read_frame_numbers(paths: _AnnotationPaths, video: Video, num_poses: int) -
 def _report_missing(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
     """Reports labels that the dataset lacks, and returns the clip. No video is named, as millions may be affected."""
     report_unread(
-        f"{_AnnotationPaths.for_video(clip.source).root}: for {which}, the {labels} are estimated instead of taken from the dataset"
+        f"{_AnnotationPaths.for_video(clip.source).root}: for {which}, "
+        f"the {labels} are estimated instead of taken from the dataset"
     )
     return clip
 

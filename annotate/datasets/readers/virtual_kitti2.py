@@ -29,7 +29,8 @@ class VirtualKitti2(Choice):
         title="Virtual KITTI 2",
         where="https://europe.naverlabs.com/proxy-virtual-worlds-vkitti-2",
         size="5 scenes in 10 variations at 1242 x 375",
-        layout="Scene01/clone/frames/{rgb,depth,instanceSegmentation,forwardFlow,backwardFlow,forwardSceneFlow}/Camera_0/, "
+        layout="Scene01/clone/frames/"
+        "{rgb,depth,instanceSegmentation,forwardFlow,backwardFlow,forwardSceneFlow}/Camera_0/, "
         "Scene01/clone/{intrinsic,extrinsic}.txt",
         brings="metric depth, cameras, flow, scene flow, instances, motion masks",
     )
