@@ -78,9 +78,9 @@ class Thresholds(Config):
     threshold's effect."""
 
     def follow(self, flag: float | None) -> float | None:
-        """Returns the value that the `follower` threshold gets if a user sets only `flag_above`, to `flag`.
+        """Returns the `exclude_above` or `note_above` that applies if a user sets only `flag_above`, to `flag`.
 
-        It never falls below its value in these thresholds, which must be the defaults.
+        Call it on a score's default thresholds. The result is never below their value.
         """
         return None if flag is None else max(flag, getattr(self, self.follower))
 
@@ -212,7 +212,7 @@ def _sets_flag_alone(values: dict[str, Any]) -> bool:
 
 
 def is_beyond(scores: Float[np.ndarray, " N"], side: Side, threshold: float) -> Bool[np.ndarray, " N"]:
-    """True where a score violates the threshold; False for NaN, which means not measured."""
+    """Marks the scores that violate a threshold. NaN means that a score was not measured, and is never marked."""
     return scores < threshold if side == "below" else scores > threshold
 
 

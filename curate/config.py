@@ -1,4 +1,4 @@
-"""The options of a selection."""
+"""The options of `worldreel curate`."""
 
 import re
 from typing import Annotated, Any, ClassVar, Literal

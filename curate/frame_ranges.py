@@ -21,7 +21,7 @@ SEPARATOR = "@"
 ALL = 2**MAX_RANGES - 1
 """The set of all frame ranges of a clip. A set of frame ranges is an integer with one bit for each."""
 ABSENT = -1
-"""In place of a set of frame ranges: the clip does not have the label."""
+"""The value that replaces a bit mask of frame ranges if the clip lacks the label."""
 
 
 def split(num_frames: int) -> list[Frames]:

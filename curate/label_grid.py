@@ -48,6 +48,7 @@ class View:
     """A clip's labels at a sparse grid of pixels, from which checks measure scores. Missing labels are None."""
 
     def __init__(self, clip: AnnotatedClip) -> None:
+        """Lays a regular grid of about `NUM_POINTS` pixels over the clip's frames, at which labels are sampled."""
         self.clip = clip
         self.num_frames, self.height, self.width = clip.shape
         self.to_reference = REFERENCE_SIDE_PX / max(self.height, self.width)
@@ -116,7 +117,7 @@ class View:
 
     @cached_property
     def median_depth(self) -> float | None:
-        """The median depth of valid static pixels; of all valid ones if none is static."""
+        """The median depth of the valid static pixels, or of all valid pixels if none is static."""
         if self.z is None:
             return None
         static = self.z[(self.z > 0) & self.static]
@@ -131,7 +132,7 @@ class View:
 
     @cached_property
     def cycle(self) -> dict[int, Cycle]:
-        """The clip's flows by stride: 1 from frame to frame, 4 between latent frames."""
+        """The clip's optical flows with their forward-backward errors, by frame stride (1 or 4)."""
         return {flow.stride: self._cycle(flow) for flow in (self.clip.flow, self.clip.key_flow) if flow is not None}
 
     def _cycle(self, flow: Flow) -> Cycle:

@@ -1,4 +1,4 @@
-"""All scores of an annotated clip. They are measured once and stored; thresholds are applied to them later."""
+"""Measures all quality scores of an annotated clip. They are stored, and thresholds are applied to them later."""
 
 import math
 from collections.abc import Collection

@@ -67,6 +67,7 @@ class InstalledChecks:
     """The checks of this installation that measure scores, including plug-ins."""
 
     def __init__(self) -> None:
+        """Lists the scores to expect from the built-in and plug-in quality checks, and hashes each check's code."""
         checks = {name: check for name, check in Checks() if check.measure is not Check.measure}
         self.versions = {name: _hash_code(check) for name, check in checks.items()}
         """A hash of each check's code, by the check's name."""

@@ -1,5 +1,4 @@
-"""From scores and thresholds to a selection: which clips are kept, how often they are sampled, and why the others are
-not.
+"""Builds the selection, which says which clips are kept, how often each is sampled, and why the others are dropped.
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then
 follows what depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only
@@ -248,7 +247,7 @@ def _distinct_rows(cases: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _scale_sources(table: pa.Table) -> pa.Array:
-    """Returns the scale source of each clip, or null if it has no unit. Each distinct case is derived only once."""
+    """Returns where the scale of each clip's geometry comes from, or null if the clip has no unit of length."""
     annotators = [distinct_texts(rules.annotator(table, slot))[1] for slot in ("depth", "cameras")]
     signs = [np.sign(table[name].cast(pa.float32()).to_numpy()) for name in _SCALE_FACTS if name in table.column_names]
     examples, case_of_row = _distinct_rows(np.column_stack([*annotators, *signs]))
@@ -275,6 +274,7 @@ def _encode_label_exclusions(num_frames: int, *excluded: int) -> dict[str, Any]:
 
 
 def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
+    """Scores how much the camera and the objects move in each clip, to choose the evaluation set `complex`."""
     terms = [np.float32(weight) * np.nan_to_num(rules.column(table, score)) for score, weight in _COMPLEXITY.items()]
     return np.stack(terms).sum(axis=0)
 
@@ -360,7 +360,7 @@ def _filter_frame_ranges(ranges: pa.ListArray, is_used: Bool[np.ndarray, " N"], 
 
 
 def _with_columns(table: pa.Table, **columns: Any) -> pa.Table:
-    """The table with these columns added or replaced."""
+    """Returns the table with these columns added or replaced."""
     return pa.table({**dict(zip(table.column_names, table.columns)), **columns})
 
 

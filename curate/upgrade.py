@@ -1,5 +1,4 @@
-"""Reads what earlier releases stored differently: names of checks and scores, scores that are no longer measured, and
-reviews."""
+"""Supports the data of earlier releases: old names of checks and scores, retired scores, and old reviews."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar

@@ -1,4 +1,4 @@
-"""How much of a frame has labels."""
+"""Checks how much of each frame has a reliable depth and optical flow."""
 
 from typing import TYPE_CHECKING, ClassVar
 

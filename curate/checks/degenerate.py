@@ -1,4 +1,4 @@
-"""The flags that annotation gave the cameras."""
+"""Turns the warnings of the camera estimation, such as a flat scene or lost tracking, into scores."""
 
 from typing import TYPE_CHECKING, ClassVar
 

@@ -75,5 +75,5 @@ def _mark_near_flow_edges(view: "View") -> "Tensor":
 
 
 def _reach(view: "View") -> int:
-    """`REACH_PX` in pixels of the labels."""
+    """Converts `REACH_PX` to pixels at the resolution of the clip's labels."""
     return max(1, round(REACH_PX / view.to_reference))

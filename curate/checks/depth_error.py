@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 MIN_PARALLAX_PX, MIN_PARALLAX_SHARE = 4.0, 0.25
 """Flow measures depth if this share of the static pixels has this parallax over four frames, in px at 720 wide."""
 DEPTH_SHARE = 0.6
-"""The share of the parallax's error that is counted as that of depth. The rest is that of the flow and the cameras."""
+"""The fraction of the parallax error that is blamed on the depth. The rest comes from the flow and the cameras."""
 
 
 class HeldOut(FormerHeldOut):

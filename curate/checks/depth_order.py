@@ -1,4 +1,4 @@
-"""Checks the order of near and far, and the unit. The error of flow shows neither: even inverted depth explains it."""
+"""Checks for inverted depth and for a guessed metric scale. The reprojection error reveals neither."""
 
 from typing import TYPE_CHECKING, ClassVar
 

@@ -1,4 +1,4 @@
-"""Whether the focal length is plausible."""
+"""Checks that the cameras' focal length is plausible."""
 
 from typing import TYPE_CHECKING, ClassVar
 

@@ -72,6 +72,6 @@ class Image(Check):
 
 
 def is_listed_score(gate: str) -> bool:
-    """Whether `check.score` names a score that only the user's list of videos defines."""
+    """Returns whether a name such as `image.nsfw` is a custom score, which the user's list of videos supplies."""
     check, _, score = gate.partition(".")
     return check == "image" and score not in ("", *Image.model_fields)

@@ -1,4 +1,4 @@
-"""How many instances move, and how large they are: for datasets with one dynamic object, or without close-ups."""
+"""Measures the number and size of moving objects, so that users can filter out crowds or close-ups."""
 
 from typing import TYPE_CHECKING, ClassVar
 

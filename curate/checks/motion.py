@@ -1,4 +1,4 @@
-"""How much of a frame moves, and whether the mask of it is reliable."""
+"""Measures how much of the scene moves, and checks that the motion masks are reliable."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -18,7 +18,7 @@ harm."""
 STRAY_SHARE = MIN_MASK / 4
 """The share of a frame that stray pixels may cover. It is added to the denominators of the mask scores."""
 DERIVED_MASKS = ("motion_unet(", "rigid(")
-"""The beginnings of the sources of masks that mark what the cameras do not explain."""
+"""The name prefixes of the annotators that derive motion masks from the flow that the cameras do not explain."""
 MIN_DETECTED = 0.6
 """The least `mask_detected` at which derived masks are usable although their cameras are not."""
 GAP_FRAMES = 4

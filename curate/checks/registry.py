@@ -36,7 +36,7 @@ _FIRST = (
     "unseen_motion",
     "body_size",
 )
-"""The order of recipes and reasons: causes before their effects. Other checks follow."""
+"""The order of the checks in recipes and rejection reasons, with causes before their effects. Others follow."""
 
 
 def _discover_checks() -> dict[str, type[Config]]:

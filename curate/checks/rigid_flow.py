@@ -1,4 +1,4 @@
-"""Whether static pixels move as depth and cameras predict."""
+"""Checks that static pixels move as the depth and the cameras predict."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -101,7 +101,7 @@ def is_outlier(view: "View", error: "Tensor") -> "Tensor":
 
 
 def _find_solid_patches(outliers: "Bool[Tensor, 'P h w']") -> "Bool[Tensor, 'P h w']":
-    """True where all 3 x 3 points around are outliers; beyond the frame's edge there are none."""
+    """Marks the grid points whose whole 3x3 neighborhood consists of outliers. Border points are never marked."""
     import torch.nn.functional as F
 
     return F.avg_pool2d(outliers.double(), 3, stride=1, padding=1) == 1

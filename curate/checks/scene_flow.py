@@ -1,5 +1,8 @@
-"""Checks that scene flow agrees with optical flow, is zero on static pixels, preserves a body's size, and was
-observed."""
+"""Checks the scene flow.
+
+It must agree with the optical flow, be zero on static pixels, and preserve each object's size. The depth network must
+also have run on enough frames to observe it.
+"""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, ClassVar

@@ -12,7 +12,7 @@ ROUNDS = 20
 
 
 def beyond_cap(groups: Groups, max_clips: int) -> Bool[np.ndarray, " N"]:
-    """True for the clips that come after the first `max_clips` of their group. Clips are ordered best first."""
+    """Marks the clips that come after the first `max_clips` of their group. The best clips must come first."""
     order = np.argsort(groups, kind="stable")
     by_group = groups[order]
     beyond = np.empty(len(groups), bool)

@@ -49,14 +49,14 @@ def groups(table: pa.Table, facet: Facet) -> pa.Array:
 
 
 def _first(lists: pa.ChunkedArray | pa.Array) -> pa.Array:
-    """The first element of each list; null if it has none."""
+    """Returns the first element of each list, or null for an empty list."""
     joined = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
     offsets = joined.offsets.to_numpy()
     return joined.values.take(pa.array(offsets[:-1], mask=np.diff(offsets) == 0))
 
 
 def column(facet: Facet) -> str:
-    """The name of the column that holds a facet's groups until the clips are decided."""
+    """Returns the name of the temporary column that holds each clip's category for this property."""
     return f"facet.{facet}"
 
 
@@ -67,7 +67,10 @@ class Composition:
         self._counts: dict[Facet, dict[str, Counter[str]]] = {facet: defaultdict(Counter) for facet in FACETS}
 
     def add(self, table: pa.Table) -> None:
-        """Adds a batch of the final selection to each category's counts of clips and its total sampling weight."""
+        """Tallies a batch of curated clips by camera motion, object motion, object class and source video.
+
+        For each value, such as `pan_left`, it counts the annotated and the kept clips, and sums their sampling weights.
+        """
         table = table.select(["keep", "weight", *map(column, FACETS)]).filter(table["annotated"])
         for facet, counts in self._counts.items():
             names = table[column(facet)]
@@ -79,16 +82,23 @@ class Composition:
                 counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
 
     def largest(self) -> dict[str, list[dict[str, Any]]]:
-        """Returns the most frequent categories of each clip property, and sums the rest as `others`.
+        """Builds the data for the report's bar charts, which show what kinds of clips the dataset contains.
 
-        Each entry has its `name`, its numbers of `annotated` and `kept` clips, and their total sampling `weight`.
+        There is one chart per property, such as camera motion. It has a bar for each of the `MOST_SHOWN` most common
+        values, and a last bar, `others`, for any that remain.
+
+        Returns:
+            The bars by property. Each counts the clips before and after curation, and sums their sampling weights:
+            `{"camera_motion": [{"name": "pan_left", "annotated": 90, "kept": 70, "weight": 62.5}, ...], ...}`.
         """
-        groups_by_facet = {}
+        bars_by_property = {}
         for facet, counts in self._counts.items():
-            names = sorted(filter(None, counts), key=lambda name: (-counts[name]["annotated"], name))[:MOST_SHOWN]
-            groups_by_facet[facet] = [{"name": name, **counts[name]} for name in names]
-            if rest := [count for name, count in counts.items() if name not in names]:
-                groups_by_facet[facet].append(
-                    {"name": "others", **{key: sum(count[key] for count in rest) for key in rest[0]}}
+            # The empty name collects the values that were too many to count separately.
+            most_common = sorted(filter(None, counts), key=lambda name: (-counts[name]["annotated"], name))[:MOST_SHOWN]
+            bars_by_property[facet] = [{"name": name, **counts[name]} for name in most_common]
+
+            if other_counts := [count for name, count in counts.items() if name not in most_common]:
+                bars_by_property[facet].append(
+                    {"name": "others", **{key: sum(count[key] for count in other_counts) for key in other_counts[0]}}
                 )
-        return groups_by_facet
+        return bars_by_property

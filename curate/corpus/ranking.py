@@ -200,6 +200,7 @@ class Corpus:
         return factors
 
     def _keep_best(self, columns: Columns, kept: Bool[np.ndarray, " N"], best: Best) -> None:
+        """Rejects the clips of the lowest quality, so that the rest fit the limits `best.clips` and `best.hours`."""
         for amount, unit, size in ((best.clips, "clips", 1.0), (best.hours, "hours", columns["seconds"] / 3600)):
             if amount is not None:
                 rows = _rank_rows(kept, columns["clip"], -columns["quality"])
@@ -315,7 +316,10 @@ class Corpus:
 
 
 def _rank_rows(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np.ndarray, " M"]:
-    """The chosen rows, ordered by the keys; the last key counts most."""
+    """Returns the indices of the chosen rows, sorted by the keys.
+
+    As in `np.lexsort`, the last key is the primary one.
+    """
     rows = np.flatnonzero(is_chosen)
     return rows[np.lexsort([key[rows] for key in keys])]
 
@@ -323,7 +327,7 @@ def _rank_rows(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np
 def _search_sorted_hashes(
     hashes: UInt64[np.ndarray, " K"], clip: Hashes
 ) -> tuple[Int64[np.ndarray, " M"], Int64[np.ndarray, " M"]]:
-    """The rows of `clip` that are among the sorted hashes, and their indices there."""
+    """Looks up clip hashes in a sorted array, and returns the matches' indices in `clip` and in `hashes`."""
     indices = np.searchsorted(hashes, clip)
     rows = np.flatnonzero(np.searchsorted(hashes, clip, "right") > indices)
     return rows, indices[rows]
@@ -355,7 +359,10 @@ def _rank_duplicates(
 
 
 def _rank_labels_and_caption(table: pa.Table, is_partial: np.ndarray) -> Int8[np.ndarray, " N"]:
-    """A sort key, smaller for the better duplicate. Worst first: unreliable labels, no caption, a model's caption."""
+    """Computes a penalty that helps to decide which of several duplicate clips is kept. The lowest one wins.
+
+    Unreliable labels cost the most, then a missing caption, and then a caption that a model wrote.
+    """
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         for name in ("caption", "caption_source")

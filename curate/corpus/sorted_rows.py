@@ -25,7 +25,7 @@ Hashes = UInt64[np.ndarray, " N"]
 
 
 def hash_texts(texts: pa.ChunkedArray | pa.Array, salt: str = "") -> Hashes:
-    """64 bits of BLAKE2 of each text, the same on every machine."""
+    """Hashes each text to 64 bits with BLAKE2, which gives the same result on every machine."""
     distinct, indices = distinct_texts(texts)
     digests = b"".join(hashlib.blake2b(f"{salt}{text}".encode(), digest_size=8).digest() for text in distinct)
     return np.frombuffer(digests, ">u8").astype(np.uint64)[indices]

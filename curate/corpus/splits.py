@@ -1,5 +1,4 @@
-"""Assigns videos to splits. Each video has a key, which determines its split together with the seed and the split
-fractions.
+"""Assigns videos to splits. A video's split follows from its 64-bit key, the seed and the split fractions.
 
 A video keeps the key that it has in the current selection, even if its file changes, so that re-encoded held-out
 footage cannot enter training. A new video takes the key of its duplicates or its group, or else a hash of its
@@ -49,6 +48,7 @@ class Splitter:
     """
 
     def __init__(self, dataset_folder: str, config: Splits) -> None:
+        """Loads the split assignments of the previous `curate` run, so that videos can stay in their splits."""
         self._dataset_folder = dataset_folder
         self._config = config
         self._parts = list[np.ndarray]()
@@ -152,11 +152,11 @@ class Splitter:
         self._report_leaks(source, related, splits, is_given=self._of_duplicates(source) < TRAIN)
 
     def assign(self, source: Hashes, given_splits: Hashes) -> np.ndarray:
-        """The name of each clip's split."""
+        """Returns `train`, `validation` or `test` for each clip."""
         return np.take(_SPLITS, self._choose(source, given_splits).astype(np.int64))
 
     def _choose(self, source: Hashes, given_splits: Hashes) -> Hashes:
-        """The split that each clip was given, else one given to a duplicate, else that of its key."""
+        """Returns each clip's split index. Its predefined split comes first, then a duplicate's, then a random one."""
         given_splits = np.where(given_splits == NOT_GIVEN, self._of_duplicates(source), given_splits)
         given_splits = np.where(given_splits == _TRAIN_UNLESS_SAMPLED, self._instead_of_train(source), given_splits)
         return np.where(given_splits == NOT_GIVEN, self._random_split(self.keys(source)), given_splits)
@@ -226,7 +226,7 @@ class Splitter:
 
 
 def _to_indices(splits: pa.ChunkedArray) -> Hashes:
-    """The index of each name in `_SPLITS`, or `_NONE`."""
+    """Converts split names to their indices in `_SPLITS`. A missing or unknown name becomes `_NONE`."""
     return pc.index_in(splits, pa.array(_SPLITS)).cast(pa.uint64()).fill_null(_NONE).to_numpy()  # pyright: ignore
 
 

@@ -1,4 +1,4 @@
-"""One clip as a page that opens from disk: its world in 3-D, its labels as videos, the verdict and the reasons."""
+"""Builds a clip's HTML page, which opens from disk and shows its 3-D scene, label videos and curation result."""
 
 import base64
 import zlib
@@ -35,7 +35,7 @@ LARGEST_PANEL = 640
 
 
 class PieceLink(NamedTuple):
-    """A link to the page of one piece of a video. A piece consists of the clips that could be joined."""
+    """A link on a video's timeline to the viewer page of one run of clips that were joined into a single scene."""
 
     clip_id: str
     file: str

@@ -79,7 +79,7 @@ def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
 
 
 def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
-    """The keys of the previews and pages of these clips."""
+    """Returns the keys under which the output folder tracks these clips' preview videos and pages."""
     stems = {_FOLDER + _stem(clip_id) for clip_id in clip_ids}
     return [key for key in target.results if key.rpartition("-")[0] in stems]
 
@@ -190,7 +190,7 @@ def _write_pages(
 
 
 def _file_name(row: SelectionRow) -> str:
-    """The stem of a clip's files. It ends in a fingerprint of the clip's labels and of the format of the pages."""
+    """Returns the stem of a clip's preview files. It ends in a hash that changes with the labels or the page format."""
     key = (
         f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} "
         f"{row['parts'][0]['offset']} {row.get(VERSION) or ''}"

@@ -1,4 +1,4 @@
-"""Each score's distribution and thresholds as inline SVG, and what moving a threshold would keep."""
+"""Draws each score's histogram as inline SVG, and computes how many clips other thresholds would keep."""
 
 import io
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ THRESHOLD_FACTORS = (0.5, 0.75, 1.0, 1.5, 2.0)
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Histogram:
-    """The distribution of one score."""
+    """The report's histogram of one quality score, with the fractions of clips that other thresholds would keep."""
 
     check: str
     score: str

@@ -37,14 +37,14 @@ class Mesh:
 
 
 def join(meshes: list[Mesh]) -> Mesh:
-    """Returns one mesh with the triangles of all."""
+    """Concatenates meshes into one, and shifts their triangles' vertex indices accordingly."""
     meshes = [Mesh(), *meshes]
-    firsts = np.cumsum([0, *(len(mesh.p_world) for mesh in meshes)]).tolist()
+    offsets = np.cumsum([0, *(len(mesh.p_world) for mesh in meshes)]).tolist()
     return Mesh(
         p_world=np.concatenate([mesh.p_world for mesh in meshes]),
         color=np.concatenate([mesh.color for mesh in meshes]),
-        triangles=np.concatenate([mesh.triangles + first for mesh, first in zip(meshes, firsts)]),
-        coarse=np.concatenate([mesh.coarse + first for mesh, first in zip(meshes, firsts)]),
+        triangles=np.concatenate([mesh.triangles + offset for mesh, offset in zip(meshes, offsets)]),
+        coarse=np.concatenate([mesh.coarse + offset for mesh, offset in zip(meshes, offsets)]),
     )
 
 
@@ -147,7 +147,7 @@ def _without_islands(shown: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
 
 
 def _is_edge(low: np.ndarray, high: np.ndarray, threshold: float) -> np.ndarray:
-    """True where two disparities are on two surfaces. The clip's median disparity is 1."""
+    """Marks where two disparities differ enough to belong to different surfaces. The clip's median disparity is 1."""
     return high - low > threshold * np.maximum(high, 1)
 
 
@@ -168,7 +168,7 @@ def _sharpen_edges(
 
 
 def _corners(grid: np.ndarray) -> list[np.ndarray]:
-    """The top left, top right, bottom left and bottom right value of every cell between four pixels."""
+    """Returns the top left, top right, bottom left and bottom right values of every 2x2 block of pixels."""
     return [grid[:-1, :-1], grid[:-1, 1:], grid[1:, :-1], grid[1:, 1:]]
 
 

@@ -126,6 +126,7 @@ class _Buffers:
     """
 
     def __init__(self, centers: Float64[np.ndarray, "T 3"], reach: float) -> None:
+        """Sets up the cube for quantizing positions, which extends at least `reach` beyond all camera centers."""
         side = float(np.ptp(centers, axis=0).max() + 2 * reach)
         self.low = (centers.min(0) - reach).astype(np.float32)
         self.step = side / 65535
@@ -211,7 +212,7 @@ def _instance_layer(name: str, mode: Mode, ranges: list[Range], instance: int) -
 
 
 def _build_trajectory_layer(instance: Instance, num_frames: int, buffers: _Buffers) -> Layer:
-    """The trajectory of an instance, as lines between its known centers."""
+    """Builds the viewer's layer that draws an object's trajectory, as lines between its known 3-D centers."""
     centers = np.array([center for center in instance.path if center is not None]).reshape(-1, 3)
     lines = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], instance_color(instance.id))
     return _instance_layer("paths", "lines", [lines] * num_frames, instance.id)

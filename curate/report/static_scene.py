@@ -39,7 +39,7 @@ def choose_frames(num_frames: int) -> list[int]:
 
 
 def surfaces(views: list[View]) -> Mesh:
-    """Returns what the views show of the static scene, each part from the first view that sees it."""
+    """Fuses the frames into one mesh of the static scene. Each surface comes from the first frame that sees it."""
     away_from_motion = [
         replace(view, z=np.where(_dilate(view.moves, MARGIN_PX), np.float32(0), view.z)) for view in views
     ]

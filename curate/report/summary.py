@@ -32,12 +32,12 @@ class Summary:
     partly_used: dict[str, str] = field(default_factory=dict)
     """Video URI -> the part of it that gave no frames, and why."""
     failed_by: Counter[str] = field(default_factory=Counter)
-    """Gate -> annotated clips that it rejects; several gates may reject a clip."""
+    """The number of annotated clips that each threshold or filter rejects. A clip may count several times."""
     failed_only_by: Counter[str] = field(default_factory=Counter)
-    """Gate -> clips that no other gate rejects: those that would be kept without it."""
+    """For each threshold or filter, the number of clips that it alone rejects."""
     flagged_by: Counter[str] = field(default_factory=Counter)
     not_judged_by: Counter[str] = field(default_factory=Counter)
-    """Gate with a threshold of the user's -> annotated clips that lack its score."""
+    """For each threshold that the user set, the number of annotated clips that lack its score."""
     outcome: Counter[str] = field(default_factory=Counter)
     """The number of clips with each final outcome: pass, flag or fail."""
     kept: int = 0
@@ -46,9 +46,9 @@ class Summary:
     with_kept_frames: int = 0
     """The number of clips that are partly usable and have a frame range in which no check fails."""
     main_reasons: Counter[str] = field(default_factory=Counter)
-    """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
+    """The number of annotated clips that are not kept, by the check or filter that gave their first reason."""
     main_complaints: Counter[str] = field(default_factory=Counter)
-    """The same clips by the words for their first reason, which depend on the score and its side."""
+    """The same clips as in `main_reasons`, counted by the plain explanation of their first reason."""
     flag_complaints: Counter[str] = field(default_factory=Counter)
     """The number of kept, flagged clips for each complaint. Only a clip's first reason counts."""
     without_object_motion: int = 0
@@ -56,7 +56,7 @@ class Summary:
     scale_sources: Counter[str] = field(default_factory=Counter)
     """The number of kept clips for each scale source."""
     complaints: dict[str, list[str]] = field(default_factory=dict)
-    """`outcome gate` -> the words for its reasons."""
+    """The plain explanations for each outcome and threshold, under keys such as `fail image.luminance`."""
     outdated: int = 0
     """Clips that lack a score of a newer release."""
     kept_frames: Counter[float] = field(default_factory=Counter)
@@ -68,9 +68,9 @@ class Summary:
     split: Counter[str] = field(default_factory=Counter)
     """Split -> kept clips."""
     evaluation: dict[str, list[str]] = field(default_factory=dict)
-    """`general` and `complex`: clip ids."""
+    """The clip IDs of the evaluation sets `general` and `complex`."""
     composition: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
-    """Facet -> its largest groups, before and after; see `curate.corpus.facets.Composition`."""
+    """The clip counts by camera motion and other properties; see `curate.corpus.facets.Composition.largest`."""
     newly_kept: int | None = None
     """The number of kept clips that the previous selection did not keep; None if there was none."""
     newly_dropped: int | None = None
@@ -162,7 +162,7 @@ class Summary:
         return f"{3600 * self.kept_hours:.3g}", "seconds"
 
     def numbers(self) -> dict[str, Any]:
-        """All counts without the sample, for JSON."""
+        """Returns the statistics as a dictionary for JSON, without the sample of scores."""
         return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
 
 
@@ -173,7 +173,10 @@ def _count_first_reasons(table: pa.Table) -> Counter[str]:
 
 
 def _main_gate(reason: str) -> str:
-    """The check that gave a reason. Each score of a list counts by itself, because they have nothing in common."""
+    """Extracts the name of the check or filter from a rejection reason.
+
+    A user's custom scores are unrelated to each other, so they keep their full names, such as `image.nsfw`.
+    """
     check, _, text = reason.partition(": ")
     gate = f"{check}.{text.rpartition(' is ')[0]}"
     return gate if is_listed_score(gate) else check

@@ -1,5 +1,7 @@
-"""The user's lists of clips to keep or to drop: a clip's ID or a video's path on each line, or a table with a column of
-them."""
+"""Reads the user's lists of clips to keep or to drop.
+
+A list has a clip ID or a video path on each line, or is a table with a column of them.
+"""
 
 import logging
 import unicodedata
@@ -145,7 +147,7 @@ def _find_videos(candidates: Iterable[str], uri: str, names: Collection[str]) ->
 
 
 def _normalize_accents(path: str) -> str:
-    """macOS writes an accent as a character of its own."""
+    """Normalizes a path to Unicode NFC, because macOS stores accents as separate characters."""
     return unicodedata.normalize("NFC", path)
 
 

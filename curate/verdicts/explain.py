@@ -1,4 +1,4 @@
-"""All that is known about one clip's verdict, for a terminal and for the clip's page."""
+"""Explains why a clip was kept, flagged or dropped, for the terminal and for the clip's HTML page."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -38,7 +38,7 @@ _COMPLAINTS = {
     "drop_list": "in your list of clips to drop",
     "review": "rejected in a review",
 }
-"""The complaints of the gates that are not checks."""
+"""The plain explanation for each cause of rejection other than a quality check."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -187,7 +187,7 @@ def describe_usable_labels(selected: SelectionRow) -> str:
 
 
 def name_instance(instance_id: int, classes: Mapping[int, str]) -> str:
-    """`person 2`, or `object 2` if `classes` has no class for this ID."""
+    """Returns an object's display name, such as `person 2`, or `object 2` if its class is unknown."""
     return f"{classes.get(instance_id) or 'object'} {instance_id}"
 
 
@@ -245,7 +245,7 @@ def complaint(reason: str) -> str:
 
 
 def advice(gate: str) -> str:
-    """Says what to do about the clips that a gate rejects; empty where there is no general advice."""
+    """Returns advice about the clips that the score `check.score` rejects or flags, or else an empty string."""
     name, _, score = gate.partition(".")
     check = Checks.model_fields[name].default if name in Checks.model_fields else None
     return check.advice.get(score, "") if isinstance(check, Check) else ""

@@ -1,5 +1,4 @@
-"""The quality of a clip: a grade from 0 to 1 that ranks clips by their stored scores. Its formula is set by hand, not
-fitted.
+"""Grades each clip's quality from 0 to 1 by its stored scores. The formula was chosen by hand, not fitted.
 
 Each check gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error over the threshold that rejects: 1
 without an error, and a half at the threshold. The quality is the product of these grades.

@@ -50,7 +50,7 @@ _SLOTS = {
     "depth": ("depth", "points"),
     **dict.fromkeys(("dynamic", "scene_flow", ACROSS), ("motion",)),
 }
-"""Label -> its slots. A clip has the label if the column `annotators` names one of them."""
+"""For each label, the keys of the column `annotators` that can provide it. One of them is enough."""
 _DERIVED = {
     "large_size_error": ("size_error", "dyn_ratio", lambda share: ~(share < MIN_MASK)),
     "depth_held_out_alone": ("depth_held_out", "depth_error", np.isnan),
@@ -82,7 +82,7 @@ class JudgedTable:
         self.findings: list[Finding] = []
         self.is_chosen = np.ones(len(table), bool)
         self.marks = np.full(len(table), "")
-        """What a person said of each clip."""
+        """Each clip's manual review, such as `keep` or `drop`, or an empty string."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
         """For each exclusion that leaves a clip kept, True at the rows that have it."""
         self._keep = keep
@@ -175,7 +175,7 @@ class JudgedTable:
         return failed
 
     def excluded(self) -> Int32[np.ndarray, "N L"]:
-        """Like `failed`, with the labels that are excluded from clips which are kept."""
+        """Returns the bit masks of `failed`, and also sets those of labels that `exclude_above` removes entirely."""
         is_excluded = np.column_stack([self.regions[Exclusion(label)] for label in JUDGED])
         return self.failed | is_excluded * np.int32(frame_ranges.ALL)
 
@@ -183,7 +183,7 @@ class JudgedTable:
         return _annotated(self.table)
 
     def levels(self) -> Int8[np.ndarray, " N"]:
-        """The worst outcome of each row, as its index in `OUTCOMES`."""
+        """Returns each clip's worst outcome as a number: 0 for pass, 1 for flag and 2 for fail."""
         levels = np.zeros(len(self.table), np.int8)
         for finding in self.findings:
             levels[finding.rows] = np.maximum(levels[finding.rows], OUTCOMES.index(finding.outcome))
@@ -196,7 +196,7 @@ class JudgedTable:
         return is_rejected
 
     def failures(self) -> Int64[np.ndarray, " N"]:
-        """The number of gates that reject each row."""
+        """Counts the thresholds and filters that reject each clip."""
         rejected = [finding.rows for finding in self.findings if finding.outcome == "fail"]
         return np.bincount(np.concatenate([np.zeros(0, np.int64), *rejected]), minlength=len(self.table))
 
@@ -214,11 +214,11 @@ class JudgedTable:
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
     def is_usable(self) -> Bool[np.ndarray, "N K"]:
-        """True for each of `LABELS` that a clip has and that is excluded in no frame range."""
+        """Marks, for each clip, the `LABELS` that it has and that are usable in all its frames."""
         return self.excluded()[:, : len(LABELS)] == 0
 
     def sampling_weights(self, flagged_weight: float) -> Float32[np.ndarray, " N"]:
-        """How often each clip is sampled if it is kept."""
+        """Returns the weight with which each clip is sampled if it is kept: `flagged_weight` if flagged, or else 1."""
         return np.where(self._is_flagged, np.float32(flagged_weight), np.float32(1))
 
 
@@ -281,12 +281,12 @@ def _instance_names(score: str) -> list[str]:
 
 
 def column(table: pa.Table, score: str) -> np.ndarray:
-    """The float32 values of a score, NaN where a clip has none; all NaN if the table lacks the column."""
+    """Returns one score of all clips as float32, with NaN for the clips that lack it."""
     return derive(score, partial(_stored_column, table))
 
 
 def derive(score: str, stored: Callable[[str], np.ndarray]) -> np.ndarray:
-    """The values of any score, given a function that returns those of a stored score."""
+    """Returns the values of a stored or a derived score. `stored` looks up those of a stored score by name."""
     if score not in _DERIVED:
         return stored(score)
     source, other, applies = _DERIVED[score]

@@ -17,7 +17,7 @@ from . import rules
 from .rules import JudgedTable
 
 _NEWER = {"depth_held_out": "depth_error", "num_dynamic_instances": "mask_detected"}
-"""A score -> a newer one that every clip with the first has today."""
+"""Maps a score to a newer one that is now always measured with it. A clip with only the first is outdated."""
 _SCORES = (*_NEWER, *_NEWER.values(), "luminance", "transition_share")
 COLUMNS = tuple(SCORE + score for score in _SCORES)
 

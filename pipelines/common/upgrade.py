@@ -23,7 +23,7 @@ def is_old_card(content: bytes) -> bool:
 
 
 def check_card(target: Output, name: str) -> None:
-    """Raises InputError if the user has replaced or extended the card of a publication that had no record."""
+    """Raises InputError if the user has replaced or extended a dataset card that an earlier release wrote."""
     uri = target.uri(name)
     if name in target.results and files.exists(uri) and not re.fullmatch(_CARD, files.read_bytes(uri)):
         raise InputError(

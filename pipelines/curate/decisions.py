@@ -27,7 +27,7 @@ class Decisions:
     recipe: CurateRecipe
     marks: dict[str, str]
     notes: list[str]
-    """Sentences on what continues from the last selection, and what is dropped."""
+    """Messages for the user, such as which options and reviews of the previous run still apply."""
 
 
 def resolve(

@@ -36,11 +36,13 @@ def curate(
         if explain is not None:
             messages.result(*explain_clip(out, explain, recipe).split("\n"))
             return None
+
         summary = select.curate(out, recipe, dry_run=dry_run, marks=marks)
         terminal_summary.show(summary, out, verbose=verbose)
         if dry_run:
             return summary
         page = report(out, summary, recipe, verbose=verbose)
+
     messages.result(f"Report: {page}")
     if not (summary.kept or summary.with_kept_frames):
         raise InputError(

@@ -28,7 +28,7 @@ from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 
 _ATTEMPTS = "score_attempts"
-"""This fact of a shard's result has a hash for each clip that still lacked a score after it was measured."""
+"""The key in a shard's metadata that lists a hash for each clip that still lacked a score after it was measured."""
 _MAX_SHARDS_PER_COMMIT = 64
 _TINY_DATASET_BYTES = 10 << 20
 _MAX_INLINE_CLIPS = 32
@@ -108,7 +108,7 @@ class Scorer:
                 )
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        """Returns the values that the clip's index row lacks, by their columns."""
+        """Reads one clip, runs the requested quality checks, and returns the values that its index row lacks."""
         arguments = cast(ScoreArguments, task.arguments)
         row = arguments["row"]
         clip = shards.read_clip(self._folder, row)

@@ -51,7 +51,7 @@ def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
 
 
 def _format_reasons(reasons: list[str], *, as_stored: bool = False) -> list[str]:
-    """Returns each complaint, followed by the scores that cause it."""
+    """Explains a clip's flags and rejections, as in "The frames are too dark (luminance 12, threshold 20)"."""
     complaints = plain_reasons(reasons, as_stored=as_stored)
     return [f"{words} ({scores})" if scores else words for words, scores in complaints.items()]
 

@@ -1,4 +1,4 @@
-"""Tells the user of `curate` what the stages of the paper would learn from all splits of the selection."""
+"""Reports how much of the curated data, over all splits, each loss of the paper's training recipe would use."""
 
 from pydantic import TypeAdapter
 

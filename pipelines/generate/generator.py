@@ -41,14 +41,16 @@ VERSION = 2
 LARGE_MODEL_BYTES = 1 << 30
 """A model with larger files would take hours on a CPU."""
 SCALE_OPTION = "--camera-scale"
-"""The key of that option in a folder's record. No condition of a plug-in can have this name."""
+"""The key under which the camera scale is stored with a generated clip. No plug-in's condition can have this name."""
 
 Image = UInt8[np.ndarray, "H W 3"]
 
 
 class ClipGenerator:
-    """Generates a clip from an image and a prompt. Raises InputError at once if the model cannot run on this
-    machine."""
+    """Holds a trained model, and generates a labeled clip from an image and a prompt when it is called.
+
+    The constructor raises InputError if the model cannot run on this machine.
+    """
 
     def __init__(
         self,
@@ -263,7 +265,7 @@ def read_recipe(root: AnyPath) -> TrainRecipe:
 
 
 def _with_used_sizes(recipe: TrainRecipe, trained: Mapping[str, Any]) -> TrainRecipe:
-    """Removes the sizes that no training clip had, if the model's record lists the others."""
+    """Restricts the recipe to the clip sizes that occurred in training, if the model's metadata lists them."""
     used = tuple(size for size in recipe.sizes if size.model_dump() in trained.get("used_sizes", ()))
     return recipe.changed(sizes=used) if used else recipe
 

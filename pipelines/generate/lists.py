@@ -44,7 +44,7 @@ class GenerationInput:
     camera_scale: float | None = None
     """The row's own factor for the translations of its camera path."""
     unread_columns: tuple[str, ...] = ()
-    """The columns of the table that belong to the user."""
+    """The columns of the table that generation ignores, such as the user's own notes."""
     refusal: str = ""
     """Why no new clip can be generated from this row. A clip that the row already has may stay."""
 
@@ -55,8 +55,10 @@ class GenerationInput:
 
 
 class ImageList:
-    """A table with one clip to generate in each row. Raises InputError at once if a row lacks an image or a usable
-    name."""
+    """The user's table of images and prompts, with one row for each clip to generate.
+
+    The constructor raises InputError if a row lacks an image or a usable name.
+    """
 
     def __init__(self, uri: str) -> None:
         self._uri = uri
@@ -174,7 +176,7 @@ class ImageList:
 
 
 def without_hash(name: str) -> str:
-    """Returns the name that a row would have if no other row shared it."""
+    """Removes the hash that is appended to a video's name when several rows share that name."""
     return re.sub(r"-[0-9a-f]{8}$", "", name)
 
 

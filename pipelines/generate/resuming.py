@@ -43,7 +43,7 @@ class PlannedClip:
 
     @property
     def facts(self) -> dict[str, Any]:
-        """What the folder's record stores with the clip."""
+        """The metadata that is stored with the clip, so that a later command can tell what has changed."""
         columns = {"read_columns": sorted(self.item.conditions), "unread_columns": self.item.unread_columns}
         return {**self.options, "row": self.row, **columns}
 

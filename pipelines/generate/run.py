@@ -166,6 +166,7 @@ def _encode(clip: AnnotatedClip) -> _Encoded:
 
 
 def _commit(target: Output, name: str, fingerprint: str, clip: _Encoded, facts: dict[str, Any]) -> None:
+    """Writes a generated clip's shard to the output folder, with copies of its video and its input image."""
     staging = target.staging()
     shards.write_shard(f"{staging}/shards", f"generated-{fingerprint}", [clip])
     copies = {f"videos/{name}.mp4": "rgb.mp4", f"images/{name}.png": "input_image.png"}

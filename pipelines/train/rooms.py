@@ -1,5 +1,7 @@
-"""Synthetic training data: `worldreel train rooms:4000 run` first renders 4000 rooms into run/data, at the training
-size."""
+"""Renders synthetic training data.
+
+For example, `worldreel train rooms:4000 run` first renders 4000 rooms into run/data, at the training size.
+"""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -23,7 +25,7 @@ from ...train.config import Size
 PER_SHARD = 100
 SMALL = Size(frames=9, height=64, width=96)
 HELD_OUT = range(90_000_000, 100_000_000)
-"""Numbers of clips that are never trained on."""
+"""The scene numbers that are reserved for evaluation, and never trained on."""
 _STORE = shards.Store(rgb_crf=0)
 """Stores colors exactly: at this size, chroma subsampling alone loses as much as the VAE does (35 dB)."""
 _POLL_SECONDS = 0.2

@@ -80,7 +80,7 @@ def train(
 
 
 def _train_rank(is_verbose: bool, *arguments: Any, **named: Any) -> loop.Outcome:
-    """Calls `loop.train`. A rank in another process does not know of `--verbose` by itself."""
+    """Runs the training loop on one rank. It sets `--verbose` again, because a new process does not inherit it."""
     if is_verbose:
         messages.show_details()
     return loop.train(*arguments, **named)

@@ -1,6 +1,6 @@
-"""Aligns two sequences of small frames in time by what moves in them.
+"""Aligns two sequences of thumbnails in time by their motion.
 
-A still scene proves nothing: all its takes show it.
+The static scene is ignored, because different takes from one camera share it.
 """
 
 from typing import NamedTuple
@@ -21,8 +21,7 @@ class Alignment(NamedTuple):
     matched: np.ndarray
     """`own` and `matched` are the indices of corresponding frames."""
     mismatch: float
-    """How much the changes of both over time differ: 0 if they are the same, 1 if they are unrelated or there are
-    none."""
+    """How much the clips' motions differ: 0 if they are the same, and 1 if they are unrelated or nothing moves."""
 
 
 def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray, "K T"]:

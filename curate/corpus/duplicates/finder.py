@@ -39,9 +39,15 @@ class DuplicateFinder:
         withheld: UInt8[np.ndarray, " N"],
         barred_by: UInt8[np.ndarray, " N"],
     ) -> None:
-        """`order_by` takes the pixels of each clip's source, and returns the clips that take part, the best first.
+        """Prepares the search for duplicates. Each array has one entry per clip.
 
-        A clip is barred if it shares footage with one whose `withheld` has a bit of its `barred_by`.
+        Args:
+            stored: Reads and compares the clips' frames.
+            order_by: Takes the pixel count of each clip's video, and returns the clips to search, the best first.
+            source: Identifies each clip's video. Clips of the same video are not compared.
+            fps: The frame rates.
+            withheld: A bit mask of why a clip must stay out of training, such as being in the test split.
+            barred_by: A mask of the same bits. A clip is rejected if it shares footage with one that has such a bit.
         """
         self._withheld = withheld
         self._barred_by = barred_by
@@ -52,7 +58,7 @@ class DuplicateFinder:
         self._rank = np.zeros(len(source), np.int32)
         self._set_ranks(stored.source_pixels)
         self._comparisons = np.zeros(0, COMPARISON)
-        """One for each of `overlaps`."""
+        """The result of comparing each pair in `overlaps`."""
         self.overlaps = np.zeros((0, 2), np.int64)
         """The pairs of clips that share footage."""
         self.original = np.full(len(source), -1, np.int32)
@@ -62,7 +68,10 @@ class DuplicateFinder:
         """For each clip, the bits for which its `original` bars it."""
 
     def remaining(self, is_chosen: np.ndarray) -> Indices:
-        """Returns the chosen clips that are not known to be duplicates, or that may bar others, the best first."""
+        """Returns the chosen clips that still need to be compared, the best first.
+
+        Known duplicates are left out, unless they are dropped or held out and may get other clips rejected.
+        """
         may_bar = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
         return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
 
@@ -165,14 +174,14 @@ class DuplicateFinder:
 
 
 def _lacks_detail(details: Float64[np.ndarray, "P 2 3"]) -> Bool[np.ndarray, "P 2"]:
-    """True for the clip of a pair that has lost detail which the other has."""
+    """Marks, in each pair of duplicates, the clip that is blurrier, unless the other one was merely sharpened."""
     above_noise, fine, edges = np.moveaxis((details + 1e-9) / (details[:, ::-1] + 1e-9), -1, 0)
     is_other_sharpened = (edges < fine**_ENLARGED_EDGE_LOSS) & (fine > _BLURRED_DETAIL)
     return (above_noise < _ENLARGED_DETAIL) & ~is_other_sharpened
 
 
 def _covered_share(spans: Float64[np.ndarray, "P 2"]) -> float:
-    """The length of the union of frame ranges."""
+    """Returns the fraction of a clip that the union of these (start, end) intervals covers."""
     covered = reached = 0.0
     for start, end in sorted(spans.tolist()):
         covered += max(end - max(start, reached), 0)

@@ -26,7 +26,7 @@ def group_alike(phash: Hashes, max_distance_bits: int) -> Int64[np.ndarray, " N"
 
 
 def follow_to_roots(parent: np.ndarray) -> np.ndarray:
-    """The index at which each chain of parents ends. A root is its own parent."""
+    """Returns the root of each node in a forest of parent indices. A root is its own parent."""
     while not np.array_equal(grandparent := parent[parent], parent):
         parent = grandparent
     return parent
@@ -58,7 +58,7 @@ def _min_rank_of_neighbors(values: Hashes, rank: Int32[np.ndarray, " N"], distan
 
 
 def _key_masks(distance: int) -> list[np.uint64]:
-    """One mask for each choice of 3 of distance + 3 blocks of the 64 bits."""
+    """Divides 64 bits into `distance` + 3 blocks, and returns a bit mask for each choice of three blocks."""
     edges = np.linspace(0, 64, distance + 4).round().astype(int)
     blocks = [((1 << int(b)) - 1) ^ ((1 << int(a)) - 1) for a, b in pairwise(edges)]
     return [np.uint64(sum(chosen)) for chosen in combinations(blocks, 3)]

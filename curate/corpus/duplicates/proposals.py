@@ -31,7 +31,11 @@ _HIT = np.dtype([("probe", np.int64), ("clip", np.int32), ("distance", np.float3
 
 
 def pair_with_group_leaders(group: np.ndarray, count: int) -> Pairs:
-    """Returns index pairs that match each clip with the first `count` clips of its group, if they come before it."""
+    """Chooses the pairs to compare within groups of similar clips, which avoids comparing all pairs.
+
+    `group` has each clip's group number. A clip is paired with those of its group's first `count` clips that come
+    before it. Each row of the result has the index of the later clip, then that of the earlier one.
+    """
     order = np.argsort(group, kind="stable")
     first = np.searchsorted(group[order], group[order])
     pairs = []
@@ -108,6 +112,6 @@ def _compute_descriptors(frames: Sketch) -> Float32[np.ndarray, "N D"]:
 
 
 def _find_lowest_per_key(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
-    """The indices of the `count` lowest values of each key."""
+    """Groups the values by key, and returns the indices of the `count` lowest in each group."""
     order = np.lexsort((value, key))
     return order[np.arange(len(order)) - np.searchsorted(key[order], key[order]) < count]

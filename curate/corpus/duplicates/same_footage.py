@@ -50,7 +50,7 @@ OtherFrames = Float32[np.ndarray, "S h w 3"]
 Map = Float32[np.ndarray, "h w"]
 Mask = Bool[np.ndarray, "h w"]
 Overlap = list[tuple[float, float]]
-"""For each of two clips, the start and the end of what they share, as shares of its length."""
+"""The start and end of the shared footage in each of two clips, as fractions of that clip's length."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -76,7 +76,7 @@ class Footage:
         return cls(frames, fps, middle, np.array([_measure_detail(frame) for frame in gray]))
 
     def detail_in(self, span: tuple[float, float]) -> list[float]:
-        """The mean detail of the frames in a frame range of an `Overlap`."""
+        """Averages the sharpness measures over a time span, which is given in fractions of the clip's length."""
         first, end = (round(share * len(self.detail)) for share in span)
         return self.detail[first:end].mean(axis=0).tolist()
 
@@ -142,9 +142,9 @@ def have_same_motion(clip: Footage, other: Footage) -> bool:
 
 
 def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
-    """Band-passed luma without its mean over time.
+    """Isolates a video's moving texture, by band-pass filtering its luma and subtracting the mean over time.
 
-    Changes of light are too smooth to remain, and a still scene cancels.
+    The filter removes smooth changes of lighting, and the subtraction removes the static scene.
     """
     blurred = (cv2.GaussianBlur(luma, (0, 0), _BLUR_SIGMA) for luma in frames[..., 0])
     details = np.stack([luma - cv2.blur(luma, (7, 7)) for luma in blurred])
@@ -232,7 +232,7 @@ def _differ_in_objects(frames: Frames, other: Frames, inside: Mask) -> bool:
 
 
 def _stabilized_change(frames: Frames, t: int) -> Map:
-    """Like `_change_nearby` for one frame, without the camera's motion."""
+    """Returns the largest change near each pixel from frame `t` to its neighbors, with the camera's motion removed."""
     before = _stabilized_difference(frames[t - 1], frames[t])
     after = _stabilized_difference(frames[t + 1], frames[t])
     return cv2.dilate(np.maximum(before, after), np.ones(_NEARBY, np.uint8)).astype(np.float32)
@@ -252,8 +252,7 @@ def _stabilized_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[
 
 
 def _estimate_compression_noise(differences: Float32[np.ndarray, "..."]) -> float:
-    """The difference that encoding explains: more if most of these differences are large, as after a strong
-    compression."""
+    """Estimates the pixel difference that compression alone can explain. It rises with the median difference."""
     return NOISE_LEVELS + 2 * min(float(np.median(differences)), NOISE_LEVELS / 2)
 
 
@@ -279,8 +278,10 @@ def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask
 
 
 def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
-    """Whether a third of a clip's motion is in the overlap: different takes often begin or end with the same still
-    scene."""
+    """Returns whether the frames in `overlap` contain at least a third of the clip's motion.
+
+    A match without motion proves little, because different takes often begin or end with the same still scene.
+    """
     moves = _local_difference(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE_LEVELS
     return bool(3 * moves[overlap[0] : overlap[-1]].sum() >= moves.sum())
 
@@ -293,13 +294,13 @@ def _match_colors(frames: Frames, other: Frames, inside: Mask) -> Frames:
 
 
 def _local_difference(difference: Frames) -> Float32[np.ndarray, "T h w"]:
-    """The mean around each pixel of the absolute difference in luma, or of half that in chroma if it is more."""
+    """Reduces YCrCb differences to a locally averaged magnitude: that of luma, or half that of chroma if larger."""
     luma, red, blue = np.moveaxis(np.abs(difference), -1, 0)
     return np.stack([cv2.blur(frame, _REGION) for frame in np.maximum(luma, np.maximum(red, blue) / 2)])
 
 
 def _change_nearby(frames: Frames) -> Float32[np.ndarray, "T h w"]:
-    """The largest change to the previous or the next frame around each pixel."""
+    """Returns the largest change near each pixel between a frame and the previous or the next one."""
     steps = _local_difference(np.diff(frames, axis=0, prepend=frames[:1], append=frames[-1:]))
     return np.stack([cv2.dilate(frame, np.ones(_NEARBY, np.uint8)) for frame in np.maximum(steps[:-1], steps[1:])])
 

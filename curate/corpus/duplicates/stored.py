@@ -1,4 +1,4 @@
-"""The stored frames of the clips that may be duplicates: their sketches, and comparisons between them."""
+"""Reads the thumbnails (sketches) and frames of possible duplicates from the shards, and compares them."""
 
 import logging
 import tempfile
@@ -42,6 +42,7 @@ class StoredClips:
     """
 
     def __init__(self, dataset_folder: str, *, may_write: bool) -> None:
+        """Opens a temporary file for thumbnails, and the caches of earlier searches, which `may_write` lets grow."""
         self._folder = shards.folder_of(dataset_folder)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
         self._known_sketches = DuplicateSearchCache(dataset_folder, "sketches-1", may_write=may_write)
@@ -175,7 +176,7 @@ class StoredClips:
 
 
 def _video_parts(parts: pa.ListArray) -> pa.ListArray:
-    """The column `parts` without the labels."""
+    """Reduces each clip's list of stored files to its metadata and its RGB frames."""
     flat = parts.flatten()
     is_needed = pc.match_substring_regex(flat.field("name"), r"^(json|rgb)(\.|$)")  # pyright: ignore[reportAttributeAccessIssue]
     counts = np.bincount(parts.value_parent_indices().filter(is_needed).to_numpy(), minlength=len(parts))

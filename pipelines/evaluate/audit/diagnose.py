@@ -54,7 +54,10 @@ MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
 """A mask is wrong if this share of a frame moves outside of it, while its own colors change by less than this share as
 much."""
 MIN_BEHIND_AREA = 0.01
-"""The share of a frame that must lie behind the background for the clip to be wrong. `curate` excludes less too."""
+"""The share of a frame that must lie behind the background for the audit to call the clip wrong.
+
+`curate` also excludes smaller regions.
+"""
 MIN_FLOW_PX, MIN_FLOW_ERROR = 0.2, 0.12
 """The length of labeled flow is compared where flow is this long. It is wrong if it is off by this share."""
 MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25

@@ -68,7 +68,7 @@ class FramePair:
 
     @cached_property
     def residual(self) -> Map:
-        """The color difference that the measured flow leaves. It is the measure of that flow's uncertainty."""
+        """The photometric error of the measured flow, which serves as that flow's uncertainty."""
         return self.color_difference(self.flow)
 
     @cached_property

@@ -189,10 +189,10 @@ def _folder_if_stale(part: AuditPart, target: Output | None) -> str | None:
 
 
 def _parts_for(target: Output, tasks: Sequence[Task]) -> list[AuditPart]:
-    """Returns the parts for which these tasks write a shard into `target`."""
+    """Returns the groups of clips for which these tasks write a shard into the folder `target`."""
     return [task.part for task in tasks if target.folder in (task.report, task.repair)]
 
 
 def _commit_finished(target: Output, finished: Sequence[AuditPart]) -> None:
-    """Records the shards of these parts, so that a resumed audit keeps them. Readers do not see them yet."""
+    """Registers the shards of finished groups of clips for a resumed audit, but keeps them hidden from readers."""
     target.commit({part.key: current.result_of(part.name, part.fingerprint, is_current=False) for part in finished})

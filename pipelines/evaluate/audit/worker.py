@@ -1,4 +1,4 @@
-"""Audits and repairs the clips of one part, in a worker process, and writes the part's shards."""
+"""Audits and repairs one group of clips in a worker process, and writes the results as shards."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -24,11 +24,11 @@ WIDTH = 160
 _NUM_SOUND_SHOWN = 4
 """The report can show this many sound clips of each part."""
 _Item = tuple[str, dict[str, bytes], dict[str, Any]]
-"""The ID, the members and the index row of a clip in a shard."""
+"""A clip's ID, its encoded files by name, and its index row, ready to be written to a shard."""
 
 
 class _AuditedClip(NamedTuple):
-    """A clip with its audit."""
+    """A clip together with the result of checking its labels against its frames."""
 
     clip: AnnotatedClip
     columns: dict[str, Any]

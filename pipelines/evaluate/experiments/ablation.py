@@ -45,7 +45,7 @@ from .ablation_report import BASELINE, HOW, RENDERING, RENDERING_COLUMNS
 from .seeds import Measures
 
 Run = tuple[str, int]
-"""An arm and a seed."""
+"""Identifies one training run by the name of its ablation variant (arm) and its seed."""
 
 RESULT = "ablation.json"
 _PAGES = ("ablation.md", RESULT, "ablation.png")
@@ -129,7 +129,11 @@ def ablate(
 def _make_result_row(
     run: Run, result: Mapping[str, Any], references: Sequence[ablation_report.ArmResult]
 ) -> dict[str, Any]:
-    """Turns the stored result of a run into its row of ablation.json."""
+    """Summarizes one training run of the ablation as a row of ablation.json.
+
+    The row has the variant (`arm`), the seed and the mean metrics. It also says whether the model is worse than
+    repeating the first frame, a baseline whose metrics are in `references`.
+    """
     arm, seed = run
     return {
         "arm": arm,
@@ -279,6 +283,7 @@ def _measure_rendering(batch: Batch, clip: AnnotatedClip, estimated: AnnotatedCl
 
 
 def _compare_rendering(rendered: Measures, unrendered: Measures) -> Measures:
+    """Lists a clip's PSNR and flow gap without the renderer and with it, and the differences between the two."""
     change = {name: rendered[name] - unrendered[name] for name in RENDERING}
     return {
         f"{name} {how}": scores[name] for how, scores in zip(HOW, (unrendered, rendered, change)) for name in RENDERING

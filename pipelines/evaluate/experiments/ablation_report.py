@@ -78,7 +78,7 @@ def show(folder: Path, rows: Sequence[ArmResult]) -> None:
 
 
 def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> str:
-    """Returns a table of the arms that have any of these columns."""
+    """Formats a Markdown table of each ablation variant's mean metrics. Variants with none of them are left out."""
     measured = {arm: runs for arm, runs in by_arm.items() if any(run.keys() & columns.values() for run in runs)}
     rows = ((arm, *(format_mean(runs, name) for name in columns.values())) for arm, runs in measured.items())
     return tables.markdown(("arm", *columns), rows) + "\n"

@@ -1,4 +1,4 @@
-"""The paper's ablation at any size: the recipe of each arm, and measures of its model on clips with labels."""
+"""Builds the recipe of each variant (arm) of the paper's ablation, and evaluates its model on labeled clips."""
 
 from dataclasses import replace
 
@@ -51,7 +51,10 @@ def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
 
 
 def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
-    """Returns whether `recipe` trains the same model through all phases of `other`, and then through more."""
+    """Returns whether a run of `recipe` can start from the final checkpoint of a run of `other`.
+
+    It can if it trains the same model through all phases of `other`, and then through at least one more.
+    """
     count = len(other.phases)
     return (
         count < len(recipe.phases)
@@ -149,7 +152,10 @@ def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> di
 
 
 def flow_gap(clip: AnnotatedClip, estimated_flow: Flow) -> float:
-    """Returns the mean end-point error, in pixels, between a clip's generated flow and the flow of its frames."""
+    """Returns the mean end-point error, in pixels, between generated flow and flow estimated from the frames.
+
+    Only pixels whose generated flow is forward-backward consistent count, unless there are none.
+    """
     assert clip.key_flow is not None
     is_consistent = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
     gap = np.linalg.norm(estimated_flow.forward - clip.key_flow.forward, axis=-1)

@@ -24,6 +24,8 @@ _WITHOUT_UNIT = ("depth log-RMSE scaled", "d1.25 scaled", "camera angle", "mask 
 
 
 class _Window(NamedTuple):
+    """Consecutive frames of a real clip, with their estimated labels, ground truth and true motion of tracks."""
+
     labels: Batch
     true: Batch
     steps: SparseSceneFlow | None
@@ -37,7 +39,10 @@ class RealWindows:
     """
 
     def __init__(self, dataset_folder: str, folder: str, patterns: Sequence[str], size: Size) -> None:
-        """Raises InputError if no window has ground truth."""
+        """Cuts a dataset's clips into windows of `size`, and pairs each with ground truth from the benchmark `folder`.
+
+        `patterns` selects the benchmark's sequences by name. Raises InputError if no window has ground truth.
+        """
         paths.require_local(dataset_folder, "with `filmed`, the dataset folder")
         sequences = layouts.find(Path(folder), patterns)
         rows, omitted = filmed.match_rows(Path(dataset_folder), sequences)

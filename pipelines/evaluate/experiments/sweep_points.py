@@ -1,4 +1,4 @@
-"""The options of `worldreel evaluate sweep`, and the points that they stand for."""
+"""Defines the options of `worldreel evaluate sweep`, and expands them into single training runs (points)."""
 
 import itertools
 from collections.abc import Sequence
@@ -152,6 +152,7 @@ def list_points(recipe: SweepRecipe) -> list[SweepPoint]:
 
 
 def curate_recipe(recipe: SweepRecipe, point: SweepPoint) -> CurateRecipe:
+    """Returns the curation options of one run of the sweep, with its strictness and its varied options applied."""
     overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
     chosen = load(CurateRecipe, recipe.curate, overrides)
     if point.strictness is None:

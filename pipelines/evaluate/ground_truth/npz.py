@@ -133,5 +133,5 @@ def _decode_packed_arrays(arrays: dict[str, np.ndarray]) -> GroundTruth:
 
 
 def _unpack_depth(delta: np.ndarray) -> np.ndarray:
-    """z = exp(q · 1.5e-4 - 3), where q is the running sum of `delta` along a row, modulo 2¹⁶."""
+    """Decodes delta-coded log depth: z = exp(q · 1.5e-4 - 3), where q is the running sum along a row, modulo 2¹⁶."""
     return np.exp(np.cumsum(delta, axis=-1, dtype=np.uint16) * 1.5e-4 - 3).astype(np.float32)

@@ -29,7 +29,7 @@ _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
 """Preferred names of trajectory files, because datasets also list images and measurements in text files."""
 
 Readers = dict[str, list[Callable[[], GroundTruth]]]
-"""By the name of a video, the functions that read its labels: one, or in a dataset folder one for each clip."""
+"""Maps a video's name to the functions that load its labels. A dataset folder has one per clip, and others just one."""
 
 
 def find_ground_truth(uri: str) -> Readers:
@@ -81,7 +81,7 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
 
 
 def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
-    """Reads the ground truth that has the name of the clip's source and all its frames."""
+    """Loads ground truth that is named like the clip's video and covers all its frames, or returns None."""
     candidates = (read() for read in readers.get(match_name(readers, clip.source), []))
     return next((truth for truth in candidates if truth.covers(clip)), None)
 
@@ -107,7 +107,10 @@ def annotated_rows(dataset_folder: str) -> Iterator[IndexRow]:
 
 
 def _is_packed(uri: str) -> bool:
-    """Whether to read an .npz file as packed ground truth. In the folder of a real sequence, its arrays decide."""
+    """Returns whether to read an .npz file as bit-packed ground truth.
+
+    A file beside `video.mp4` and `truth.npz` counts only if it has the array `depth_delta`.
+    """
     is_in_sequence = all(Path(uri).with_name(name).exists() for name in ("video.mp4", "truth.npz"))
     return not is_in_sequence or (zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists())
 

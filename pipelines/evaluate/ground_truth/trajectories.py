@@ -1,4 +1,4 @@
-"""Camera trajectories that others write as text: TUM, KITTI and COLMAP, with comments, headers and any blanks."""
+"""Reads camera trajectories in the text formats of TUM, KITTI and COLMAP, tolerating comments and headers."""
 
 import re
 

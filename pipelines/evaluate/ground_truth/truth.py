@@ -1,4 +1,4 @@
-"""The one type of ground truth. The other modules of this package read files, datasets and shards into it."""
+"""Defines `GroundTruth`, into which the other modules of this package read files, datasets and shards."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields

@@ -47,7 +47,7 @@ class FileOptions(Config):
 
 
 class _Prediction(NamedTuple):
-    """The predicted labels of one video, in the type of the ground truth."""
+    """The predicted labels of one video. They use the `GroundTruth` container, so that both sides are read alike."""
 
     name: str
     labels: GroundTruth

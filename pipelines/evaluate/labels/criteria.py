@@ -1,4 +1,4 @@
-"""The rule that says when a label is right, from its errors against ground truth, and its presets."""
+"""Defines how accurate a label must be to count as right, with presets for exact and for real ground truth."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -48,7 +48,7 @@ class Rule:
         return list(dict.fromkeys(criterion.name for criterion in self.criteria if criterion.fails(errors)))
 
     def labels(self, errors: Mapping[str, float]) -> dict[str, bool]:
-        """For each label of a clip that was measured, whether it is right."""
+        """Returns, for each of a clip's measured labels, whether it meets all its accuracy requirements."""
         wrong = {criterion.label for criterion in self.criteria if criterion.fails(errors)}
         return {
             criterion.label: criterion.label not in wrong for criterion in self.criteria if criterion.metric in errors
@@ -86,7 +86,7 @@ class Usable(Config):
         return Rule(criteria)
 
     def beyond(self, errors: Sequence[Mapping[str, float]]) -> dict[str, Bool[np.ndarray, " N"]]:
-        """For each threshold, which of the clips with these errors are beyond it."""
+        """Returns, for each accuracy requirement, a mask of the clips whose errors violate it."""
         return {
             criterion.name: np.array([criterion.fails(clip) for clip in errors], bool)
             for criterion in self.rule.criteria

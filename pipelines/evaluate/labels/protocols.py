@@ -289,13 +289,13 @@ def _boundary_score(predicted: Bool[np.ndarray, "H W"], truth: Bool[np.ndarray, 
 
 
 def _boundary_pixels(mask: Bool[np.ndarray, "H W"]) -> np.ndarray:
-    """Pixels that differ from their neighbor on the right, below, or diagonally below."""
+    """Marks the pixels of a mask that differ from their right, lower or lower right neighbor."""
     padded = np.pad(mask, ((0, 1), (0, 1)), mode="edge")
     return ((mask ^ padded[:-1, 1:]) | (mask ^ padded[1:, :-1]) | (mask ^ padded[1:, 1:])).astype(np.uint8)
 
 
 def _fit_scale_and_shift(method: str, estimate: Values, true: Values) -> tuple[float, float]:
-    """Returns the (scale, shift) that align `estimate` with `true`."""
+    """Fits the (scale, shift) that align predicted depth or disparity with ground truth, by the named method."""
     if method == "none":
         return 1.0, 0.0
     if method == "median":
@@ -304,6 +304,7 @@ def _fit_scale_and_shift(method: str, estimate: Values, true: Values) -> tuple[f
         return align.lad_scale(estimate, true), 0.0
     if method == "l1":
         return align.lad_scale_shift(estimate, true)
+
     if method == "least_squares":
         spread = estimate - estimate.mean()
         scale = float((spread * true).sum() / spread.square().sum())
@@ -312,12 +313,14 @@ def _fit_scale_and_shift(method: str, estimate: Values, true: Values) -> tuple[f
         centered, true_centered = (x.numpy() - np.median(x.numpy()) + 1e-8 for x in (estimate, true))
         scale = float(np.median(true_centered / centered))
         return scale, float(np.median(true.numpy() - scale * estimate.numpy()))
+
     if method == "adam_l1":
         return _adam_l1(estimate, true)
     return _reweighted_scale(estimate, true), 0.0
 
 
 def _reweighted_scale(estimate: Values, true: Values) -> float:
+    """Fits the depth's scale with ten steps of iteratively reweighted least squares, which approach an L1 fit."""
     scale = true.mean() / estimate.mean()
     for _ in range(10):
         weight = 1 / ((scale * estimate - true).abs() + 1e-8)
@@ -362,7 +365,7 @@ def _resize_mask(mask: Bool[np.ndarray, "h w"], shape: tuple[int, ...]) -> Bool[
 
 
 def _invert(values: Values) -> Values:
-    """1 / x, and 0 where x is not above 0."""
+    """Converts between depth and disparity. Values that are not positive become 0."""
     return torch.where(values > 0, 1 / values.clamp(min=1e-12), 0.0)
 
 

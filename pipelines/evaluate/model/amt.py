@@ -30,7 +30,7 @@ SMALLEST_SIDE = 128
 
 
 class AMT(nn.Module):
-    """Interpolates the frame between two frames in 0..1."""
+    """The AMT-S frame interpolation network, which predicts the frame halfway between two images in 0..1."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -59,6 +59,8 @@ class AMT(nn.Module):
         height, width = first.shape[2:]
         if min(height, width) < SMALLEST_SIDE:
             raise InputError(f"AMT was given {height}x{width} pixels, expected at least {SMALLEST_SIDE} a side")
+
+        # The network needs sides that are multiples of 16.
         rows, columns = -height % 16, -width % 16
         left, top = columns // 2, rows // 2
         padding = (left, columns - left, top, rows - top)
@@ -184,7 +186,7 @@ class PyramidEncoder(nn.Module):
 
 
 class Decoder(nn.Module):
-    """A decoder level, which doubles the resolution."""
+    """One level of the frame interpolator's decoder: a convolution, a residual block and a 2x upsampling."""
 
     def __init__(self, inputs: int, hidden: int, outputs: int) -> None:
         super().__init__()

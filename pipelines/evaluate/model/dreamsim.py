@@ -50,7 +50,7 @@ class ViT(nn.Module):
         return load_strictly(self, *read_state_dict(weights))
 
     def forward(self, image: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
-        """The class token after the last norm; images in 0..1."""
+        """Encodes images in 0..1, and returns the class token after the final layer norm."""
         return self.norm(self.token(image))
 
     def token(self, image: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
@@ -71,7 +71,10 @@ class DreamSim(nn.Module):
     """The DreamSim perceptual similarity model, an ensemble of three ViTs, loaded from its official weight folder."""
 
     def __init__(self, folder: str | Path) -> None:
-        """Raises InputError naming a file that is missing or holds something else."""
+        """Loads DreamSim's three ViTs (DINO, CLIP and OpenCLIP), and merges its LoRA adapters into their weights.
+
+        Raises InputError if a ViT's weight file is missing or holds another network.
+        """
         super().__init__()
         folder = Path(folder)
         states = {"dino": read_state_dict(folder / DINO_FILE)[0]}
@@ -79,6 +82,7 @@ class DreamSim(nn.Module):
             state, _ = read_state_dict(folder / file)
             states[kind] = dict(state.get("state_dict", state))
             self.register_buffer(f"to_{kind}", states[kind].pop("proj"))
+
         _merge_lora_adapters(list(states.values()), folder / "ensemble_lora")
         self.parts = nn.ModuleDict(
             {kind: load_strictly(ViT(kind), state, f"{folder}, {kind}") for kind, state in states.items()}
@@ -86,7 +90,7 @@ class DreamSim(nn.Module):
         self.eval()
 
     def forward(self, image: Float[Tensor, "B 3 224 224"]) -> Float[Tensor, "B C"]:
-        """Features with mean 0 and length 1; images in 0..1."""
+        """Embeds images in 0..1 by concatenating the three ViTs' features, centered and scaled to unit length."""
         features = [self.parts["dino"].token(image)]  # pyright: ignore[reportCallIssue]
         features += [self.parts[kind](image) @ self.get_buffer(f"to_{kind}") for kind in PARTS]
         joined = torch.cat(features, 1)

@@ -83,7 +83,7 @@ def list_real(real: str, names: Collection[str]) -> tuple[str, list[ClipReader]]
 
 
 def name_of(clip: AnnotatedClip) -> str:
-    """The name that `generate` gave a clip, or the name of a video's file."""
+    """Returns the name by which a generated clip is matched with its input image and its real clip."""
     is_video = clip.source.lower().endswith(video.SUFFIXES) and clip.depth is None
     return clip.provenance.get("generate", {}).get("name") or (Path(clip.source).stem if is_video else clip.id)
 

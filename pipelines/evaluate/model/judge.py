@@ -1,4 +1,4 @@
-"""Measures generated clips with the annotators of a recipe, and with the networks that are given or on this machine."""
+"""Scores generated clips with a recipe's annotators and with the available networks of the video metrics."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, fields, replace
@@ -65,6 +65,7 @@ class Judge:
     """
 
     def __init__(self, recipe: AnnotateRecipe, options: MetricNetworkPaths) -> None:
+        """Loads the networks of the VBench metrics, FVD and FID that have a path, and sets up the annotators."""
         loaded = {
             name: vbench_weights.load(name, path)
             for name in vbench_weights.NETWORKS

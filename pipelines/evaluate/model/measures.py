@@ -74,7 +74,7 @@ def is_dynamic(flow: Float[np.ndarray, "P H W 2"]) -> bool:
 
 
 def has_object_motion(dynamic: Bool[np.ndarray, "T H W"]) -> bool:
-    """True if dynamic pixels cover `MIN_OBJECT_AREA` in a quarter of the frames, the share that VBench asks for too."""
+    """Returns whether moving objects cover `MIN_OBJECT_AREA` in at least a quarter of the frames, VBench's share."""
     return bool(np.mean(dynamic.mean((1, 2)) >= MIN_OBJECT_AREA) >= 0.25)
 
 

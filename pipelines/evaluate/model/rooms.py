@@ -154,6 +154,7 @@ def _iou(generated: Bool[np.ndarray, "T H W"], true: Bool[np.ndarray, "T H W"]) 
 def _scene_flow_error(
     generated: AnnotatedClip, true: AnnotatedClip, scale: float, pixels: Bool[np.ndarray, "T H W"]
 ) -> float:
+    """Returns the generated scene flow's error at `pixels`, after scaling it, relative to the true motion."""
     starts = pixels[:-1:KEY_STRIDE]
     return metrics.scene_flow_error(
         scale * generated.motion.key_scene_flow[starts], true.motion.key_scene_flow[starts]
@@ -279,7 +280,7 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
 
 
 def _draw_titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
-    """A strip with the titles of the 13 columns."""
+    """Draws the header of the contact sheet, with titles above its 13 columns of images."""
     strip = np.full((20, width, 3), 255, np.uint8)
     column = width // 13
     for number, title in ((0, "given"), (1, "generated"), (5, "true"), (9, "depth, true"), (11, "mask, true")):

@@ -187,6 +187,7 @@ class _MetricsCache:
     """
 
     def __init__(self, json_: str | None, setup: str) -> None:
+        """Loads the metrics that an interrupted evaluation saved beside `json_`. `setup` is a hash of the settings."""
         self._json = json_
         self._partial = f"{json_}.partial.jsonl"
         self._setup = setup

@@ -28,9 +28,9 @@ class MetricNetwork:
     licence: str
     megabytes: int
     files: Mapping[str, str]
-    """Path below the folder of weights -> address. Archives are unpacked in place."""
+    """The URL of each file, by its path in the weights folder. Archives are unpacked in place."""
     place: str
-    """The file or folder below the folder of weights that is the value of the option."""
+    """The file or folder that the network is loaded from, relative to the weights folder."""
     unpacked: str | None = None
     """A path below the folder of weights that exists once the network's archive has been unpacked."""
 

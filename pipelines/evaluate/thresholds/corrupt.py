@@ -61,7 +61,7 @@ def _flicker_scale(clip: AnnotatedClip, strength: float, rng: np.random.Generato
 
 
 def _change_unit(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Scales depth against the cameras. A static camera gives no change, because its positions have no unit."""
+    """Rescales the depth but not the camera positions. With a static camera this is no error, so nothing changes."""
     if np.ptp(_poses(clip)[:, :3, 3], axis=0).max() < 1e-6 * _median_depth(clip):
         return clip
     return scale_depth(clip, (1 + strength) ** rng.choice((-1, 1)))
@@ -73,7 +73,7 @@ def _bend_depth(clip: AnnotatedClip, strength: float, rng: np.random.Generator) 
 
 
 def _widen_edges(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Dilates near surfaces over what is behind them."""
+    """Corrupts depth by dilating near surfaces over their background, by `strength` pixels at a width of 720."""
     assert clip.depth is not None
     reach = max(1, round(strength * clip.shape[2] / 720))
     kernel = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * reach + 1, 2 * reach + 1))
@@ -147,7 +147,7 @@ def _skew_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Genera
 
 
 def _shift_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Moves everything by `strength` of the median depth, as if scene flow included the camera's motion."""
+    """Adds `strength` times the median depth to each axis of the scene flow, as if camera motion leaked into it."""
     offset = strength * _median_depth(clip)
     return _change_scene_flow(clip, lambda flow: flow + offset)
 

@@ -158,6 +158,7 @@ def _count_labels(judged: JudgedTable, reference: ReferenceVerdicts, recipe: Cur
 def _count_failures(
     criteria: Sequence[Criterion], reference: ReferenceVerdicts, kept: Clips
 ) -> Iterator[Sequence[object]]:
+    """Yields a table row per accuracy requirement: how many clips violate it, and how many of those are not kept."""
     for criterion in criteria:
         fails = np.array([criterion.fails(clip) for clip in reference.errors])
         also = " and {} above {:g}".format(*criterion.unless) if criterion.unless else ""

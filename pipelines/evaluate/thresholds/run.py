@@ -140,7 +140,7 @@ def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, t
 
 
 def _judge(dataset_folder: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:
-    """Returns the verdicts on these clips of a dataset folder, and their IDs in the same order."""
+    """Applies the curation thresholds to some clips, and returns the verdicts and the clip IDs in the same order."""
     ids = pa.array(list(clip_ids), pa.string())
     indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(dataset_folder)]  # pyright: ignore[reportAttributeAccessIssue]
     rows = pa.concat_tables(indexes, promote_options="default")
@@ -148,7 +148,7 @@ def _judge(dataset_folder: str, clip_ids: Iterable[str], recipe: CurateRecipe) -
 
 
 def _check_page(to: str | None) -> None:
-    """Raises InputError if the page would replace a file that is not an earlier page."""
+    """Raises InputError if writing to `to` would overwrite anything but an earlier calibration report."""
     if to is not None:
         output.check_file(to, rb"# (Verdicts and |How well the checks find |How good the (gates|verdicts) are)")
 

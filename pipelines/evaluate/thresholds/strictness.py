@@ -1,4 +1,4 @@
-"""One factor for all thresholds on label errors: what the paper's sweep of confidence thresholds varies."""
+"""Tightens all thresholds on label errors by one factor, for the paper's sweep of confidence thresholds."""
 
 from typing import TypeVar
 

@@ -103,7 +103,7 @@ def _measure_depth(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None
 
 
 def _measure_masks(clip: AnnotatedClip, true: GroundTruth) -> PixelErrors | None:
-    """Among the pixels of either mask, the error is 1 where the masks differ. Its mean is therefore 1 - IoU."""
+    """Marks where predicted and true motion masks differ, at sampled pixels of their union. The mean is 1 - IoU."""
     if clip.motion is None or not (times := list(true.dynamic)):
         return None
     true_masks = stack(true.dynamic)

@@ -106,6 +106,7 @@ class _SparsificationHistogram:
 
 
 def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
+    """Computes the mean error before and after curation from each clip's mean error, weight and weighted error."""
     error, weight, weighted_error = clips.mean(0).tolist()
     figures = {"all": error, "share": weight}
     if weight:

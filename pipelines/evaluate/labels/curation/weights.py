@@ -21,7 +21,7 @@ Windows = tuple[tuple[Frames, WindowExclusions], ...]
 
 
 class Verdict(NamedTuple):
-    """What a selection says about one clip."""
+    """The result of curating one clip: its sampling weight, and the labels excluded in each window of frames."""
 
     sampling_weight: float
     """How often the clip is sampled, from 0 to 1."""
@@ -35,6 +35,7 @@ class SelectionLookup:
     """
 
     def __init__(self, folder: str) -> None:
+        """Reads every clip's sampling weight and excluded labels from a curated dataset folder."""
         self._pixel_filter = PixelFilter.of(selection.read_schema(folder).metadata)
         self._rows = {}
         for batch in selection.iter_row_groups(folder, ["clip_id", *kept.WEIGHTING, *kept.EXCLUSION_COLUMNS]):
