@@ -14,8 +14,7 @@ from torch import Tensor
 Array = TypeVar("Array", np.ndarray, Tensor)
 
 CENTER = 0.5
-"""The pixel coordinate of the first pixel's center. Subtract it for array indices and for OpenCV, which counts from
-there."""
+"""The coordinate of the first pixel's center. Subtract it to get array indices or OpenCV's pixel coordinates."""
 
 
 def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[Tensor, "H W 2"]:

@@ -19,8 +19,10 @@ from .source_map import SourceMap
 _ScaledLabel = TypeVar("_ScaledLabel", bound="Scaled")
 
 KEY_STRIDE = 4
-"""Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the
-video VAE."""
+"""The number of video frames per latent frame.
+
+The `key_` labels belong to frames 0, 4, ..., which are the last frames of the video VAE's causal groups.
+"""
 IMPORTED = "has_imported_cameras"
 """The score that marks a clip whose cameras another tool has estimated. Its depth and masks may be imported too."""
 
@@ -96,7 +98,7 @@ class RawDepth(Depth):
 
     from_network: bool = True
     frames: Sequence[int] | None = None
-    """The frames that the network saw, if not all. `z` is 0 in the others, and is carried there by the alignment."""
+    """The frames that the network ran on, if not all. In the others, `z` is 0 until the alignment fills it in."""
     inverse: bool = False
     """Whether `z` is inverse depth of unknown scale and shift, which only parallax can resolve."""
     in_unit_of_cameras: bool = False
@@ -110,7 +112,10 @@ class RawDepth(Depth):
     def of_frames(
         cls, z: Float32[np.ndarray, "K H W"], frames: Sequence[int], num_frames: int, **facts: Any
     ) -> "RawDepth":
-        """Creates raw depth from the depth maps of some frames of a clip; 0 is invalid."""
+        """Creates raw depth for a whole clip from the depth maps of some of its frames.
+
+        The other frames get the depth 0, which is invalid. `facts` are further fields, such as `source`.
+        """
         full_z = np.zeros((num_frames, *z.shape[1:]), np.float32)
         full_z[list(frames)] = z
         return cls(z=full_z, valid=full_z > 0, frames=frames, **facts)

@@ -20,7 +20,7 @@ class NotFound(InputError):
 
 
 class UnreadInput(UserWarning):
-    """A part of the input gives no label. `annotate` prints each such warning of its workers once."""
+    """A warning that part of the input is ignored and yields no label. `annotate` prints each such warning once."""
 
 
 class StorageError(Exception):
@@ -31,7 +31,7 @@ class StorageError(Exception):
 
 
 def report_unread(message: str) -> None:
-    """Tells the user that a part of the input gives no label."""
+    """Warns the user that part of the input is ignored and yields no label."""
     warnings.warn(message, UnreadInput, stacklevel=2)
 
 

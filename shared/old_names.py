@@ -10,19 +10,18 @@ FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "larges
 FORMER_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
 """The fields of the column `instances` that have another name in the column `things`."""
 _FORMER_COLUMNS = {"things": "instances"} | {f"score.{old}": f"score.{new}" for old, new in FORMER_SCORES.items()}
-"""Former column name -> present one. Other programs read indexes directly, so these columns are written under both
-names."""
+"""Maps old column names to current ones. Both are written, because other programs read the indexes directly."""
 
 OldOptions = Mapping[str, str]
-"""Maps an old option to its replacement: another path, or `path=value path=value`, or nothing if it has no effect any
-more.
+"""Maps each deprecated option to its replacement.
 
-`path=value` on the left matches this value only, and `*` matches every index of a list, on both sides.
+A replacement is another path, assignments such as `path=value path=value`, or "" if the option has no effect any more.
+A key `path=value` matches only that value. In keys and replacements, `*` stands for every index of a list.
 """
 
 
 def below(group: str, old_options: OldOptions) -> OldOptions:
-    """Returns the mapping for a larger recipe that nests these options in `group`."""
+    """Prefixes the paths of deprecated options and their replacements, for a recipe that nests them in `group`."""
     return {f"{group}.{old}": " ".join(f"{group}.{part}" for part in new.split()) for old, new in old_options.items()}
 
 

@@ -23,7 +23,7 @@ M = TypeVar("M", bound=type[Config])
 
 
 _entry_points = cache(entry_points)
-"""The entry points of a group. They are cached, because reading them opens a file of every installed package."""
+"""Returns the installed entry points. They are cached, because reading them opens a file of every package."""
 
 
 @cache
@@ -152,8 +152,8 @@ def with_installed(
 
 
 def _drop_replaced(plugin: type[Config], value: Any) -> Any:
-    """Returns None where a built-in recipe uses the class that a plug-in replaces.
+    """Replaces the options of a built-in class by None if a plug-in has taken over its field in the config.
 
-    Only the user switches a plug-in on.
+    Thus a built-in recipe never switches a plug-in on. Only the user does.
     """
     return None if _is_built_in(type(value)) and not isinstance(value, plugin) else value

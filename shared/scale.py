@@ -1,4 +1,4 @@
-"""Where the scale of a clip's depth and cameras comes from, and how its unit is worded.
+"""Determines where the scale of a clip's depth and cameras comes from, and describes its unit in words.
 
 The scale source is derived from a clip's scores and from the names of its annotators, so shards do not store it.
 """
@@ -17,12 +17,11 @@ _UNITS = {
     "arbitrary": "an arbitrary unit, which depth and cameras share",
 }
 _METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3")
-"""How the names of the built-in annotators that guess meters begin."""
+"""The name prefixes of the built-in annotators whose networks predict metric scale."""
 _DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
 """The built-in dataset readers that may give cameras without depth."""
 _SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
-"""Scores that a dataset's ground truth never has. Only plain videos get the first, and only network depth the
-others."""
+"""Scores that ground truth never has. Only plain videos get the first, and only estimated depth gets the others."""
 _SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
 
 COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))

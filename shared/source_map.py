@@ -17,8 +17,7 @@ Box = tuple[int, int, int, int]
 """Left, top, right and bottom in pixels; right and bottom are not included."""
 
 MAX_FOV_DEG = 110.0
-"""The widest field of view along the longer side of undistorted frames. A wider pinhole spends most pixels on stretched
-borders."""
+"""The widest field of view along the long side of undistorted frames. Beyond it, stretched borders dominate."""
 _MIN_UNDISTORTED_SHARE = 0.25
 """The least share of the source's pixels that undistorted frames must show."""
 

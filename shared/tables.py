@@ -46,7 +46,7 @@ _NOT_WESTERN = re.compile(
     r"|[A-Za-zÀ-ÿ][‚ƒ„†‡ˆ‰˜¡-©¬®-³µ¶¸-º¼-¿]+[A-Za-zÀ-ÿ]|[¢-¾]{2}|[‚ƒ][^A-Za-zÀ-ÿ0-9\s/]"
     r"|[ÂÃ][^\0-\x9fÀ-ÿ]|â€"  # UTF-8 that was cut or damaged
 )
-"""What other encodings look like if their bytes are read as Windows-1252."""
+"""Matches the garbled text that results from decoding another encoding as Windows-1252."""
 _ZERO_BYTE = "holds a zero byte, expected a text file without binary data"
 _GROUPED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}(?P<separator>[., '])\d{3}((?P=separator)\d{3})*(?P<decimals>[.,]\d+)?")
 """Matches a number that may have separators between its thousands."""
@@ -58,8 +58,7 @@ _HEADER_LENGTH = 10_000
 _NO_VALUE = frozenset(
     ("", "#N/A", "#NA", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N", "```")
 )
-"""Cells that pandas, R, spreadsheets and databases write where there is no value, and the end of a table copied from a
-chat."""
+"""The markers of a missing value in pandas, R, spreadsheets and databases, and the code fence of a pasted table."""
 _LIST_TOKEN = re.compile(r"""'(?:[^'\\]|\\[\\'"nrtxuU])*'|"(?:[^"\\]|\\[\\'"nrtxuU])*"|[\[\]()]|[^\s,\[\]()]+""")
 """Matches a quoted text, a bracket or a bare word of a list that was written into a cell."""
 

@@ -1,4 +1,4 @@
-"""The base class of all options, and how two sets of options are compared."""
+"""Defines the base class of all configs, and functions that compare, hash and redact them."""
 
 import hashlib
 import json
@@ -15,8 +15,10 @@ R = TypeVar("R", bound="Config")
 
 
 class Tuning(Enum):
-    """Marks an option of an annotator that trades speed against memory, as in `Annotated[int, FREE]`. It may change on
-    resume."""
+    """Marks an annotator's option that trades speed against memory, as in `Annotated[int, FREE]`.
+
+    Such an option may be changed when a run is resumed.
+    """
 
     FREE = "It changes labels by rounding at most, so no cache key depends on it."
     RECORDED = "It changes labels slightly, so each clip records its value, and `--redo` applies it to finished clips."
@@ -39,6 +41,7 @@ class Config(BaseModel):
     @field_validator("*")
     @classmethod
     def _expand_home(cls, value: Any) -> Any:
+        """Expands a leading `~` in every option that is a string, a path or a tuple of them."""
         if type(value) is tuple:
             return tuple(map(cls._expand_home, value))
         if isinstance(value, str | Path) and paths.reads_as_home(str(value)):

@@ -71,6 +71,7 @@ def describe_kept(folder: str, recipe: Config, filled: Config) -> str:
 
 
 def _entries(options: Any) -> Iterable[tuple[Any, Any]]:
+    """Returns the (name or index, value) pairs of a config, dictionary or sequence. Other values have none."""
     if isinstance(options, Config):
         return options
     if isinstance(options, dict):
@@ -112,11 +113,12 @@ def _fill_nested(value: Any, fallback: Any) -> Any:
     if isinstance(value, tuple) and isinstance(fallback, tuple):
         entries = list(value)
         for index, (entry, counterpart) in enumerate(zip(value, fallback)):
-            if list(_kinds(entry)) == list(_kinds(counterpart)):  # a phase takes nothing from that of another stage
+            if list(_kinds(entry)) == list(_kinds(counterpart)):  # phases of different kinds share no options
                 entries[index] = _fill_nested(entry, counterpart)
         return entries
     return value
 
 
 def _kinds(entry: Any) -> Iterator[str]:
+    """Yields the `kind` option, which selects a method, of each direct subgroup of a config."""
     return (value.kind for _, value in _entries(entry) if hasattr(value, "kind"))

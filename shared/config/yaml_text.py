@@ -25,7 +25,7 @@ _LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, 
 
 
 def is_file_name(name: str) -> bool:
-    """Whether the name of a recipe is that of a YAML file."""
+    """Tells whether a recipe's name ends in `.yaml` or `.yml`."""
     return name.lower().endswith((".yaml", ".yml"))
 
 
@@ -96,7 +96,7 @@ def describe_odd_space(text: str) -> str:
 
 
 def copy(tree: dict[str, Any]) -> dict[str, Any]:
-    """A deep copy with only the types that YAML has."""
+    """Deep-copies nested options through YAML, so that tuples become lists, for example."""
     return yaml.load(yaml.dump(tree, Dumper=_DUMPER), Loader=_LOADER)
 
 
@@ -111,7 +111,10 @@ def save(recipe: Config) -> bytes:
 
 
 def to_inline_yaml(value: Any, *, allow_unicode: bool = True) -> str:
-    """Formats a value as one line of YAML, omitting fields that are unset."""
+    """Formats a value as one line of YAML.
+
+    A config's field is left out if both its value and its default are None, unless it is listed in `always_shown`.
+    """
 
     def plain(value: Any) -> Any:
         if isinstance(value, Config):

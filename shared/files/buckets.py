@@ -38,8 +38,7 @@ log = logging.getLogger(__name__)
 
 
 PATIENCE_SECONDS = 300.0
-"""How long a busy or unreachable bucket is retried, in seconds. S3 can answer "slow down" for minutes while it scales
-up."""
+"""How long a busy or unreachable bucket is retried. S3 can answer "slow down" for minutes while it scales up."""
 patience_seconds = PATIENCE_SECONDS
 """The retry time of this process. Workers of `annotate` have less, because the scheduler waits for them."""
 BRIEF_SECONDS = 4.0
@@ -78,7 +77,7 @@ _UNKNOWN_KEY_WORDS = re.compile(r"INVALID_ACCESS_KEY_ID|InvalidToken")
 _REFUSED_HEAD = re.compile(r"(ACCESS_DENIED|HTTP status 40[03]\)?) during HeadObject")
 """Matches the refusal of a HEAD request, which has no body that could say why."""
 _WAITS_FOR_ACCESS = "WORLDREEL_WAITS_FOR_ACCESS"
-"""It is a variable of the environment, so that the processes of a data loader inherit it."""
+"""The environment variable that turns on retries of "access denied". Data loader workers inherit it."""
 _HURRY_FILE = "WORLDREEL_HURRY_FILE"
 """This variable names a file that is empty until the process is asked to end. Its children watch the file too."""
 _POLL_SECONDS = 0.5
@@ -141,7 +140,7 @@ def stamp(size: int, changed_ns: int) -> str:
 
 
 def stamp_of_object(info: "FileInfo") -> str:
-    """Returns the stamp of a bucket's object in whole seconds, because only listings report milliseconds."""
+    """Returns a bucket object's `stamp`. Its time is in whole seconds, because only listings report milliseconds."""
     return stamp(info.size, (info.mtime_ns or 0) // 10**9 * 10**9)
 
 
@@ -341,6 +340,7 @@ def hurried_by(stop: threading.Event) -> Iterator[None]:
 
 
 def _is_hurried() -> bool:
+    """Tells whether the job has been asked to stop, so that retries must be short. See `hurried_by`."""
     try:
         return os.path.getsize(os.environ.get(_HURRY_FILE, "")) > 0
     except OSError:

@@ -11,9 +11,9 @@ T = TypeVar("T")
 
 
 def for_each(action: Callable[[str], T], uris: Collection[str]) -> list[T]:
-    """Calls a function for many files.
+    """Calls `action` on each URI, and returns the results in order.
 
-    In a bucket it sends several requests at once, because each costs a round trip.
+    Remote files are handled in parallel threads, because each request costs a round trip.
     """
     if len(uris) < 2 or not is_remote(next(iter(uris))):
         return [action(uri) for uri in uris]

@@ -13,8 +13,7 @@ from .reading import exists, has_no_target, refuse_broken_link, stat
 from .uris import is_remote
 
 Choose = Callable[[str, Collection[str]], Collection[str]]
-"""A filter for listings. Given a folder and the names in it (those of folders end in a slash), it returns the names to
-keep."""
+"""A listing filter that gets a folder and its entries' names, and returns those to keep. Subfolders end in a slash."""
 OnSkip = Callable[[str, str], None]
 """A callback that gets the URI of each file or folder that a listing skips, and the reason."""
 NO_TARGET = "absent"
@@ -79,7 +78,7 @@ def list_folder(uri: Uri) -> list[str]:
 
 
 def list_stamps(uri: Uri) -> dict[str, str]:
-    """Maps each name of `list_folder` to its stamp. Folders and regular local files have the stamp ""."""
+    """Lists one folder as {name: stamp}. A stamp holds size and time; it is "" for folders and regular local files."""
     stamps = _list_names(os.fspath(uri).rstrip("/") or "/")
     return {name: stamp for name, stamp in stamps.items() if stamp != _SPECIAL and not _HIDDEN.search(name)}
 
@@ -95,7 +94,7 @@ def sizes(folder: Uri) -> dict[str, int]:
 
 
 def list_tree(folder: str) -> dict[str, str]:
-    """Returns the stamps of all files below a folder of a bucket, by relative path, from one recursive listing.
+    """Lists a bucket's folder recursively, and maps each file's relative path to its stamp (size and time).
 
     On Google Cloud Storage, a flat listing would miss the folders that are not objects themselves.
     """

@@ -62,7 +62,7 @@ def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
 
 @contextlib.contextmanager
 def alone(folder: AnyPath) -> Iterator[None]:
-    """Lets one process of this machine at a time derive files in the copy of a bucket's folder."""
+    """Locks the local copy of a bucket's folder, so that only one process at a time derives files in it."""
     with _open_transfer_state(place(folder)) if isinstance(folder, BucketPath) else contextlib.nullcontext():
         yield
 
@@ -119,6 +119,7 @@ def _download(uri: str, copy: Path) -> str:
 
 
 def _upload(uri: str, copy: Path) -> str:
+    """Uploads the local `copy` to `uri`, and returns a signature of both files for detecting later changes."""
     stamp = _stamp(copy)  # first, because a log may grow meanwhile
     files.upload(copy, uri)
     return f"{stamp} {files.identity(uri)}"

@@ -31,8 +31,7 @@ STALE_SECONDS = 60.0
 """The time without a heartbeat, in seconds, after which other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
 _OBJECT_BYTES = 1000
-"""Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after
-it."""
+"""The fixed size of a heartbeat file. A reader may fetch the size before an update, and the content after it."""
 
 
 class Lock:
@@ -166,7 +165,7 @@ class _HeartbeatLock:
         self._folder = folder
         self._place = place
         self._content = _this_process() | {"holds": False, "heartbeats": 0}
-        """The content of this writer's object."""
+        """The content of this writer's heartbeat file."""
         name = f"lock.{socket.gethostname()}-{os.getpid()}-{time.time_ns():x}"
         self._uri = files.join(place, name)
         self._last_heartbeat = 0.0
@@ -264,7 +263,7 @@ def _this_process() -> dict[str, Any]:
 
 
 def _is_running(holder: dict[str, Any]) -> bool | None:
-    """Whether the holder's process is running; None if it is on another machine, where only heartbeats can tell."""
+    """Tells whether the lock holder's process is running. Returns None if it is on another machine."""
     if holder["machine"] != _identify(os.getpid())["machine"]:
         return None
     return _identify(holder["pid"]) == {name: holder[name] for name in ("machine", "began")}

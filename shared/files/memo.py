@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pyarrow.fs import FileInfo
 
 _MAX_BYTES = 16 << 20
-"""The most bytes of files that are kept."""
+"""The maximum total size of the cached files."""
 
 _folders: set[str] = set()
 _listings: "dict[str, list[FileInfo]]" = {}
@@ -47,6 +47,7 @@ def remembered(folder: str, *subfolders: str) -> Iterator[None]:
 
 
 def stop() -> None:
+    """Turns caching off for all folders, and empties the cache."""
     _folders.clear()
     forget()
 

@@ -23,8 +23,7 @@ _MAX_HEADER_BYTES = 4096
 _MAX_AXIS_LENGTH = 10_000_000
 _BLOCK_BYTES = 1 << 20
 _LOCAL_HEADER = struct.Struct("<26xHH")
-"""The start of a zip member. It ends with the lengths of the name and the extra field, which lie between it and the
-data."""
+"""A zip member's local header. It ends with the lengths of the name and the extra field, which precede the data."""
 
 
 @dataclass(frozen=True, kw_only=True)

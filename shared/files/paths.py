@@ -77,16 +77,16 @@ def of(uri: files.Uri) -> AnyPath:
 
 
 def expand(text: str) -> str:
-    """Turns `file://` and `~` into a plain path, and leaves other texts as they are. A shell leaves the tilde in
-    `--to=~/folder`.
+    """Converts a `file://` URI or a path that begins with `~` to an absolute path, and leaves other strings unchanged.
 
-    `./~` is a folder of that name. It is made absolute, because `pathlib` would shorten it to `~`.
+    A shell does not expand the tilde in `--to=~/folder`. `./~` names a folder called `~`. It is made absolute, because
+    `pathlib` would shorten it to `~`.
     """
     return files.absolute(text) if text.startswith("file://") or reads_as_home(text) else text
 
 
 def reads_as_home(text: str) -> bool:
-    """Whether the shortest spelling of a path begins with `~` or `~USER`."""
+    """Tells whether a path begins with `~` or `~USER` after normalization."""
     shortest = os.path.normpath(text)
     return os.path.expanduser(shortest) != shortest
 
@@ -98,13 +98,13 @@ def canonical(uri: files.Uri) -> str:
 
 
 def is_same(left: str, right: str) -> bool:
-    """Whether two texts are equal, or are two spellings of one path."""
+    """Tells whether two strings are equal, or name the same path or URL."""
     if "://" in left or "://" in right:
         return url_secrets.public(left).rstrip("/") == url_secrets.public(right).rstrip("/")
     return left == right or (bool(left and right) and canonical(left) == canonical(right))
 
 
 def require_local(text: str, name: str) -> None:
-    """Raises InputError if the value of the argument or option `name` is an address."""
+    """Raises InputError if `text`, the value of the argument or option `name`, is a URL rather than a local path."""
     if "://" in text:
         raise InputError(f"{url_secrets.public(text)}: is a URL, but {name} must be on a disk; give a local path")

@@ -97,7 +97,7 @@ def read_up_to(uri: Uri, offset: int, length: int) -> bytes:
 
 
 def stat(uri: Uri) -> "FileInfo":
-    """Returns file information. For a file within a tar, it is that of the tar."""
+    """Returns pyarrow's information about a file or folder. For a file inside a tar, it describes the whole tar."""
     member = MEMBER.fullmatch(os.fspath(uri))
     filesystem, path = resolve(member["tar"] if member else uri)
     return memo.stat(uri) or retry(uri, "read", lambda: filesystem.get_file_info(path))
@@ -232,6 +232,7 @@ def _remote_handle(scheme: str, path: str, pid: int, settings: Settings) -> Any:
 
 @functools.lru_cache(maxsize=OPEN_HANDLES)
 def _local_handle(path: str, inode: int, mtime_ns: int, length: int) -> "_LocalFile":
+    """Opens and caches a local file. The other arguments are cache keys, so that a changed file is reopened."""
     return _LocalFile(path)
 
 

@@ -1,4 +1,4 @@
-"""A stamp shows that a file may have changed, without reading it. It is a text: the size, then a time or an ETag."""
+"""Detects changes to files without reading them, by their stamps: strings with the size and a time or an ETag."""
 
 import contextlib
 import email.utils
@@ -16,12 +16,12 @@ from . import buckets, url_secrets
 ABSENT = "absent"
 """The stamp of a file that does not exist."""
 UNREACHABLE = "unreachable"
-"""The stamp of a file whose storage or server does not tell, for example because its address has expired."""
+"""The stamp of a file that cannot be queried, for example because its signed URL has expired."""
 
 _REQUESTS = 32
 """The number of requests that are sent at once."""
 _WORTH_A_LISTING = 100
-"""The number of requested files in a folder of a bucket from which the whole folder is listed instead."""
+"""If at least this many files of one bucket folder are needed, one listing replaces their individual requests."""
 _LISTINGS_KEPT = 8
 
 
@@ -82,7 +82,7 @@ def size(stamp: str) -> int | None:
 
 
 def is_older(stamp: str, seconds: float) -> bool:
-    """Whether the file is known to be unchanged since this Unix time."""
+    """Tells whether a file's stamp shows that it was last changed before the Unix time `seconds`."""
     changed_ns = stamp.partition(" ")[2]
     return changed_ns.isdecimal() and int(changed_ns) < seconds * 1e9
 

@@ -15,7 +15,7 @@ import psutil
 from .buckets import Uri, split
 
 STALE_SECONDS = 3600.0
-"""The age, in seconds since its last change, at which a temporary file of another machine counts as abandoned."""
+"""A temporary file that has not changed for this long counts as abandoned, whichever process wrote it."""
 _TEMPORARY = re.compile(r"^\..+\.tmp-(?P<host>[^-]+)-(?P<pid>\d+)-\d+$")
 
 

@@ -49,5 +49,5 @@ def absolute(uri: str) -> str:
 
 
 def printable(uri: Uri) -> str:
-    """The URI as valid text: bytes of a file name that are not UTF-8 become `\\xff`."""
+    """Converts a URI to valid Unicode by escaping the bytes of a file name that are not UTF-8."""
     return os.fsencode(uri).decode(errors="backslashreplace")

@@ -9,8 +9,7 @@ import re
 from urllib.parse import unquote
 
 DIGEST = "worldreel"
-"""The parameter that stands for all unknown ones in a public address, so that videos which differ only in them stay
-apart."""
+"""The query parameter that holds a hash of the removed unknown parameters, so that different URLs stay different."""
 
 _PARTS = re.compile(r"(?P<start>[a-z][a-z0-9+]*://[^?#]*)(?:\?(?P<query>[^#]*))?(?P<fragment>.*)", re.I | re.S)
 _HOST = r"(?:[\w.-]+|\[[\w:.%]+\])(?::\d+)?"
@@ -19,21 +18,19 @@ _PLAIN_HOST = r"(?:[\w-]+(?:\.[\w-]+)+\.?|localhost|\[[\w:.%]+\])(?::\d+)?"
 _HARMLESS = re.compile(
     rf"(id|v|video_?id|versionid|generation|snapshot|{DIGEST})=[\w .,:/+-]*|(dl|download|raw)=(1|true)", re.I
 )
-"""Matches the parameters that may be shown. Their values are restricted too, because one may hold a whole signed
-address."""
+"""Matches query parameters that are safe to show. Values are checked too, because one may hold a signed URL."""
 _SIGNING = re.compile(
     r"x-(amz|goog)-.*|x-(oss|cos|obs|tos)-(?!process).*|q-(ak|sign.*|key-time|.*-list)|(aws|oss)?accesskeyid"
     r"|googleaccessid|signature|sig|(access_|security-)token|api_?key|password"
 )
-"""Matches the parameters that are known never to name a video. They are not in the digest, so renewing them changes
-nothing."""
+"""Matches query parameters that only grant access. They are not hashed, so a renewed URL keeps its public form."""
 _WITH_SIGNATURE = {
     "x-amz-signature": re.compile(r"x-id|response-.*"),
     "x-goog-signature": re.compile(r"response-.*"),
     "signature": re.compile(r"expires|policy|key-pair-id|keyname|urlprefix|response-.*"),
     "sig": re.compile(r"s(v|s|rt|r|p|e|t|i|pr|ip|dd|es|cid|[au]oid|duoid)|sk(oid|tid|dutid|t|e|s|v)|rsc[cdelt]"),
 }
-"""Signature parameter -> the other parameters that belong to that signature. Without it, they may name a video."""
+"""Maps a signature parameter to those that accompany it. In a URL without that signature, they may identify a video."""
 
 _signed: dict[str, str] = {}
 """The signed addresses that this process was given, by their public address."""
@@ -90,7 +87,7 @@ def split_login(uri: str, *, if_ambiguous: bool = False) -> tuple[str, str]:
 
 
 def remember(uri: str) -> str:
-    """Returns the public address. If it differs, this process reads it through `uri` from now on."""
+    """Returns a URL without its secrets, and remembers the full URL for this process's later requests."""
     if (address := public(uri)) != uri:
         _signed[address] = uri
     return address
@@ -108,6 +105,7 @@ def redact(text: str) -> str:
 
 
 def _without_signature(parameters: list[str]) -> list[str]:
+    """Drops the `name=value` query parameters that belong to a signature or an access token."""
     names = [unquote(parameter.partition("=")[0]).lower() for parameter in parameters]
     signing = [_SIGNING, *(_WITH_SIGNATURE[name] for name in names if name in _WITH_SIGNATURE)]
     return [param for param, name in zip(parameters, names) if not any(pattern.fullmatch(name) for pattern in signing)]

@@ -30,20 +30,19 @@ _CHUNK_BYTES = 1 << 20
 _TRANSIENT_STATUSES = (408, 425, 429)
 """HTTP statuses below 500 that ask for a retry."""
 _pauses: dict[str, tuple[float, int]] = {}
-"""For each host that sent `Retry-After`: until when it gets no request from this process, and the status that it
-answered."""
+"""Maps each host that sent `Retry-After` to the time at which requests may resume, and to its HTTP status."""
 
 
 class File:
     """The file at a URL, with the methods of an open pyarrow file."""
 
     def __init__(self, address: str) -> None:
+        """Requests one byte to learn the file's size. If the server cannot serve ranges, it downloads the file."""
         self._address = address
         self._copy = None
         with request(address, "bytes=0-0") as response:
             self._target = response.url
-            """Where redirects led. Ranges are asked for there, because a hub counts the requests for the first
-            address."""
+            """The URL after redirects. Range requests go there, because a hub counts those for the original URL."""
             if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
                 self._size = int(total[1])
                 return

@@ -21,11 +21,9 @@ from .reading import exists, forget, is_folder, open_input, read_bytes, size
 from .uris import is_remote, join
 
 _MAX_COPY_BYTES = 64 << 20
-"""The largest object that a server is asked to copy. It is silent meanwhile, so a larger one could outlast any
-timeout."""
+"""The size limit of server-side copies. A server sends nothing while it copies, so a larger copy could time out."""
 _SEND_BYTES = 80 << 20
-"""The bytes of an upload that are under way at once. They are held in memory, and a lock's heartbeat waits behind
-them."""
+"""The chunk size of uploads. A chunk is held in memory, and delays a lock's heartbeat while it is sent."""
 
 
 def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
@@ -51,8 +49,7 @@ def upload(path: Uri, to: Uri) -> None:
 
 
 def open_to_readers(folder: Path) -> None:
-    """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can
-    read."""
+    """Gives weight files their folder's permissions, because safetensors makes them readable only by their owner."""
     for path in folder.rglob("*.safetensors"):
         path.chmod(path.parent.stat().st_mode & 0o666)
 

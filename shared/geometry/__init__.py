@@ -1,1 +1,1 @@
-"""Array geometry that knows no clips: resizing, warping, lens distortion, alignment and error metrics."""
+"""Geometry on plain arrays: resizing, warping, lens distortion, alignment and error metrics."""

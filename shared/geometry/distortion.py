@@ -1,8 +1,7 @@
-"""Lens distortion, in OpenCV's two models and nerfstudio's. It acts on normalized coordinates: x / z and y / z in the
-camera frame.
+"""Applies and removes lens distortion, in OpenCV's two models and in nerfstudio's.
 
-`distort` takes numpy or torch, and is differentiable by the points and by the coefficients, so a solver can estimate
-them.
+Points are in normalized coordinates: x / z and y / z in the camera frame. `distort` takes NumPy or torch, and is
+differentiable in the points and the coefficients, so a solver can estimate them.
 """
 
 import importlib
@@ -19,8 +18,10 @@ COEFFICIENTS: dict[Model, tuple[str, ...]] = {
     "fisheye": ("k1", "k2", "k3", "k4"),
     "nerfstudio": ("k1", "k2", "k3", "k4", "p1", "p2"),
 }
-"""The names of each model's coefficients, in its authors' order. Missing last ones are 0; with all 0, a fisheye is
-equidistant."""
+"""The names of each model's coefficients, in its authors' order.
+
+Omitted trailing coefficients are 0. A fisheye lens whose coefficients are all 0 is equidistant.
+"""
 
 _NEWTON_STEPS = 20
 _DELTA = 1e-6
@@ -62,6 +63,8 @@ def undistort(
     with np.errstate(all="ignore"):
         for _ in range(_NEWTON_STEPS):
             distorted = distort(guess, model, coefficients)
+
+            # Estimate the Jacobian's columns by finite differences, and solve for the step by Cramer's rule.
             by_x, by_y = (
                 (distort(guess + step, model, coefficients) - distorted) / _DELTA for step in np.eye(2) * _DELTA
             )
@@ -70,9 +73,8 @@ def undistort(
             guess = guess + step / _cross(by_x, by_y)[..., None]
 
         has_converged = np.abs(distort(guess, model, coefficients) - xy).max(-1, keepdims=True) < _DELTA
-        has_converged &= (guess * xy).sum(
-            -1, keepdims=True
-        ) >= 0  # a polynomial also has solutions on the opposite side
+        # The polynomial also has false solutions on the opposite side of the principal point.
+        has_converged &= (guess * xy).sum(-1, keepdims=True) >= 0
     return np.where(has_converged, guess, np.nan)
 
 

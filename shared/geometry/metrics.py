@@ -15,8 +15,7 @@ from torch import Tensor
 from . import align
 
 MAX_STILL_PATH = 1e-3
-"""The trajectory length, as a share of the scene's depth, below which a camera is static: a similarity would fit
-noise."""
+"""A camera whose path is at most this fraction of the scene's depth counts as static. A Sim(3) would fit only noise."""
 
 
 def psnr(predicted: UInt8[Tensor, "T H W 3"], ground_truth: UInt8[Tensor, "T H W 3"]) -> float:
@@ -145,6 +144,8 @@ def flow(predicted: Float[Tensor, "N 2"], ground_truth: Float[Tensor, "N 2"]) ->
     """Computes optical flow metrics: EPE, the share of errors above 1 px, KITTI's Fl, and Spring's WAUC in percent."""
     error = (predicted - ground_truth).norm(dim=-1).double()
     length = ground_truth.norm(dim=-1).double()
+
+    # WAUC is a weighted mean of the inlier rates at thresholds from 0.05 to 5 px.
     steps = torch.arange(1, 101, dtype=torch.float64)
     weights = 1 - (steps - 1) / 100
     sorted_error = error.sort().values
@@ -163,7 +164,7 @@ class SceneFlowError:
 
     error: float = 0.0
     length: float = 0.0
-    """The true motion, which is the error of predicting none."""
+    """The summed length of the true scene flow, which is the error of predicting no motion."""
     count: int = 0
 
     def __add__(self, other: "SceneFlowError") -> "SceneFlowError":

@@ -1,4 +1,4 @@
-"""Finds the nearest known pixel of some pixels, and the boxes to which work on a mask can be limited."""
+"""Finds the bounding box of a mask, and the nearest pixels of one mask to those of another."""
 
 import cv2
 import numpy as np

@@ -13,8 +13,10 @@ BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
 
 
 def rotation(quaternion_wxyz: Float64[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 3 3"]:
-    """Converts quaternions (w, x, y, z) to rotation matrices after normalizing. The caller rejects those far from unit
-    length."""
+    """Normalizes quaternions (w, x, y, z), and converts them to rotation matrices.
+
+    The caller must reject quaternions that are far from unit length.
+    """
     w, x, y, z = np.moveaxis(quaternion_wxyz / np.linalg.norm(quaternion_wxyz, axis=-1, keepdims=True), -1, 0)
     rows = (
         (1 - 2 * (y * y + z * z), 2 * (x * y - w * z), 2 * (x * z + w * y)),

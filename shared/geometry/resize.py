@@ -12,8 +12,7 @@ Size = tuple[int, int]
 """Height and width."""
 
 _SAME_SURFACE = 0.03
-"""Depth is interpolated only where that changes it by less than this share, so that no point lies between two
-surfaces."""
+"""The largest relative change that interpolation may make to a depth, so that no point floats between two surfaces."""
 
 
 def covering_size(source: tuple[int, int | float], size: Size) -> Size:
@@ -74,6 +73,7 @@ class Resize:
         return self._interpolate(image, cv2.INTER_AREA if len(image) > self.resized[0] else cv2.INTER_CUBIC)
 
     def depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "h w"]:
+        """Resizes a depth map bilinearly within surfaces, and by nearest neighbor at depth edges."""
         nearest = self.nearest(z)
         smooth = self.linear(z)
         return np.where(np.abs(smooth - nearest) < _SAME_SURFACE * nearest, smooth, nearest)
@@ -87,14 +87,13 @@ class Resize:
         return self._interpolate(image, cv2.INTER_LINEAR)
 
     def nearest(self, image: np.ndarray) -> np.ndarray:
-        """Resamples one map `H W ...` by nearest neighbor: for masks, IDs and everything else that must not be
-        blended."""
+        """Resamples one map `H W ...` by nearest neighbor, for values that must not be blended, such as IDs."""
         return self.nearest_frames(image[None])[0]
 
     def nearest_frames(self, maps: np.ndarray) -> np.ndarray:
-        """Resamples maps `N H W ...` by nearest neighbor.
+        """Resizes a stack of maps `N H W ...` by nearest neighbor, and crops it at the center.
 
-        The result is contiguous and writable, and may share their memory.
+        The result is contiguous and writable, and may share memory with `maps`.
         """
         if maps.shape[1:3] == self.source == self.resized:
             return np.require(maps[:, *self.window], requirements=["C", "W"])

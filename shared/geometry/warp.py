@@ -14,7 +14,7 @@ from torch import Tensor
 from .. import camera
 
 CYCLE_TOLERANCE_PX = math.sqrt(0.5)
-"""The forward-backward error that interpolation alone may cause, so that any flow is allowed it."""
+"""The forward-backward error that is always tolerated, because interpolation alone may cause it."""
 
 
 def sample(

@@ -39,9 +39,9 @@ def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: 
 
 
 def to_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"], size: Size) -> Float64[np.ndarray, "N 4"]:
-    """Divides fx and cx by the width, and fy and cy by the height.
+    """Normalizes pixel intrinsics by dividing fx and cx by the image's width, and fy and cy by its height.
 
-    Raises InputError if no real camera has the result.
+    Raises InputError, naming the file `uri`, if the principal point or the field of view is implausible.
     """
     height, width = size
     fractions = intrinsics / np.array((width, height, width, height), np.float64)
@@ -81,16 +81,14 @@ def check_map_size(where: str, size: Size) -> None:
 
 
 def can_be_resized(video_size: Size, image_size: Size, rounding_px: int) -> bool:
-    """Tells whether images of this size can be the video's frames, resized with each side rounded by up to
-    `rounding_px`."""
+    """Tells whether two sizes have nearly the same aspect ratio, if each side may be rounded by `rounding_px`."""
     height, width = image_size
     stretch = (width / height) / (video_size[1] / video_size[0])
     return abs(math.log(stretch)) <= _ASPECT_TOLERANCE + rounding_px / min(height, width)
 
 
 def find_size_before_megasam_crop(video_size: Size, image_size: Size) -> tuple[float, float]:
-    """Returns the size to which MegaSaM resized the video, before it cropped the right and the bottom to
-    `image_size`."""
+    """Returns the size to which MegaSaM resized the video before it cropped the right and bottom to `image_size`."""
     if video_size == image_size:  # the video consists of the file's own frames
         return float(image_size[0]), float(image_size[1])
 

@@ -64,7 +64,7 @@ class LabelFile:
         return self.masks is not None
 
     def find_complete_poses(self) -> Bool[np.ndarray, " N"]:
-        """Marks the poses whose frames are missing neither from the file's depth nor from its masks."""
+        """Marks the poses whose frames have a depth map and a mask, as far as the file has such labels at all."""
         is_complete = np.ones(len(self.numbers), bool)
         for maps in (self.depth, self.masks):
             if maps is not None:
@@ -130,7 +130,7 @@ class LabelFile:
         return fractions * (width, height, width, height) + (0, 0, left, top)
 
     def read_depth(self, positions: Positions, fit: FitMap | None = None) -> Float32[np.ndarray, "T H W"]:
-        """Reads the depth maps of the poses at these whole positions.
+        """Reads the depth maps at these integer pose indices, and resizes each with `fit` if it is given.
 
         Unknown depth is 0, but the sky may have depth.
         """
@@ -138,7 +138,7 @@ class LabelFile:
         return self._read_maps(self.depth, positions, fit)
 
     def read_instances(self, positions: Positions, fit: FitMap | None = None, source: str = "") -> Instances:
-        """Reads the masks of the poses at these whole positions. `source` names their origin, by default the format."""
+        """Reads the instance masks at these integer pose indices. `source` defaults to the name of the file format."""
         assert self.masks is not None
         return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, source or self.format)
 

@@ -9,7 +9,7 @@ from jaxtyping import Float32, Int32, Int64
 from ..clip import Instances
 
 SKY = "sky"
-"""The phrase of the instances that are sky."""
+"""The class name that marks an instance as sky."""
 
 
 class FrameMaps(ABC):
@@ -37,9 +37,9 @@ def clear_unknown_depth(depth: np.ndarray, near: float = 0.0, far: float = np.in
 
 
 def to_instances(masks: Int32[np.ndarray, "T H W"], phrases: Mapping[int, str], source: str) -> Instances:
-    """Separates the sky from the objects in these masks.
+    """Converts another tool's ID masks to object instances and a sky mask.
 
-    The objects get the IDs 1, 2, ... and their phrases as class names.
+    `phrases` maps the tool's IDs to class names. The objects are renumbered as 1, 2, and so on.
     """
     pixel_counts = np.bincount(masks.ravel())
     visible_ids = np.flatnonzero(pixel_counts).tolist()

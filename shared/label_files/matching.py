@@ -30,7 +30,7 @@ class FrameMatch:
     """What the user should know about the match, as words that can follow the name of the label file."""
 
     def positions_of(self, frames: np.ndarray) -> Float64[np.ndarray, " T"]:
-        """Returns the positions of some of the matched frames."""
+        """Returns the index of each frame's pose in the label file. A fractional index lies between two poses."""
         assert np.isin(frames, self.frames).all(), "a clip has frames without labels"
         return self.positions[np.searchsorted(self.frames, frames)]
 
@@ -129,7 +129,10 @@ def _place_by_start_and_step(
 
 
 def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray) -> Float64[np.ndarray, " F"]:
-    """Returns the fractional index of the pose of every frame, or NaN if no poses are close enough in time."""
+    """Matches video frames to poses by time, and returns a fractional pose index for each frame.
+
+    The index is NaN if the frame has no pose of its own, and does not lie between two poses that are close in time.
+    """
     if len(pose_seconds) == 0:
         return np.full(len(video_seconds), np.nan)
     positions = np.interp(video_seconds, pose_seconds, np.arange(len(pose_seconds)))

@@ -1,5 +1,4 @@
-"""Parses the npz files of MegaSaM, Depth Anything 3 and `worldreel export`, each of which holds all labels of one
-video."""
+"""Parses the npz files of MegaSaM, Depth Anything 3 and `worldreel export`. Each holds all labels of one video."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -129,7 +128,7 @@ def open_export(arrays: NpzFile) -> LabelFile:
 
 
 def read_export_cameras(arrays: NpzFile) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:
-    """Returns the camera-to-world matrices of an export, and its intrinsics as they are stored."""
+    """Reads the camera-to-world matrices and the intrinsics of an exported npz file. Intrinsics keep their unit."""
     missing = [name for name in ("poses", "intrinsics") if name not in arrays.names]
     if missing:
         raise InputError(

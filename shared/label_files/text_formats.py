@@ -148,9 +148,9 @@ def _check_quaternions(uri: str, quaternions: Float64[np.ndarray, "N 4"]) -> Non
 
 
 def _is_title(line: str) -> bool:
-    """Tells a path such as `2024/walk.mp4` from a pose.
+    """Tells whether a line of a pose file is a title, such as `2024/walk.mp4`, that can be skipped.
 
-    A damaged pose is no title, since skipping it would shift the others.
+    A damaged pose does not count as a title, because skipping it would shift the other poses.
     """
     words = re.split(r"[\s,;]+", line)
     num_numbers = sum(_count_numbers(word) for word in words)

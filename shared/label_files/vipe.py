@@ -102,7 +102,10 @@ def read_poses(arrays: NpzFile) -> tuple[Int64[np.ndarray, " N"], Float64[np.nda
 
 
 def read_intrinsics(paths: VipeFiles, numbers: Int64[np.ndarray, " N"]) -> Float64[np.ndarray, "N C"]:
-    """Returns fx, fy, cx, cy in pixels for these frames, followed by ξ if the camera follows Mei's unified model."""
+    """Reads and validates ViPE's intrinsics, and interpolates them at the frames `numbers`.
+
+    Each row has fx, fy, cx, cy in pixels, followed by ξ if the camera follows Mei's unified model.
+    """
     models = {model.upper() for model in _read_numbered_lines(paths.camera_models).values()}
     if "PANORAMA" in models:
         raise InputError(f"{paths.camera_models}: the video is a panorama, expected the camera model PINHOLE or MEI")
@@ -111,9 +114,9 @@ def read_intrinsics(paths: VipeFiles, numbers: Int64[np.ndarray, " N"]) -> Float
 
     with open_npz(paths.intrinsics) as arrays:
         if "MEI" in models:
-            known_numbers, intrinsics = _read_by_frame(arrays, (5,), "fx, fy, cx, cy and ξ of the camera model MEI")
+            stored_numbers, intrinsics = _read_by_frame(arrays, (5,), "fx, fy, cx, cy and ξ of the camera model MEI")
         else:
-            known_numbers, intrinsics = _read_by_frame(arrays, (4,), "fx, fy, cx, cy of a pinhole camera")
+            stored_numbers, intrinsics = _read_by_frame(arrays, (4,), "fx, fy, cx, cy of a pinhole camera")
     if not intrinsics.any():
         raise InputError(f"{paths.intrinsics}: holds only zeros, so the video is a panorama, expected a pinhole camera")
     image_geometry.check_positive(paths.intrinsics, intrinsics[:, :4])
@@ -121,7 +124,7 @@ def read_intrinsics(paths: VipeFiles, numbers: Int64[np.ndarray, " N"]) -> Float
         raise InputError(f"{paths.intrinsics}: the distortion ξ is {intrinsics[:, 4].min():g}, expected more than -1")
 
     # The intrinsics have their own frame numbers, which may differ from those of the poses.
-    return np.stack([np.interp(numbers, known_numbers, column) for column in intrinsics.T], axis=1)
+    return np.stack([np.interp(numbers, stored_numbers, column) for column in intrinsics.T], axis=1)
 
 
 def to_pinhole(

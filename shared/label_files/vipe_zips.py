@@ -80,9 +80,9 @@ class DepthZip(_ImageZip):
         self._is_strict = is_strict
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        """Yields the depth maps of these frames, with zeros for an unreadable one.
+        """Yields the depth maps of these frames, with zeros in place of a map that cannot be decoded.
 
-        Raises InputError if too many are.
+        Raises InputError if too many maps are unreadable.
         """
         max_unreadable = 0 if self._is_strict else max(1, _MAX_UNREADABLE_SHARE * len(numbers))
         unreadable_names = []

@@ -1,1 +1,1 @@
-"""What is derived from stored labels: instance records, motion words, the pixel filter and colors."""
+"""Derives object summaries, motion descriptions, point tracks, loss weights and previews from stored labels."""

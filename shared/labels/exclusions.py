@@ -6,7 +6,10 @@ from typing import Literal, NamedTuple
 LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
 """The labels of a clip that get a verdict."""
 ACROSS = "scene_flow_across"
-"""The part of scene flow across the viewing ray. Optical flow observes it, so it can outlast `scene_flow`."""
+"""The component of scene flow perpendicular to the viewing ray.
+
+Optical flow observes it directly, so it may stay usable when `scene_flow` is excluded.
+"""
 
 DEPENDENTS = {
     "video": ("flow",),
@@ -17,7 +20,7 @@ DEPENDENTS = {
     ACROSS: ("scene_flow",),
     "scene_flow": (),
 }
-"""Label -> the labels that are computed from it, and so are excluded with it."""
+"""Maps each label to the labels that are computed from it, and so are excluded with it."""
 
 LOW_CONFIDENCE = 0.25
 """The confidence of depth below which a pixel is in the region `low_confidence`: a standard deviation of 30 %."""
@@ -49,8 +52,7 @@ class Exclusion(NamedTuple):
 
 UNSURE_DEPTH = Exclusion("depth", region="low_confidence")
 BEHIND_SCENE = Exclusion("depth", region="behind_scene")
-"""The moving pixels that lie behind the static scene, as `occlusion.py` finds them. Their scene flow is excluded
-too."""
+"""Excludes the depth and scene flow of moving pixels that lie behind the static scene; see `occlusion.py`."""
 
 
 def with_dependents(label: str) -> tuple[str, ...]:

@@ -49,7 +49,7 @@ class Instance:
     """The share of the instance's scene flow that one rigid motion per frame explains: 1 if it does not deform."""
 
     def row(self) -> dict[str, Any]:
-        """Returns the instance's entry in the index, with lists as JSON has them."""
+        """Converts the instance to a JSON-compatible dictionary for the clip index."""
         return vars(self) | {"box": list(self.box), "path": [center and list(center) for center in self.path]}
 
 
@@ -88,6 +88,7 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
         a, b = _find_close_pairs(pixels, clip.shape[2])
         before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + scene_flow))
 
+        # Size is proportional to depth, so a relative change of size times z is the error of the motion in depth.
         z = np.median(clip.depth.z[t].ravel()[pixels])
         length = np.linalg.norm(scene_flow, axis=1).mean()
         per_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))

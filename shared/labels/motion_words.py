@@ -31,11 +31,10 @@ THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
 MIN_SHARE = 0.3
 """The least size of a motion that is named, as a fraction of the largest one."""
 MIN_REVERSAL = np.radians(10)
-"""The least motion in each direction of an axis at which a camera gets the words of both."""
+"""A camera that moves this far both back and forth along an axis gets the words for both directions."""
 MIN_ORBIT = np.radians(8)
 ORBIT_RADII = (0.2, 2.0)
-"""The smallest and largest distance, in median depths, of the point that an orbit (a truck with a pan against it)
-circles."""
+"""The range of an orbit's radius, in median depths. An orbit is a sideways move with a pan in the other direction."""
 SLOW_BELOW, FAST_ABOVE = 0.1, 0.4
 """The change of the view per second below which a camera is `slow`, and above which it is `fast`."""
 SHAKY_ABOVE = np.radians(0.25)
@@ -46,8 +45,7 @@ DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
 MIN_DISPLACEMENT = 0.08
 """The displacement, as a fraction of the distance from the camera, below which an instance moves `in_place`."""
 DEPTH_WEIGHT = 0.5
-"""The weight of displacement along the optical axis. It is below 1, because the depth of dynamic instances is
-uncertain."""
+"""The weight of displacement along the optical axis. It is below 1, because moving objects have uncertain depth."""
 
 Trajectory = Float64[np.ndarray, "T 7"]
 """The motion along `AXES`, summed from the first frame on."""

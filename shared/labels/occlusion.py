@@ -163,6 +163,7 @@ class _StaticScene:
     """The static surfaces that a clip's latent frames show, as a point cloud."""
 
     def __init__(self, depth: Depth, cameras: Cameras, motion: Motion) -> None:
+        """Builds a point cloud of the static background from every fourth frame, without objects that ever move."""
         self.cell_px = max(1, round(max(depth.z.shape[1:]) / GRID_CELLS))
         self._depth = depth
         self._motion = motion
@@ -218,7 +219,7 @@ class _StaticScene:
         return camera.transform(self._world_from_cam[frame], p_cam)
 
     def _remove_resting_objects(self, frame: int) -> None:
-        """Removes background points that lie on an object which moves in this frame, but was at rest in theirs.
+        """Removes background points that were sampled from a resting object which moves in this frame.
 
         Objects with an instance ID were left out already, so this handles only moving pixels without one.
         """

@@ -1,8 +1,8 @@
-"""The pixel filter finds unreliable pixels of labels. They get no weight (`weights.py`), or are marked as not valid for
-readers that take no weights. Shards are not changed.
+"""Finds the unreliable pixels of a clip's labels when the clip is read. Shards are not changed.
 
-`curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels
-of an image whose longer side is 720, whatever the size of the labels.
+Such pixels get the loss weight 0 (`weights.py`), or are marked as invalid for readers that take no weights. `curate`
+writes the filter's options into selection.parquet, and every reader of that file applies them. Lengths are in pixels of
+an image whose longer side is 720, whatever the size of the labels.
 """
 
 import json
@@ -47,8 +47,7 @@ class PixelFilter(Config):
     either used fully or ignored."""
 
     def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
-        """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it
-        is set."""
+        """Omits newer options that have their default, because checkpoints and latent caches hash the `repr`."""
         unset = (("min_confidence", 0.0), ("soft_weights", True))
         return (option for option in super().__repr_args__() if option not in unset)
 

@@ -24,10 +24,9 @@ FULL_CONFIDENCE = 0.5
 GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a default focal length, for cameras that state none."""
 UNCONFIRMED_FLOW = 0.5
-"""The weight of an object's estimated flow where it failed the tests of scene flow, such as the forward-backward
-test."""
+"""The loss weight of an object's estimated flow where its scene flow is invalid, as after a failed cycle check."""
 PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})
-"""The members of a shard that the weights of all frames are computed from, beside those of the pixel filter."""
+"""The arrays that must be read from a shard to compute all frames' weights, besides those for the pixel filter."""
 
 Mask = Bool[np.ndarray, "N H W"]
 Weight = Float32[np.ndarray, "N H W"]
@@ -133,9 +132,9 @@ class LabelWeights:
 
     @cached_property
     def has_own_depth(self) -> Mask:
-        """True where the depth belongs to the pixel.
+        """True where a pixel has depth, and is not marked as unknown in the motion mask.
 
-        An unknown pixel may show a limb, but has the depth of what is behind it.
+        A pixel of unknown motion may show a limb, but have the depth of the background behind it.
         """
         return self.has_depth if self._unknown is None else self.has_depth & ~self._unknown
 
@@ -222,8 +221,7 @@ class LabelWeights:
 
     @property
     def has_object_motion(self) -> bool:
-        """False if the vectors of scene flow are rejected, or lack the cameras and the depth that give them axes and a
-        unit."""
+        """Whether moving objects have usable scene flow: it is not excluded, and the clip has cameras and depth."""
         return (
             ACROSS not in self._exclusions.labels and self.clip.cameras is not None and bool(self.has_own_depth.any())
         )

@@ -7,7 +7,7 @@ import os
 from .. import files
 
 _WHOLE_BYTES = 64 << 20
-"""A larger file is known by its size and its two ends, so that a commit need not download it."""
+"""Above this size, only a file's size and its two ends are hashed, so that a commit need not download it."""
 _END_BYTES = 4 << 20
 
 

@@ -22,7 +22,7 @@ _NOTHING: Mapping[str, Any] = MappingProxyType({})
 _STAGED = "staged"
 _MIN_COMMITS = 4
 _RESULTS_PER_COMMIT = 400
-"""A snapshot is due after one commit for this many results. So its cost for each commit stays the same as it grows."""
+"""The log is compacted every (number of results / this) commits, which keeps the amortized cost constant."""
 
 
 class Output:
@@ -67,7 +67,7 @@ class Output:
         return files.join(self.folder, *names)
 
     def is_up_to_date(self, key: str, fingerprint: str) -> bool:
-        """Whether the result has this fingerprint, and nobody has deleted one of its files."""
+        """Tells whether the result `key` was made from inputs with this fingerprint, and still has all its files."""
         result = self.results.get(key)
         return result is not None and result.fingerprint == fingerprint and self.is_whole(result)
 
@@ -131,11 +131,11 @@ class Output:
     def put(
         self, key: str, fingerprint: str, contents: Mapping[str, Content], facts: Mapping[str, Any] = _NOTHING
     ) -> None:
-        """Commits one result with the contents of its files. They replace all files that it had."""
+        """Atomically writes a group of files as the result `key`, in place of that result's previous files."""
         self.commit({key: RecordEntry(fingerprint=fingerprint, files=sorted(contents), facts=dict(facts))}, contents)
 
     def keep_only(self, keys: Collection[str]) -> None:
-        """Drops all other results."""
+        """Removes every result whose key is not in `keys`, and deletes the files that are no longer needed."""
         self.commit(dict.fromkeys(self.results.keys() - set(keys)))
 
     def commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content] = _NOTHING) -> None:

@@ -1,4 +1,4 @@
-"""The kinds of output folders, and how those of earlier releases are recognized, which have no record."""
+"""Defines the kinds of output folders, and recognizes a folder's kind by its commit log or by its file names."""
 
 import os
 from collections.abc import Iterator
@@ -68,8 +68,10 @@ ALL = tuple(kind for kind in dict(vars()).values() if isinstance(kind, Kind))
 CURATION = Kind(
     "curation", "a selection", ("selection.parquet",), "report/index.html report/summary.json report/clips/*-????????.*"
 )
-"""The selection and the report. They lie in the folder of the clips that they judge, and have a record and a lock of
-their own, so that `curate` can run beside `annotate`."""
+"""The output of `curate`: selection.parquet and the report.
+
+They lie in the dataset folder, but have their own commit log and lock, so that `curate` can run beside `annotate`.
+"""
 WITH_CLIPS = (ANNOTATION, PUBLICATION, GENERATION, REPAIR, ROOMS, CLIPS)
 """The kinds that can be curated."""
 

@@ -60,8 +60,7 @@ class RecordEntry:
     facts: Mapping[str, Any] = field(default_factory=dict)
     """Further values that the command stores with the result. They must be JSON-serializable."""
     is_current: bool = True
-    """Whether readers see the result. A replacement is not current until the commit that drops the results it
-    replaces."""
+    """Whether readers see the result. A replacement stays hidden until a commit drops the results that it replaces."""
 
 
 @dataclass(kw_only=True)
@@ -94,8 +93,7 @@ class FolderRecord:
         self.results: dict[str, RecordEntry] = {}
         self.working: set[str] = set()
         self.uses: Counter[str] = Counter()
-        """The reference count of each file that worldreel has written or reserved. A file that no result uses is
-        deleted."""
+        """The reference count of each file that worldreel has written or reserved. At 0, the file is deleted."""
         self.checksums: dict[str, str] = {}
         self._deleted: dict[str, str] = {}
         self.moves: Mapping[str, str] = {}
@@ -135,7 +133,7 @@ class FolderRecord:
         return True
 
     def append(self, commit: Commit) -> None:
-        """Makes a commit. The writer must hold the lock."""
+        """Writes a commit to the log, and applies it to the state in memory. The caller must hold the folder's lock."""
         files.write_whole(self._commit_uri(self.version + 1), _encode_commit(commit, self.version + 1))
         self.version += 1
         self.apply(commit)
@@ -172,9 +170,9 @@ class FolderRecord:
         self.moves = commit.moves
 
     def forget(self, name: str) -> None:
-        """Notes that a file is deleted.
+        """Marks a file as deleted in the folder's state, and keeps its checksum to recognize it if it reappears.
 
-        Only a hash of its name stays, because the name may be that of a removed clip.
+        Only a hash of the file's name is kept, because the name may identify a clip that was removed.
         """
         del self.uses[name]
         checksum = self.checksums.pop(name, "")

@@ -1,1 +1,1 @@
-"""What a process needs besides its work: a clock, a heartbeat, signals and a terminal."""
+"""Process utilities: timing, devices, resource limits, heartbeats, signals and terminal output."""

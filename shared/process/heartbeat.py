@@ -3,8 +3,10 @@
 from mmap import mmap
 
 signs: bytearray | mmap = bytearray(2)
-"""Two bytes for the watchdog: `signs[WAITS]` is 1 while this process waits for storage, and `signs[MOVES]` changes with
-every step of its work. If another process enforces a timeout, both share this memory."""
+"""Two bytes that are shared with the watchdog process, if there is one.
+
+`signs[WAITS]` is 1 while this process waits for storage, and `signs[MOVES]` changes with every step of its work.
+"""
 WAITS = 0
 MOVES = 1
 

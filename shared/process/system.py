@@ -40,12 +40,12 @@ def check_supported() -> None:
 
 
 def c_function(name: str) -> Any:
-    """A function of the C library, or None if this system lacks it."""
+    """Looks up a function of the C library. Returns None if this system lacks it."""
     return getattr(ctypes.CDLL(None, use_errno=True), name, None)
 
 
 def read_kernel_file(path: Path) -> str:
-    """The text of a file below `PROC` or `SYS`; empty if this system lacks it."""
+    """Reads a file below /proc or /sys. Returns "" if it cannot be read, as on other systems than Linux."""
     try:
         return path.read_text()
     except OSError:
@@ -53,20 +53,20 @@ def read_kernel_file(path: Path) -> str:
 
 
 def visible_cores() -> int:
-    """The number of cores on which this process may be scheduled."""
+    """Returns the number of cores on which this process may be scheduled."""
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))  # pyright: ignore[reportAttributeAccessIssue]
     return os.cpu_count() or 1
 
 
 def running_threads() -> int:
-    """The number of threads on this machine that want a core at this moment; 0 if the system does not tell."""
+    """Returns the number of runnable threads on this machine, or 0 if the system does not report it."""
     load = read_kernel_file(PROC / "loadavg").split()
     return int(load[3].partition("/")[0]) if load else 0
 
 
 def describe_processors(*, gpus: bool) -> list[str]:
-    """The models and features of this machine's CPUs, or the models and the driver of its GPUs."""
+    """Lists the models and features of this machine's CPUs or, with `gpus`, the models and the driver of its GPUs."""
     driver = PROC / "driver" / "nvidia"
     paths = [driver / "version", *driver.glob("gpus/*/information")] if gpus else [PROC / "cpuinfo"]
     text = "\n".join(read_kernel_file(path) for path in paths)
@@ -79,7 +79,7 @@ def total_memory_bytes() -> int:
 
 
 def resident_bytes(pid: int) -> int:
-    """The memory that a process holds; 0 if it has ended."""
+    """Returns the resident memory of a process, or 0 if it has ended."""
     try:
         return psutil.Process(pid).memory_info().rss
     except psutil.Error:

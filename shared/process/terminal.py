@@ -8,12 +8,11 @@ import shlex
 import sys
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff]")
-"""Characters that color a terminal, begin a line, or reverse or hide what follows; and file name bytes that are not
-text."""
+"""Matches characters that color a terminal, break lines, or reverse or hide text, and undecodable file name bytes."""
 
 
 def plain(text: str) -> str:
-    r"""The text with its control characters as escapes, such as `\x1b` and `\n`."""
+    r"""Replaces the control characters in a text by escapes, such as `\x1b` and `\n`."""
     return _CONTROL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 

@@ -1,4 +1,4 @@
-"""Artifacts: finished clips that wait for their shard, each as one small tar."""
+"""Reads and writes artifacts: small tars that each hold one labeled clip until it is packed into a shard."""
 
 import io
 import os

@@ -132,8 +132,10 @@ def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 
 
 
 def encode_scene_flow(scene_flow: Float32[np.ndarray, "P H W 3"]) -> bytes:
-    """Encodes as f16, off by at most the larger of 2^-11 of a component and 2^-38 of the largest one. 0 stays exactly
-    0."""
+    """Compresses scene flow as scaled float16, with delta coding if that makes a sample of the frames smaller.
+
+    The error is at most 2^-11 of a component, or 2^-38 of the largest component if that is more. Zeros stay exact.
+    """
     step = _half_step(scene_flow)
     sample = scene_flow[::_TRIAL_STRIDE]  # differences make smooth flow smaller, but noise larger
     delta = len(_pack_half(sample, step, delta=True)) < len(_pack_half(sample, step))
@@ -146,8 +148,10 @@ def encode_points(p_cam: Float32[np.ndarray, "T H W 3"]) -> bytes:
 
 
 def encode_tracks(p_world: Float32[np.ndarray, "T N 3"]) -> bytes:
-    """Encodes tracks to within 2^-22 of the largest coordinate. 0 stays exactly 0, and static points take almost no
-    space."""
+    """Compresses 3-D point tracks by quantizing them, and storing their differences from frame to frame.
+
+    The error is at most 2^-22 of the largest coordinate. Zeros stay exact, and static points take almost no space.
+    """
     largest = _largest_magnitude(p_world)
     step = math.ldexp(1.0, math.frexp(largest)[1] - _TRACK_EXPONENT) if largest else 1.0
     codes = np.rint(p_world.astype(np.float64) / step).astype(np.int32)
@@ -320,11 +324,12 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
 
 
 X264 = "threads=1:lookahead-threads=1:sliced-threads=0:open-gop=0:cpu-independent=1"
-"""The x264 options that make encoding deterministic. With AVX-512, the bytes would differ from one process to the
-next."""
+"""The x264 options that make encoding deterministic. With AVX-512, the bytes would differ between processes."""
 _SCALER = 0x20 | 0x2000 | 0x40000 | 0x80000
-"""libswscale's SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT: the same result on every processor.
-Without full chroma interpolation every frame gets one or two levels too dark."""
+"""libswscale's flags SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT.
+
+They give the same result on every processor. Without full chroma interpolation, frames get one or two levels too dark.
+"""
 
 
 def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:

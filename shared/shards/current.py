@@ -1,4 +1,4 @@
-"""Which shards of a folder are current. Every reader asks this module, so all agree.
+"""Lists the shards that currently belong to a dataset folder. Every reader uses this module, so that all agree.
 
 The folder's record decides (`shared.output`). A shard that no record knows is current if it has an index: it is of an
 earlier release, or somebody has copied it there. The record also knows the shards that were deleted, which a mirror may
@@ -27,7 +27,7 @@ SELECTION_FILE = "selection.parquet"
 EDIT_PLAN = ".edit/plan.json"
 """The file that earlier releases kept in a folder of shards while they rewrote its tars."""
 _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
-"""Columns of the index that can change without outdating a selection."""
+"""The index columns that may change without making the results of `curate` out of date."""
 
 
 class CurrentShard(NamedTuple):
@@ -36,11 +36,9 @@ class CurrentShard(NamedTuple):
     index: str
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
     version: str
-    """The shard's version, which changes whenever anything that `curate` judges does. It is empty if no record knows
-    the shard."""
+    """A string that changes whenever an input of `curate` does. It is empty if the commit log lacks the shard."""
     has_index: bool
-    """Whether `index` is an index. Its URI does not tell: a committed file has no suffix until it is moved into
-    place."""
+    """Whether `index` is a Parquet index rather than a tar. The URI cannot tell, as staged files have no suffix."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -119,9 +117,9 @@ def _versions_without_record(folder: str, listed: Collection[str]) -> dict[str, 
 
 
 def _versions_from_record(record: FolderRecord, prefix: str, file_names: Collection[str]) -> dict[str, str]:
-    """Maps the name of each current shard to its version, according to the folder's record of committed files.
+    """Maps the name of each current shard to its version, according to the dataset folder's commit log (`record`).
 
-    A shard that the record does not know, such as one that was copied in, gets an empty version if it has an index.
+    A shard that is not in the log, such as one that was copied in, gets an empty version if it has an index.
     """
     unknown_indexes = (
         prefix + file for file in file_names if file.endswith(".parquet") and record.checksum(prefix + file) is None
@@ -192,6 +190,7 @@ def with_corrections(result: RecordEntry, changes: Mapping[str, Mapping[str, Any
 
 
 def version(result: RecordEntry) -> str:
+    """Returns a shard's version: its fingerprint, followed by a hash of any later corrections to its index."""
     corrections = result.facts.get("corrections")
     return f"{result.fingerprint}{CORRECTED}{corrections}" if corrections else result.fingerprint
 

@@ -1,4 +1,4 @@
-"""Counts the clips that a consumer enlarges. They are blurred, though their videos may have the detail."""
+"""Counts the clips that are upscaled when they are used. That blurs them, although their source videos may be sharp."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ class UpscalingCounter:
 
     num_clips: int = 0
     by_sizes: Counter[tuple[Size, Size]] = field(default_factory=Counter)
-    """Only the clips that are enlarged."""
+    """The number of upscaled clips for each pair of stored size and target size."""
 
     def add(self, stored: Size, size: Size, count: int) -> None:
         self.num_clips += count

@@ -139,6 +139,6 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
 def _fingerprint_labels(row: ColumnValues) -> str:
     labels = sorted(unusable_labels(row))
     frames = row.get("trusted_frames") or {}
-    in_part = {label: frames[label] for label in labels if frames.get(label)}
+    partly_usable = {label: frames[label] for label in labels if frames.get(label)}
     across = row.get("across_frames") != frames.get("scene_flow") and row.get("across_frames")
-    return f"{','.join(labels)}{in_part or ''}{across or ''}"
+    return f"{','.join(labels)}{partly_usable or ''}{across or ''}"

@@ -17,8 +17,7 @@ FORMAT = 1
 
 SCORE = "score."
 VERSION = "shard_version"
-"""The column with the version of a row's shard (`shared.shards.current`). It is in selections, and `iter_index` can add
-it."""
+"""The column with the version of a row's shard. selection.parquet stores it, and `iter_index` adds it on request."""
 
 PARTS = pa.list_(
     pa.struct(

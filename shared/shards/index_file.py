@@ -16,8 +16,7 @@ if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
 
 MANY_ROWS = 5_000
-"""The number of rows from which an index is read by several threads. For fewer, starting them takes longer than
-reading."""
+"""An index with more rows is read by several threads. For a smaller one, starting them takes longer than reading."""
 
 FORMAT_KEY = b"worldreel.format"
 SHA256_KEY = b"worldreel.tar_sha256"

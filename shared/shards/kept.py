@@ -1,4 +1,4 @@
-"""What "kept" means: which clips, frames and labels of a selection its consumers get.
+"""Applies the results of curation: decides which clips, frames and labels a reader of a curated dataset gets.
 
 A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples
 windows from them. All others need one sequence of each clip, and take the longest frame range. The pixel filter applies
@@ -38,7 +38,7 @@ _ANY_CONFIDENCE = 1e-6
 """A `min_confidence` that removes only the depth with a confidence of 0."""
 
 Needs = tuple[tuple[str, ...], ...]
-"""The sets of labels with which frames are of use to a consumer, the best first. The empty set takes any frames."""
+"""Alternative sets of labels that a reader requires, in order of preference. The empty set accepts any frames."""
 GEOMETRY_IF_POSSIBLE: Needs = (("depth", "flow"), ())
 
 
@@ -55,14 +55,13 @@ def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
 
 
 def exclusions_in(row: ClipRow, window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels) -> WindowExclusions:
-    """Returns what to exclude in this window of a row of the selection."""
+    """Collects the labels, objects and pixels that curation has excluded anywhere in a frame range of a clip."""
     exclusions = [exclusion for exclusion in exclusion_columns.decode(row) if exclusion.touches(window)]
     return WindowExclusions.of(exclusions, pixel_filter_of(row, pixels))
 
 
 def pixel_filter_of(row: ClipRow, pixels: PixelFilter) -> PixelFilter:
-    """Extends the selection's pixel filter, so that it also removes what `mark_behind_scene` marks in this row's
-    clip."""
+    """Tightens a pixel filter to also drop moving pixels behind the static scene, if the clip's row excludes them."""
     if not exclusion_columns.excludes_behind_scene(row):
         return pixels
     # `mark_behind_scene` only sets a confidence, which masks and weights of 0 or 1 would otherwise ignore.
@@ -132,7 +131,7 @@ def _kept_ranges(row: ClipRow) -> list[Frames]:
 
 
 def kept_exclusions(row: ClipRow) -> WindowExclusions:
-    """Returns what to exclude in a row's longest range of kept frames. The row's `pixels` is the pixel filter."""
+    """Collects curation's exclusions for a clip's longest usable frame range, with the filter in `row["pixels"]`."""
     frames = longest_kept_range(row) or Frames(0, row["num_frames"] - 1)
     return exclusions_in(row, frames, PixelFilter.model_validate(row.get("pixels", {})))
 
@@ -144,7 +143,7 @@ def instance_parts(excluded: Sequence[int] | bool | None, parts: Collection[str]
 
 
 def occlusion_parts(row: ClipRow, parts: Collection[str]) -> frozenset[str]:
-    """Returns the members that must be read in addition to `parts`, for `mark_behind_scene`."""
+    """Names the arrays that must be read in addition to `parts`, to find moving pixels behind the static scene."""
     if not exclusion_columns.excludes_behind_scene(row):
         return frozenset()
     is_needed = any(part == "motion" or "scene_flow" in part or part.startswith(("depth", "points")) for part in parts)
@@ -195,7 +194,7 @@ def apply_kept(stored: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 
 
 def read_weighted(root: str, row: ClipRow, parts: Collection[str]) -> LabelWeights:
-    """Reads the same frames as `read_kept`, for a consumer that takes weights. Excluded values stay unchanged."""
+    """Reads a clip's longest usable frame range with loss weights. Excluded pixels lose weight but keep values."""
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
     clip = shards.read_clip(root, row, {*parts, *needed, *occlusion_parts(row, needed)})

@@ -1,7 +1,6 @@
-"""Reads a tar that was copied without its index: the members `json` and `facts.json` of its clips give most of their
-rows.
+"""Rebuilds the index of a tar that was copied without it, from the files `json` and `facts.json` of its clips.
 
-These rows lack what only an index has: later corrections and scores, embeddings and motion words.
+The rebuilt rows lack what only an index has: later corrections and scores, embeddings and motion words.
 """
 
 import functools
@@ -23,8 +22,7 @@ from .tars import index_plain_tar, iter_tar
 UNKNOWN_LICENCE = "unknown (the shard's index is absent)"
 """Stands for the licences of the annotators, so that the clip does not pass as free for commercial use."""
 PACKED = ("split", "source_sha256", "phash")
-"""The columns that `json` gets when a tar is packed, so that a clip has the same split and duplicates without the
-index."""
+"""The index columns that are copied into a clip's JSON file, so that splits and duplicates survive a lost index."""
 _SUFFIXES = {published: suffix for suffix, published in PUBLISHED_NAMES.items()}
 _METADATA_COLUMNS = ("source", "caption", "caption_source", "licence", "fps")
 _PUBLISHED_COLUMNS = ("dataset", "annotator_licences", "split")
@@ -51,9 +49,9 @@ def rebuild_index(tar: str) -> pa.Table:
 @functools.lru_cache(maxsize=256)  # a command asks several times, and each time every header would be read
 def _rebuild_index(tar: str, stamp: str) -> pa.Table:
     rows = []
-    for plain in index_plain_tar(tar):
-        parts = [part | {"name": _SUFFIXES.get(part["name"], part["name"])} for part in plain["parts"]]
-        rows.append(plain | {"parts": parts} | _read_columns(tar, {part["name"]: part for part in parts}))
+    for basic_row in index_plain_tar(tar):
+        parts = [part | {"name": _SUFFIXES.get(part["name"], part["name"])} for part in basic_row["parts"]]
+        rows.append(basic_row | {"parts": parts} | _read_columns(tar, {part["name"]: part for part in parts}))
     return check_paths(make_table(tar, rows), tar)
 
 

@@ -26,8 +26,7 @@ from .index import FORMAT
 Members = Mapping[str, bytes]
 
 PUBLISHED_NAMES = {"json": "worldreel.txt"}
-"""Renames the JSON member of a published clip to a text file: its fields differ between clips, which loaders of tables
-reject."""
+"""Gives a published clip's JSON file a text suffix, because table loaders reject fields that vary between clips."""
 PUBLISHED_FACTS = "facts.json"
 """The member of a published clip with the fields that all clips have."""
 
@@ -73,15 +72,20 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
 """The encoder and decoder of each array in the compact codec, by `slot.field`."""
 
 _ORDER = ("json", "cameras", "rgb", *_COMPACT)
-"""The order of members in the tar. What training reads (frames, overlay, forward flow, depth, motion masks, key scene
-flow) comes first."""
+"""The order of a clip's files in the tar.
+
+The files that training reads come first: frames, overlay, forward flow, depth, motion masks and key scene flow.
+"""
 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
 
 _ADDED = {"motion.unknown": "motion.dynamic"}
-"""Members that were added to the format later, each with the member that it is read with. `json` has their checksums
-under `crc32_added` and names them in no slot, so that earlier releases, which would fail on them, skip them."""
+"""Maps each array that was added to the format later to the array that it is always read with.
+
+Earlier releases would fail on these arrays. To hide them, the JSON file has their checksums under `crc32_added`, and
+leaves them out of `slots`.
+"""
 
 
 def encode(
@@ -100,10 +104,14 @@ def encode(
         InputError: If a value cannot be encoded.
     """
     lossless = store.codec == "plain"
-    labels = {slot: label for slot in _SLOTS if (label := getattr(clip, slot)) is not None}
+    labels = {label_name: label for label_name in _SLOTS if (label := getattr(clip, label_name)) is not None}
     if store.pointmaps == "dense" and "points" not in labels and "cameras" in labels and "depth" in labels:
         labels["points"] = _unproject_depth(labels["depth"], labels["cameras"])
-    arrays = {name: array for slot, label in labels.items() for name, array in _arrays_of_label(slot, label).items()}
+    arrays = {
+        name: array
+        for label_name, label in labels.items()
+        for name, array in _arrays_of_label(label_name, label).items()
+    }
 
     members = {
         "rgb.mp4": reuse.get("rgb.mp4") or codecs.encode_rgb(clip.rgb, clip.fps, 0 if lossless else store.rgb_crf)
@@ -133,7 +141,7 @@ def encode(
         "caption_source": clip.caption_source,
         "licence": clip.licence,
         "scores": {name: float(score) for name, score in clip.scores.items()},
-        "slots": {slot: _scalar_fields(slot, label) for slot, label in labels.items()},
+        "slots": {label_name: _scalar_fields(label_name, label) for label_name, label in labels.items()},
         "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
         "crc32": checksums({suffix: data for suffix, data in members.items() if _stem(suffix) not in _ADDED}),
     }
@@ -189,14 +197,16 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
     expected = metadata["crc32"] | metadata.get("crc32_added", {})
     for suffix, data in members.items():
         if suffix in expected:
-            slot, decoded = _decode_fields(clip_id, suffix, data, frames)
-            arrays.setdefault(slot, {}).update(decoded)
+            label_name, decoded = _decode_fields(clip_id, suffix, data, frames)
+            arrays.setdefault(label_name, {}).update(decoded)
 
     try:
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(metadata["shapes"]["rgb"], np.uint8))
         overlay = arrays.pop("overlay", {}).get("overlay")
         input_image = arrays.pop("input_image", {}).get("input_image")
-        labels = {slot: _build_label(slot, label_arrays, metadata) for slot, label_arrays in arrays.items()}
+        labels = {
+            label_name: _build_label(label_name, label_arrays, metadata) for label_name, label_arrays in arrays.items()
+        }
         return AnnotatedClip(
             id=metadata["id"],
             rgb=rgb,
@@ -359,9 +369,9 @@ def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     arrays = {"rgb": clip.rgb}
     if clip.overlay is not None:
         arrays["overlay"] = clip.overlay
-    for slot in _SLOTS:
-        if getattr(clip, slot) is not None:
-            arrays |= _arrays_of_label(slot, getattr(clip, slot))
+    for label_name in _SLOTS:
+        if getattr(clip, label_name) is not None:
+            arrays |= _arrays_of_label(label_name, getattr(clip, label_name))
     return arrays
 
 
@@ -408,6 +418,7 @@ def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None)
 
 
 def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
+    """Decompresses the array named `stem`. If `frames` is given, the other frames may be left as zeros."""
     encode, decode = _COMPACT[stem]
     if frames is None or encode in (codecs.encode_mask, codecs.encode_tracks):  # these cost little
         return decode(data)
@@ -417,6 +428,7 @@ def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
 
 
 def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
+    """Returns the fields of the label `part` that go into the clip's JSON file, such as `source` and `metric`."""
     values = {f.name: getattr(part, f.name) for f in fields(_SLOTS[slot]) if f"{slot}.{f.name}" not in _ADDED}
     values.pop("_meters_from", None)
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}

@@ -15,7 +15,7 @@ Answer = dict[str, Any]
 
 _FOLDER = f"{record.FOLDER}/copies"
 _ANSWERS_PER_FILE = 1024
-"""An interrupted command loses at most so many."""
+"""The number of results in one cache file, and so the most that an interrupted command loses."""
 
 
 class DuplicateSearchCache:

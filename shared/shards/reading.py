@@ -21,8 +21,11 @@ from .row_types import ClipRow, MemberLocation
 
 LOCAL_GAP_BYTES = 0
 REMOTE_GAP_BYTES = 4 << 20
-"""The largest gap between members that are read in one request. In a bucket, reading the gap costs less than another
-request; on a disk it does not pay, because the bytes would have to be copied."""
+"""The largest gap between two files of a tar that are still read in one request.
+
+In a bucket, reading the gap costs less than another request. On a disk it does not pay, because the bytes would have to
+be copied.
+"""
 
 _EDITABLE_COLUMNS = ("source", "caption", "caption_source", "licence")
 
@@ -74,8 +77,7 @@ def _read_rows(shard: CurrentShard, columns: Collection[str] | None) -> pa.Table
 
 
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
-    """Every annotated clip of a folder of shards, of a dataset folder or of one tar; see `iter_index` and
-    `read_clip`."""
+    """Yields every labeled clip of a folder of shards, a dataset folder or one tar. For `parts`, see `read_clip`."""
     folder = folder_of(shards_uri)
     for table in iter_index(shards_uri):
         for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_EDITABLE_COLUMNS]).to_pylist():

@@ -1,5 +1,4 @@
-"""Reads removed.jsonl, in which `worldreel remove` records the videos and clips that it has deleted from a dataset
-folder."""
+"""Reads removed.jsonl, in which `worldreel remove` logs the videos and clips that it has deleted from a dataset."""
 
 import json
 from collections.abc import Callable
@@ -37,8 +36,8 @@ def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
 
 def clip_ids(dataset_folder: str) -> set[str]:
     """Returns the IDs of all removed clips, including the clips of removed videos."""
-    of_removals = read(dataset_folder, lambda removal: [removal.get("clip"), *removal.get("clips", ())])
-    return {clip_id for ids in of_removals for clip_id in ids if clip_id}
+    ids_per_removal = read(dataset_folder, lambda removal: [removal.get("clip"), *removal.get("clips", ())])
+    return {clip_id for ids in ids_per_removal for clip_id in ids if clip_id}
 
 
 def videos(dataset_folder: str) -> set[str]:

@@ -1,8 +1,7 @@
-"""The selection: the table that says which clips of a dataset folder are kept, how often they are sampled, and why the
-others are not.
+"""Reads and writes the selection, selection.parquet, which holds the results of curating a dataset.
 
-This module alone knows its file name, and reads and writes it. Parquet is imported where it is used, so that
-commands and workers that need no selection start faster.
+The table says which clips are kept, how often they are sampled, and why the others are dropped. Parquet is imported
+where it is used, so that commands and workers that need no selection start faster.
 """
 
 import functools
@@ -42,17 +41,16 @@ FILE_NAME = current.SELECTION_FILE
 OPTIONS = "selection.yaml"
 """The name of the file in the dataset folder that holds the recipe of the present selection."""
 _WRITER = b"worldreel.writer"
-"""A key of the metadata. The footer says `worldreel`, but the schema, which other programs copy, says `other`."""
+"""A metadata key that reveals edits. It is `worldreel` in the footer, but `other` in the schema, which editors copy."""
 _CHECKSUM = b"worldreel.crc32"
-"""A key of the footer, with the number of the bytes before the footer and their checksum. An edit may keep all
-metadata."""
+"""The footer key with the length and CRC-32 of the data before the footer. It reveals edits that keep the metadata."""
 _OPTION_OF_MARKED = "keep_list"
-"""An option that came with the key `_WRITER`. If `OPTIONS` has it, `curate` has marked the selection."""
+"""An option that was released together with `_WRITER`. If selection.yaml has it, `curate` has written that key."""
 DUPLICATE_OF = "duplicates: looks like "
 DUPLICATE_OF_REMOVED = "removed: looks like "
 """The beginnings of the reasons that end with the ID of a clip's original."""
 MAX_VERIFIED_BYTES = 256 << 20
-"""Of a larger selection, consumers check only the footer, because each rank would read all of it."""
+"""Readers skip the checksum of a larger selection, because every rank would have to read the whole file."""
 
 SELECTION = pa.schema(
     [
@@ -88,8 +86,10 @@ USABILITY = pa.schema(
 """What can be used of each clip, and its quality."""
 
 CURATED = pa.schema([*SELECTION, *WORDS, *USABILITY, ("split_key", pa.uint64()), (VERSION, pa.string())])
-"""The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only
-`SELECTION`. `split_key` lets a video keep its split."""
+"""The columns that `curate` writes. `split_key` lets a video keep its split.
+
+Selections of audits, of synthetic rooms and of earlier releases have only the columns of `SELECTION`.
+"""
 
 
 def selection_uri(dataset_folder: str | Path) -> str:
@@ -220,14 +220,14 @@ def check_current(dataset_folder: str | Path) -> frozenset[str]:
 
 def in_shards(rows: pa.RecordBatch | pa.Table, shards: Collection[str]) -> Bool[np.ndarray, " N"]:
     """Marks the rows whose clips are stored in one of these tars."""
-    names, of_row = distinct_texts(rows["shard"])
-    return np.array([name in shards for name in names], bool)[of_row]
+    names, name_indices = distinct_texts(rows["shard"])
+    return np.array([name in shards for name in names], bool)[name_indices]
 
 
 def is_current(dataset_folder: str | Path, *, warn: bool = True) -> bool:
-    """Checks that a dataset was curated, and that the curated shards have not changed since.
+    """Tells whether a dataset was curated, and its curated shards have not changed since.
 
-    `warn` logs if they have.
+    With `warn`, it logs a warning if selection.parquet is out of date or damaged.
     """
     if not has_selection(dataset_folder):
         return False
@@ -271,9 +271,9 @@ def _open_selection(dataset_folder: str | Path) -> Iterator["ParquetFile"]:
 
 
 def read_selection(dataset_folder: str | Path, columns: list[str] | None = None) -> pa.Table | None:
-    """Reads these columns of the selection, by default those of `SELECTION`.
+    """Reads the curation results in a dataset's selection.parquet, or returns None if it was not curated yet.
 
-    Returns None if there is no selection yet.
+    By default, only the basic columns that every such file has are read.
     """
     if not has_selection(dataset_folder):
         return None
@@ -311,7 +311,10 @@ def iter_row_groups(
 
 
 def read_schema(dataset_folder: str) -> pa.Schema:
-    """Reads the schema of the selection, whose metadata holds the pixel filter. Raises InputError if there is none."""
+    """Reads the Arrow schema of a dataset's selection.parquet. Its metadata holds the pixel filter's options.
+
+    Raises InputError if the dataset was not curated yet.
+    """
     if not has_selection(dataset_folder):
         raise InputError(
             f"{dataset_folder}: has no selection, run `{terminal.command('worldreel', 'curate', dataset_folder)}` first"

@@ -1,5 +1,4 @@
-"""The tar format: members without date and owner, so that the same clips give the same bytes, and a reader that notices
-damage."""
+"""Writes reproducible tars, whose files have no date or owner, and reads tars with checks for damage."""
 
 import io
 import os

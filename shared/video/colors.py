@@ -82,8 +82,7 @@ def is_plain(frame: av.VideoFrame) -> bool:
 
 
 def upright(frame: av.VideoFrame, rotation: int, is_mirrored: bool = False) -> UInt8[np.ndarray, "H W 3"]:
-    """Converts a frame to RGB, mirrors it horizontally if asked, then rotates it counter-clockwise by `rotation`
-    degrees."""
+    """Converts a frame to RGB, optionally mirrors it, and then rotates it counter-clockwise by `rotation` degrees."""
     frame.colorspace = _color_matrix(frame)
     rgb = _interpolate_rows(_to_rgb(_top_field(frame)), frame.height) if frame.interlaced_frame else _to_rgb(frame)
     return _orient(rgb, rotation, is_mirrored)
@@ -103,8 +102,11 @@ class Shrink:
         self._swscale = VideoReformatter()
 
     def __call__(self, frame: av.VideoFrame) -> tuple[UInt8[np.ndarray, "h w"], UInt8[np.ndarray, "h2 w2 3"], float]:
-        """Returns luma with at most `pixels` pixels, BGR at half that size, and the frame's mean luminance (0 to
-        255)."""
+        """Makes upright thumbnails of a decoded video frame.
+
+        Returns the luma image, a BGR image of half its size, and the frame's mean luminance from 0 to 255. A large
+        frame is shrunk to about the configured number of pixels, and a small one is not enlarged.
+        """
         frame.colorspace = _color_matrix(frame)
         scale = (self._pixels / (frame.width * frame.height)) ** 0.5
         height, width = frame.height, frame.width

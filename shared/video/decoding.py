@@ -1,5 +1,4 @@
-"""Reads video files with PyAV: their metadata, and their frames, exactly or not at all. `colors` converts frames to
-RGB.
+"""Reads the metadata and the exact frames of video files with PyAV. `colors` converts the frames to RGB.
 
 After a seek a decoder may return the wrong frame, and a damaged file may decode to wrong pixels without an error. So
 every window of frames is checked against the presentation timestamps (pts) of the file's packets, and decoding is
@@ -31,12 +30,10 @@ MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320
 """Larger frames are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
 ANY_METADATA: dict[str, Any] = {"metadata_errors": "replace"} if int(av.__version__.partition(".")[0]) < 19 else {}
-"""The options with which `av.open` accepts metadata that is not UTF-8. PyAV 19 always accepts it, and has no such
-option."""
+"""The options with which `av.open` accepts metadata that is not UTF-8. From version 19 on, PyAV needs none."""
 
 _FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,mpegvideo,flv,asf,ogg,mxf,m4v,h264,hevc,obu,ivf"
-"""The allowed demuxers. FFmpeg's others would read playlists (which name other files), still images and text as
-videos."""
+"""The allowed demuxers. Others would read still images, text, and playlists that name other files as videos."""
 _WITHOUT_INDEX = ("mpegts", "mpeg", "mpegvideo", "h264", "hevc", "obu", "m4v")
 _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
 """How far before the wanted frames each attempt seeks. None decodes from the beginning, without a seek."""
@@ -82,7 +79,7 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
 
 
 def _priority(stream: av.VideoStream) -> int:
-    """A stream's rank in ffmpeg's choice: its number of pixels, plus five million for the default stream."""
+    """Ranks a video stream as ffmpeg does: by its number of pixels, plus five million for the default stream."""
     context = stream.codec_context
     pixels = context.width * context.height if context else 0
     return pixels + 5_000_000 if stream.disposition & Disposition.default else pixels
@@ -312,7 +309,7 @@ class _PacketScanner:
             self._times[packet.stream_index] = min(first, start), max(last, end)
 
     def promised_seconds(self) -> float | None:
-        """The duration that the stream or else the container states."""
+        """Returns the duration that the stream declares, or else the container. It is None if neither does."""
         if self._stream.duration and self._stream.time_base:
             return float(self._stream.duration * self._stream.time_base)
         return self._container.duration / av.time_base if self._container.duration else None

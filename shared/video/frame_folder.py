@@ -14,8 +14,7 @@ from . import bit_depth, frame_names
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
 JITTER = 1.6
-"""Steps in time within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as
-long."""
+"""A time step within this factor of the median counts as clock jitter. A dropped frame would double the step."""
 LABEL_WORD = re.compile(
     r"(?<![a-z])(depth(map)?s?|disp|disparit(y|ies)|masks?|mattes?|alpha|seg|segmentations?|semantics?|instances?|labels?"
     r"|annotations?|normals?|flows?|conf|confidence)(?![a-z])"

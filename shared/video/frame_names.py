@@ -39,12 +39,12 @@ _OTHER_DATE_FORMATS = ("%d %m %Y", "%m %d %Y", "%d %b %Y", "%b %d %Y", "%y %m %d
 
 
 def template(name: str) -> str:
-    """The name without its suffix, and with `*` for each number."""
+    """Removes a file name's suffix and replaces each number by `*`, so that `cam1_0007.png` gives `cam*_*`."""
     return _NUMBER.sub("*", os.path.splitext(name)[0])
 
 
 def prefix(name: str) -> str | None:
-    """The text before the last number of a name; None if the name has no number."""
+    """Returns the text before the last number of a file name, or None if the name has no number."""
     parts = _NUMBERED.fullmatch(name)
     return None if parts is None else parts["before"]
 
@@ -56,13 +56,19 @@ def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
     """
     sequences: dict[str, Numbered] = defaultdict(dict)
     by_template = _group(names, template)
-    min_frames = max([3, *(len(alike) / 2 for alike in by_template.values())])  # fewer images are strays
-    for name_template, alike in by_template.items():
+    min_frames = max(
+        [3, *(len(similar_names) / 2 for similar_names in by_template.values())]
+    )  # fewer images are strays
+    for name_template, similar_names in by_template.items():
         # Usually the last number counts the frames. If it splits the names into fragments, another one may.
-        by_pattern = _group(alike, _last_number_pattern)
+        by_pattern = _group(similar_names, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
-        is_fragmented = 2 * sizes[-1] <= len(alike) or max(sizes[:-1], default=0) > 1
-        if is_fragmented and len(alike) >= min_frames and (numbered := _number_by_clock_or_counter(alike)):
+        is_fragmented = 2 * sizes[-1] <= len(similar_names) or max(sizes[:-1], default=0) > 1
+        if (
+            is_fragmented
+            and len(similar_names) >= min_frames
+            and (numbered := _number_by_clock_or_counter(similar_names))
+        ):
             sequences[name_template] = numbered
             continue
         for pattern, members in by_pattern.items():
@@ -86,7 +92,7 @@ def _last_number_pattern(name: str) -> str:
 
 
 def _last_number(name: str) -> float:
-    """The last number of a name, in seconds if it is a date with a time; 0 if the name has no number."""
+    """Returns the last number in a file name, or 0 if it has none. A date with a time is converted to seconds."""
     if clock := _FINAL_CLOCK.search(name):
         with contextlib.suppress(ValueError):
             return _whole_seconds(clock) + float(f"0.{(clock['fraction'] or '').lstrip('.')}")

@@ -9,8 +9,7 @@ import numpy as np
 from jaxtyping import Float64, Int64
 
 Decoder = Literal["pyav", "decord"]
-"""The library that decodes. pyav verifies frames by their presentation time; decord is refused where it is not
-exact."""
+"""The decoding library. PyAV verifies frames by their timestamps, and decord is refused where it is not exact."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -30,8 +29,7 @@ class Video:
     sequential: bool = False
     """Whether frames must be counted from the start of the file, because windows cannot be verified."""
     unused: str = ""
-    """How much of the file gives no frames and why, such as "10.25 of 13.00 s: damaged at frame 33"; "" if all was
-    read."""
+    """How much of the file is unreadable and why, such as "10.25 of 13.00 s: damaged at frame 33", or else ""."""
     stated_seconds: float = 0.0
     """The duration that the file states, or that of its packets if it is longer."""
     decoder: Decoder = "pyav"
@@ -71,8 +69,7 @@ class Video:
         return max(2 / self.fps, 0.1)
 
     def without_lost(self) -> "Video":
-        """The video with only the frames that can be read, numbered anew, as the releases up to 30c196c counted
-        them."""
+        """Drops the damaged frames and renumbers the others, which is how releases up to 30c196c counted frames."""
         count = self.num_frames - len(self.lost)
         pts = self.pts[:count] if self.sequential else np.delete(self.pts, list(self.lost))
         return replace(self, num_frames=count, pts=pts, lost=())

@@ -18,8 +18,7 @@ SUFFIXES = (
 FOLDER_FPS = 24.0
 """The default frame rate of a folder of frames."""
 _TICKS_PER_FRAME, _MAX_GAP_FRAMES = 1000, 1_000_000
-"""The resolution of `pts` in a folder with uneven frame numbers; and the longest gap, which keeps `pts` within 64
-bits."""
+"""For unevenly numbered images: the resolution of `pts`, and a limit on gaps that keeps `pts` within 64 bits."""
 
 
 def is_frame_folder(uri: str) -> bool:

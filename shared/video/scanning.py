@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import av
 
 SCAN_PIXELS = 640 * 360
-"""The maximum size of the thumbnails from `scan`."""
+"""The approximate number of pixels to which `scan` shrinks large frames."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -27,10 +27,9 @@ class Thumbnail:
     size: tuple[int, int]
     """Height and width of the frame."""
     is_first: bool
-    """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to
-    damage."""
+    """Whether a continuous run of frames begins here: at the start, after a change of size, or after damage."""
     luma: UInt8[np.ndarray, "h w"]
-    """Luma with at most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
+    """The luma image, shrunk to about `SCAN_PIXELS` if the frame is clearly larger. 16 is black, and 235 is white."""
     bgr: UInt8[np.ndarray, "h2 w2 3"]
     """Colors at half the size of `luma`, in OpenCV's order of channels."""
     luminance: float

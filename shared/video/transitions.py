@@ -23,9 +23,9 @@ _NOISE = 1.0
 _SAME_SCENE = 0.5
 """The similarity of details above which two frames show one scene."""
 _MAX_BLEND_ERROR = 1.35
-"""The middle of an exact dissolve has 0.5, and real motion rarely less than 1.6."""
+"""The error below which a frame counts as a blend. An exact dissolve gives 0.5, and motion rarely less than 1.6."""
 _MIN_WIPE_SCORE = 0.9
-"""Most wipes have more than 1.2, and a near object that crosses the whole frame can have about as much as this."""
+"""The score above which a wipe is detected. Most wipes exceed 1.2; a near object crossing the frame may reach 0.9."""
 _STRIPS = 32
 _BLANK = 0.2
 """A frame with less than this share of a scene's contrast is blank. It may still show a logo."""
@@ -140,12 +140,12 @@ def _locate_dissolve(distances: Float32[np.ndarray, "T T"], first: int, last: in
 
 
 def _count_ramp_steps(values: Float32[np.ndarray, " N"]) -> int:
-    """The number of steps for which values rise, until their slope falls below half of its mean so far."""
+    """Counts the steps for which the values rise, until their slope falls below half of its mean so far."""
     return 1 + int(np.argmax((values[1:] - values[0]) / np.sqrt(np.arange(1, len(values)))))
 
 
 def _frames_between(before: int, after: int) -> slice:
-    """The frames between two others, and a margin: the ends of a transition change too little to be found."""
+    """Returns the frames between two others plus a margin, because a transition's ends are too faint to detect."""
     margin = round(_MARGIN * (after - before))
     return slice(max(before + 1 - margin, 0), after + margin)
 
@@ -189,9 +189,9 @@ def _align(first: Frame, second: Frame) -> tuple[Sequence[float], float]:
 
 
 def _is_pan(frames: Frames) -> bool:
-    """Whether the image travels by a third of its size.
+    """Tells whether the image shifts by more than a third of its size over these frames, as in a camera pan.
 
-    An edge in it then passes the strips in order, as a wipe does.
+    In a pan, an edge of the scene sweeps across the image, and could be mistaken for a wipe transition.
     """
     shifts = [_align(first, second)[0] for first, second in pairwise(frames)]
     travel = len(shifts) * np.median(shifts, axis=0) / (_WIDTH, _HEIGHT)
@@ -214,7 +214,7 @@ def _make_strips() -> Float32[np.ndarray, "shapes pixels strips"]:
 
 
 def _squared_distances(frames: Frames) -> Float32[np.ndarray, "T T"]:
-    """The mean squared difference of each two frames, apart from their brightness."""
+    """Computes the mean squared difference of every pair of frames, after subtracting each frame's mean."""
     products = _mean_products(frames - frames.mean((1, 2), keepdims=True))
     return np.add.outer(products.diagonal(), products.diagonal()) - 2 * products
 

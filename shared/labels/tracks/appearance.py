@@ -15,12 +15,12 @@ Patches = Float32[np.ndarray, "N V"]
 
 _SIDE = 5
 _SPACING_PX = 2.5
-"""A patch is a square grid with this many samples a side, this far apart."""
+"""The distance between the samples of a patch, which is a square grid of `_SIDE` by `_SIDE` samples."""
 _OFFSETS = _SPACING_PX * (np.indices((_SIDE, _SIDE), np.float32)[::-1].reshape(2, -1).T - _SIDE // 2)
 _INDEPENDENT_SAMPLES = 4.0
 """The number of independent measurements that a patch counts as, because its samples share their errors."""
 _NOISE = 2.0
-"""The least error of a color, in levels."""
+"""The noise floor of a color channel, in 8-bit levels."""
 _MAX_DIFFERENCE = 40.0
 """The mean difference of color, in levels, above which a patch shows something else."""
 _MAX_ROWS = 30_000
@@ -96,6 +96,7 @@ class PatchTemplates:
         return PatchComparison(wanted=self._patches[points], found=patches, weights=self._weights[points], zoom=zoom)
 
     def _sample(self, t: int, uv: Pixels, zoom: Values) -> Patches:
+        """Samples a color patch around each position in the blurred frame `t`, with its size scaled by `zoom`."""
         x, y = (uv[:, axis, None] - camera.CENTER + zoom[:, None] * _OFFSETS[:, axis] for axis in (0, 1))
         samples = []
         for start in range(0, len(uv), _MAX_ROWS):

@@ -1,5 +1,4 @@
-"""Follows points on objects from frame to frame: by their own flow where it holds, and otherwise with their
-neighbors."""
+"""Tracks points on objects by their optical flow, or by the motion of their neighbors where the flow fails."""
 
 from itertools import pairwise
 
@@ -14,10 +13,9 @@ from .surfaces import STATIC, Mask, Owners, Points, Surfaces
 Indices = Int[np.ndarray, " N"]
 
 MAX_CARRIED = 8
-"""The number of steps in a row that a point may be carried. After them it is lost."""
+"""For how many consecutive frames a point without usable flow may move with its neighbors before it is lost."""
 _DRIFT = 3.0
-"""The error of a step as a multiple of its forward-backward error, which misses what both directions get wrong
-alike."""
+"""The ratio of the true flow error to the forward-backward error, which misses errors common to both directions."""
 _REAPPEARS = 0.02
 """The largest relative difference between a carried point's depth and that of the surface on which it is seen again."""
 
@@ -29,6 +27,10 @@ class MovingPointTracker:
     """
 
     def __init__(self, surfaces: Surfaces, tracks: Tracks, first: Indices, owners: Owners) -> None:
+        """Selects the tracks that lie on objects, and stores their color patches as templates.
+
+        `first` has each track's query frame, and `owners` has the ID of its object.
+        """
         self._surfaces = surfaces
         self._tracks = tracks
         self._first = first
@@ -38,6 +40,7 @@ class MovingPointTracker:
         """How far each point may have drifted from its query, in square pixels."""
         self._neighbors = NeighborMotion(surfaces)
         self._appearance = PatchTemplates(surfaces, len(first))
+
         for t in np.unique(first[self._is_wanted]).tolist():
             points = np.flatnonzero(self._is_wanted & (first == t))
             self._appearance.remember(t, points, tracks.p_world[t, points], owners[points])

@@ -15,11 +15,11 @@ _SAMPLES = 500
 """The number of pixels of each object and frame among which neighbors are chosen."""
 _NEIGHBORS = 12
 _STRAIN_PX = 0.05
-"""The change of its distance in one step at which a neighbor counts half, because it may lie beyond a joint."""
+"""A neighbor whose distance changes by this much in one frame gets half the weight, as it may lie beyond a joint."""
 _NOISE_PX = 0.25
 """The error of a neighbor's step. Neighbors that lie within a few times this distance tell nothing about a rotation."""
 _APART = 1e9
-"""A distance between objects that keeps each one's neighbors to itself."""
+"""An artificial distance between objects, so that a point's nearest neighbors come from its own object."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

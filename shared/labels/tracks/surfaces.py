@@ -1,4 +1,4 @@
-"""What the frames of a clip show at a pixel coordinate: which object, at which depth, and where its flow leads."""
+"""Looks up the object, the depth and the optical flow at subpixel positions of a clip's frames."""
 
 from dataclasses import dataclass
 
@@ -25,7 +25,7 @@ SAME_SURFACE = 0.05
 CYCLE_PX = 1.0
 """The largest forward-backward error of flow that is followed."""
 _MIN_SHARE = 0.25
-"""The least weight of the corners that must confirm a step. A point on a boundary has few."""
+"""The minimum total bilinear weight of the pixels that confirm a flow vector. It is low to allow for boundaries."""
 _NEAR = 1e-6
 
 
@@ -56,15 +56,16 @@ class BilinearCorners:
         return image.reshape(-1, *image.shape[2:]).take(self.index, axis=0)
 
     def only(self, wanted: Bool[np.ndarray, "4 N"]) -> "BilinearCorners":
+        """Returns a copy in which the pixels outside `wanted` have the weight 0."""
         return BilinearCorners(self.index, self.weights * wanted)
 
     @property
     def share(self) -> Values:
-        """The sum of the weights that are left."""
+        """The total bilinear weight of the pixels that are not ignored, for each position."""
         return self.weights.sum(0)
 
     def mean(self, values: np.ndarray) -> np.ndarray:
-        """Interpolates values from `read`; 0 where no corner is left."""
+        """Interpolates the values that `read` returned. The result is 0 where all four pixels are ignored."""
         return np.einsum("kn,kn...->n...", self.weights / self.share.clip(min=1e-9), values)
 
 
@@ -88,6 +89,7 @@ class Surfaces:
             raise InputError(f"clip {clip.id}: has no {missing}, which tracks are derived from")
         assert clip.cameras is not None
         assert clip.motion is not None
+
         self.rgb = clip.rgb
         self.motion = clip.motion
         self._flow = clip.flow
@@ -96,6 +98,7 @@ class Surfaces:
         self._world_from_cam = clip.cameras.world_from_cam.astype(np.float32)
         self._cam_from_world = camera.invert(clip.cameras.world_from_cam).astype(np.float32)
         self.owners = _find_owners(clip)
+
         if clip.depth is not None:
             self._z = clip.depth.z
             self.has_depth = clip.depth.valid

@@ -1,4 +1,4 @@
-"""`worldreel.track`. A static point follows from the cameras, and a moving one from flow."""
+"""Implements `worldreel.track`. Static points keep their world position, and moving points follow the optical flow."""
 
 import numpy as np
 from numpy.typing import ArrayLike
