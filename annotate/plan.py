@@ -22,8 +22,8 @@ def of_recipe(recipe: Config) -> "Plan":
 
     Raises InputError if a stage's input is missing, or if two stages provide the same label or score.
     """
-    chosen = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
-    return Plan.of([*chosen, *FIXED_STAGES])
+    recipe_stages = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
+    return Plan.of([*recipe_stages, *FIXED_STAGES])
 
 
 @dataclass(frozen=True)

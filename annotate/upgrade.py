@@ -1,4 +1,4 @@
-"""Annotators of earlier releases. They return the whole clip, and the oldest declare no labels."""
+"""Supports annotators written for earlier releases, which return the whole clip and may declare no labels."""
 
 import logging
 from dataclasses import fields, replace

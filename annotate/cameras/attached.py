@@ -21,8 +21,7 @@ from .degenerate import BORDER
 from .views import FINE, LONG_SIDE_PX, Views
 
 FAST_QUANTILE, SLOW_QUANTILE = 0.85, 0.2
-"""Quantiles of flow: over grid points, for the moving part of the frame; and over time, for a grid point's slow
-steps."""
+"""The quantile of flow over grid points that counts as fast, and the quantile over time that counts as slow."""
 MIN_TRAVEL_PX = 6.0
 """The least summed flow of the moving part, in pixels, at which an attached region is looked for."""
 STILL_TRAVEL_SHARES = (0.04, 0.08, 0.16, 0.32)
@@ -45,22 +44,28 @@ Inside the inner one, flow mixes the two parts.
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
 """A region's boundary is fixed if `MIN_STREAMING` of its ring moves `MIN_JUMP` times as far as the region may."""
 MIN_LASTING, MIN_MOVING = 0.1, 0.6
-"""The `ImageMotion.lasting` above which a grid point keeps moving, and the share of such points outside the region that
-shows a moving camera. Measured shares: 0.67 to 1, and at most 0.44 around people before a fixed camera."""
+"""The thresholds that tell a moving camera from a fixed one.
+
+The camera moves if `ImageMotion.lasting` exceeds `MIN_LASTING` at the share `MIN_MOVING` of the grid points outside the
+region. Measured shares are 0.67 to 1, and at most 0.44 around people in front of a fixed camera.
+"""
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
 MAYBE_RIGID, RIGID = 0.5, 0.6
-"""The shares of fundamental-matrix inliers at which the flow outside the region is possibly, and certainly, one rigid
-scene."""
+"""The shares of epipolar inliers at which the scene outside the region is possibly rigid, and certainly rigid."""
 FLAT_SHARE, MIN_CROSSING = 0.85, 0.12
-"""A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. Flow crosses a boundary if `MIN_CROSSING`
-of it is normal to the boundary."""
+"""The thresholds for a flat scene, and for flow that crosses a region's boundary.
+
+A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. Flow crosses a boundary if `MIN_CROSSING` of
+it is normal to the boundary.
+"""
 IN_FRONT_SHARE, BEHIND_SHARE = 0.75, 0.5
-"""The shares of a region, nearer than the scene by network depth, above which it is in front, and below which it is
-behind."""
+"""Thresholds on the share of a region that the depth network puts nearer than the rest of the scene.
+
+The region is in front above the first, and behind below the second.
+"""
 MIN_BORDER_BIAS = 0.25
-"""The difference between a region's shares of the bottom and top border at which it counts as low, or as high, in the
-frame."""
+"""A region lies low or high in the frame if its shares of the bottom and top borders differ by this much."""
 
 Grid = Float32[np.ndarray, "rows columns"]
 Region = Bool[np.ndarray, "rows columns"]

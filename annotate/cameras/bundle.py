@@ -252,7 +252,7 @@ def predict(problem: Problem, state: State) -> Reprojection:
 
 
 def in_front(predicted: Reprojection) -> Bool[Tensor, "E N"]:
-    """True where a point is in front of the target camera."""
+    """Returns a mask of the reprojected points that lie in front of the target camera."""
     return predicted.points[:, 2] >= MIN_DEPTH_RATIO
 
 

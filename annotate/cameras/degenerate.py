@@ -16,8 +16,7 @@ LOW_PARALLAX_PX = 1.5
 BORDER = 2
 """The width of the frame's border, in points of the coarse grid."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
-"""The least `agreeing_border` and `inlier_separation` of a solution that fits the background, and not an object or a
-mixture."""
+"""The least `agreeing_border` and `inlier_separation` of cameras that fit the background rather than an object."""
 STILL_BORDER = 0.3
 """The still share of the border above which a camera is static.
 

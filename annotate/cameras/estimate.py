@@ -1,4 +1,4 @@
-"""From flow to poses and focal lengths. Everything is in pixels at the working size of `Views`.
+"""Estimates poses and focal lengths from optical flow. Lengths are in pixels at the working size of `Views`.
 
 `search.py` solves the keyframes from several starts by flow alone. A network's depth gives one more start, which wins
 where the parallax is too small to decide. The keyframes are then refined on a fine grid, and the frames between them
@@ -23,8 +23,10 @@ from .views import COARSE, FINE, Views
 PRIOR_SIGMA = 0.1
 """The relative standard deviation of a network's depth, where nothing else is known."""
 FADE_PX = 0.5
-"""The parallax spread, in pixels, beyond which the depth prior is weakened in proportion: its errors would only bias
-the poses."""
+"""The parallax spread, in pixels, beyond which the depth prior is weakened in proportion.
+
+With that much parallax, the prior's errors would only bias the poses.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -1,6 +1,6 @@
-"""Cameras by dense bundle adjustment on optical flow, with one focal length for the clip unless it zooms.
+"""Estimates cameras by dense bundle adjustment on optical flow.
 
-Their scale is free.
+The clip has one focal length unless it zooms. The scale of the translations is arbitrary.
 """
 
 import math
@@ -46,6 +46,10 @@ class _LoadedFlowBA:
     config: FlowBA
 
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
+        """Estimates the clip's camera poses up to scale, and its intrinsics unless they are known.
+
+        Regions that travel with the camera, such as a car's hood, are left out of the bundle adjustment.
+        """
         from ...shared import camera
         from . import attached
         from .estimate import estimate

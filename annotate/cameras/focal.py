@@ -11,8 +11,7 @@ DEFAULT_FOCAL = 0.9
 REL_SIGMA = {"given": None, "network": 0.1, "prior": 0.3}
 """The relative standard deviation of a focal length from each source."""
 SIGMA_INFLATION = 8.0
-"""The factor on standard deviations from the normal equations, which ignore that neighboring pixels share their flow
-errors."""
+"""The factor on the solver's standard deviations, which ignore that neighboring pixels share their flow errors."""
 
 
 @dataclass(frozen=True)

@@ -25,8 +25,11 @@ KEYFRAME_LIMITS = (36, 300)
 MAX_GAP = 4
 """The longest edge, counted in keyframes."""
 NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
-"""For a frame near a keyframe: the least share of confident flow, and the largest median and 80th percentile, in long
-sides."""
+"""The thresholds within which a frame counts as near a keyframe.
+
+They are the least share of confident flow, and the largest median and 80th percentile of the flow's length, as shares
+of the image's long side.
+"""
 
 
 def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:

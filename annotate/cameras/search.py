@@ -1,4 +1,4 @@
-"""The cameras of a clip by flow alone: bundle adjustment from several starts, and a choice among their solutions.
+"""Estimates a clip's cameras from flow alone, by running bundle adjustment from several initializations.
 
 The solution that explains most of the flow wins. Flow alone cannot tell a scene from its mirror image in depth when the
 parallax is small, so the winner is then compared with its mirrored twin.
@@ -26,8 +26,7 @@ At its own scale, a poor fit would have as many inliers.
 SAME_SOLUTION = 0.01
 """The mean difference in static weights below which two solutions count as the same."""
 MIN_EXPLAINED = 0.75
-"""The share of explained flow below which further starts are tried, because the best solution may be that of a large
-object."""
+"""The share of explained flow below which more initializations are tried: the best may follow a large object."""
 MIN_GROUND_CUE = 0.4
 """The correlation of inverse depth with the image row that tells a scene from its mirror image in depth."""
 MAX_REFITS = 30

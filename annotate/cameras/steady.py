@@ -28,8 +28,7 @@ MIN_BORDER_SHARE = 0.08
 Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves.
 """
 STEADY_PX = 0.6
-"""The rotation model's residual below which there is no parallax, and the image motion below which there is no
-rotation."""
+"""The noise level in pixels: less residual after a rotation means no parallax, and less motion means no rotation."""
 
 
 def fit_steady_camera(views: Views, focal_px: float) -> tuple[State, Fit] | None:

@@ -265,7 +265,7 @@ def scene_numbers(kind: str, text: str) -> range:
 
 
 def _matches(path: str, pattern: str) -> bool:
-    """Whether consecutive folders of the path match the pattern `a` or `a/b`."""
+    """Returns whether consecutive folder names in the path match a glob pattern, such as `a*` or `a/b`."""
     folders = path.strip("/").split("/")
     length = pattern.strip("/").count("/") + 1
     runs = ("/".join(folders[i : i + length]) for i in range(len(folders) - length + 1))

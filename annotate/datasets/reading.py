@@ -182,7 +182,7 @@ def npz_names(uri: str) -> list[str]:
 
 
 def npz_shape(uri: str, name: str) -> tuple[int, ...] | None:
-    """Shape of an array in an .npz; None if it holds Python objects, which are never unpickled."""
+    """Reads the shape of an array in an .npz file. Returns None for an object array, which is never unpickled."""
     with expect(uri, f"an array {name}"), _open_npz_member(uri, name) as stream:
         shape, _, dtype = _read_npy_header(stream)
         return None if dtype.hasobject else shape

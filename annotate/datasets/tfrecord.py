@@ -39,8 +39,7 @@ message_type {name: "Bytes" field {name: "values" number: 1 label: LABEL_REPEATE
 message_type {name: "Floats" field {name: "values" number: 1 label: LABEL_REPEATED type: TYPE_FLOAT}}
 message_type {name: "Integers" field {name: "values" number: 1 label: LABEL_REPEATED type: TYPE_INT64}}
 """
-"""The messages of an Example. A feature stays bytes until it is asked for, because its integers take several times the
-memory."""
+"""The protobuf schema of an Example. Features are parsed on demand, as integers take several times the memory."""
 _MESSAGES = message_factory.GetMessages([text_format.Parse(_SCHEMA, descriptor_pb2.FileDescriptorProto())])
 
 
@@ -113,7 +112,7 @@ class Example:
         return np.array(self._read_feature(name, "int64"), np.int64)
 
     def uint16s(self, name: str) -> UInt16[np.ndarray, " N"]:
-        """16-bit integers, which are stored as int64."""
+        """Reads an int64 feature as uint16. Raises InputError if a value does not fit."""
         values = self.integers(name)
         if values.min() < 0 or values.max() > 0xFFFF:
             raise InputError(f"{self._source}: feature {name} holds numbers of more than 16 bits")

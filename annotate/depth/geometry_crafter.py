@@ -277,6 +277,11 @@ class MoGePrior:
         self._net = net
 
     def __call__(self, frames: "Tensor") -> "geometry_crafter.Points":
+        """Predicts each frame's point map and validity mask with MoGe.
+
+        A frame whose focal length cannot be recovered borrows the focal length and depth shift of the nearest frame
+        that has them.
+        """
         import torch
 
         from ..networks.moge import apply_camera

@@ -27,11 +27,13 @@ MIN_BLUE, BLUE_RATIO = 120, 1.35
 MAX_GRADIENT = 14
 """The largest gradient of the sky, in gray levels across three grid points. The grid is that of `warping.reduced`."""
 MIN_PARALLAX_PX, MIN_FLOW_GAIN = 2.0, 0.5
-"""The least residual of a region with parallax under rotation, in grid points, and the least gain of its flow, in gray
-levels."""
+"""The thresholds above which a region has parallax, and so is not sky.
+
+Its flow must differ from that of the camera's rotation by `MIN_PARALLAX_PX` grid points, and must lower the photometric
+error by `MIN_FLOW_GAIN` gray levels.
+"""
 OUTDOORS_M, OUTDOORS_RATIO = 8.0, 3.0
-"""The depth beyond which no ceiling or wall lies: in meters, and for a network without meters in units of
-`_SkyCandidates.z`."""
+"""The largest depth of a ceiling or wall: in meters, and for relative depth in units of `_SkyCandidates.z`."""
 OUTSHONE_SHARE = 0.9
 """A white sky is at least as bright as this share of the scene that it lights. Hazy hills are not."""
 MIN_DEPTH_SHARE, MIN_BRIGHTNESS_SHARE = 0.5, 0.8

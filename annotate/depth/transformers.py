@@ -101,6 +101,10 @@ class LoadedDepthModel:
         self._relative = kind == "relative" if config.relative is None else config.relative
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        """Runs the depth network on a subset of the clip's frames, and returns its unaligned depth.
+
+        If the network also predicts focal lengths, their median is included.
+        """
         from .frame_selection import choose_depth_frames
 
         config = self._config

@@ -147,6 +147,10 @@ class _ExternalLabeler:
     needed: str | None
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        """Runs the external model on the clip's frames, and converts the arrays that it writes into labels.
+
+        Raises InputError if the required array is missing, and warns about arrays that are not used.
+        """
         unlabeled_clip = Clip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
         arrays = self.model(unlabeled_clip, self.timeout_s, {})
         if self.needed is not None and self.needed not in arrays:

@@ -37,10 +37,11 @@ class VipeSession:
         self._process = ModelProcess(next(iter(attempts)), "ViPE", environment)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        """Labels the clip with ViPE, trying the next configuration if memory runs out or depth alignment fails."""
         _check_size(clip)
-        *first, last = self._attempts
+        *earlier_commands, last_command = self._attempts
         with files.scratch_folder() as folder:
-            for command in first:
+            for command in earlier_commands:
                 try:
                     return self._label(clip, Path(folder), command)
                 except MemoryError:
@@ -48,7 +49,7 @@ class VipeSession:
                 except ModelError as error:
                     if error.kind != "RuntimeError":  # which is what ViPE's depth alignment raises
                         raise
-            return self._label(clip, Path(folder), last)
+            return self._label(clip, Path(folder), last_command)
 
     def _label(self, clip: AnnotatedClip, folder: Path, command: tuple[str, ...]) -> Labels:
         process = self._process

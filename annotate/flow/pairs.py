@@ -22,7 +22,7 @@ from .retrying import RetryingFlow
 Pair = tuple[int, int]
 """The indices of the first and the second frame."""
 MAX_UNCERTAINTY = 4.0
-"""From this uncertainty on, a vector is no measurement. Datasets mark their missing flow so."""
+"""The uncertainty from which a flow vector counts as missing. Datasets mark their missing flow in this way."""
 
 
 class _TrackedPoints(NamedTuple):
@@ -104,10 +104,14 @@ class PairFlows:
 
     def get(self, pairs: Int64[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N H W 2"]:
         """Returns the flow field of each pair of two different frames, in pixels of `rgb`."""
-        wanted = [(int(i), int(j)) for i, j in pairs]
-        if wanted and self._larger is None and not self._fields and all(map(_is_adjacent, wanted)):
-            return self._ask_model(wanted)  # without a copy: a clip's flow labels are hundreds of megabytes
-        return np.stack([self._field(pair) for pair in wanted]) if wanted else np.zeros((0, *self.size, 2), np.float32)
+        requested_pairs = [(int(i), int(j)) for i, j in pairs]
+        if requested_pairs and self._larger is None and not self._fields and all(map(_is_adjacent, requested_pairs)):
+            return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
+        return (
+            np.stack([self._field(pair) for pair in requested_pairs])
+            if requested_pairs
+            else np.zeros((0, *self.size, 2), np.float32)
+        )
 
     def with_stride(self, stride: int) -> Flow:
         """Returns the forward and backward optical flow between the frames 0, `stride`, 2 * `stride`, and so on."""

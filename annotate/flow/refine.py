@@ -12,11 +12,16 @@ from .dis import MIN_SIDE_PX, DisFlow
 from .fields import Field, read_along, resized_field
 
 MAX_CHANGE = 20
-"""The largest change of a vector, in multiples of its forward-backward error. On a repeated pattern, a jump to the next
-repetition raises no error, so only this threshold keeps precise flow in place."""
+"""The largest change of a flow vector, in multiples of its forward-backward error.
+
+On a repeated pattern, a jump to the next repetition raises no error, so only this threshold keeps precise flow in
+place.
+"""
 MAX_ERROR_RATIO = 1.5
-"""The ratio of photometric errors that decides between two vectors. A smaller one says little: the error also depends
-on how much interpolation blurs a window."""
+"""The ratio of photometric errors that decides between two flow vectors.
+
+A smaller ratio says little, because the error also depends on how much interpolation blurs a window.
+"""
 MAX_SIDE_PX = 640
 """Chained flow with a longer side is searched at half its size. Drift is smooth, so its correction is too."""
 

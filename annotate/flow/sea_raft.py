@@ -1,4 +1,4 @@
-"""SEA-RAFT on a clip: any pairs of frames in one call, with the uncertainty the network gives."""
+"""Estimates optical flow and its uncertainty with SEA-RAFT, for any pairs of a clip's frames in one call."""
 
 from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 

@@ -1,4 +1,4 @@
-"""SEA-RAFT on many pairs of one clip: the results of the pairwise network, with the work that pairs share done once.
+"""Runs SEA-RAFT on many frame pairs of one clip. Shared work is done once, and the results stay the same.
 
 Features are computed once for each frame, the correlation once for both directions of a pair, and linear layers that
 follow each other are multiplied out beforehand. The context network takes an ordered pair, so it runs for each. But its

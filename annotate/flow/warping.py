@@ -43,7 +43,7 @@ The stages ask for each step about ten times.
 
 
 class Origins(NamedTuple):
-    """Where the pixels of a frame are in the frame at which their tracks start."""
+    """The pixels of one frame, traced along optical flow to their positions in the frame where tracking began."""
 
     frame: int
     coordinates: Coordinates

@@ -1,1 +1,1 @@
-"""From a video to clips: its layout, its shots, and the cheap tests that come before any label."""
+"""Turns videos into clips: finds their layout and shots, and runs cheap quality tests before any labeling."""

@@ -126,9 +126,9 @@ def find_clips(
     seconds = video.seconds
     tag = tag or video_options.range_tag(start, end)
 
-    wanted = video_options.frames_between(video, start, end)
+    requested_frames = video_options.frames_between(video, start, end)
     if labeled_frames is not None:
-        wanted = video_options.narrow_to_labels(video, wanted, labeled_frames)
+        requested_frames = video_options.narrow_to_labels(video, requested_frames, labeled_frames)
         steps = np.diff(labeled_frames)
         if np.count_nonzero(steps > 1) > len(steps) / 2:
             # The labels skip frames. One that repeats an unlabeled frame is still needed.
@@ -159,9 +159,9 @@ def find_clips(
             if spans:
                 report(spans)
 
-    is_partial = bool(tag) or len(wanted) < video.num_frames
-    frames = SceneFrames(video, wanted, cut, add_frame)
-    scanned = videos.scan_range(video, wanted, frames.add) if is_partial else videos.scan(video, frames.add)
+    is_partial = bool(tag) or len(requested_frames) < video.num_frames
+    frames = SceneFrames(video, requested_frames, cut, add_frame)
+    scanned = videos.scan_range(video, requested_frames, frames.add) if is_partial else videos.scan(video, frames.add)
     frames.flush()
 
     # The remaining clips use the timestamps of the frames that were really decoded.
@@ -283,8 +283,10 @@ class _SegmentCutter:
         self._screen = screen
         self._lens = lens
         self._labeled_frames = labeled_frames
+
         self._shots = ShotDetector(cut, fps)
         self._split_screens = SplitScreenDetector(confirm=cut.confirms)
+
         self._numbers: list[int] = []
         self._shifts: list[float] = []
         """When each frame was recorded, minus when the file shows it. They differ where repeats were dropped."""

@@ -126,6 +126,7 @@ def read_span(uri: str, number: int) -> Span:
         # The clip is in an earlier file. Clip 0 has a file of its own.
         first_in_file = (number - 1) // _CLIPS_PER_FILE * _CLIPS_PER_FILE + 1 if number else 0
         return read_span(_part_uri(uri, first_in_file), number)
+
     span = content["spans"][number - first]
     return Span(
         id=span["id"],
@@ -145,7 +146,7 @@ def _part_uri(uri: str, first_clip: int) -> str:
 
 
 def _next_file_start(first_clip: int) -> int:
-    """The number of the first clip in the file after the one that begins with `first_clip`."""
+    """Returns the number of the first clip in the next JSON file, given that of the current file."""
     return first_clip + _CLIPS_PER_FILE if first_clip else 1
 
 

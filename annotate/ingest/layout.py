@@ -1,8 +1,7 @@
-"""The layout of a video: which part of its frames shows the scene.
+"""Detects a video's layout, which is the part of its frames that shows the scene.
 
-It is found from a few frames, before the video is cut.
-
-A split screen is an edit of some shots, so `split_screens` applies `find_seams` to each shot.
+The layout is found from a few frames, before the video is cut. A split screen may affect only some shots, so
+`split_screens` applies `find_seams` to each shot.
 """
 
 import math
@@ -442,5 +441,5 @@ def _is_equirectangular(lumas: Lumas) -> bool:
 
 
 def _correlation(a: np.ndarray, b: np.ndarray) -> float:
-    """The correlation of two arrays whose means are 0."""
+    """Computes the correlation coefficient of two zero-mean arrays."""
     return float((a * b).sum() / (np.sqrt((a * a).sum() * (b * b).sum()) + 1e-6))

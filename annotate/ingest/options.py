@@ -1,4 +1,4 @@
-"""The options `cut` of a recipe."""
+"""The recipe's section `cut`, which configures how videos are cut into clips."""
 
 from typing import Annotated, Literal
 

@@ -49,7 +49,10 @@ class Window:
 
 @dataclass(frozen=True)
 class Windows:
-    """The clips and unused frame ranges of a shot, in order."""
+    """The result of dividing one shot of a video into clips.
+
+    `parts` lists frame ranges in temporal order. Each either becomes a clip, or gives the reason why it is skipped.
+    """
 
     parts: list[Window]
 

@@ -179,11 +179,14 @@ class QualityMeter:
         return float(np.quantile(rates, 0.75, method="lower")) if rates else 0.0
 
     def phash(self, first: int, last: int) -> int:
-        """The hash of the sampled frame nearest to the middle of the span."""
+        """Returns the perceptual hash of the measured frame that is nearest to the middle of a frame range."""
         return self._sample_near(first, last).phash
 
     def _sample_near(self, first: int, last: int) -> _FrameMeasurements:
-        """The sample nearest to the middle of a span. A short span at a high rate may lie between two samples."""
+        """Returns the measurements of the sampled frame that is nearest to the middle of a frame range.
+
+        That frame may lie outside the range, if the range is short and the frame rate is high.
+        """
         middle = (first + last) / 2
         after = bisect_left(self._samples, middle, key=_number)
         return min(self._samples[max(after - 1, 0) : after + 1], key=lambda sample: abs(sample.number - middle))
@@ -320,9 +323,9 @@ def find_freezes(steps: np.ndarray) -> Bool[np.ndarray, " S"]:
 
 
 def _stops_suddenly(steps: np.ndarray) -> bool:
-    """Whether these steps end in clear motion at full speed.
+    """Returns whether motion is still at full speed at the end of `steps`, the changes between adjacent frames.
 
-    A camera or an object that comes to rest slows down first.
+    This tells a freeze frame from a camera or an object that comes to rest, which slows down first.
     """
     if np.count_nonzero(steps[-_FREEZE_STEPS:] > _CLEAR_CHANGE) < _FREEZE_STEPS:
         return False

@@ -211,9 +211,12 @@ class CutDetector:
             self._changes.append((float(np.abs(luma - previous).mean()), threshold))
 
     def _is_faint_cut(self) -> bool:
-        """Whether the middle one of the recent frames begins a new shot by a faint cut."""
+        """Returns whether there is a low-contrast shot cut at the middle one of the buffered frames.
+
+        That frame's change must reach both its own threshold and a multiple of the mean change of its neighbors.
+        """
         if len(self._changes) <= 2 * _NEIGHBORS:
             return False
         change, threshold = self._changes[_NEIGHBORS]
-        around = (sum(other for other, _ in self._changes) - change) / (2 * _NEIGHBORS)
-        return change >= max(threshold, self._cut.threshold * around)
+        neighbor_mean = (sum(other for other, _ in self._changes) - change) / (2 * _NEIGHBORS)
+        return change >= max(threshold, self._cut.threshold * neighbor_mean)

@@ -53,7 +53,7 @@ class SplitScreenDetector:
             self._forget(sorted(set(shot_frames) - set(_pick_evenly(shot_frames, 2 * _FRAMES))))
 
     def is_decided(self, end: int) -> bool:
-        """Whether no later shot can change the verdict on the finished shot that ends before this frame."""
+        """Returns whether the split-screen verdict is final for the shot that ends before frame `end`."""
         return self.is_split(end) or not any(run in self._open.values() for run in self._ended[end])
 
     def is_split(self, end: int) -> bool:
@@ -89,7 +89,7 @@ class SplitScreenDetector:
 
 
 def _pick_evenly(indices: list[int], count: int) -> list[int]:
-    """Up to `count` of these sorted indices, as evenly spaced as they allow."""
+    """Picks up to `count` of the sorted indices, as evenly spaced as possible."""
     if len(indices) <= count:
         return indices
     distances = np.abs(np.linspace(indices[0], indices[-1], count)[:, None] - indices)

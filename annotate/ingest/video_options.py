@@ -18,7 +18,7 @@ ID_DIGITS = 32
 
 
 def range_tag(start: float, end: float | None) -> str:
-    """A tag that distinguishes the time ranges of one video in IDs and keys. It is empty for a whole video."""
+    """Hashes a video's time range into a short suffix for IDs and keys. Returns "" for a whole video."""
     return digest([float(start), end], size=4) if start or end is not None else ""
 
 
@@ -28,7 +28,7 @@ def frame_range_tag(start_frame: int, end_frame: int | None) -> str:
 
 
 def tag_of(clip_id: str) -> str:
-    """The `range_tag` of the row that a clip comes from."""
+    """Returns the suffix of a clip ID that identifies the requested time range of its video (see `range_tag`)."""
     return clip_id[ID_DIGITS:]
 
 
@@ -37,9 +37,11 @@ def frames_between(video: Video, start: float, end: float | None) -> range:
     times = np.array((start, np.inf if end is None else end)) - ROUNDING_SECONDS
     frames = range(*np.searchsorted(video.seconds, times).tolist())
     if not frames:
-        asked = f"from {start:g} s" + ("" if end is None else f" to {end:g} s")
+        range_text = f"from {start:g} s" + ("" if end is None else f" to {end:g} s")
         length = f"{video.duration:.2f} s"
-        raise InputError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
+        raise InputError(
+            f"{video.uri}: has no frame {range_text}, expected start and end in seconds within its {length}"
+        )
     return frames
 
 

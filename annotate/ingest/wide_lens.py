@@ -1,4 +1,4 @@
-"""The barrel distortion of a wide lens, estimated from how points move in the clips of a shot.
+"""Estimates the barrel distortion of a wide lens from how points move in the clips of a shot.
 
 The model is an equidistant fisheye, centered in the frame. Its one parameter is the angle that it spans along the long
 side; at 0 it is a pinhole. The angle wins at which fundamental matrices fit the tracks best. They take any focal
@@ -164,12 +164,12 @@ def _track_corners(grays: list[np.ndarray], corners: np.ndarray) -> Float64[np.n
     for frame, next_frame in pairwise(grays):
         next_points, status, _ = flow.calc(frame, next_frame, points, points.copy())
         returned_points, _, _ = flow.calc(next_frame, frame, next_points, next_points.copy())
-        kept = (status.ravel() > 0) & (np.linalg.norm(returned_points - points, axis=1) < _NOISE_PX)
-        kept &= ((next_points > 5) & (next_points < np.array(frame.shape[::-1]) - 6)).all(1)
-        if kept.sum() < len(corners) / 2:
+        is_tracked = (status.ravel() > 0) & (np.linalg.norm(returned_points - points, axis=1) < _NOISE_PX)
+        is_tracked &= ((next_points > 5) & (next_points < np.array(frame.shape[::-1]) - 6)).all(1)
+        if is_tracked.sum() < len(corners) / 2:
             break
-        starts = starts[kept]
-        points = next_points[kept]
+        starts = starts[is_tracked]
+        points = next_points[is_tracked]
     return np.stack((starts, points)).astype(np.float64)
 
 

@@ -29,6 +29,7 @@ class DetectInstances:
     on_cpu: bool = False
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        """Detects movable objects in keyframes, segments them with SAM, and tracks their masks through the clip."""
         tracker = Tracker(clip, refined_flow(clip, flow, self.long_side_px), self.segment, self.every)
         empty_mask = np.zeros(tracker.size, bool)
         detections = dict(zip(tracker.keyframes, self.detect(clip.rgb[tracker.keyframes])))

@@ -125,6 +125,10 @@ class Segmenter:
         self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)
 
     def __call__(self, rgb: Frames) -> PredictMasks:
+        """Returns a function that predicts SAM's masks for point or box prompts in the k-th frame of `rgb`.
+
+        Frames are encoded in batches when they are first needed, and their embeddings are reused.
+        """
         import torch
 
         batch_size = self._frames_at_once

@@ -30,11 +30,12 @@ MIN_PIXELS = 20
 MIN_QUALITY = 0.6
 """The least predicted IoU of a mask from SAM."""
 MATCH_IOU, EXTEND_IOU = 0.2, 0.5
-"""The least IoU with a track's warped mask that continues the track: for a detected mask, and for one that its box
-prompted."""
+"""The least IoU with a track's warped mask that continues the track: for a detected and for a box-prompted mask."""
 MIN_SIMILARITY = 0.7
-"""The least similarity that re-identifies a lost track: the colors' Bhattacharyya coefficient less the distance in
-frame widths."""
+"""The least similarity that re-identifies a lost track.
+
+The similarity is the Bhattacharyya coefficient of the colors, minus the distance in frame widths.
+"""
 STEADY_FRAMES = 2
 """The radius, in frames, within which other keyframes vote on a keyframe's masks."""
 COLOR_NOISE = 8.0

@@ -1,4 +1,4 @@
-"""Runs the steps of a shot's bundle adjustment, and decides whether the result is better than the chain."""
+"""Runs bundle adjustment on a whole shot, and decides whether it beats simply chaining the clips' cameras."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -21,12 +21,17 @@ from .sparse_bundle import FreeUnknowns
 from .tracking import ClipTracks
 
 MAX_FOCAL_SIGMA = 0.04
-"""The relative uncertainty of the focal length above which the camera's motion does not reveal the lens. Such a
-camera mostly moves straight ahead, where small errors of the flow add up to a drift of the scale."""
+"""The relative uncertainty of the focal length above which the camera's motion does not reveal the lens.
+
+Such a camera mostly moves straight ahead, where small errors of the flow add up to a drift of the scale.
+"""
 HELD_OUT_MARGIN = 0.02
 """The relative difference below which two held-out errors count as equal."""
 MIN_DISTORTION, MIN_DISTORTION_GAIN = 0.016, 0.02
-"""Errors of the flow can mimic a distortion below the first value, so it must lower the flow's error by the second."""
+"""A distortion below `MIN_DISTORTION` is accepted only if it lowers the error by the share `MIN_DISTORTION_GAIN`.
+
+Errors of the flow can mimic such a weak distortion.
+"""
 MAX_LOOP_ERROR_PX = 2.0
 """The largest median error of a loop's edges once it is closed."""
 MAX_LOOP_STRAIN = 1.4

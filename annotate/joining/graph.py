@@ -24,7 +24,7 @@ MIN_DEPTH_POINTS = 10
 SCALE_SIGMA = 0.01
 """How much the error of the stored depth's scale is expected to change between keyframes, as a logarithm."""
 GUESSED_SCALE_SIGMA = 0.3
-"""The same across a seam at which the chain could not measure the scale, and where tracking was lost."""
+"""Replaces `SCALE_SIGMA` where tracking was lost, or the relative scale of two clips could not be measured."""
 MIN_TRACKED_SHARE = 0.05
 """Tracking is lost between two keyframes if a smaller share of their grid has confident flow."""
 

@@ -28,10 +28,12 @@ MAX_ANGLE_DEG = 70.0
 MIN_INLIERS, INLIER_PX = 15, 4.0
 MIN_TRACKED_POINTS = 10
 MAX_DRIFT = 0.15
-"""The largest correction that a loop may demand, as a share of the distance or rotation along it. Repeated
-architecture demands more, because it suggests that the camera has not moved at all."""
+"""The largest correction that a loop closure may demand, as a share of the distance or rotation along the loop.
+
+Repeated architecture demands more, because it suggests that the camera has not moved at all.
+"""
 RELOCALIZED_KEYFRAMES, MAX_SEARCHED = 24, 50
-"""After tracking was lost, the poses say little. So many keyframes are then compared with so many earlier ones."""
+"""The number of keyframes that are relocalized after tracking is lost, and of earlier ones searched for each."""
 WINDOW_PX = 15
 MIN_CORRELATION = 0.7
 
@@ -73,7 +75,10 @@ class LoopFinder:
         return loops
 
     def _similar_before_loss(self, later: int) -> list[int]:
-        """If tracking was lost shortly before this keyframe, returns those from before that have the most matches."""
+        """Finds candidates for relocalization, if tracking was lost shortly before the keyframe `later`.
+
+        Returns the keyframes from before the loss that have the most feature matches with it.
+        """
         losses = np.flatnonzero(self._graph.is_lost[:later])
         if not len(losses) or later - losses[-1] > RELOCALIZED_KEYFRAMES:
             return []

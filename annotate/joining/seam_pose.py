@@ -1,6 +1,6 @@
-"""Estimates the camera's step across a seam, and the ratio of the two clips' units.
+"""Estimates the relative camera pose and the relative scale across a seam, the boundary between two clips.
 
-PnP on the seam's matches gives the step, and the ratio of the two depths at the matches gives the scale.
+PnP on the seam's matches gives the pose, and the ratio of the two depths at the matches gives the scale.
 """
 
 from dataclasses import dataclass

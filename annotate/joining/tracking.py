@@ -34,7 +34,7 @@ MAX_MEDIAN_FLOW = 0.06
 
 
 class Edge(NamedTuple):
-    """Where another frame shows the grid points of a keyframe. Frames are counted through all added clips."""
+    """The correspondences of a keyframe's grid points in another frame. Frame numbers run through all clips."""
 
     source_frame: int
     target_frame: int

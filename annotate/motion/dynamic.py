@@ -47,6 +47,11 @@ class FindDynamic:
     still_px: float
 
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
+        """Computes the clip's motion masks, which say whether each pixel is dynamic, static or unknown.
+
+        Per-pixel evidence of motion is grouped into objects, with SAM if it is enabled. The sky and overlays are never
+        dynamic.
+        """
         sky = find_sky(clip)
         if len(clip.rgb) < 2:
             empty_masks = np.zeros(clip.shape, bool)

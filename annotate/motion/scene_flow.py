@@ -90,6 +90,7 @@ class _SceneFlowEstimator:
         assert geometry is not None
         assert clip.motion is not None
         assert clip.cameras is not None
+
         self._config = config
         self._cameras = clip.cameras
         self._points = clip.points
@@ -98,6 +99,7 @@ class _SceneFlowEstimator:
         self._z = geometry.p_cam[..., 2] if isinstance(geometry, Points) else geometry.z
         self._has_depth = geometry.valid
         self._unknown = clip.motion.unknown
+
         self._smooth = np.stack(
             [
                 _exclude_depth_edges(*frame, config.max_depth_ratio)
@@ -216,11 +218,11 @@ class _SceneFlowEstimator:
         source = v + dv[nearest] - BOUNDARY_PX, u + du[nearest] - BOUNDARY_PX
 
         ratio = self._z[t][v, u] / self._z[t][source]
-        same = (ratio < self._config.max_depth_ratio) & (ratio > 1 / self._config.max_depth_ratio)
+        same_surface = (ratio < self._config.max_depth_ratio) & (ratio > 1 / self._config.max_depth_ratio)
         if self._instances is not None:
-            same &= self._instances[t][v, u] == self._instances[t][source]
-        vectors[v[same], u[same]] = vectors[source][same]
-        valid[v[same], u[same]] = True
+            same_surface &= self._instances[t][v, u] == self._instances[t][source]
+        vectors[v[same_surface], u[same_surface]] = vectors[source][same_surface]
+        valid[v[same_surface], u[same_surface]] = True
         valid |= passed.view(bool)
 
 

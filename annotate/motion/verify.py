@@ -23,19 +23,22 @@ GAPS = (1, 3)
 PLANES = np.array((0.01, 0.15, 0.3, 0.5, 0.7, 0.9, 1.1, 1.4, 1.8, 2.3, 3))
 """The inverse depths that are tried besides the triangulated one, as multiples of the frame's median."""
 NOISE, NOISE_OF_CONTRAST = 1.5, 0.05
-"""The tolerance on a static instance's photometric error over that of its flow: gray levels, plus a share of the local
-contrast."""
+"""The margin by which a static object's photometric error may exceed the error along its optical flow.
+
+It is `NOISE` gray levels, plus the share `NOISE_OF_CONTRAST` of the local contrast.
+"""
 MISMATCH, EXPOSURE = 0.3, 6.0
-"""The cap on the photometric error that poor flow can excuse: a share of the local contrast, plus gray levels for
-exposure."""
+"""The largest photometric error that poor flow can excuse.
+
+It is the share `MISMATCH` of the local contrast, plus `EXPOSURE` gray levels for changes of exposure.
+"""
 MAX_FLOW = 0.08
 """The largest flow to the farther frames, as a share of the long side.
 
 Beyond it, appearance changes too much to compare.
 """
 MIN_CONTRAST, FLOW_ERROR_PX = 8.0, 0.2
-"""The least contrast (gray levels across three pixels) and the largest forward-backward error (pixels) of reliable
-flow."""
+"""Reliable flow has at least this contrast (gray levels across 3 px), and at most this forward-backward error."""
 MIN_SHARE = 0.25
 """The share of an instance's area, summed over its frames, that must contradict a static instance for it to move."""
 

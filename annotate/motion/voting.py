@@ -21,10 +21,10 @@ WINDOW = 8
 It stays dynamic through a pause twice as long.
 """
 MAX_DRIFT = 0.25
-"""An instance follows the camera if its offset from it changes by less than this share of its distance and of the
-camera's travel.
+"""The largest change of an object's offset from the camera at which it counts as following the camera.
 
-A static object does so only if it is four times as far as the depth network says.
+It is a share of both the object's distance and the camera's travel. A static object stays below it only if it is four
+times as far as the depth network says.
 """
 NUM_PIXELS = 60 * 80
 """The approximate size of the grid on which speed is measured."""

@@ -92,7 +92,7 @@ def _describe_transient_error(error: BaseException) -> str | None:
 
 
 def _http_status(error: BaseException) -> int:
-    """The HTTP status of an error; 0 if it has none."""
+    """Returns the HTTP status code of an error, or 0 if it has none."""
     if isinstance(error, urllib.error.HTTPError):
         return error.code
     response = getattr(error, "response", None)

@@ -288,7 +288,7 @@ class Geometry(NamedTuple):
     """The number of frames that were decoded together; the fewest, if memory ran out."""
 
     def points(self) -> Float[Tensor, "T H W 3"]:
-        """The camera-frame points (fx·g_x·z, fy·g_y·z, z)."""
+        """Unprojects the depth to camera-frame points (fx·g_x·z, fy·g_y·z, z), with g the pixel grid in -1..1."""
         x, y = grid(self.z.shape[1], self.z.shape[2], self.z)
         return torch.stack((self.focal_x * x * self.z, self.focal_y * y[:, None] * self.z, self.z), dim=-1)
 
@@ -340,7 +340,7 @@ def _resize_depth(log_z: Tensor, logit: Tensor, size: tuple[int, int], nearest: 
 
 
 def _mean_focal(focal: Float[Tensor, "T H W"], valid: Bool[Tensor, "T H W"], fixed: bool) -> Float[Tensor, "T 1 1"]:
-    """The mean focal length over the valid pixels of each frame or, if `fixed`, of the whole video."""
+    """Averages the focal length over the valid pixels of each frame or, if `fixed`, of the whole video."""
     axes = (0, 1, 2) if fixed else (1, 2)
     mask = valid.float()
     mean = (focal * mask).mean(dim=axes, keepdim=True) / (mask.mean(dim=axes, keepdim=True) + 1e-4)

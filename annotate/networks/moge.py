@@ -147,7 +147,7 @@ def apply_camera(
 
 
 def focal_px(focal: float, height: int, width: int) -> float:
-    """The focal length in pixels of an image of this size; the unit of `focal` is half its diagonal."""
+    """Converts a focal length from MoGe's unit, half the image diagonal, to pixels."""
     return focal * math.hypot(height, width) / 2
 
 

@@ -196,7 +196,7 @@ class Pyramid(nn.Module):
 
 
 def _neck_inputs(features: Float[Tensor, "B C h w"], aspect: float) -> list[Tensor]:
-    """The features with the image's uv appended, then uv alone, twice as large at each level."""
+    """Builds the input of each pyramid level: features and UV coordinates at the coarsest, and only UV above it."""
     batch, _, height, width = features.shape
     grids = [uv_grid(height * 2**level, width * 2**level, aspect, features) for level in range(len(LEVELS) + 1)]
     first, *others = [uv.permute(2, 0, 1).expand(batch, -1, -1, -1) for uv in grids]

@@ -53,7 +53,10 @@ class PointmapVAE(nn.Module):
     def encode(
         self, maps: Float[Tensor, "T 4 H W"], disparity_latent: Float[Tensor, "T 8 h w"]
     ) -> Float[Tensor, "T 8 h w"]:
-        """Mean and log-variance of the latent. `disparity_latent` holds those of the disparity, from `SVDEncoder`."""
+        """Encodes point maps into a latent's mean and log-variance, concatenated along the channels.
+
+        The encoder only adds an offset to the mean of `disparity_latent`, which comes from `SVDEncoder`.
+        """
         mean, log_variance = disparity_latent.chunk(2, dim=1)
         return torch.cat((mean + OFFSET_SCALE * self.encoder(maps), log_variance), dim=1)
 

@@ -161,17 +161,20 @@ class SeaRAFT(nn.Module):
 
 
 def last(predictions: Iterator[Cells]) -> Cells:
-    """The last prediction, without keeping the others in memory."""
+    """Returns the last iteration's prediction, without keeping the others in memory."""
     return deque(predictions, maxlen=1).pop()
 
 
 def uncertainty(info: Float[Tensor, "B 4 H W"]) -> Float[Tensor, "B H W"]:
-    """Expected log-scale of the mixture: 0 is certain. The log-scale of the second component is 0 by construction."""
+    """Computes the flow's uncertainty as the expected log-scale of the Laplace mixture; 0 means certain.
+
+    The log-scale of the second component is 0 by construction.
+    """
     return info[:, :2].softmax(dim=1)[:, 0] * info[:, 2].clamp(0, 10)
 
 
 def smallest_scale(height: int, width: int) -> int:
-    """The smallest scale at which images of this size are large enough for the network."""
+    """Returns the smallest exponent s >= -3 for which an image resized by 2^s is large enough for the network."""
     scale = -3
     while min(math.floor(height * 2.0**scale), math.floor(width * 2.0**scale)) < SMALLEST_SIDE:
         scale += 1
@@ -179,7 +182,7 @@ def smallest_scale(height: int, width: int) -> int:
 
 
 def volume_mib(height: int, width: int, scale: int) -> float:
-    """Memory of the correlation of one pair of images of this size."""
+    """Computes the memory, in MiB, of the correlation pyramid of one image pair that is resized by 2^scale."""
     cells = math.ceil(height * 2.0**scale / 8) * math.ceil(width * 2.0**scale / 8)
     return cells**2 * 4 * sum(0.25**level for level in range(LEVELS)) / 2**20
 
@@ -372,13 +375,13 @@ def _two_convolutions(out_channels: int, last_kernel: int) -> nn.Sequential:
 
 
 def _padding(height: int, width: int) -> tuple[int, int, int, int]:
-    """The padding on the left, right, top and bottom that makes both sides multiples of 8."""
+    """Returns the left, right, top and bottom padding that makes both sides multiples of 8."""
     rows, columns = -height % 8, -width % 8
     return columns // 2, columns - columns // 2, rows // 2, rows - rows // 2
 
 
 def _add_key_aliases(state: dict[str, Tensor]) -> dict[str, Tensor]:
-    """The state with both names of the shared BatchNorms: `.pth` files hold both, safetensors only one."""
+    """Returns a state dict with both names of each shared BatchNorm, because safetensors files store only one."""
     full = dict(state)
     for key, tensor in state.items():
         full.setdefault(key.replace(".bn3.", ".downsample.1."), tensor)

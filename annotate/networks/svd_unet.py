@@ -69,5 +69,5 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         return super().forward(sample, timestep, images[:, :1], time_ids, return_dict=False)[0]
 
     def _pass_all_embeddings(self, _: nn.Module, args: Any, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-        """Each frame gets its own embedding; diffusers would repeat the first frame's."""
+        """Gives each frame its own CLIP embedding, as a forward pre-hook. diffusers would repeat the first one."""
         return args, options | {"encoder_hidden_states": self._images}

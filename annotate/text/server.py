@@ -114,8 +114,8 @@ class _ChatClient:
     def _request_completion(self, body: dict[str, Any]) -> bytes:
         """Requests a chat completion, and returns the response body.
 
-        If the server does not support `max_tokens` or `temperature`, this request and all later ones go without that
-        parameter.
+        If the server rejects `max_tokens`, it is replaced by `max_completion_tokens`, with extra room for reasoning. If
+        it rejects `temperature`, that is dropped. The request is then repeated, and later requests keep the change.
         """
         while True:
             try:

@@ -275,14 +275,14 @@ def _select_tracks(
     Their 3-D points are converted to the coordinates of the clip's first camera.
     """
     visible = np.flatnonzero(projected.visible.any(0))
-    kept = visible[np.linspace(0, len(visible), min(max_tracks, len(visible)), endpoint=False).astype(int)]
-    if not len(kept):
+    track_indices = visible[np.linspace(0, len(visible), min(max_tracks, len(visible)), endpoint=False).astype(int)]
+    if not len(track_indices):
         return None
 
-    valid = projected.tracks.valid[:, kept]
-    p_first = poses.transform(poses.inverse(world_from_first), projected.tracks.p_world[:, kept])
+    valid = projected.tracks.valid[:, track_indices]
+    p_first = poses.transform(poses.inverse(world_from_first), projected.tracks.p_world[:, track_indices])
     p_first = np.where(valid[..., None], p_first, 0).astype(np.float32)
-    return Tracks(p_world=p_first, visible=projected.visible[:, kept], valid=valid, source=source)
+    return Tracks(p_world=p_first, visible=projected.visible[:, track_indices], valid=valid, source=source)
 
 
 def _stack_scene_flow(

@@ -1,4 +1,4 @@
-"""Depth with cameras, and the conventions that they may have been written in by mistake.
+"""Lists common mistakes in the conventions of depth maps and cameras, each with its correction.
 
 The importer's self-check and `worldreel evaluate audit` both try these corrections: the one that fits names the error.
 """

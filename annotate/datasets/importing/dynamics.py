@@ -14,14 +14,15 @@ from ..dataset import Field, Tracks
 from .flows import Fields, Flows, find_flow_targets, limit_length, rigid_flow
 
 MIN_MOTION_M, MIN_MOTION_OF_Z = 0.002, 0.002
-"""A pixel is dynamic if its scene flow exceeds both thresholds, in meters and as a fraction of depth. Less is rounding
-error."""
+"""The least scene flow of a dynamic pixel, both in meters and as a fraction of depth. Less is rounding error."""
 MIN_TRACK_MOTION_M, MIN_TRACK_MOTION_OF_Z = 0.010, 0.005
 """The least motion of a track, or of a point with quantized depth: in meters, and as a fraction of depth."""
 MIN_RESIDUAL_PX, MIN_RESIDUAL_OF_FLOW, NOISE_FACTOR = 0.1, 0.01, 15.0
-"""A pixel is dynamic if its flow differs from rigid flow by more than a number of pixels plus a fraction of the flow,
-and by more than a multiple of the noise level. The noise level is the 25th percentile of the residual, because most
-pixels of a close-up move."""
+"""The thresholds on the difference between a pixel's flow and the flow that camera motion alone would cause.
+
+A pixel is dynamic if this residual exceeds a number of pixels plus a fraction of the flow, and also a multiple of the
+noise level. The noise level is the 25th percentile of the residual, because most pixels of a close-up move.
+"""
 DEPTH_TOLERANCE = 0.02
 """A track and a pixel show the same surface if their depths differ by less than this fraction."""
 STATIC_FRACTION, STATIC_FRACTION_EXACT = 0.95, 0.55
@@ -122,7 +123,7 @@ def find_moving(
 
 
 def look_up(table: np.ndarray, ids: Int32[np.ndarray, "T H W"]) -> np.ndarray:
-    """`table[ids]`, one frame at a time, because indexing with a whole clip would copy it to 64 bits."""
+    """Computes `table[ids]` frame by frame, because indexing with a whole clip would copy the IDs to 64 bits."""
     values = np.empty(ids.shape, table.dtype)
     for t, frame in enumerate(ids):
         values[t] = table[frame]
@@ -286,7 +287,7 @@ def sparse_scene_flow(
 
 
 def _inside_instance(ids: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    """True where the eight neighbors show the same instance."""
+    """Returns a mask of the pixels whose eight neighbors all have the pixel's own instance ID."""
     box = np.ones((3, 3), np.uint8)
     image = ids.astype(np.float32)
     return cv2.erode(image, box) == cv2.dilate(image, box)

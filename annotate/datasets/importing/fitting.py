@@ -74,7 +74,7 @@ class LabelResizer(Resize):
         return Field.masked(values, valid, hidden)
 
     def source_coordinates(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
-        """The u and v of the clip's pixel centers in the labels."""
+        """Returns the coordinates u and v of the clip's pixel centers in the dataset's label maps."""
         u, v = super().source_coordinates()
         height, width = self._size
         u, v = u * (width / self.source[1]), v * (height / self.source[0])

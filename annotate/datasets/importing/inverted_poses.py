@@ -23,13 +23,19 @@ _FRAME_GAPS = (1, 2, 2, 4, 4, 8)
 _MAX_CORNERS = 200
 _MAX_ROUND_TRIP_PX = 0.5
 _STILL_PX, _STILL_SHARE = 0.3, 0.2
-"""If this share of the corners moves by less than this distance, the camera may be fixed. The pair of frames is then
-ignored, because the slightest drift of the poses could explain a passing object as a very near static one."""
+"""A pair of frames is ignored if the share `_STILL_SHARE` of its corners moves by less than `_STILL_PX`.
+
+The camera may then be fixed, and the slightest drift of the poses could explain a passing object as a very near static
+one.
+"""
 _ERROR_RATIO, _ERROR_MARGIN_PX = 3.0, 1.0
 """A track favors one reading of the poses if the other's error exceeds this multiple of its own, plus this margin."""
 _MIN_VOTES, _MIN_VOTE_SHARE, _MIN_MAJORITY = 30, 0.25, 6.0
-"""A refusal needs this many tracks that favor the inverse, this share of all tracks, and this many for each track that
-favors the given poses. The majority is large because a vehicle that overtakes the camera favors the inverse too."""
+"""The evidence that is needed to reject poses as inverted.
+
+The tracks that favor the inverse must reach this number, this share of all tracks, and this multiple of those that
+favor the given poses. The majority is large because a vehicle that overtakes the camera favors the inverse too.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -19,8 +19,10 @@ from ..dataset import Field, Frame, Scene
 from .conventions import CORRECTIONS, Correction, Geometry
 
 MAX_REPROJECTION_ERROR = 0.05
-"""Maximum relative depth error of static points reprojected into another frame (the median, if static pixels are
-known)."""
+"""The largest relative depth error of static points that are reprojected into another frame.
+
+It applies to the median error if the static pixels are known.
+"""
 MAX_TRACK_ERROR = 0.02
 """Maximum median relative difference between depth and visible tracks."""
 MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR = 0.1, 0.1
@@ -30,8 +32,7 @@ MIN_STATIC_FRACTION = 0.25
 ALTERNATIVE_RATIO = 2.0
 """A scene is rejected if another interpretation of its data fits this many times better."""
 MAX_ALTERNATIVE_ERROR = 0.01
-"""If some points may move, the other interpretation also needs a median error below this, or it could fit them by
-chance."""
+"""The largest median error of that other interpretation if some points may move, which it could fit by chance."""
 NUM_SAMPLES = 4
 """Frame pairs are sampled at this many points in a scene."""
 GAP_FRAMES = 8

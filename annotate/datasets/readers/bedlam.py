@@ -169,7 +169,7 @@ def _right_handed(p: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, " 3"]:
 
 
 def read_depth(uri: str, max_range_m: float) -> Float32[np.ndarray, "H W"]:
-    """Depth in meters, 0 where it is infinite or beyond the range."""
+    """Reads an EXR depth map and converts it to meters. Invalid depth and depth beyond `max_range_m` become 0."""
     z = reading.read_exr_channel(uri, ("Depth", "R", "Z")).astype(np.float32) / np.float32(100)
     return np.where(np.isfinite(z) & (z > 0) & (z <= max_range_m), z, 0).astype(np.float32)
 

@@ -1,4 +1,4 @@
-"""A capture: numbered images with their cameras, and perhaps depth, in `transforms.json` or a COLMAP model."""
+"""Reads captures: numbered images with cameras and optional depth, in `transforms.json` or a COLMAP model."""
 
 import functools
 import hashlib

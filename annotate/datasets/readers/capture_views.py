@@ -1,4 +1,4 @@
-"""What the file formats of a capture have in common: each lists images with their cameras."""
+"""Describes images and their cameras in one form, for both COLMAP models and `transforms.json`."""
 
 import math
 import posixpath

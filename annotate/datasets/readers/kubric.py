@@ -22,8 +22,7 @@ from ..dataset import About, Choice, Facts, Field, Frame, Scene
 from . import kubric_records
 
 MAX_DEPTH_STEP_M = 0.1
-"""Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything
-else."""
+"""The largest usable quantization step of 16-bit depth. A sky at 1e10 m makes the steps too coarse for the scene."""
 _KINDS = ("rgba", "rgb", "depth", "segmentation", "forward_flow", "backward_flow")
 
 

@@ -260,6 +260,6 @@ def _read_metric_scale(root: str, uid: str) -> float | None:
 
 
 def _read_fps(uri: str | None, default: float) -> float:
-    """The number in `FPS: 24.0`."""
+    """Reads the frame rate from a text file such as `FPS: 24.0`. Returns `default` without a URI or a number."""
     match = re.search(r"\d+(\.\d+)?", tables.read_text(uri)) if uri else None
     return float(match[0]) if match else default

@@ -107,7 +107,7 @@ class _TrajectoryV1(TartanAirTrajectory):
         return Field.masked(values, valid)
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """Scene flow is 0, and invalid where the flow mask is set."""
+        """Returns zero scene flow, because the scenes are static. It is valid wherever the optical flow is."""
         field = self.flow(start, end)
         return None if field is None else Field(values=np.zeros((*field.valid.shape, 3), np.float32), valid=field.valid)
 

@@ -259,7 +259,7 @@ def rays(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 
 def to_body(body: Body, t: int, origin: np.ndarray, direction: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Origin and directions of rays in the body's frame."""
+    """Transforms the origins and directions of rays into a rigid body's coordinate system at frame `t`."""
     body_from_stage = body.body_from_stage[t]
     start = _rotate(body_from_stage, origin)
     start += body_from_stage[:3, 3].astype(origin.dtype).reshape((3,) + (1,) * (origin.ndim - 1))
@@ -308,7 +308,7 @@ def _intersect_slabs(
 
 
 def _face(axis: np.ndarray, outward: np.ndarray) -> np.ndarray:
-    """The index of a box's face, 0 to 5: twice the axis, plus 1 on its upper side."""
+    """Returns the index of a box's face, from 0 to 5: twice the axis, plus 1 on the positive side."""
     return 2 * axis + (np.take_along_axis(outward, axis[None], 0)[0] > 0)
 
 
@@ -336,7 +336,7 @@ def transform(target_from_body: np.ndarray, hits: RayHits) -> np.ndarray:
 
 
 def _scene_flow(world: World, hits: RayHits, a: int, b: int) -> np.ndarray:
-    """H W 3: displacement of the points of frame a until b, along the axes of the first camera."""
+    """Computes the 3-D motion (H, W, 3) of frame `a`'s points until frame `b`, in the first camera's axes."""
     bodies = world.stage_from_body
     moved = transform(bodies[:, b] - bodies[:, a], hits)  # exactly 0 on static objects
     world_from_stage = world.stage_from_cam[0, :3, :3].T
@@ -351,7 +351,7 @@ def _flow(world: World, hits: list[RayHits], pairs: list[tuple[int, int]], strid
 
 
 def flow_to(world: World, hits: RayHits, t: int) -> tuple[np.ndarray, np.ndarray]:
-    """H W 2: flow of the hit points to frame t, and their depth there."""
+    """Returns the optical flow (H, W, 2) of the ray-cast points to frame `t`, and their depth in that frame."""
     uv, z = project(world, hits, t)
     return np.moveaxis(uv - centers(*z.shape), 0, -1).astype(np.float32), z
 

@@ -293,7 +293,7 @@ def _sample_objects(rng: np.random.Generator) -> list[_Object]:
 
 
 def _stay_apart(first: _Object, second: _Object) -> bool:
-    """Whether the first frame shows most of both objects, and they never touch."""
+    """Returns whether two objects hardly occlude each other in the first frame, and never collide."""
     reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (first, second))
     if abs(first.start[0] / first.start[1] - second.start[0] / second.start[1]) * first.start[1] < 0.8 * reach:
         return False
@@ -388,7 +388,7 @@ def _sample_free_path(rng: np.random.Generator, times: np.ndarray, yaw: float, p
 
 
 def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> tuple[np.ndarray, np.ndarray]:
-    """x and z in the stage, from distances to the right of and ahead of a camera at its origin."""
+    """Converts offsets to the right of and ahead of a camera at the origin into the room's x and z."""
     angle = np.radians(yaw)
     return right * np.cos(angle) + ahead * np.sin(angle), ahead * np.cos(angle) - right * np.sin(angle)
 

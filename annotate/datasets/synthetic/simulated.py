@@ -30,8 +30,7 @@ _NO_SCREEN = "mujoco: cannot render without a display ({}): apt install libosmes
 _CACHED_FRAMES = 3
 """Rendered labels are kept for this many frames, because flow between neighbors needs them again."""
 _ON_FACE, _NEAR_FACE = 1e-4, 0.3
-"""Barycentric tolerances for a ray that misses a triangle: for rounding, and for edge pixels that the OpenGL driver
-draws."""
+"""Barycentric tolerances for a ray that misses a triangle: for rounding, and for edge pixels that OpenGL draws."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -364,11 +363,11 @@ def intersect(
             break
         for face in np.flatnonzero(usable & (high > low).all(1)):
             box = slice(low[face, 1], high[face, 1]), slice(low[face, 0], high[face, 0])
-            if not (wanted := missing[box]).any():
+            if not (needs_hit := missing[box]).any():
                 continue
             w = rays[box] @ inverse[face].T
             total = w.sum(-1)
-            hit = wanted & (total > 0) & (w.min(-1) >= -slack * total) & (total * nearest[box] > 1)
+            hit = needs_hit & (total > 0) & (w.min(-1) >= -slack * total) & (total * nearest[box] > 1)
             faces[box][hit] = face
             nearest[box][hit] = 1 / total[hit]
             weights[box][hit] = w[hit] / total[hit][:, None]
@@ -412,7 +411,7 @@ def _sample_camera_shake(rng: np.random.Generator, t: Float64[np.ndarray, " T"])
 
 
 def look_at(position: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "4 4"]:
-    """world_from_cam of a level camera: x right, y down, z ahead."""
+    """Returns `world_from_cam` of a camera at `position` that looks at `aim` without roll, in OpenCV's axes."""
     ahead = (aim - position) / np.linalg.norm(aim - position)
     right = np.cross(ahead, (0.0, 0.0, 1.0))
     right /= np.linalg.norm(right)
@@ -501,8 +500,8 @@ def _sample_pattern_texture(rng: np.random.Generator) -> bytes:
 def png(image: np.ndarray) -> bytes:
     import cv2
 
-    done, data = cv2.imencode(".png", np.clip(image, 0, 255).astype(np.uint8))
-    assert done
+    is_encoded, data = cv2.imencode(".png", np.clip(image, 0, 255).astype(np.uint8))
+    assert is_encoded
     return data.tobytes()
 
 

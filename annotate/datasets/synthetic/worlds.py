@@ -262,7 +262,7 @@ def _sample_vehicle(rng: Rng, path: np.ndarray) -> Body:
 
 
 def _sample_loose_object(rng: Rng, path: np.ndarray, half_view_m: float) -> Body:
-    """A ball, a box or a board that tumbles through the air."""
+    """Samples a random ball, box or board that tumbles through the air along `path`."""
     shape = np.array((_log_uniform(rng, 0.6, 1.5), _log_uniform(rng, 0.6, 1.5), _log_uniform(rng, 0.05, 1.2)))
     angles_deg = rng.normal(0, 25, 3) + _sample_smooth_path(rng, len(path), _log_uniform(rng, 0.2, 3), 1)
     half_m = half_view_m * _log_uniform(rng, 0.08, 0.5) * shape
@@ -289,7 +289,7 @@ def _sample_smooth_path(rng: Rng, frames: int, speed: float, unsteadiness: float
 
 
 def _face_along(path: np.ndarray) -> np.ndarray:
-    """Yaw, pitch and roll of a body that faces where its path leads."""
+    """Returns the yaw, pitch and roll, in degrees, of a body that faces from its path's start to its end."""
     x, _, z = path[-1] - path[0]
     return np.array((np.degrees(np.arctan2(x, z)), 0, 0))
 
@@ -301,7 +301,7 @@ def _build_poses(frames: int, positions: np.ndarray, angles_deg: np.ndarray | fl
 
 
 def _paint(world: World, hits: RayHits) -> np.ndarray:
-    """H W 3: each body in its color, with checks of a meter that move with it."""
+    """Renders an RGB frame from ray hits. Each body has its own color, and a 1 m checkerboard that moves with it."""
     colors = np.array([(0.7, 0.7, 0.7), *(body.color for body in world.bodies)])
     is_dark = np.floor(hits.local + 0.25).sum(0).astype(int) & 1
     rgb = colors.take(hits.body, axis=0) * (FACE_LIGHT.take(hits.face) * (1 - 0.15 * is_dark))[..., None]

@@ -22,8 +22,7 @@ from . import static
 NETWORK_SIGMA = 0.15
 """The standard deviation of a network's ln z, once its scale is known, unless parallax measures it."""
 SCALE_SIGMA, ANCHOR_SIGMA, LINK_SIGMA = 0.15, 0.06, 0.04
-"""Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another
-frame."""
+"""Standard deviations of a frame's log scale: from the clip's, from the best triangulation, and between frames."""
 FLOW_BIAS = 2.0
 """The factor from the flow's residual to its true error.
 

@@ -17,8 +17,7 @@ from ...flow import warping
 from ...flow.fields import read
 
 OUTLIER_SIGMAS = 8.0
-"""The Cauchy scale, in standard deviations, beyond which a carried shape is dropped because another part now shows
-there."""
+"""The Cauchy scale, in standard deviations, beyond which a propagated shape is dropped as that of another part."""
 
 Estimate = Float32[np.ndarray, "_ 2"]
 """For the pixels of a frame's bodies, row by row: the shape and its precision, which is 0 where nothing is known."""

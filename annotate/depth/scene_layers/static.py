@@ -113,7 +113,7 @@ def propagate_depth(
     views = views.resize(small)
     reduced = np.stack([resize_depth(depth_map, small) for depth_map in log_z])
 
-    for t, needed in enumerate(warping.resized_mask(wanted, small)):
+    for t, needs_depth in enumerate(warping.resized_mask(wanted, small)):
         after = int(np.searchsorted(frames, t))
         has_own_map = t in frames
         if has_own_map:
@@ -129,7 +129,7 @@ def propagate_depth(
         # Fill the holes from other maps, the nearest in time first.
         others = (k for k in choose_reference_frames(len(frames), MAX_SOURCES) if k not in sides)
         for k in sorted(others, key=lambda k: abs(frames[k] - t)):
-            if np.mean(np.isnan(warped) & needed) > 0.002:
+            if np.mean(np.isnan(warped) & needs_depth) > 0.002:
                 warped = np.where(np.isnan(warped), views.warp(reduced[k], frames[k], t), warped)
 
         warped = resize_depth(warped, size)

@@ -16,8 +16,7 @@ from .trust import sample_pixels
 MARGIN = 0.2
 """The share of a mask's radius along its boundary in which flow mixes the body with the background."""
 INDEPENDENT_POINTS = 16
-"""The number of independent measurements that a body's flow counts as, because neighboring vectors share their
-errors."""
+"""The effective sample size of a moving object's flow. It is small because neighbors share their errors."""
 MIN_NOISE_PX = 0.02
 RIGID_SHARE = 0.95
 """The quantile of the residuals that is taken as the noise.

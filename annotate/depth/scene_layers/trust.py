@@ -28,8 +28,7 @@ MAX_FLICKER = 0.06
 """The upper bound of the flicker, as a standard deviation of a body's ln z. It is that of the weakest networks."""
 MIN_FLICKER = 1e-4
 BODY_OVER_SCENE = 5.0
-"""The largest ratio of a network's flicker on bodies to that on the static scene, which looks nearly the same in each
-frame."""
+"""The largest ratio of a network's flicker on moving objects to that on the static scene, which hardly changes."""
 NUM_POINTS = 500
 _HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
 """The fifth difference passes white noise at its own strength, and little even of a limb that swings in five frames."""

@@ -1,4 +1,4 @@
-"""Overlays that stay for a whole clip: logos, strips and tickers, picture in picture, and the hood of a car."""
+"""Detects overlays that stay for a whole clip: logos, strips and tickers, picture in picture, and a car's hood."""
 
 import itertools
 from collections.abc import Iterator

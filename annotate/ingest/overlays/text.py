@@ -1,4 +1,4 @@
-"""Text that comes and goes: subtitles, captions, and the digits of a clock."""
+"""Detects overlaid text that changes during a clip: subtitles, captions, and the digits of a clock."""
 
 from collections.abc import Iterator
 

@@ -34,7 +34,7 @@ def map_frames(run: Callable[[Item], Result], items: Sequence[Item], *, on_cpu: 
 
 
 def free_cores() -> int:
-    """The cores of this process that no other thread wants at this moment; 1 if the system does not tell."""
+    """Counts this process's cores that no other thread is using. Returns at least 1, and 1 if the load is unknown."""
     running = system.running_threads()
     if running == 0:
         return 1

@@ -41,7 +41,7 @@ def _kernels_work() -> bool:
 
 
 def precision_on(device: str) -> str:
-    """The precision of a network that is quantized where that is fast."""
+    """Returns "int8" on a CPU with fast 8-bit kernels, and "float32" on any other device."""
     return "int8" if device == "cpu" and is_fast() else "float32"
 
 

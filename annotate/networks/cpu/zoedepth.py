@@ -1,4 +1,4 @@
-"""ZoeDepth (arXiv 2302.12288) of `transformers`: how frames go in and depth comes out, and its tuning for a CPU."""
+"""Pre- and post-processes frames for ZoeDepth (arXiv 2302.12288) of `transformers`, and speeds it up on a CPU."""
 
 import functools
 import math
@@ -90,14 +90,17 @@ def predict_small(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -
 
 
 def small_size(height: int, width: int) -> tuple[int, int]:
-    """The size of the input of `predict_small` for frames of this size, with the margin."""
+    """Returns the reduced height and width at which `predict_small` runs ZoeDepth, including the margin."""
     scale = math.sqrt(NUM_PIXELS_ON_CPU / (height * width))
     rows, columns = (SIDE_MULTIPLE * max(round(side * scale / SIDE_MULTIPLE), 2) for side in (height, width))
     return rows, columns
 
 
 def without_padding(depth: Float[Tensor, "B h w"], size: tuple[int, int], padded: bool) -> Float[Tensor, "B H W"]:
-    """The network's output at the size of the frames. The processor's own method for this needs torchvision."""
+    """Resizes ZoeDepth's output to the frame size, and crops the padding that the image processor added.
+
+    The processor's own method for this needs torchvision.
+    """
     top, left = (int(3 * math.sqrt(side / 2)) if padded else 0 for side in size)
     resized = interpolate(depth[:, None], (size[0] + 2 * top, size[1] + 2 * left), mode="bilinear")
     return resized[:, 0, top : top + size[0], left : left + size[1]]
