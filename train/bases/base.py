@@ -105,7 +105,7 @@ class Base(ABC):
             )
 
     def negative_prompt(self) -> str:
-        """The published prompt that guidance leads away from."""
+        """Returns the base model's published negative prompt for classifier-free guidance."""
         return ""
 
     def sampling_method(self, transformer: Any) -> str:
@@ -120,11 +120,11 @@ class Base(ABC):
 
     @abstractmethod
     def alpha_bar(self, transformer: Any) -> Float64[Tensor, " steps"]:
-        """The share of signal in the variance of the noisy latents, at each diffusion time."""
+        """Returns the signal's share of the variance of the noisy latents, for each diffusion timestep."""
 
     @abstractmethod
     def scheduler(self, transformer: Any) -> Any:
-        """The base's noise schedule as a scheduler of diffusers."""
+        """Returns the base model's noise schedule as a diffusers scheduler."""
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
         """Loads the VAE and the transformer."""
@@ -143,7 +143,7 @@ class Base(ABC):
 
     @abstractmethod
     def text_width(self, transformer: Any) -> int:
-        """Width of the text embeddings that the transformer takes."""
+        """Returns the dimension of the text embeddings that the transformer takes."""
 
     @abstractmethod
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
@@ -196,7 +196,7 @@ class Base(ABC):
         return text
 
     def transformer_input(self, noisy: Noisy, image: ImageChannels) -> Float[Tensor, "B F Y h w"]:
-        """The channels in the transformer's order: noisy video, first frame and conditions, noisy geometry."""
+        """Concatenates the input channels: noisy video, first frame and conditions, then noisy geometry."""
         return torch.cat((noisy[:, :, : self.channels], image, noisy[:, :, self.channels :]), dim=2)
 
     def num_condition_channels(self, transformer: Any) -> int:
@@ -217,7 +217,7 @@ class Base(ABC):
 
 
 def schedule_of(transformer: Any) -> dict[str, Any]:
-    """The config of the scheduler that a transformer was published with; empty if it came without one."""
+    """Returns the scheduler config that a transformer was published with, or {} if it came without one."""
     return vars(transformer).get("schedule", {})
 
 

@@ -33,19 +33,19 @@ def alpha_bar(snr_shift_scale: float = 1.0) -> Float64[Tensor, " steps"]:
 def add_noise(
     x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
 ) -> Float[Tensor, "B ..."]:
-    """The noisy latent x_t = sqrt(a) x_0 + sqrt(1 - a) eps."""
+    """Adds noise to a clean latent: x_t = sqrt(a) x_0 + sqrt(1 - a) eps."""
     signal, noise = _roots(a, x0)
     return signal * x0 + noise * eps
 
 
 def velocity(x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
-    """v = sqrt(a) eps - sqrt(1 - a) x_0, what the transformer predicts."""
+    """Computes the v-prediction target: v = sqrt(a) eps - sqrt(1 - a) x_0."""
     signal, noise = _roots(a, x0)
     return signal * eps - noise * x0
 
 
 def x0_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
-    """The clean latent that a predicted velocity implies: x_0 = sqrt(a) x_t - sqrt(1 - a) v."""
+    """Recovers the clean latent from a predicted velocity: x_0 = sqrt(a) x_t - sqrt(1 - a) v."""
     signal, noise = _roots(a, xt)
     return signal * xt - noise * v
 
@@ -53,19 +53,19 @@ def x0_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor
 def velocity_of(
     xt: Float[Tensor, "B ..."], x0: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
 ) -> Float[Tensor, "B ..."]:
-    """The velocity that a predicted clean latent implies: v = (sqrt(a) x_t - x_0) / sqrt(1 - a)."""
+    """Converts a predicted clean latent into a velocity: v = (sqrt(a) x_t - x_0) / sqrt(1 - a)."""
     signal, noise = _roots(a, xt)
     return (signal * xt - x0) / noise
 
 
 def eps_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
-    """The noise that a predicted velocity implies: eps = sqrt(a) v + sqrt(1 - a) x_t."""
+    """Recovers the noise from a predicted velocity: eps = sqrt(a) v + sqrt(1 - a) x_t."""
     signal, noise = _roots(a, xt)
     return signal * v + noise * xt
 
 
 def trailing(num_steps: int, num_timesteps: int = NUM_TIMESTEPS) -> Int64[Tensor, " steps"]:
-    """Sampling times in descending order, from pure noise: 999, 979, ..., 19 for 50 steps."""
+    """Returns evenly spaced sampling timesteps that start at pure noise: 999, 979, ..., 19 for 50 steps."""
     if not 1 <= num_steps <= num_timesteps:
         raise InputError(f"{num_steps} sampling steps, expected 1 to {num_timesteps}")
     times = torch.arange(num_timesteps, 0, -num_timesteps / num_steps, dtype=torch.float64)
@@ -129,12 +129,12 @@ def dpm(
 def apply_guidance(
     conditional: Float[Tensor, "B ..."], unconditional: Float[Tensor, "B ..."], guidance: float
 ) -> Float[Tensor, "B ..."]:
-    """Classifier-free guidance, away from the prediction without the prompt; 1 is the plain conditional prediction."""
+    """Applies classifier-free guidance. A `guidance` of 1 gives the plain conditional prediction."""
     return unconditional + guidance * (conditional - unconditional)
 
 
 def _log_ratio(a: Float[Tensor, " B"], like: Tensor) -> Tensor:
-    """Half the logarithm of the signal-to-noise ratio, in float64; -inf for pure noise."""
+    """Computes half the log signal-to-noise ratio in float64, which is -inf for pure noise."""
     a = a.double().reshape(-1, *[1] * (like.ndim - 1))
     return (a.log() - (1 - a).log()) / 2
 

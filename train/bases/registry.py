@@ -1,4 +1,4 @@
-"""Lists the known bases, and finds the one that a name, a folder or a transformer belongs to."""
+"""Lists the supported base video models, and finds the one that a name, a folder or a transformer belongs to."""
 
 from pathlib import Path
 from typing import Any
@@ -21,23 +21,23 @@ VARIANTS = Slot[tuple[Base, ...]]("the bases with a transformer class of their o
 
 
 def _loaded_bases() -> tuple[Base, ...]:
-    """The bases that are loaded. A transformer belongs to the first that fits it."""
+    """Returns the base models that are registered so far, in the order in which they are matched to a transformer."""
     return *(VARIANTS.value or ()), *BASES
 
 
 def of(transformer: nn.Module) -> Base:
-    """The base that a transformer comes from."""
+    """Finds the base video model that a transformer belongs to, by its class and config."""
     config: Any = transformer.config
     return next(base for base in _loaded_bases() if isinstance(transformer, base.transformer) and base.fits(config))
 
 
 def is_transformer(module: nn.Module) -> bool:
-    """Whether a module is the transformer of some base, and not another part of a model."""
+    """Returns whether a module is the diffusion transformer of a registered base model."""
     return any(isinstance(module, base.transformer) for base in _loaded_bases())
 
 
 def is_published(name: str) -> bool:
-    """Whether a value of `model.base` names files, and not random weights."""
+    """Returns whether a value of `model.base` names pretrained weights rather than a random initialization."""
     return name not in NEW_BASES
 
 

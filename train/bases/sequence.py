@@ -70,7 +70,11 @@ class _UlyssesAttention:
         attention_mask: None = None,
         image_rotary_emb: Any = None,
     ) -> tuple[Float[Tensor, "B n D"], Float[Tensor, "B l D"]]:
-        """Like diffusers' own processor, with an all-to-all exchange before attention and one after it."""
+        """Computes joint text-video attention over a sequence that is split across ranks.
+
+        An all-to-all exchange gives each rank all tokens for some of the heads, and a second one reverses that. Returns
+        this rank's video tokens and text tokens, like diffusers' own processor.
+        """
         num_text = encoder_hidden_states.shape[1]
         tokens = torch.cat((encoder_hidden_states, hidden_states), dim=1)
         query, key, value = (

@@ -196,7 +196,7 @@ class Wan(Base):
         return frames
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
-        """The latent of a video that is gray after the first frame."""
+        """Encodes the conditioning image as a video whose other frames are gray."""
         gray = image.new_zeros(len(image), 4 * (frames - 1), *image.shape[1:])
         return latents.encode(vae, torch.cat((image[:, None], gray), dim=1)).mean
 
@@ -252,7 +252,7 @@ class Wan(Base):
         return torch.cat((F.pad(states, (0, text.shape[-1] - states.shape[-1])).to(text.dtype), text), dim=1)
 
     def _sigma(self, transformer: Any, t: Int64[Tensor, " N"]) -> Float64[Tensor, " N"]:
-        """The weight s of the noise in x = (1 - s) x_0 + s eps at each time; 1 at the last."""
+        """Returns the noise level s in x = (1 - s) x_0 + s eps for each timestep. It is 1 at the last timestep."""
         unshifted = (t.double() + 1) / NUM_TIMESTEPS
         schedule = schedule_of(transformer)
         shift = schedule.get("flow_shift", schedule.get("shift", self.shift))

@@ -51,7 +51,7 @@ class Wan22(Wan):
         return super()._predict_flow(transformer, self.with_image(x, image), conditions, text, times[:, None] * unknown)
 
     def num_condition_channels(self, transformer: Any) -> int:
-        """Also counts the mask and the first frame's latent, which are not input channels of the transformer."""
+        """Counts the conditioning channels, including the mask and first-frame latent that are not input channels."""
         return 1 + self.channels + super().num_condition_channels(transformer)
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
@@ -62,7 +62,7 @@ class Wan22(Wan):
         return 1
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
-        """The latent of the image alone: one latent frame."""
+        """Encodes the conditioning image alone, into one latent frame."""
         return latents.encode(vae, image[:, None]).mean
 
     def _to_image_channels(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
@@ -70,6 +70,6 @@ class Wan22(Wan):
         return torch.cat((first, first.new_zeros(len(first), frames - 1, *first.shape[2:])), dim=1)
 
     def _first_frame_mask(self, like: Noisy, image: ImageChannels) -> Tensor:
-        """A mask of the given latents: True in the RGB channels of the first latent frame, False elsewhere."""
+        """Returns a mask of the latents that the conditioning image provides: the first frame's RGB channels."""
         rgb_mask = (image[:, :, :1] > 0).expand(-1, -1, self.channels, -1, -1)
         return torch.cat((rgb_mask, torch.zeros_like(like[:, :, self.channels :], dtype=torch.bool)), 2)

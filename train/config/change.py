@@ -1,4 +1,4 @@
-"""The marks by which an option declares whether it may change in an existing run."""
+"""Annotations that declare whether an option may change when a run is resumed."""
 
 from enum import Enum
 

@@ -61,10 +61,12 @@ class BranchFlowTerm(Term):
 
 
 L2_OVER_L1 = (480 * 720) ** -0.5
-"""‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt.
-Here both are means, and this factor on the weights of L_reg keeps the paper's balance. Without it, the depth error of a
-small model is 1.6 times as large (`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options that follow the
-paper literally."""
+"""The ratio ‖x‖₂ / ‖x‖₁ of a constant map at the paper's resolution.
+
+The paper sums norms in L_reg and absolute differences in L_dpt. Here both are means, and this factor on the weights of
+L_reg keeps the paper's balance. Without it, the depth error of a small model is 1.6 times as large
+(`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options that follow the paper literally.
+"""
 
 
 class DepthConsistencyTerm(Term):

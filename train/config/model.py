@@ -47,9 +47,9 @@ class Size(Config):
         """Raises InputError unless the size has 8N + 1 frames, and sides that are multiples of 16."""
         legal = nearest_size(self.frames, self.height, self.width)
         if legal != (self.frames, self.height, self.width):
-            shown = "x".join(map(str, legal))
+            nearest_text = "x".join(map(str, legal))
             raise InputError(
-                f"size {self}: expected 8N+1 frames and sides that are multiples of 16, the nearest is {shown}"
+                f"size {self}: expected 8N+1 frames and sides that are multiples of 16, the nearest is {nearest_text}"
             )
         return self
 

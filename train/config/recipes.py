@@ -1,5 +1,7 @@
-"""Recipes that fine-tune a published video model. Those that start from random weights are in
-`train.experiments.recipes`."""
+"""Recipes that fine-tune a published video model.
+
+Those that start from random weights are in `train.experiments.recipes`.
+"""
 
 from . import PAPER_MODEL, Decoder, Generator, Joint, Parallel, Phase, Size, TextConfig, TrainRecipe
 

@@ -1,1 +1,1 @@
-"""What streams into training: clips, windows, samples, batches, latents on disk."""
+"""Loads training data: samples frame ranges of clips, decodes them into batches, and caches their latents."""

@@ -154,8 +154,8 @@ class Selection:
 
         Columns that the table lacks are left out. Clips in missing shards get the sampling weight 0.
         """
-        needed = (*WEIGHTING, "shard") if self._absent else WEIGHTING
-        columns = [name for name in dict.fromkeys((*columns, *needed)) if name in self._schema.names]
+        required_columns = (*WEIGHTING, "shard") if self._absent else WEIGHTING
+        columns = [name for name in dict.fromkeys((*columns, *required_columns)) if name in self._schema.names]
         if self._table is not None:
             batches = iter(self._table.select(columns).to_batches())
         else:
@@ -167,7 +167,7 @@ class Selection:
             yield _without_weight(batch, selections.in_shards(batch, self._absent)) if self._absent else batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
-        """Whether any clip that can be sampled has a value in this column that is not empty."""
+        """Returns whether any clip that training can sample has a non-empty value in `column`."""
         return column in self._schema.names and any(
             any(batch[column].filter(sampling_weights(batch, partial_clips) > 0).to_pylist())
             for batch in self.batches([column])

@@ -1,4 +1,4 @@
-"""The selections of several dataset folders as one."""
+"""Combines the curated clips of several dataset folders into one selection for training."""
 
 import bisect
 import itertools

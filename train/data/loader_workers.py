@@ -13,8 +13,11 @@ from ...shared.process import heap, spawning
 
 SHARED_MEMORY = Path("/dev/shm")
 _MAX_TMPDIR_BYTES = 64
-"""A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to
-36."""
+"""The longest usable path of TMPDIR, in bytes.
+
+A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to
+36.
+"""
 _STARTED = b"started"
 """The first report of each decoding worker."""
 

@@ -116,7 +116,10 @@ def _apply_feistel(index: Any, size: int, seed: Any) -> Any:
 
 
 def _mix(x: Any) -> Any:
-    """The finalizer of splitmix64 (Steele et al. 2014): every input bit flips about half of the output bits."""
+    """Hashes 64-bit integers with splitmix64's finalizer (Steele et al. 2014).
+
+    Every input bit flips about half of the output bits.
+    """
     x &= _MASK_64
     x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9 & _MASK_64
     x = (x ^ x >> 27) * 0x94D049BB133111EB & _MASK_64

@@ -208,6 +208,7 @@ class Samples(Dataset):
         return self.length
 
     def __getitem__(self, item: int) -> LoadedBatch:
+        """Loads this rank's micro-batch number `item`, through the in-memory cache or from prefetched bytes."""
         sampled_windows = self._sampled_windows(item)
         if self.config.keep:
             sampled_windows = [self.stream.at_each_window(sampled)[0] for sampled in sampled_windows]
@@ -386,10 +387,11 @@ def _decode_batch(
 
 
 def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> LoadedBatch:
-    """Stacks decoded samples into a batch, and gives each its final prompt.
+    """Stacks decoded training samples into a batch, replacing each caption by the prompt to train on.
 
-    Motion descriptions are added to the captions only here, because a sample that is cached in memory gets them only
-    some of the times that it is used.
+    `sampled_windows` holds the sampler's choices for each sample: whether the prompt also describes the motion, and
+    which augmentations reword it (mirroring swaps "left" and "right"). Prompts are set this late because a sample that
+    is cached in memory may need a different one each time. `samples` pairs each sample with its read error, or None.
     """
     prompted = [
         replace(sample, caption=augmentation.reword(sampled.motion_prompt or sample.caption, sampled.variants))

@@ -160,7 +160,7 @@ class Stream:
         return (self._filter_by_labels_cached(needs) or self).with_batch(self.batch)
 
     def has_labels(self, needs: Needs) -> bool:
-        """Whether any window has one of these sets of labels."""
+        """Returns whether any training sample has one of the label sets in `needs`."""
         return self._filter_by_labels_cached(needs) is not None
 
     def _filter_by_labels_cached(self, needs: Needs) -> "Stream | None":
@@ -203,6 +203,10 @@ class Stream:
         return stream
 
     def __getitem__(self, position: int) -> SampledWindow:
+        """Chooses the clip, frame range, prompt and augmentations of the training sample at `position`.
+
+        The choice is deterministic given the seed, and reads no frames.
+        """
         if position < 0:
             raise InputError(f"position {position}: a position in the stream of samples cannot be negative")
 

@@ -179,10 +179,10 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, An
         is_sampled.append(sampled)
 
     candidates = np.flatnonzero(np.concatenate(is_candidate))
-    chosen = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
+    row_numbers = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
     return [
         selection.row(int(row)) | {"is_sampled": sampled}
-        for row, sampled in zip(chosen, np.concatenate(is_sampled)[chosen])
+        for row, sampled in zip(row_numbers, np.concatenate(is_sampled)[row_numbers])
     ]
 
 

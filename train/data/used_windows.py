@@ -12,8 +12,10 @@ from .window import Window
 
 _POSITIONS_AT_ONCE = 1 << 18
 _REPEATS_PER_WINDOW = 16
-"""The search for a clip's windows ends after this many repeats in a row for each window that the clip can have. Only a
-very rare augmentation can be missed in this way."""
+"""The number of consecutive repeats, per possible window, after which the search for a clip's windows ends.
+
+Only a very rare augmentation can be missed in this way.
+"""
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""The one key under which every cache knows a sample."""
+"""Defines the key that identifies a training sample in every cache."""
 
 from dataclasses import dataclass
 

@@ -1,1 +1,1 @@
-"""Turns videos, geometry and captions into what the transformer reads."""
+"""Encodes videos, geometry and captions into the transformer's latents and text embeddings."""

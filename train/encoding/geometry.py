@@ -13,11 +13,9 @@ from ..config import LatentConfig
 from ..data.sample import Batch
 
 FARTHEST_HOLE = 0.9
-"""The largest value of a filled hole. The far value, 1, stands for the sky and for surfaces that are known to be
-far."""
+"""The largest normalized depth of a filled hole. The value 1 is for the sky and surfaces that are known to be far."""
 DYNAMIC_OUTLIERS = 0.05
-"""The factor on `depth_low` for dynamic pixels. Moving objects are often the nearest of a clip, and must keep their
-shape."""
+"""The factor on `depth_low` for dynamic pixels. Moving objects are often nearest, and must keep their shape."""
 SKY_DISTANCE = 1e6
 """The depth at which the sky gets its flow, in units of the scene. No translation moves it there."""
 

@@ -133,7 +133,7 @@ def _scaled_moments(vae: VideoVAE, mean: Tensor, std: Tensor) -> Moments:
 
 
 def _scaling_factor(vae: VideoVAE) -> float:
-    """The factor from the VAE's scale to the transformer's; 1 for VAEs without a factor."""
+    """Returns the factor that scales the VAE's latents for the transformer, or 1 if the VAE has none."""
     return getattr(vae.config, "scaling_factor", 1.0)
 
 

@@ -1,4 +1,4 @@
-"""What the paper does not have: small bases that train on a CPU, a renderer, warping, upscaling and long clips.
+"""Extensions beyond the paper: small models that train on a CPU, a renderer, warping, upscaling and long clips.
 
 The rest of `train` does not import this package. `hooks.register` enters its parts into the slots of
 `train.extensions`.

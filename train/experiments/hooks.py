@@ -1,4 +1,4 @@
-"""All that the rest of the trainer uses of the experiments, through `train.extensions`."""
+"""Registers the experimental features with the trainer, through `train.extensions`."""
 
 from pathlib import Path
 

@@ -22,15 +22,18 @@ from ..models.outputs import MIN_DEPTH, LatentLabels
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""
 INNER_SCALE, OUTER_SCALE = 0.7, 1.4
-"""Radii in object sizes: flow is read within the inner one, away from blurred edges; the mask is sought within the
-outer."""
+"""Two radii around an object, as multiples of its size.
+
+Flow is read within the inner one, away from blurred edges. The object's mask is sought within the outer one.
+"""
 MIN_SPREAD = 0.3
-"""The standard deviation of unit directions above which a component holds two objects. A right angle between halves
-gives 0.7."""
+"""The standard deviation of unit directions above which a connected component holds two objects.
+
+Two halves that move at a right angle give 0.7.
+"""
 NUM_SHIFTS = 3
 BLUR_PX = 3.0
-"""The standard deviation of the blur of two masks before they are blended, so that the boundary moves from one to the
-other."""
+"""The sigma with which two masks are blurred before blending, so that the boundary moves from one to the other."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -32,11 +32,11 @@ class Layer:
     """The share of the surrounding 5 x 5 pixels that points fall on. They drift apart on surfaces that come closer."""
 
     def is_covered(self) -> Bool[Tensor, "B T H W"]:
-        """True up to two pixels beyond the layer's boundary."""
+        """Returns a mask of the pixels that the layer covers. It reaches up to two pixels beyond the boundary."""
         return self.coverage > 0.1
 
     def source_uv(self) -> Float[Tensor, "B T H W 2"]:
-        """The coordinates of each pixel in the first frame."""
+        """Returns the position in the first frame from which each pixel comes."""
         return camera.pixel_centers(*self.coverage.shape[2:], like=self.flow) + self.flow
 
 

@@ -14,14 +14,14 @@ from .holes import dilate
 from .inbetween import INNER_SCALE
 
 CORE_PX, MARGIN_PX = 2, 3
-"""The true boundary of an object is expected at most this far inside its generated mask, and at most this far
-outside."""
+"""The largest expected distances of an object's true boundary inside and outside its generated mask."""
 MIN_CONTRAST = 10.0
-"""Color contrast between object and background, in levels of 255, well below which a boundary pixel becomes
-transparent."""
+"""The contrast with the background, in levels of 255, well below which a boundary pixel becomes transparent."""
 MASK_GAIN = 0.5
-"""The share of its offset from the mask by which an object is corrected after each step of flow: flow drifts, masks
-jitter."""
+"""The share of its offset from the mask by which a tracked object is corrected after each step of flow.
+
+Flow alone drifts, and masks alone jitter.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -34,7 +34,7 @@ class Sprite:
     z: Float32[Tensor, " T"]
 
     def source_uv(self) -> Float32[Tensor, "T H W 2"]:
-        """The coordinates of each pixel in the first frame, if it shows this object."""
+        """Returns each pixel's position in the first frame, assuming that it moves and scales with this object."""
         from_center = camera.pixel_centers(*self.alpha.shape[:2], like=self.z) - self.center[:, None, None]
         return self.center[0] + from_center * (self.z / self.z[0])[:, None, None, None]
 

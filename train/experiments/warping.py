@@ -20,8 +20,7 @@ from . import holes, sprites
 from .holes import dilate
 
 COLOR_TOLERANCE = 20.0
-"""Color difference, in levels of 255, between a generated frame and the warped first one at which the warp's weight is
-1/e."""
+"""The color difference from the generated frame, in levels of 255, at which the warped image's weight is 1/e."""
 WINDOW_PX = 5
 """The side of the squares in which a generated frame is compared with the warped first frame."""
 HALO_PX = 4

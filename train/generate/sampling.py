@@ -73,7 +73,7 @@ class Sampler:
 
 
 POSTPROCESSING = Slot[Callable[[Models, Tensor, Tensor, str, Sampler], AnnotatedClip]]("the post-processing of clips")
-"""Takes the arguments of `decode`."""
+"""The extension that decodes and post-processes a clip, given the models, latents, first frame, prompt and sampler."""
 
 
 @torch.no_grad()

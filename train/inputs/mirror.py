@@ -22,6 +22,7 @@ class Mirror(Augmentation):
     needs_all_frames: ClassVar[bool] = False
 
     def __call__(self, clip: AnnotatedClip, variant: int) -> AnnotatedClip:
+        """Flips the clip horizontally, together with its dense labels, cameras and 3-D tracks."""
         width = clip.shape[2]
         dense_labels = ("depth", "points", "flow", "key_flow", "motion", "raw_depth", "instances")
         intrinsics = clip.known_intrinsics

@@ -97,7 +97,7 @@ def sample_frames(
 def select(values: Tensor, frames: Int64[Tensor, "B N"]) -> Tensor:
     """Gathers the chosen frames of each sample, from `B K ...` to `B N ...`."""
     # The gradient of `values[rows, frames]` is summed in the order in which CPU threads arrive, so runs would differ.
-    return torch.stack([sample.index_select(0, chosen) for sample, chosen in zip(values, frames)])
+    return torch.stack([sample.index_select(0, indices) for sample, indices in zip(values, frames)])
 
 
 def _static_and_visible(

@@ -27,7 +27,7 @@ MIN_FLOW_DIAGONALS = 0.005
 FLOW_FOREGROUND = 4.0
 """The extra weight of dynamic pixels in the loss of optical flow."""
 FLOW_STRIDE = 2
-"""That loss takes one pixel of this many along each axis. The predicted flow is smooth."""
+"""The pixel stride at which the loss of optical flow is computed. The predicted flow is smooth."""
 
 
 def diffusion(

@@ -193,10 +193,13 @@ class Pyramid(nn.Module):
                 nn.Conv2d(fourth, fourth, 3, stride=2, padding=1),
             )
         )
+
         self.reduce = nn.ModuleList(
             nn.Conv2d(level, config.features, 3, padding=1, bias=False) for level in config.levels
         )
         self.fuse = nn.ModuleList(FusionBlock(config.features, merges=level < 3) for level in range(4))
+
+        # Only the two coarse levels attend over time.
         channels = {"level_3": third, "level_4": fourth, "path_4": config.features, "path_3": config.features}
         self.over_time = nn.ModuleDict(
             {name: TemporalAttention(width, config.temporal_heads) for name, width in channels.items()}
@@ -302,11 +305,13 @@ class Heads(nn.Module):
                 "dynamic": DenseHead(half, last, 1),
             }
         )
+
         self.camera = nn.Sequential(nn.Linear(config.width, config.width), nn.GELU(), nn.Linear(config.width, 9))
         self.camera_linear = nn.Linear(config.width, 9)
         for last in (self.camera[-1], self.camera_linear):
             nn.init.normal_(last.get_parameter("weight"), std=1e-2)
             nn.init.zeros_(last.get_parameter("bias"))
+
         self.tasks["sky"] = build_sky_head(config)
 
     def forward(

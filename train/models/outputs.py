@@ -1,4 +1,4 @@
-"""From the decoder's output at the latent frames to the labels of a clip at every frame.
+"""Converts the decoder's output at the latent frames into the labels of a clip at every frame.
 
 At latent frames the labels are the decoder's output. Between them, cameras are interpolated, depth is that of the
 latent frames' points, moved by their scene flow, and masks and scene flow follow the decoded flow. Without a geometry

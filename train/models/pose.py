@@ -62,9 +62,9 @@ def quaternion_of(rotation: Float[Tensor, "*batch 3 3"]) -> Float[Tensor, "*batc
         torch.stack((wx, wy, wz, w_first), dim=-1),
     )
     best = torch.stack((x_first, y_first, z_first, w_first), dim=-1).argmax(dim=-1)
-    chosen = torch.stack(rows, dim=-2).gather(-2, best[..., None, None].expand(*best.shape, 1, 4))[..., 0, :]
-    chosen = chosen / chosen.norm(dim=-1, keepdim=True)
-    return torch.where(chosen[..., 3:] < 0, -chosen, chosen)
+    quaternion = torch.stack(rows, dim=-2).gather(-2, best[..., None, None].expand(*best.shape, 1, 4))[..., 0, :]
+    quaternion = quaternion / quaternion.norm(dim=-1, keepdim=True)
+    return torch.where(quaternion[..., 3:] < 0, -quaternion, quaternion)
 
 
 def rotation_of(quaternion: Float[Tensor, "*batch 4"]) -> Float[Tensor, "*batch 3 3"]:

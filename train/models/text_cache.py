@@ -29,7 +29,10 @@ def claim(folder: Path, encoder: T5, model: ModelConfig) -> None:
 
 
 def is_written_by(folder: Path, encoder: T5) -> bool:
-    """Whether the encoder reproduces the cache. Names cannot tell: a base may have been moved or replaced."""
+    """Checks that a cache of text embeddings comes from this encoder, by comparing their empty-prompt embeddings.
+
+    Comparing model names would not do, because a base model may have been moved or replaced.
+    """
     return is_same_embedding(encoder([""]).cpu(), CachedText(folder)([""]))
 
 

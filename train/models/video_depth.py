@@ -68,5 +68,5 @@ class VideoDepth:
 
 
 def _error(z: Tensor, values: Tensor, scale: float, shift: float) -> Tensor:
-    """The value that the video would have for this depth, minus the one that it has."""
+    """Normalizes the depth `z` to the geometry video's range of -1 to 1, and subtracts the video's `values`."""
     return ((z - shift) / scale).clamp(-1, 1) - values.clamp(-1, 1)

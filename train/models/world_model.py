@@ -113,7 +113,7 @@ class Models:
         return latents.scale_latents(self.vae, encoded)
 
     def decoder_input(self, x0: Float[Tensor, "B F Z h w"]) -> Float[Tensor, "B F C h w"]:
-        """The channels of the clean latents that the DPT reads: those of geometry, or of RGB."""
+        """Selects the channels of the clean latents that the DPT decodes: either geometry or RGB."""
         channels = self.base.channels
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
 
@@ -151,7 +151,7 @@ class Models:
         return [self.vae, *self.swapped, self.dpt, *renderer, *self.extra_networks]
 
     def frozen(self, trained: Collection[str]) -> list[nn.Module]:
-        """The networks that are not trained, given the names of those that are."""
+        """Returns the model's networks whose names are not in `trained`."""
         names = (name for name in ("vae", "dit", "dpt", "renderer") if name not in trained)
         return [network for name in names if (network := getattr(self, name)) is not None]
 
@@ -417,7 +417,7 @@ def _build_text_encoder(config: ModelConfig, base: Base, folder: Path) -> text_e
 
 
 def _in_dtype(module: Any, dtype: torch.dtype) -> Any:
-    """A copy of the module in float16, if that is `dtype`; else the module itself."""
+    """Returns a half-precision copy of the module if `dtype` is float16, and otherwise the module itself."""
     return copy.deepcopy(module).half() if dtype == torch.float16 else module
 
 

@@ -41,8 +41,7 @@ def locate(latent_cache: str, run_folder: AnyPath) -> AnyPath | None:
 
 
 def check_reachable(latent_cache: str) -> None:
-    """Raises StorageError if the cache is in a bucket that denies access, before a run spends time on loading its
-    model."""
+    """Raises StorageError if the latent cache's bucket denies access, before time is spent on loading the model."""
     if files.is_remote(latent_cache):
         files.exists(files.join(latent_cache, "any.clip"))
 

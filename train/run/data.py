@@ -92,8 +92,7 @@ class Loader:
             yield from (self._next_batch(phase, loaded) for _ in steps)
 
     def peek(self, phase: ScheduledPhase, steps: range) -> Iterator[Iterator[MicroBatch]]:
-        """Yields the batches of these steps without workers or prefetching, for a caller that may need only the
-        first."""
+        """Yields the batches of `steps` without workers or prefetching, for callers that may need only the first."""
         samples = self._build_dataset(phase, steps, self.data.reading.changed(ahead=1))
         loaded = map(samples.__getitem__, range(len(samples)))
         return (self._next_batch(phase, loaded) for _ in steps)

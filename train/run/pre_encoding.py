@@ -28,8 +28,10 @@ from .data import Data
 from .state import RunState
 
 MAX_MISSING_SHARE = 0.8
-"""If more of the samples need a new window, all ranks encode in nearly every step anyway. A separate pass would then
-only delay the first step."""
+"""The share of samples that need encoding above which the cache is not filled in advance.
+
+All ranks then encode in nearly every step anyway, so a separate pass would only delay the first step.
+"""
 _LOOKUP_THREADS = 32
 _CLIPS_PER_ROUND = 512
 """Each rank looks up this many clips before the ranks compare their progress, and check whether they must stop."""

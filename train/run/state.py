@@ -37,6 +37,7 @@ class RunState:
     """What callbacks add to the final message of the run."""
 
     def __post_init__(self) -> None:
+        """Prepares the run folder, and opens the checkpoints and the log of a new or resumed training run."""
         self.folder = self.request.run
         self.record = self.start.record
         recipe = self.record.recipe

@@ -1,4 +1,4 @@
-"""What the training loop works with: the state of the run, its networks, its loader and its callbacks."""
+"""Bundles the run's state, networks, data loader and callbacks for the training loop."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -42,8 +42,7 @@ _ALLOWED_GLOBALS = {
     (_METADATA, "_MEM_FORMAT_ENCODING"),
     ("torch.serialization", "_get_layout"),
 }
-"""The only globals that the pickled metadata of an old checkpoint may name. None of them can run code or touch a
-file."""
+"""The only globals that an old checkpoint's pickled metadata may name. None can run code or touch a file."""
 
 
 def rename_checkpoint_tensor(stored: str) -> str:

@@ -33,7 +33,7 @@ class Optimizer:
         return float(parallel.clip(self.parameters, self.config.max_norm))
 
     def learning_rate_at(self, step: int) -> float:
-        """The learning rate rises linearly in the warm-up, stays constant, and falls linearly in the cooldown."""
+        """Returns the learning rate at `step`: a linear warm-up, a constant rate, then a linear cooldown."""
         phase_step = step - self.phase.steps.start
         warmup = (phase_step + 1) / max(1, self.config.warmup_steps)
         return self.phase.options.learning_rate * min(warmup, self.phase.options.cooling(phase_step))

@@ -101,7 +101,7 @@ class World:
         return summed.tolist()
 
     def gather(self, value: Any) -> list[Any]:
-        """Every rank's value, in the order of the ranks. For rare events only: it pickles."""
+        """Gathers one value from every rank, in rank order. It pickles them, so use it only for rare events."""
         values: list[Any] = [None] * self.size
         dist.all_gather_object(values, value, group=self._current_group)
         return values
@@ -580,7 +580,7 @@ def clip(parameters: Iterable[nn.Parameter], max_norm: float) -> Tensor:
 
 
 def whole(tensor: Tensor) -> Tensor:
-    """The full tensor of which this rank has a shard. Every rank must call it."""
+    """Gathers a sharded tensor from all ranks, and returns any other tensor unchanged. Every rank must call it."""
     return tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
 
 

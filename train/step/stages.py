@@ -58,7 +58,7 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
 
 
 def networks(phases: Iterable[Phase], models: Models) -> set[str]:
-    """The names in `Models` of the networks that any phase trains, wholly or in part."""
+    """Returns the names of the networks that any phase trains wholly or in part, such as "dit" and "dpt"."""
     return {name.partition(".")[0] for phase in phases for name in trainable(phase.stage, models)}
 
 
@@ -199,7 +199,7 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
 
 
 def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> Float[Tensor, "B F Z h w"]:
-    """A sample of the posterior of every latent that the transformer denoises."""
+    """Samples clean latents from the VAE's posteriors: RGB, followed by geometry if the transformer denoises it."""
     rgb = encoded.rgb.sample(noise, "rgb_posterior")
     if not dit.has_geometry(models.dit):
         return rgb
@@ -238,7 +238,7 @@ def _encode_decoder_input(models: Models, batch: Batch) -> Float[Tensor, "B F C 
 
 
 def _decoder_video(models: Models, batch: Batch) -> Float[Tensor, "B T H W 3"]:
-    """The video whose latent the decoder reads."""
+    """Returns the video whose latent is the decoder's input: either RGB, or the video of depth and optical flow."""
     return (
         normalize_rgb(batch.rgb) if models.dpt.config.reads == "rgb" else geometry_video(batch, models.config.latent)[0]
     )

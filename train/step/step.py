@@ -1,4 +1,4 @@
-"""What goes into one optimizer step, and what is known about the step as it proceeds."""
+"""Holds the inputs of one optimizer step, and the results that are collected as it proceeds."""
 
 from dataclasses import dataclass, field
 

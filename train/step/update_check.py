@@ -68,7 +68,7 @@ class UpdateCheck:
 
 
 def _must_move(parameter: nn.Parameter, learning_rate: float) -> bool:
-    """Whether Adam's first update with this gradient is large enough to change some value."""
+    """Returns whether Adam's first update is large enough to change the parameter despite float32 rounding."""
     if parameter.grad is None:
         return False
     gradient = _probes(parameter.grad).abs()
@@ -77,6 +77,6 @@ def _must_move(parameter: nn.Parameter, learning_rate: float) -> bool:
 
 
 def _probes(tensor: Tensor) -> Tensor:
-    """Evenly spaced values of this rank's shard."""
+    """Returns evenly spaced values of this rank's shard of a tensor, as a cheap stand-in for all of them."""
     values = parallel.local(tensor.detach()).flatten()
     return values[:: max(1, len(values) // NUM_PROBES)]

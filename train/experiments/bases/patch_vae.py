@@ -24,11 +24,15 @@ from torch.nn import functional as F
 SIDE, GROUP = 8, 4
 """The side of a patch in pixels, and the number of frames that it spans."""
 LOG_VARIANCE = -4.6
-"""The posterior's fixed log variance: noise of a tenth of a latent's deviation trains the decoder to tolerate small
-errors."""
+"""The posterior's fixed log variance.
+
+Noise of a tenth of a latent's standard deviation trains the decoder to tolerate small errors.
+"""
 LUMA_SPREAD, CHROMA_SPREAD, FALLOFF = 0.35, 0.25, 6.0
-"""The usual standard deviations of a patch's mean brightness and color. At frequency f they are 1 + `FALLOFF` f times
-smaller."""
+"""The usual standard deviations of a patch's mean brightness and color, and their decay with frequency.
+
+At frequency f they are 1 + `FALLOFF` f times smaller.
+"""
 
 
 class PatchVAE(ModelMixin, ConfigMixin):

@@ -19,12 +19,13 @@ SIGNALS = 4 * COLORS
 LATENT_GAIN = 2.0
 """Factor of the latent, which gives it a deviation near 1 for usual images and depth."""
 NORM_CONSTANT = 20.0
-"""The value of the last norm's constant channels. Signals are at most 1, so its divisor varies by less than a
-percent."""
+"""The value of the last norm's constant channels. Signals are at most 1, so its divisor varies by under 1 %."""
 LOG_VARIANCE = -6.0
 LEFT, RIGHT = (0.0, 0.25, 0.25), (0.25, 0.25, 0.0)
-"""Kernels for the left and right half of a cell. On upsampled values they smooth neighboring halves by (1/4, 1/2,
-1/4)."""
+"""The kernels for the left and right half of a latent cell.
+
+On upsampled values they smooth neighboring halves by (1/4, 1/2, 1/4).
+"""
 
 
 @torch.no_grad()

@@ -143,7 +143,7 @@ def _smooth_boundary(image: Float[Tensor, "B H W 3"], region: Bool[Tensor, "B H 
 
 
 class _Estimates(NamedTuple):
-    """What both the geometry head and the DPT predict."""
+    """The depth, motion mask, cameras and object motion, in the form that the geometry head and the DPT share."""
 
     log_depth: Tensor
     dynamic_logit: Tensor
@@ -168,5 +168,5 @@ def _convert_dpt_output(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) 
 
 
 def _integrate(steps: Float[Tensor, "B P ..."]) -> Float[Tensor, "B T ..."]:
-    """The cumulative sum, with 0 in the first frame."""
+    """Accumulates frame-to-frame steps over time, starting from 0 in the first frame."""
     return torch.cat((torch.zeros_like(steps[:, :1]), steps.cumsum(1)), dim=1)

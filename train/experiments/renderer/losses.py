@@ -77,7 +77,7 @@ def _repeat_first_frame(label: Tensor) -> Tensor:
 
 
 def _color_loss(rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 3"]) -> Float[Tensor, " B"]:
-    """L1 and L2 errors of colors, and the L1 error of image gradients, which keeps edges sharp."""
+    """Sums the L1 and squared color errors, and the L1 error of image gradients, which keeps edges sharp."""
     error = rendered - target
     edges = error.diff(dim=2).abs().flatten(1).mean(1) + error.diff(dim=3).abs().flatten(1).mean(1)
     return (error.abs() + error.square()).flatten(1).mean(1) + edges / 2

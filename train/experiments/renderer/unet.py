@@ -67,7 +67,7 @@ def zero_init(layer: nn.Module) -> nn.Module:
 
 
 def _residual(width: int) -> ResidualConvUnit:
-    """A residual block that starts as the identity."""
+    """Builds a residual block that is initialized to the identity."""
     residual = ResidualConvUnit(width)
     zero_init(residual.conv2)
     return residual

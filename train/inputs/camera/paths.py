@@ -24,7 +24,7 @@ DEPTH_FRAMES = 13
 """The number of frames whose depth gives the unit of length."""
 _MAX_DEPTH_BYTES = 16 << 30
 _NOMINAL_HEIGHT = 1080
-"""A pose file gives only the shape of its images."""
+"""The image height that is assumed for a pose file, which gives only the aspect ratio."""
 _PLAUSIBLE_FOV_DEG = (0.5, 160.0)
 
 

@@ -367,8 +367,8 @@ def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPa
         raise AllDamaged(f"{damage[0]}, and no older checkpoint is intact")
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
     found_instead = damage[0] if damage else f"the saved steps are: {steps}"
-    asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
-    raise InputError(f"{folder}: expected {asked}, but {found_instead}.")
+    expected_text = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
+    raise InputError(f"{folder}: expected {expected_text}, but {found_instead}.")
 
 
 def read_state(path: AnyPath) -> dict[str, Any]:

@@ -155,7 +155,7 @@ def save(
     world: World,
     target: Output | None,
 ) -> AnyPath:
-    """Exports the final model atomically, with the EMA weights if there are any, and returns its folder.
+    """Exports the final model, with the EMA weights if there are any, and returns its folder.
 
     Every rank must call it. The first rank gathers the sharded weights in its CPU memory, one network at a time. It
     alone has `target`, the locked run folder.
@@ -201,7 +201,10 @@ def _upload(models: Models, local: Path, training: TrainingHistory, target: Outp
 def _write(
     models: Models, path: Path, training: TrainingHistory, checkpoint: str = "", target: Output | None = None
 ) -> None:
-    """Saves the model to a local folder atomically, replacing an earlier export.
+    """Saves the model to a local folder, replacing an earlier export.
+
+    The model is written beside `path` and then renamed, so `path` never holds a partial model. The earlier export is
+    moved away first, so `path` is missing between the two renames.
 
     Pass `checkpoint`, the checksum of the source, when exporting a checkpoint. For the final model, pass `target`, the
     locked run folder in which it is registered.

@@ -201,8 +201,8 @@ def _merge_counts(recorded: Sequence[LicensedClips | None], present: LicenceCoun
     """Merges two counts of the same clips, by taking the larger count for each licence."""
     before = _total(recorded)
     grown = {terms for terms, count in _total(present).items() if count > before[terms]}
-    kept = [group for group in recorded if group is None or _terms(group) not in grown]
-    return kept + [group for group in present if group and _terms(group) in grown]
+    kept_groups = [group for group in recorded if group is None or _terms(group) not in grown]
+    return kept_groups + [group for group in present if group and _terms(group) in grown]
 
 
 def _total(clips: Iterable[LicensedClips | None]) -> Counter[Terms]:

@@ -28,8 +28,10 @@ from ...models import integrity, origin, text_cache, world_model
 log = logging.getLogger(__name__)
 
 Pins = dict[str, str]
-"""For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text
-embedding."""
+"""Identifies the weights behind each model name in the recipe.
+
+A value is a folder's fingerprint, `@` and a hub revision, or the first values of a text embedding.
+"""
 
 FOLDER = "pinned"
 _PINS = f"{FOLDER}/pins.json"

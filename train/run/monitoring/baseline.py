@@ -21,11 +21,12 @@ TRIVIAL = {
 }
 """The trivial prediction of each output, by the name of its loss."""
 MIN_TRIVIAL_ERROR = 1e-4
-"""Below this error the trivial prediction is right, as an empty mask is for a static scene, and no decoder could beat
-it."""
+"""The error below which no decoder could beat the trivial prediction, such as an empty mask for a static scene."""
 MIN_CAMERA_MOTION = 0.01
-"""Camera labels are no more exact than this: a shift by a hundredth of the scene, or a turn by 0.3°. An error is
-divided by at least this much, so that a decoder which moves a fixed camera is reported."""
+"""The precision of camera labels: a shift by a hundredth of the scene, or a turn by 0.3°.
+
+An error is divided by at least this much, so that a decoder which moves a fixed camera is reported.
+"""
 NOT_LEARNED = "no better than a trivial prediction"
 """The words by which a stored line of `describe` is recognized as a warning."""
 NO_BETTER = 0.95

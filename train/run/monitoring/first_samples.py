@@ -1,4 +1,4 @@
-"""One image of a run's first samples: the two videos, and each target above its weight."""
+"""Draws a run's first training samples: the RGB and geometry videos, and each target above its loss weight."""
 
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

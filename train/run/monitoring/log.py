@@ -25,8 +25,7 @@ UPLOAD_SECONDS = 30.0
 _FILES = ("metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", "tensorboard/*")
 SMOOTHING = 0.9
 NEGLIGIBLE_LOSS = 1e-6
-"""A loss that stays below this is only listed in the legend. Its curve would flatten the others on a logarithmic
-axis."""
+"""A loss that stays below this is only listed in the legend. Its curve would flatten the others on a log axis."""
 GIF_PX = 640
 """The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
 
@@ -174,8 +173,8 @@ class Log:
 def drop_after(path: Path, step: int) -> None:
     """Removes the lines of steps after the checkpoint that is resumed, because those steps are done again."""
     if path.exists():
-        kept = (f"{json.dumps(record)}\n" for record in read(path) if int(record["step"]) <= step)
-        files.write_whole(path, "".join(kept).encode())
+        kept_lines = (f"{json.dumps(record)}\n" for record in read(path) if int(record["step"]) <= step)
+        files.write_whole(path, "".join(kept_lines).encode())
 
 
 def read(path: AnyPath) -> list[Record]:

@@ -16,8 +16,7 @@ from ...models import pose
 
 MIN_ROTATION_DEG = 0.5
 MIN_SHIFT = 0.01
-"""A camera that turns and moves less than these, in units of the scene, has no relative error: it would divide by
-noise."""
+"""The least camera translation, in units of the scene, that gets a relative error. Less would divide by noise."""
 
 
 @dataclass(frozen=True, kw_only=True)

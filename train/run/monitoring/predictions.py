@@ -1,4 +1,4 @@
-"""One image of what a decoder has learned: the labels of some clips, each above the decoder's prediction of it."""
+"""Draws the labels of some clips above the decoder's predictions, to show what the decoder has learned."""
 
 import numpy as np
 import torch
@@ -13,8 +13,7 @@ from . import sheet
 
 FILE_NAME = "predictions.png"
 MIN_SPEED = 0.01
-"""The least scene flow that gets a full color, in units of the scene. It keeps the noise of a static clip from being
-amplified."""
+"""The least scene flow that gets a full color, in units of the scene, so that a static clip's noise stays faint."""
 
 
 def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.ndarray]:

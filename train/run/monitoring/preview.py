@@ -1,5 +1,4 @@
-"""The files of the previews that a run generates: a contact sheet and a video of each, and a page that shows them
-all."""
+"""Writes a contact sheet and a video of each clip that is generated during training, and a page that shows them."""
 
 import html
 import re

@@ -17,8 +17,10 @@ def column(title: str, upper: np.ndarray, lower: np.ndarray) -> np.ndarray:
     """Stacks two RGB images of the same size below a title."""
     height, width = upper.shape[:2]
     size = (TILE_PX, 2 * round(TILE_PX * height / width))
-    both = cv2.resize(np.vstack((upper, lower)), size, interpolation=cv2.INTER_AREA)
-    return np.pad(np.vstack((_draw_text(title, TILE_PX), both)), ((0, 8), (2, 2), (0, 0)), constant_values=_BACKGROUND)
+    stacked = cv2.resize(np.vstack((upper, lower)), size, interpolation=cv2.INTER_AREA)
+    return np.pad(
+        np.vstack((_draw_text(title, TILE_PX), stacked)), ((0, 8), (2, 2), (0, 0)), constant_values=_BACKGROUND
+    )
 
 
 def row(title: str, columns: Sequence[np.ndarray]) -> np.ndarray:

@@ -11,8 +11,7 @@ from .log import Record
 MAX_WAITING_SHARE = 0.5
 MIN_SECONDS = 30.0
 MIN_LINES = 3
-"""A verdict needs this many lines of metrics, which must cover `MIN_SECONDS`, so that one slow request decides
-nothing."""
+"""The fewest lines of metrics for a verdict. They must cover `MIN_SECONDS`, so one slow request decides nothing."""
 
 
 def describe(metrics: Sequence[Record], recipe: TrainRecipe) -> str:

@@ -209,14 +209,14 @@ def disk_gib(
     For a run in a bucket, that is the disk of this machine's cache folder, in which files wait for their upload.
     """
     if isinstance(run_folder, BucketPath):
-        needed = _upload_bytes(recipe, models, world)
+        needed_bytes = _upload_bytes(recipe, models, world)
         on_disk = local_copy.cache_folder()
     else:
-        needed = memory.on_disk(recipe, models)
+        needed_bytes = memory.on_disk(recipe, models)
         on_disk = next(
             path for path in (run_folder / "checkpoints", run_folder, *run_folder.absolute().parents) if path.exists()
         )
-    return needed / 2**30, shutil.disk_usage(on_disk).free / 2**30
+    return needed_bytes / 2**30, shutil.disk_usage(on_disk).free / 2**30
 
 
 def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> float:
@@ -250,13 +250,13 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     if world.device.type != "cuda":
         return
 
-    needed = memory.of_step(recipe, models, world) / 2**30
-    available = torch.cuda.get_device_properties(world.device).total_memory / 2**30
-    log.debug("A step needs about %.1f GiB of the GPU's %.1f GiB.", needed, available)
-    if needed > available:
+    needed_gib = memory.of_step(recipe, models, world) / 2**30
+    available_gib = torch.cuda.get_device_properties(world.device).total_memory / 2**30
+    log.debug("A step needs about %.1f GiB of the GPU's %.1f GiB.", needed_gib, available_gib)
+    if needed_gib > available_gib:
         raise InputError(
-            f"Weights, gradients, optimizer and activations take about {needed:.0f} GiB on each GPU, "
-            f"which has only {available:.0f} GiB. {_MEMORY_ADVICE}"
+            f"Weights, gradients, optimizer and activations take about {needed_gib:.0f} GiB on each GPU, "
+            f"which has only {available_gib:.0f} GiB. {_MEMORY_ADVICE}"
         )
 
     share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size

@@ -27,8 +27,7 @@ from .cache_plan import CachePlan, CacheUse
 TRAINING_FLOPS = 384e12
 """The operations per second that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""
 ENCODER_FLOPS = 200e12
-"""The assumed rate of the frozen encoders on an H200. Their convolutions use a GPU less well than a transformer
-does."""
+"""The assumed FLOP/s of the frozen encoders on an H200. Convolutions use a GPU less well than a transformer."""
 RECEIVED_BYTES_PER_SECOND = 1.7e9
 """The rate at which one thread copied samples out of shared memory, as it does to pin them, on a virtual AVX2 core."""
 BUCKET_BYTES_PER_SECOND = 25e9 / 8

@@ -1,5 +1,4 @@
-"""What `train` and its dry run tell the user before the first step: a few rows about the run, and warnings about its
-data."""
+"""Summarizes a training run before its first step, and warns about its data. The dry run prints this too."""
 
 import itertools
 from collections.abc import Iterator

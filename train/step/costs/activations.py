@@ -252,9 +252,11 @@ class Peak(TorchDispatchMode):
         self._alive = set[int]()
 
     def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        """Runs a torch operator, and counts its outputs toward the current and peak memory until they are freed."""
         result = function(*args, **(kwargs or {}))
         if function.is_view:  # of a weight, for example, which is counted elsewhere
             return result
+
         outputs = result if isinstance(result, tuple | list) else [result]
         for tensor in outputs:
             if isinstance(tensor, Tensor) and id(storage := tensor.untyped_storage()) not in self._alive:

@@ -39,35 +39,35 @@ class TransformerFlops:
     """A block's weights per video token, divided by its width squared: 4 in attention and 8 in the MLP."""
 
     def tokens(self, size: Size) -> int:
-        """Text and video tokens of one sample. A video token covers four frames; the first frame has its own."""
+        """Counts a sample's text and video tokens. A video token spans four frames; the first frame has its own."""
         frames = (size.frames - 1) // self.detail + 1
         side = self.side * self.detail
         return self.text_tokens + num_keys(frames) * (size.height // side) * (size.width // side)
 
     def linear(self, tokens: int) -> float:
-        """FLOPs of the projections in one forward pass: two for each weight and token."""
+        """Counts the FLOPs of the linear layers in one forward pass: two for each weight and token."""
         return self.layers * 2 * self.layer_weights * tokens * self.width**2
 
     def attention(self, tokens: int) -> float:
-        """FLOPs of attention in one forward pass: 4 S^2 d a layer (scores, and values summed by them)."""
+        """Counts the FLOPs of attention in one forward pass: 4 S^2 d per layer, for S tokens of width d."""
         return self.layers * 4.0 * tokens**2 * self.width
 
     def forward(self, tokens: int) -> float:
         return self.linear(tokens) + self.attention(tokens)
 
     def step(self, tokens: int) -> float:
-        """FLOPs of one sample's forward and backward pass, without what is recomputed."""
+        """Counts the FLOPs of one sample's forward and backward pass, without recomputation."""
         return 3 * self.forward(tokens)
 
     def executed(self, tokens: int, checkpointing: str) -> float:
-        """FLOPs of a step, including what the backward pass recomputes under this `activation_checkpointing`."""
+        """Counts the FLOPs of one sample's training step, including recomputation by activation checkpointing."""
         # Selective checkpointing skips attention, and each MLP's last layer, which is a third of the projections.
         recomputed = {"none": 0.0, "selective": self.linear(tokens) * 2 / 3, "full": self.forward(tokens)}
         return self.step(tokens) + recomputed[checkpointing]
 
 
 def peak(device: torch.device) -> float | None:
-    """TFLOP/s by the data sheet; None for a device that is not in the table."""
+    """Looks up a GPU's peak bfloat16 TFLOP/s by its data sheet. Returns None for an unknown device."""
     if device.type != "cuda":
         return None
     name = torch.cuda.get_device_name(device)

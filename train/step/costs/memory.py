@@ -155,7 +155,7 @@ def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> f
 
 
 def _num_weights_of_trained_networks(recipe: TrainRecipe, models: Models) -> int:
-    """The number of weights of all networks that some phase trains."""
+    """Counts all weights of the networks that any phase trains, even if it trains only a part of them."""
     return sum(_num_weights(getattr(models, name)) for name in stages.networks(recipe.phases, models))
 
 
