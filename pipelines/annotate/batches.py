@@ -32,7 +32,7 @@ class OpenBatches:
         self.stored = stored
         self.listing = listing
         self.progress: Progress = stored.count()
-        """It counts the committed batches too."""
+        """The progress of the whole dataset, including the batches that are already finished."""
         self._changed = changed
         self._manifest = Manifest(
             stored.out, self.run, self._list_videos, videos_per_shard=size, limit=limit, is_finished=stored.is_finished

@@ -214,10 +214,10 @@ def _create_tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Count
     """Yields a task for each labeled clip that needs a caption or an embedding, and counts the others as skipped."""
     for table in shards.iter_index(dataset_folder, ["clip_id", "status", "shard", "parts", "caption_source", label]):
         has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
-        for row, has_it in zip(table.drop_columns([label]).to_pylist(), has_label):
+        for row, is_present in zip(table.drop_columns([label]).to_pylist(), has_label):
             if row["status"] != "annotated":
                 continue
-            if has_it and not (redo and row["caption_source"]):
+            if is_present and not (redo and row["caption_source"]):
                 counts.skipped += 1
                 continue
             shard = row["shard"].removesuffix(".tar")
@@ -254,6 +254,7 @@ class _IndexWriter:
         self._saved_at = time.monotonic()
 
     def _add_licence(self, folder: str, shard: str, changes: dict[str, dict[str, Any]]) -> None:
+        """Adds the model's licence to the pending index update of each clip, besides the licences that the clip has."""
         (index,) = shards.iter_index(files.join(folder, f"{shard}.tar"), ["clip_id", "annotator_licences"])
         for row in index.to_pylist():
             if row["clip_id"] in changes:

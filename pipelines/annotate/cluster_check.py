@@ -98,6 +98,7 @@ def find_problems(
     versions of the machine that runs the command, and `mark` is a file which that machine wrote to the folder `out`.
     """
     ray_pool.forget_missing_folders()
+
     problems = []
     for package, version in _read_package_versions().items():
         if version != versions[package]:
@@ -122,10 +123,10 @@ def find_problems(
 
     if gpus and device.default().type != "cuda":
         problems.append(device.why_unusable() or f"Ray counts {gpus:g} GPUs, but this machine has none")
-    open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    max_open_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     shm_gib = _shm_gib()
-    if open_files < _MIN_OPEN_FILES:
-        problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
+    if max_open_files < _MIN_OPEN_FILES:
+        problems.append(f"only {max_open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
     if shm_gib < _MIN_SHM_GIB:
         problems.append(
             f"/dev/shm has {shm_gib:.2f} GiB, too little for training; start the container with --shm-size=16g"

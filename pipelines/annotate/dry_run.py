@@ -1,5 +1,4 @@
-"""`worldreel annotate --dry-run`: the stages that would run, what they download, and a forecast for the whole
-source."""
+"""Implements `worldreel annotate --dry-run`, which prints the labeling stages, their downloads and a forecast."""
 
 from ...annotate.networks import weights
 from ...annotate.networks.weights import Network
@@ -45,6 +44,7 @@ def show(
         rows.append(("GPU memory", f"at least {size(sum(gpu_bytes.values()))}"))
         if messages.is_verbose():
             rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in gpu_bytes.items()]
+
     with messages.warnings_last():
         try:
             estimates, basis = forecast.estimate(

@@ -82,24 +82,24 @@ def estimate(
         basis = f"The {number(progress.videos, 'video')} in {dataset_folder} gave {number(progress.annotated, 'clip')}."
     else:
         lengths = {entry.key: _predict_clip_lengths(entry, recipe) for entry in sample}
-        frames = [length for clip_lengths in lengths.values() for length in clip_lengths]
+        all_clip_lengths = [length for clip_lengths in lengths.values() for length in clip_lengths]
         usable_videos = [entry for entry in sample if lengths[entry.key]]
         if not usable_videos:
             raise InputError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
-        num_clips = num_videos * len(frames) / len(sample)
+        num_clips = num_videos * len(all_clip_lengths) / len(sample)
         cost = (
             _average_earlier_cost(progress, dataset_folder)
             if progress.timed_clips
-            else _measure_trial_cost(usable_videos, recipe, fmean(frames))
+            else _measure_trial_cost(usable_videos, recipe, fmean(all_clip_lengths))
         )
         basis = (
             f"The number of clips is estimated from the length of {number(len(sample), 'video')}, ignoring scene cuts."
         )
 
     # Either the workers or the networks that they share are the bottleneck.
-    workers, groups = _count_workers(recipe, address)
+    workers, num_network_copies = _count_workers(recipe, address)
     worker_seconds = num_clips * cost.seconds / min(workers, max(num_clips, 1))
-    seconds = max(worker_seconds, num_clips * cost.network_seconds / groups)
+    seconds = max(worker_seconds, num_clips * cost.network_seconds / num_network_copies)
 
     time = f"about {messages.duration(seconds)} with {number(workers, 'worker')}"
     rows = [
@@ -149,6 +149,8 @@ def _predict_clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
         probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe))
         used_frames = video_options.frames_between(probed, *entry.time_range(probed))
         seconds = probed.seconds
+
+        # With imported labels, clips can use only the frames that have a camera pose.
         if entry.label_file:
             labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))
             match = label_files.match_frames(labels, seconds, start=entry.poses_start, step=entry.poses_step)
@@ -203,19 +205,19 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
 
     Raises InputError if the first seconds of the video give no usable clip.
     """
-    uri = files.join(folder, "clips.json")
+    clip_list_uri = files.join(folder, "clips.json")
     end = min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
-    arguments = CutArguments(entry=asdict(replace(entry, end=end)), to=uri)
+    arguments = CutArguments(entry=asdict(replace(entry, end=end)), to=clip_list_uri)
     worker(Task(kind="cut", key="", batch="", arguments=arguments, timeout_s=np.inf))
-    clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
+    clip = next((clip for clip in cut_list.read(clip_list_uri) if not clip.reason), None)
     if clip is None:
         raise InputError(f"{entry.uri}: the clips at the start of this video are all unsuitable for labeling")
 
     arguments = AnnotateArguments(
         entry=asdict(entry), cut_uri=clip.uri, number=clip.number, to=files.join(folder, "clip")
     )
-    done = worker(Task(kind="annotate", key="", batch="", arguments=arguments, timeout_s=np.inf))
-    return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]
+    measurements = worker(Task(kind="annotate", key="", batch="", arguments=arguments, timeout_s=np.inf))
+    return clip.row["num_frames"], sum(measurements["wall"].values()), measurements["bytes"]
 
 
 def _count_workers(recipe: AnnotateRecipe, address: str | None) -> tuple[int, int]:

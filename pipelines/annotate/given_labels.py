@@ -18,7 +18,10 @@ log = logging.getLogger(__name__)
 
 
 def choose_skipped_stages(listing: sources.Listing, recipe: recipes.AnnotateRecipe) -> tuple[str, ...]:
-    """Names the stages that workers start without, and tells the user if that spares any network."""
+    """Returns the labeling stages that workers need not load, because the videos already come with those labels.
+
+    It tells the user if one of these stages has a neural network.
+    """
     skipped_stages = recipe.plan.replaced_by(_predict(listing, recipe))
     with_networks = [stage.name for stage in recipe.plan.stages if stage.name in skipped_stages and stage.networks]
     if with_networks:
@@ -27,7 +30,7 @@ def choose_skipped_stages(listing: sources.Listing, recipe: recipes.AnnotateReci
 
 
 def predict(source: str, recipe: recipes.AnnotateRecipe, video_folder: str | None) -> frozenset[str]:
-    """Returns those of `cameras`, `raw_depth` and `instances` that the videos of a source are expected to bring."""
+    """Predicts which of the labels `cameras`, `raw_depth` and `instances` already come with a source's videos."""
     source = sources.canonical(source)
     recipe = recipes.with_source_defaults(recipe, source)
     import_labels = recipe.cut.import_labels is not False
@@ -36,7 +39,10 @@ def predict(source: str, recipe: recipes.AnnotateRecipe, video_folder: str | Non
 
 
 def predict_for_auto(source: str, out: str, overrides: Sequence[str], video_folder: str | None) -> frozenset[str]:
-    """Predicts the labels before `--recipe auto` has chosen a recipe. An existing dataset folder needs no choice."""
+    """Predicts which labels come with the videos, so that `--recipe auto` can choose a recipe for a new dataset.
+
+    The result is empty if the dataset `out` already has a saved recipe.
+    """
     if manifest.saved_recipe(out):
         return frozenset()
     reading_options = [option for option in overrides if option.startswith(("source.", "cut."))]
@@ -46,7 +52,10 @@ def predict_for_auto(source: str, out: str, overrides: Sequence[str], video_fold
 def predict_for_overview(
     source: str, out: str, recipe: recipes.AnnotateRecipe, video_folder: str | None
 ) -> frozenset[str]:
-    """Predicts the labels for the printed list of networks. If the recipe has no networks, the source is not read."""
+    """Predicts which labels come with the videos, so that their networks are not listed when `annotate` starts.
+
+    If the recipe has no networks, the source is not read.
+    """
     if not any(stage.networks for stage in recipe.plan.stages):
         return frozenset()
     return predict(source, recipes.with_saved_cut_options(recipe, files.absolute(out)), video_folder)

@@ -1,4 +1,4 @@
-"""The least GPU memory that a recipe needs: all its weights, plus the working memory of its largest stage."""
+"""Estimates the least GPU memory that a recipe needs: its weights, plus the working memory of its largest stage."""
 
 from collections.abc import Collection
 
@@ -51,11 +51,11 @@ def check(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> None:
 
 
 def _find_peak_working_memory(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> tuple[int, str]:
-    """Returns the most GPU bytes that any annotator needs besides its weights, and its key in the recipe."""
-    size = recipe.cut.frames, recipe.cut.height, recipe.cut.width
-    on_gpu = [
-        (section.working_bytes(*size), key)
+    """Finds the labeling stage that needs the most GPU memory besides its weights, and returns (bytes, stage name)."""
+    clip_shape = recipe.cut.frames, recipe.cut.height, recipe.cut.width
+    gpu_stages = [
+        (section.working_bytes(*clip_shape), key)
         for key, section in recipe
         if isinstance(section, Annotator) and section.gpus
     ]
-    return max(((work, key) for work, key in on_gpu if key not in skipped_stages), default=(0, ""))
+    return max(((num_bytes, key) for num_bytes, key in gpu_stages if key not in skipped_stages), default=(0, ""))

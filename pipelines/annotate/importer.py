@@ -48,7 +48,7 @@ class MatchedLabels:
 
     @classmethod
     def read(cls, cut_uri: str) -> "MatchedLabels":
-        """Reads what was stored for a list of clips. `cut_uri` may be any file of that list."""
+        """Reads the frame matching that is stored beside a video's clip list. `cut_uri` is any file of that list."""
         return cls(**json.loads(files.read_bytes(_uri_beside(cut_uri))))
 
 
@@ -135,13 +135,17 @@ class LabelImporter:
 
 
 def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip) -> Cameras:
-    """Returns the cameras of a clip in the file's own world frame, with intrinsics in the clip's pixels."""
+    """Reads a clip's cameras from an imported label file, and converts the intrinsics to the clip's pixels.
+
+    `positions` has, for each frame, the index of its pose in the file. The poses keep the file's world frame.
+    """
     source_map = clip.source_map
     assert source_map is not None
     source_intrinsics = labels.intrinsics_at(positions, source_map.source_size)
     if source_intrinsics is None:
         assert source_map.intrinsics is not None
         source_intrinsics = np.tile(source_map.intrinsics, (len(positions), 1))
+
     return Cameras(
         world_from_cam=labels.poses_at(positions),
         intrinsics=np.stack([source_map.clip_intrinsics(tuple(row), clip.shape[1:]) for row in source_intrinsics]),
@@ -152,7 +156,10 @@ def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip)
 
 
 def _describe_partial_range(frames: np.ndarray, video: Video, entry: Entry) -> str:
-    """Returns a sentence if the labels start late or end early in a video that was asked for as a whole."""
+    """Returns a warning if imported labels miss the start or the end of their video, and otherwise "".
+
+    There is no warning if the user asked for only a time range of the video.
+    """
     step = np.median(np.diff(frames))
     unlabeled_at_an_end = max(frames[0], video.num_frames - 1 - frames[-1])
     if entry.tag or unlabeled_at_an_end < max(step, entry.poses_step or 1):

@@ -1,4 +1,4 @@
-"""What a worker does to a clip: the stages of the recipe's plan, then the scores that `curate` reads."""
+"""Labels one clip: runs the stages of the recipe, and then computes the quality scores that `curate` reads."""
 
 import functools
 from collections.abc import Collection
@@ -33,16 +33,16 @@ class Labeler:
     """
 
     def __init__(self, recipe: AnnotateRecipe, threads: int, skipped_stages: Collection[str] = ()) -> None:
-        """Loads and tests all stages except `skipped_stages`, whose labels the clips are expected to bring."""
+        """Loads and self-tests the labeling stages, except `skipped_stages`, whose labels come with the videos."""
         torch.set_num_threads(threads)
         # Loading a stage without a network costs less than restarting the worker for it later.
         self._skipped = [name for name in skipped_stages if not _needs_no_setup(getattr(recipe, name, None))]
 
-        # The command has not checked the terms of an annotator that it expected to skip.
+        # The command has not checked the licence of an annotator that it expected to skip.
         preflight.check_annotators(recipe, self._skipped)
         gpu_memory.check(recipe, self._skipped)
 
-        # a stage that a self-test has loaded is not loaded again
+        # Caching lets the self-tests and the runner share one loaded copy of each stage.
         plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))
         if not verdicts.is_switched_off():
             for subject in verdicts.list_testable_networks(plan.without(self._skipped), recipe.motion):
@@ -63,19 +63,22 @@ class Labeler:
         return self._runner.licences(clip)
 
     def trial(self) -> None:
-        """Run all annotators on a small synthetic clip, so that setup errors appear before real clips are annotated.
+        """Smoke-tests all annotators on a small synthetic clip, so that setup errors appear before any real clip.
 
-        It is skipped if the recipe needs no weights and no GPU, or has passed before. Raises InputError with the
-        stage's name.
+        The test is skipped if the recipe needs no weights and no GPU, or has passed before. A failure raises InputError
+        with the stage's name.
         """
         plan = self._recipe.plan.without(self._skipped)
-        has_own_networks = any(not network.is_pretrained for stage in plan.stages for network in stage.networks)
-        if not has_own_networks and all(map(_needs_no_setup, preflight.used_annotators(self._recipe, self._skipped))):
+        has_checkpoint_files = any(not network.is_pretrained for stage in plan.stages for network in stage.networks)
+        if not has_checkpoint_files and all(
+            map(_needs_no_setup, preflight.used_annotators(self._recipe, self._skipped))
+        ):
             return
         trial = Trial(self._recipe, plan)
         if trial.has_passed():
             return
 
+        # Placeholders replace the labels that real videos would come with.
         skipped = [stage for stage in self._recipe.plan.stages if stage.name in self._skipped]
         given_labels = {label for stage in skipped for label in stage.provides}
         if "instances" in self._skipped:  # a recipe without a detector has no stage of this name
@@ -83,6 +86,7 @@ class Labeler:
         clip = _add_placeholder_labels(trial_clip(), given_labels)
         if not self._recipe.cameras.supports_smoke_test:
             clip = clip.with_(cameras=_make_static_cameras(clip))
+
         try:
             self(clip, Clock())
         except Exception as error:

@@ -1,4 +1,4 @@
-"""The workers that a recipe needs, and the pool that runs them: in this process, on this machine or on a cluster."""
+"""Chooses the workers for a recipe, and creates their pool: in this process, on this machine or on a cluster."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -137,8 +137,8 @@ def _warn_of_unused_gpus(recipe: "AnnotateRecipe", fitted: list[Worker], machine
         options = " ".join(f"--set fleet.{name}=null" for name in user_options)
         remedies.append(f"To start the {_count_annotators(default_workers)} workers that fit, add `{options}`.")
     if used_gpus > available_gpus:
-        size = 2 * _WORKERS_TO_FILL_A_GPU
-        options = f"--set fleet.workers={size * used_gpus} --set fleet.workers_per_gpu={size}"
+        suggested_per_gpu = 2 * _WORKERS_TO_FILL_A_GPU
+        options = f"--set fleet.workers={suggested_per_gpu * used_gpus} --set fleet.workers_per_gpu={suggested_per_gpu}"
         if recipe.fleet.share_networks is False:
             options += " --set fleet.share_networks=null"
         remedies.append(f"To fill {number(used_gpus, 'GPU')} of a cluster that scales automatically, add `{options}`.")

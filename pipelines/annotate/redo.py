@@ -44,7 +44,7 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
     """
     inputs = [clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")]
     if recipe.cut.keeps_shots_whole:
-        inputs.append("whole_shots")  # it can give a clip another lens under the same ID
+        inputs.append("whole_shots")  # this option can change a clip's intrinsics without changing its ID
     return digest(inputs)
 
 
@@ -64,10 +64,14 @@ def reuse(
     index = shards.read_index(tar)
     (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
     is_too_lossy = recipe.store.codec == "plain" and any(part["name"].endswith(".wrz") for part in row["parts"])
-    read = None if is_too_lossy else functools.partial(shards.read_clip, shards.folder_of(tar), row)
+    read_stored_labels = None if is_too_lossy else functools.partial(shards.read_clip, shards.folder_of(tar), row)
 
     # No stage has recorded a caption or embedding that `worldreel tools` or an early release added.
-    stage_labels = [name for stage in read(()).provenance.values() for name in stage["labels"]] if read else []
+    stage_labels = (
+        [name for stage in read_stored_labels(()).provenance.values() for name in stage["labels"]]
+        if read_stored_labels
+        else []
+    )
     new_keys = label_keys(recipe)
     unchanged = [
         name for name in ("caption", "embedding") if name not in stage_labels and keys.get(name) == new_keys.get(name)
@@ -76,7 +80,7 @@ def reuse(
         clip = clip.with_(caption=row["caption"], caption_source=row["caption_source"])
     if "embedding" in unchanged and row["embedding"]:
         clip = clip.with_(embedding=np.array(row["embedding"], np.float32))
-    return clip, read
+    return clip, read_stored_labels
 
 
 def text_licences(clip: AnnotatedClip, dataset_folder: str) -> set[str]:

@@ -107,7 +107,7 @@ def annotate(
                 f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
             )
 
-        changed = changes.sync_with_source(listing, target)
+        source_changes = changes.sync_with_source(listing, target)
         if previous_setup is not None:
             replacement.refuse_losing_clips(target, setup)
         replacement.begin_run(target, setup)
@@ -129,25 +129,26 @@ def annotate(
             skipped_stages=skipped_stages,
         )
         stored = DatasetContents(target)
-        batches = OpenBatches(stored, listing, changed, size=recipe.fleet.videos_per_shard, limit=limit)
+        batches = OpenBatches(stored, listing, source_changes, size=recipe.fleet.videos_per_shard, limit=limit)
         timed_before = batches.progress.timed_clips
         progress = _label_batches(batches, recipe, folders, start_pool, Display(out_as_given), address is not None)
         new_clips = progress.timed_clips - timed_before
         _write_left_out(listing, target)
 
         # Clips that were labeled again now replace their earlier versions.
-        troubles: list[str] = []
-        if stored.is_redo and not changed.replacing:
+        replacement_problems: list[str] = []
+        if stored.is_redo and not source_changes.replacing:
             _refuse_no_clips(progress, source)
         if stored.is_redo or any(map(stored.is_replacing, stored.by_batch)):
-            troubles = replacement.commit(target, changed.replacing)
+            replacement_problems = replacement.commit(target, source_changes.replacing)
             progress = DatasetContents(target).count_again()
+
         source_time = shard_statistics.count_source_time(out, target.results)
         formats, is_sample = shard_statistics.count_formats(out, target.results)
         for place in (out, folders.shards, target.uri("manifest")):
             files.sweep(place)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
-    _report_unreplaced(progress, troubles + changed.describe_outdated(source), out)
+    _report_unreplaced(progress, replacement_problems + source_changes.describe_outdated(source), out)
     return Summary(
         videos=progress.videos,
         annotated=progress.annotated,
@@ -306,7 +307,10 @@ def _label_batches(
 
 
 def _write_left_out(listing: sources.Listing, target: Output) -> None:
-    """Stores the table of the paths that gave no video. It stays as it is unless the whole source was listed."""
+    """Saves the table of source files that were not used as videos, or deletes it if there are none.
+
+    The saved table is left unchanged unless the whole source was listed.
+    """
     table = listing.left_out_table()
     if table:
         files.write_whole(target.uri(left_out.FILE_NAME), table)

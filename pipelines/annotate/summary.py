@@ -38,6 +38,7 @@ class Summary:
     seconds: float = field(default=0.0, compare=False)
 
     def __str__(self) -> str:
+        """Returns the message that says how many clips were labeled, and how many of them by this command."""
         labeled = f"Labeled {number(self.annotated, 'clip')} from {number(self.videos, 'video')}"
         others = f"({self.screened} skipped, {self.failed} failed)"
         took = messages.duration(self.seconds)
@@ -48,22 +49,30 @@ class Summary:
         return f"{labeled} {others}. No clip is new since the last command."
 
     def report(self) -> None:
-        """Prints the result, and then what the user should know about the clips and the unused footage."""
+        """Prints the final counts of `annotate`, followed by warnings about failed, skipped and unused footage."""
         messages.result(str(self))
         if self.formats is not None:
             messages.result(*messages.table(self.formats.rows()))
-        status = messages.command("status", self.out)
+
+        status_command = messages.command("status", self.out)
         if self.failed:
-            what = "clip or video" if self.failed == 1 else "clips or videos"
-            messages.warning(f"{self.failed} {what} could not be labeled. Run {status} to see why.", RETRY_ADVICE)
+            noun = "clip or video" if self.failed == 1 else "clips or videos"
+            messages.warning(
+                f"{self.failed} {noun} could not be labeled. Run {status_command} to see why.", RETRY_ADVICE
+            )
         if self.bad_rows:
-            messages.warning(f"{number(self.bad_rows, 'row')} of the list could not be used. Run {status} to see why.")
+            messages.warning(
+                f"{number(self.bad_rows, 'row')} of the list could not be used. Run {status_command} to see why."
+            )
         if self.videos_partly_used:
             videos = number(self.videos_partly_used, "video")
-            messages.warning(f"{videos} could be read only in part. Run {status} to see which frames are missing.")
+            messages.warning(
+                f"{videos} could be read only in part. Run {status_command} to see which frames are missing."
+            )
+
         if self.screened:
             skipped = number(self.screened, "clip")
-            messages.note(f"Skipped {skipped} as unsuitable for labeling. Run {status} to see why.")
+            messages.note(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
         if self.formats is not None:
             self.formats.print_notes()
         if self.leftover_note:
@@ -117,7 +126,10 @@ def describe_leftover(time: SourceTime, cut: Cut) -> str:
 
 
 def suggest_rest_option(cut: Cut) -> str | None:
-    """Returns the setting of `cut.keep_rest` that labels more of the leftover frames, or None if none does."""
+    """Suggests a value of `cut.keep_rest` that turns more of the frames after a shot's last full clip into clips.
+
+    Returns None if no value would help.
+    """
     if not cut.rest_mode:
         return "cut.keep_rest=true" if cut.min_frames < cut.frames else None
     # `all` divides the last clip and the leftover frames into two clips, and each needs `min_frames`.

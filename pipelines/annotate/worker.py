@@ -1,4 +1,4 @@
-"""The worker: it cuts and screens a video, annotates a clip, or packs a shard. It does not know who calls it."""
+"""Runs the tasks of `annotate` in a worker process: cutting a video, labeling a clip, or packing a shard."""
 
 import functools
 import itertools
@@ -58,7 +58,7 @@ class VideoClips:
     """
 
     truth = ""
-    """The `source` of labels that are ground truth."""
+    """The `source` name that marks a label as ground truth. It is empty, because videos have no ground truth."""
 
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
         self._recipe = recipe
@@ -206,6 +206,7 @@ class TaskRunner:
                 f"{missing}: does not exist on the machine {socket.gethostname()}. "
                 "Every machine of the cluster must be able to read this path, so use a shared file system or a bucket."
             )
+
         weights.pin(revisions or {})
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
@@ -230,7 +231,7 @@ class TaskRunner:
             try:
                 result = self._run(task)
             except files.NotFound:
-                result = self._run(task)  # storage may have been gone, and have returned before it was looked for
+                result = self._run(task)  # a brief storage outage can look like a missing file, so retry once
 
         notes = set[str]()
         for warning in caught or ():
@@ -276,29 +277,30 @@ class TaskRunner:
         video_entry = Entry(**entry)
         url_secrets.remember(video_entry.signed)
         url_secrets.remember(video_entry.signed_label_file)
+
         clock = calls.CallerClock(calls.caller) if calls.caller else Clock()
         source = self._clip_source(video_entry.dataset)
         clip = source.load(cut_uri, number)
-        key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], video_entry), self._recipe)
+        work_key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], video_entry), self._recipe)
         licences: set[str] = set()
         if video_entry.label_file:
             matched = MatchedLabels.read(cut_uri)
             clip = self._importer.attach(clip, video_entry, matched)
-            key += HASH_SEPARATOR + matched.content_hash
+            work_key += HASH_SEPARATOR + matched.content_hash
             licences.update(matched.licences)
         clock.lap("decode")
 
         licences |= self._labeler.licences(clip)
         read_earlier = None
         earlier_setup_name = earlier_tar.rpartition("/")[2].partition("-")[0]
-        keys = self._previous_cache_keys.get(earlier_setup_name)
-        if keys is not None:
-            clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
+        previous_keys = self._previous_cache_keys.get(earlier_setup_name)
+        if previous_keys is not None:
+            clip, read_earlier = redo.reuse(clip, earlier_tar, previous_keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
         clip = self._labeler(clip, clock, read_earlier)
 
-        row = shards.index_row(clip, dataset=video_entry.dataset, work_key=key, annotator_licences=licences)
+        row = shards.index_row(clip, dataset=video_entry.dataset, work_key=work_key, annotator_licences=licences)
         row |= sketch.columns(clip)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
         clock.lap("encode")

@@ -189,8 +189,8 @@ def _describe_uncut_footage(spans: Sequence["Span"], recipe: "AnnotateRecipe") -
         if seconds + sampling.ROUNDING_SECONDS >= 1 / span.fps:
             leftover_seconds += seconds
     if leftover_seconds:
-        is_set = recipe.cut.rest_mode == "all"
-        remedy = "lower cut.min_frames" if is_set else "set cut.keep_rest=all and a low cut.min_frames"
+        keeps_all_leftovers = recipe.cut.rest_mode == "all"
+        remedy = "lower cut.min_frames" if keeps_all_leftovers else "set cut.keep_rest=all and a low cut.min_frames"
         yield f"{leftover_seconds:.2f} s are left over after cutting {recipe.cut.frames}-frame clips: {remedy}"
 
     skipped_seconds = sum(span.scores.get(sampling.SKIPPED, 0.0) for span in spans)

@@ -63,6 +63,10 @@ class ItemReader:
         labels: Collection[str] | None,
         weights: bool,
     ) -> None:
+        """Scans a curated dataset's selection to choose the sample length and size, and to count the usable clips.
+
+        The arguments are those of `ClipDataset`.
+        """
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
 
@@ -88,8 +92,8 @@ class ItemReader:
         if sentence := enlarged.describe("size"):
             warnings.warn(f"{out}: {sentence}", stacklevel=3)
         if frames is None and longest > self.frames:
-            cut = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
-            warnings.warn(f"{out}: {cut}; pass `frames` to choose the number of frames per sample", stacklevel=3)
+            shortening = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
+            warnings.warn(f"{out}: {shortening}; pass `frames` to choose the number of frames per sample", stacklevel=3)
 
     def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the metadata of the usable clips, as one batch for each Parquet row group of `selection.parquet`.
@@ -137,12 +141,12 @@ class ItemReader:
 
         If all clips are only partly usable, it is the length of the shortest usable frame range.
         """
-        lengths = {True: set[int](), False: set[int]()}
+        lengths_by_is_whole = {True: set[int](), False: set[int]()}
         for kept in self._kept_rows():
             rows = kept.filter((kept_lengths(kept) >= 2) & self._has_required_labels(kept))
             for is_whole, length in zip(rows["keep"].to_pylist(), kept_lengths(rows).tolist()):
-                lengths[is_whole].add(length)
-        return min(lengths[True] or lengths[False], default=2)
+                lengths_by_is_whole[is_whole].add(length)
+        return min(lengths_by_is_whole[True] or lengths_by_is_whole[False], default=2)
 
     def _count_usable_clips(self) -> tuple[int, Counter[tuple[int, int]]]:
         """Counts the usable clips of each row group into `counts`, and warns about clips that are left out.

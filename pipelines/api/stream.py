@@ -1,5 +1,4 @@
-"""`worldreel.stream_clips`: the kept clips of a dataset folder as a `webdataset` pipeline, whose memory does not grow
-with their number."""
+"""Implements `worldreel.stream_clips`, which streams a dataset's kept clips as a `webdataset` pipeline."""
 
 import logging
 import math
@@ -100,7 +99,7 @@ class _ClipPipeline(FluidWrapper):
         Under Accelerate, all ranks must see the same order, because each takes its own part of it.
         """
         items = iter(items)
-        first = list(islice(items, 1))  # the source now knows where it begins
+        first = list(islice(items, 1))  # reading one item makes the first stage set `start`, which is the seed
         rng = random.Random(self.pipeline[0].start)
         yield from stage.f(chain(first, items), *stage.args, **stage.kw | {"rng": rng})
 
@@ -116,6 +115,7 @@ def _is_filter(stage: Any, kind: Any) -> bool:
 
 
 def _refuse_text(item: Any) -> Any:
+    """Returns the sample unchanged, or raises InputError if it has strings, which Accelerate cannot send to ranks."""
     if isinstance(item, Mapping) and (texts := [name for name, value in item.items() if isinstance(value, str)]):
         raise InputError(
             f"an item has text ({', '.join(texts)}), which accelerate cannot send to other ranks; give the Accelerator "
@@ -153,12 +153,14 @@ class _DistributedRowSource:
     """
 
     def __init__(self, items: ItemReader, shuffle: bool, seed: int | None) -> None:
+        """Prepares to divide clips among ranks and data loader workers, whose read positions persist across epochs."""
         self._items = items
         self._first_items = np.cumsum([0, *items.counts])
         self._num_items = sum(items.counts)
         self._shuffle = shuffle
         self._seed = seed
         self._torch_seed = torch.initial_seed()
+
         self._num_read = torch.zeros(MAX_LOCAL_RANKS, MAX_WORKERS, dtype=torch.int64).share_memory_()
         """The rows that each worker has read in all epochs. The memory is shared, because a loader ends its workers
         after each."""
@@ -169,7 +171,7 @@ class _DistributedRowSource:
         self.start = ""
         """Identifies the seed, the reader and the position at which the last iteration of this process began."""
         self._senders: dict[int, RankInfo] = {}
-        """The role of the process that pickled this object, by the ID of the process that unpickled it."""
+        """The rank of the process that pickled this object, by the ID of the process that unpickled it."""
 
     def __getstate__(self) -> tuple[dict[str, Any], RankInfo]:
         return vars(self), detect_rank()
@@ -189,54 +191,60 @@ class _DistributedRowSource:
         Where seeking could repeat clips that were just read, the workers continue from their position instead.
         `has_epochs` says whether `with_epoch` has set the length of an epoch.
         """
-        role = detect_rank()
+        rank_info = detect_rank()
         is_next = has_epochs and self._epoch == epoch - 1  # a filter may have read further than the epoch's length
-        is_after_break = role.prepared is not None and self._epoch == epoch  # accelerate counts only whole epochs
-        is_pending = bool(self._pending_epoch[role.rank % MAX_LOCAL_RANKS, 0] >= 0)
+        is_after_break = rank_info.prepared is not None and self._epoch == epoch  # accelerate counts only whole epochs
+        is_pending = bool(self._pending_epoch[rank_info.rank % MAX_LOCAL_RANKS, 0] >= 0)
         if is_pending or not (is_next or is_after_break):
-            self._pending_epoch[role.rank % MAX_LOCAL_RANKS] = epoch
+            self._pending_epoch[rank_info.rank % MAX_LOCAL_RANKS] = epoch
         self._epoch = epoch
 
     def __call__(self, epoch_rows: int | None) -> Iterator[dict[str, Any]]:
-        """Yields as many rows as this worker gets in one pass over the dataset.
+        """Yields the metadata rows of the clips that this data loader worker gets in one pass over the dataset.
 
         If `with_epoch` has set a length, `epoch_rows`, the worker continues where it stopped. Otherwise it begins a new
         pass.
         """
         has_epochs = epoch_rows is not None
-        role = self.role()
+        rank_info = self.role()
         _, _, worker, num_workers = pytorch_worker_info()
-        reader = self._assign_slice(role, worker, num_workers, has_epochs)
-        num_repeated = 0 if has_epochs or role.prepared else self._count_repeated(role)
+        reader = self._assign_slice(rank_info, worker, num_workers, has_epochs)
+        num_repeated = 0 if has_epochs or rank_info.prepared else self._count_repeated(rank_info)
         length = reader.count(self._num_items + num_repeated)
         if not length:
             return
 
-        num_read = self._num_read[role.rank % MAX_LOCAL_RANKS, worker]
+        num_read = self._num_read[rank_info.rank % MAX_LOCAL_RANKS, worker]
         if num_repeated and reader.number == 0 and not num_read:
             log.warning(
-                f"{self._num_items} clips do not divide among {role.num_ranks} ranks, "
+                f"{self._num_items} clips do not divide among {rank_info.num_ranks} ranks, "
                 f"so each pass repeats {num_repeated} of the clips. "
                 "This gives every rank the same number of steps, so that distributed training does not hang."
             )
 
         # Both counters are views of shared memory, so they are changed in place.
-        pending_epoch = self._pending_epoch[role.rank % MAX_LOCAL_RANKS, worker]
+        pending_epoch = self._pending_epoch[rank_info.rank % MAX_LOCAL_RANKS, worker]
         if pending_epoch >= 0:
             num_read.fill_(int(pending_epoch) * (epoch_rows or length))
             pending_epoch.fill_(-1)
         if not has_epochs:
             num_read += -num_read % length
-        self.start = f"{self._seed_of(role)} {reader.number} from {int(num_read)}"
+        self.start = f"{self._seed_of(rank_info)} {reader.number} from {int(num_read)}"
 
         # A worker that starts in the middle of a pass continues into the next one.
         pass_number, skipped = divmod(int(num_read), length)
-        rows = chain.from_iterable(self._iterate_pass(role, reader, pass_number + later, length) for later in (0, 1))
+        rows = chain.from_iterable(
+            self._iterate_pass(rank_info, reader, pass_number + later, length) for later in (0, 1)
+        )
         for row in islice(rows, skipped, skipped + length):
             num_read += 1
             yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
 
     def _assign_slice(self, role: RankInfo, worker: int, num_workers: int, has_epochs: bool) -> _RoundRobinSlice:
+        """Chooses which clips a loader worker reads.
+
+        Under Accelerate, which splits the data itself, ranks are ignored.
+        """
         rank, num_ranks = (0, 1) if role.prepared else (role.rank, role.num_ranks)
         block = role.prepared.items_per_step if role.prepared else 1
         number = worker * num_ranks + rank

@@ -1,1 +1,1 @@
-"""`worldreel demo`: `run` takes the `footage` through every command, waits for the `training`, and fills the `page`."""
+"""Implements `worldreel demo`, which runs the main commands on sample videos and shows the results on a web page."""

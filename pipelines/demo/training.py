@@ -1,7 +1,4 @@
-"""The demo's training.
-
-It keeps only one core busy, so it has a process of its own, beside the report and the generated room.
-"""
+"""Runs the demo's training in a subprocess. It needs only one core, so the other steps can run meanwhile."""
 
 import contextlib
 import os
@@ -64,12 +61,13 @@ def start_process(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator
 
 
 def _train_when_told(dataset_folder: str, run_folder: str) -> None:
+    """Imports the trainer, waits for the parent process to send a line on stdin, and then trains the demo's model."""
     from ..train.run import train  # it takes seconds, which the process that starts this one must not spend
 
     is_told = bool(sys.stdin.readline())
-    if (
-        is_told and not Path(run_folder, "model").exists()
-    ):  # a finished run would refuse a selection that has changed since
+
+    # A finished run is skipped, because it would refuse a selection of clips that has changed since.
+    if is_told and not Path(run_folder, "model").exists():
         train(dataset_folder, run_folder, recipe())
 
 

@@ -32,8 +32,7 @@ from .task_arguments import AnnotateArguments, CutArguments, DraftRow, PackArgum
 from .tasks import TIME_LIMITS, Failure, PendingTask, Task, TaskKind, is_given_up
 
 FindRows = Callable[[VideoBatch, Entry], Sequence[ColumnValues]]
-"""Gives the rows that the tars had of a video when the command began; see
-`pipelines.maintain.stored.DatasetContents.rows`."""
+"""A function that returns the index rows which a video had in the dataset's shards when the command began."""
 
 _CUT_BYTES = 512 << 20
 """Memory for a decoder and the few frames that it holds at once."""
@@ -114,10 +113,7 @@ class OpenBatch:
     """
 
     def __init__(self, batch: VideoBatch, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
-        """Prepares a batch whose work is counted in `progress`.
-
-        Labeling one clip needs about `clip_bytes` of memory.
-        """
+        """Prepares a batch of videos. `clip_bytes` is the estimated memory for labeling one clip."""
         self.name = batch.name
         self._folders = folders
         self._fleet = fleet
@@ -127,15 +123,15 @@ class OpenBatch:
         self.folder = files.join(folders.artifacts, batch.name)
         self.entries: dict[str, Entry] = {video_key(entry): entry for entry in batch.entries}
         self._arguments = {key: asdict(entry) for key, entry in self.entries.items()}
+
         self.missing: set[str] = set()
-        """Keys of videos and clips that are neither finished nor given up."""
+        """The keys of the videos that must still be cut, and of the clips that must still be labeled."""
         self.failed: dict[str, str] = {}
-        """Why videos and clips are given up, by key."""
+        """The last error of each video or clip that has no attempt left, by its key."""
         self.waiting_bytes = 0
         """The size of the finished clips that are not packed."""
         self._clips: dict[str, tuple[str, str, int]] = {}
-        """For each clip ID: the key of its video, the file that describes it, and its index in the list of that video's
-        clips."""
+        """Maps a clip ID to its video's key, the URI of that video's clip list, and its index in that list."""
         self._num_clips: Counter[str] = Counter()
         self._num_wanted: Counter[str] = Counter()
         """How many clips of each video are known, and how many of them are not screened out."""
@@ -153,7 +149,7 @@ class OpenBatch:
         self._spent: list[str] = []
         """The clips of the last committed tar. The worker that packs the next one deletes their artifacts."""
         self._earlier: dict[str, dict[str, ColumnValues]] = {}
-        """The rows of the clips that wait for a replacement, by video and clip."""
+        """The existing index rows of the clips that are being relabeled, by video and clip."""
         self._sizes: dict[str, int] = {}
         """Bytes of the artifacts, by file name."""
         self._failures: dict[str, list[Failure]] = {}
@@ -317,7 +313,7 @@ class OpenBatch:
         return Task(kind=kind, key=key, batch=self.name, arguments=arguments, timeout_s=timeout_s, num_bytes=num_bytes)
 
     def finish_clip(self, clip_id: str, num_bytes: int, video_seconds: float) -> None:
-        """Counts a clip whose artifact is written."""
+        """Counts a clip as labeled. Its temporary file takes `num_bytes` until it is packed into a shard."""
         self.missing.discard(clip_id)
         self._sizes[f"{clip_id}.clip"] = num_bytes
         self.waiting_bytes += num_bytes
@@ -384,9 +380,10 @@ class OpenBatch:
         return []
 
     def _list_next_shards(self, is_taken: Callable[[str], bool]) -> Iterator[tuple[str, list[str], int]]:
-        """Yields the shards that could be packed next, each as its name, its videos' keys and its most clips.
+        """Yields (shard name, video keys, maximum number of clips) for each shard that could be packed next.
 
-        All short videos share one series of shards, and each long video has a series of its own.
+        All short videos share one numbered series of shards. A video with too many clips for one shard gets its own
+        series, whose shards double in size up to the limit.
         """
         max_clips = self._fleet.clips_per_shard
         name, _ = self._find_name("{:02d}", is_taken)
@@ -438,7 +435,10 @@ class OpenBatch:
     # Failures
 
     def record_failures(self, pending: PendingTask) -> list[FirstClips]:
-        """Writes the failed attempts of a task. For a video, it returns the clips that were listed before it failed."""
+        """Writes the failed attempts of a task to a JSON log, so that they still count after `annotate` resumes.
+
+        If the task was cutting a video, returns the new clips that it found before it failed.
+        """
         uri = files.join(self._folders.failures, self.name, f"{pending.task.key}.json")
         attempts = [
             {"kind": failure.kind, "message": failure.message, "log": failure.log} for failure in pending.failures
@@ -477,9 +477,9 @@ def _estimate_cut_fraction(entry: Entry, last: cut_list.ListedClip) -> float:
 
 def _make_failed_row(entry: Entry, reason: str) -> DraftRow:
     """Creates the index row of a video that could not be cut."""
-    stated = {"dataset": entry.dataset, "caption": entry.caption, "licence": entry.licence, "reason": reason}
+    metadata = {"dataset": entry.dataset, "caption": entry.caption, "licence": entry.licence, "reason": reason}
     scores = {SCORE + name: score for name, score in entry.scores.items()}
-    return {"clip_id": video_key(entry), "source": files.printable(entry.uri), **stated, **scores}
+    return {"clip_id": video_key(entry), "source": files.printable(entry.uri), **metadata, **scores}
 
 
 def failure_files(folder: str) -> list[str]:
@@ -522,7 +522,7 @@ def clip_uri(folder: str, clip_id: str) -> str:
 
 
 def remove_leftovers(folder: str, keep: Callable[[str], bool]) -> None:
-    """Removes the subfolders of all batches but those to keep, and the folder if it is then empty."""
+    """Deletes the temporary folder of each video batch that `keep` rejects, and `folder` itself if it is then empty."""
     if files.exists(folder):
         for batch in (name.strip("/") for name in files.list_folder(folder)):
             if NAME.fullmatch(batch) and not keep(batch):

@@ -38,7 +38,7 @@ def make_task(key: str, arguments: Mapping[str, Any], *, num_clips: int = 1) -> 
 
 
 class CpuWorkers:
-    """The workers and the progress bar of one command. Both end with the `with` block."""
+    """Runs a command's tasks in parallel on CPUs, and shows a progress bar. Use it as a context manager."""
 
     def __init__(
         self,
@@ -181,7 +181,7 @@ class CpuWorkers:
 
 
 def start_pool(worker: Worker, workers: int | None, address: str | None) -> WorkerPool:
-    """Creates a pool of guarded workers. By default, it has as many as the machines' cores and memory allow."""
+    """Creates a pool of worker processes, locally or on Ray. By default, it has as many as cores and memory allow."""
     if address is None:
         return LocalPool([worker] * (workers or count_default_workers([this_machine(with_gpus=False)], worker)))
     pool = RayPool(address)
@@ -192,7 +192,10 @@ def start_pool(worker: Worker, workers: int | None, address: str | None) -> Work
 def load_runner(
     *, factory: str, arguments: dict[str, Any], required_paths: dict[str, str], storage_patience_s: float
 ) -> TaskRunner:
-    """Prepares a new worker process, and returns the object that runs its tasks."""
+    """Creates the object that runs tasks in a new worker process, by calling the class `factory` with `arguments`.
+
+    Raises InputError if this machine does not see one of the `required_paths`, which must be on a shared disk.
+    """
     for name, path in required_paths.items():
         if not os.path.exists(path):
             raise InputError(

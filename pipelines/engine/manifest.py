@@ -1,12 +1,11 @@
-"""The manifest: which videos are in which batch. It is written before the work, so that batches stay when the source
-changes.
+"""Reads and writes the manifest, which assigns each video of a dataset to a batch.
 
-`manifest/HASH-000000.jsonl` and so on: a header, then one line for each video. The source is listed on demand, with one
-file for every 10,000 videos. A resumed `annotate` finishes the recorded videos, then lists the source again for new
-ones. A file changes only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of
-signed addresses.
+The assignment is stored before labeling begins, so batches stay the same when the source changes. Each file
+`manifest/HASH-000000.jsonl` has a header, and one line for each of up to 10,000 videos. HASH is a hash of the source
+and the first recipe. The header has the `LabelingSetup` of the current labels.
 
-HASH is a hash of the source and the first recipe. The header has the setup (`LabelingSetup`) whose labels are current.
+The source is listed on demand. A resumed `annotate` finishes the recorded videos, and then looks for new ones. An
+existing file changes only through `pipelines/maintain/`. No other file holds the secrets of signed URLs.
 """
 
 import hashlib
@@ -82,12 +81,20 @@ class Manifest:
         limit: int | None = None,
         is_finished: Callable[[str], bool] = lambda name: False,
     ) -> None:
+        """Reads the dataset's existing assignment of videos to batches.
+
+        Args:
+            listing: Lists the videos of the source. It is called only when more videos are needed.
+            limit: The largest number of videos in the dataset.
+            is_finished: Says whether the batch with this name is completely labeled.
+        """
         self._out = dataset_folder
         self.run = run
         self._listing = listing
         self._videos_per_batch = videos_per_shard
         self._limit = limit
         self._is_finished = is_finished
+
         self._files = list_files(dataset_folder)
         self._hashes = np.empty(0, np.uint64)
         """The sorted hashes of the keys of all recorded videos."""
@@ -129,9 +136,9 @@ class Manifest:
                     yield VideoBatch(name=name, entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
-        """Assigns the source's next new videos to batches, and writes a manifest file.
+        """Assigns the source's next new videos to batches, and writes a manifest file for them.
 
-        Returns False if there are none.
+        Returns False if the source has no new videos, or if the dataset has reached its limit.
         """
         count = FILE_VIDEOS if self._limit is None else min(FILE_VIDEOS, self._limit - self.num_videos)
         first_file = self._files[0] if self._files else files.join(self._out, "manifest", f"{self.run.name}-")

@@ -15,7 +15,7 @@ from .batch import clip_uri, read_source_hash
 from .task_arguments import DraftRow, VideoToPack
 
 Item = tuple[str, Mapping[str, bytes], ColumnValues]
-"""ID, members and row of a clip, as `write_shard` takes them."""
+"""A clip's ID, its encoded files by name, and its index row, as `write_shard` takes them."""
 
 
 def pack(*, name: str, folder: str, shards_uri: str, videos: list[VideoToPack], spent: list[str]) -> dict[str, Any]:
@@ -67,9 +67,9 @@ def _read_labeled_clip(folder: str, row: DraftRow) -> Item:
 def _update_metadata(clip: Item, metadata: DraftRow) -> Item:
     """Writes a video's current caption, licence and other metadata into a clip's index row and JSON member."""
     clip_id, members, row = clip
-    if "caption" in metadata and row.get(
-        "caption_source"
-    ):  # the user's caption wins over a model's; an empty one does not
+
+    # The user's caption replaces one that a model wrote, unless the user's is empty.
+    if "caption" in metadata and row.get("caption_source"):
         metadata = metadata | ({"caption_source": ""} if metadata["caption"] else {"caption": row["caption"]})
     if not members:
         return clip_id, members, {**row, **metadata}

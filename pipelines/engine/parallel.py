@@ -1,6 +1,6 @@
-"""Runs independent work in parallel. Unlike the scheduler, it knows no shards and stores nothing.
+"""Runs independent tasks on a pool of workers. Unlike the scheduler of `annotate`, it stores no progress.
 
-A task that fails costs only itself. Commands that need no GPU use this module through `cpu_workers`.
+A failed task does not affect the others. Commands that need no GPU use this module through `cpu_workers`.
 """
 
 from collections import Counter, deque
@@ -67,7 +67,11 @@ class _Dispatcher:
         return bool(self.waiting or self._waiting_alone or self._running)
 
     def collect(self) -> tuple[Task, Outcome] | None:
-        """Waits for the next answer of a worker. Returns its task and the outcome, if that is final."""
+        """Waits until any worker has started, finished a task or failed, and updates that worker's state.
+
+        Returns the task and its result or failure. Returns None if the worker was only starting, or if its task will be
+        retried.
+        """
         worker, future = self._answers.get()
         outcome = future.result()
         task = self._running.pop(worker, None)
@@ -88,9 +92,10 @@ class _Dispatcher:
         return task, outcome
 
     def _dispatch_alone(self) -> set[str]:
-        """Reserves a machine for each task that needs one to itself, and submits the task when its machine is idle.
+        """Retries tasks that ran out of memory, each on a machine that runs nothing else.
 
-        Returns the reserved machines, which must get no other task.
+        A machine is first reserved, and gets the task once its other tasks have finished. Returns the reserved
+        machines, which must get no other task.
         """
         reserved_machines = {self._machines[worker] for worker in self._running_alone}
         if not self._waiting_alone:
@@ -120,17 +125,28 @@ class _Dispatcher:
         future.add_done_callback(lambda done: self._answers.put((worker, done)))
 
     def _recover(self, worker: int, failure: Failure, *, was_starting: bool) -> None:
-        """Makes a worker available again after a failure, or raises the error that ends the command."""
-        rule = RULES[failure.kind]
+        """Decides what happens to a pool worker after a failure: it is reused, it is restarted, or the whole job stops.
+
+        The worker is reused if its task caused the failure, for example by an exception or a timeout. It is restarted
+        if it failed to start (`was_starting`), or if it was killed from outside or lost with its machine. Retrying the
+        task is left to the caller.
+
+        Raises:
+            StorageError: If the worker could not read or write its disk or bucket.
+            InputError: If the worker has failed to start too many times in a row.
+        """
+        retry_policy = RULES[failure.kind]
         if failure.kind == "storage":
             raise StorageError(f"{failure.message}; run the same command again to resume")
+
         if was_starting:
             self._failed_starts[worker] += 1
-            if self._failed_starts[worker] >= rule.starts:
+            if self._failed_starts[worker] >= retry_policy.starts:
                 raise InputError(failure.message)
 
-        if rule.blames and not was_starting:
-            self._idle.append(worker)  # its guard starts a new process if it has to
+        # `blames` means that this kind of failure is the task's fault.
+        if retry_policy.blames and not was_starting:
+            self._idle.append(worker)  # if its process has died, the next task starts a new one
         else:
             self._start(worker)
 
@@ -149,10 +165,12 @@ class _Dispatcher:
         if failure.kind == "exception":  # it would only recur
             return False
 
-        rule = RULES[failure.kind]
-        pending.alone |= rule.alone
-        if rule.blames:
+        retry_policy = RULES[failure.kind]
+        pending.alone |= retry_policy.alone
+
+        # Failures that the task caused have a lower limit than external ones, such as a lost machine.
+        if retry_policy.blames:
             pending.failures.append(failure)
             return not is_given_up(pending.failures, self._pool.workers[0].limits)
         pending.blameless_failures[failure.kind] += 1
-        return pending.blameless_failures.total() < (rule.attempts or 1)
+        return pending.blameless_failures.total() < (retry_policy.attempts or 1)

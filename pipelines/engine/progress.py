@@ -49,9 +49,9 @@ class Progress:
     open_bytes: int = 0
     """The size of the videos in the batches that were unfinished when `annotate` last started."""
     cut_bytes: int = 0
+    """The size of the videos whose number of clips is known or has been extrapolated."""
     cut_clips: int = 0
-    """The number of clips that the videos which are cut or being cut will give; `cut_bytes` is the size of those
-    videos."""
+    """The expected number of clips of the videos in `cut_bytes`."""
     listed_clips: int = 0
     """The part of `cut_clips` that is found already."""
     shards: int = 0
@@ -69,7 +69,7 @@ class Progress:
     clips_per_second: float = 0.0
     """The throughput since `annotate` last started."""
     machines_left_out: dict[str, str] = field(default_factory=dict)
-    """Why workers of a machine are left out, by its name."""
+    """The reason why each faulty machine or GPU gets no more tasks, by its name."""
     complete: bool = False
     """Whether all batches are committed."""
 
@@ -120,7 +120,7 @@ class Progress:
 
     @property
     def clips_settled(self) -> int:
-        """Clips that are annotated, screened out or given up."""
+        """The number of clips that need no more work, because they were labeled, skipped or given up."""
         return self.annotated + self.screened.total() + self.failed.total() - self.videos_failed
 
     @property

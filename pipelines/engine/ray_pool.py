@@ -38,8 +38,11 @@ _PATIENCE_S = 600.0
 """How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0
 _ROOT = Path(__file__).resolve().parents[2]
-"""The folder of our packages. Ray's processes import from the folder in which it starts, and a user's may hold a
-`random.py`."""
+"""The folder of worldreel's packages.
+
+A local Ray starts there, because its processes import from their working directory, where a user's file such as
+`random.py` could shadow a module.
+"""
 _OBJECT_STORE_BYTES = 80_000_000
 """The size of Ray's object store: the minimum that it accepts. Only paths and numbers pass through it."""
 _MAX_TMPDIR_BYTES = 35
@@ -114,7 +117,7 @@ class RayPool:
     def submit(self, number: int, task: Task) -> Future[Outcome]:
         actor = self._actors.get(number)
         if actor is None or actor.is_lost:
-            # the task is not tried, so that idle workers of a lost machine cost it nothing
+            # This counts as a failed start, so the task does not use up an attempt.
             return completed_future(replace(_describe_lost_worker("it was idle"), starting=True))
         return self._call(actor, "run", number, task)
 
@@ -232,7 +235,7 @@ def _with_node(outcome: Outcome) -> Outcome:
 
 
 def forget_missing_folders() -> None:
-    """Unsets the scheduler's variables that name paths which this machine lacks, so that its own defaults apply."""
+    """Unsets inherited environment variables, such as HF_HOME, whose paths do not exist on this cluster machine."""
     for name in _FOLDERS:
         if not os.path.exists(os.environ.get(name, "/")):
             del os.environ[name]
@@ -325,7 +328,10 @@ def _hash_code(root: Path) -> str:
 
 
 def runtime_env() -> dict[str, Any]:
-    """Ships our source to the machines of a cluster, which have the dependencies already, and the scheduler's keys."""
+    """Returns the Ray runtime environment that sends worldreel's code, credentials and settings to the workers.
+
+    The machines must already have the dependencies.
+    """
     variables = {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)}
     return {
         "py_modules": [_package_folder(), worldreel_old_imports.__file__],

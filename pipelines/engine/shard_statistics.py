@@ -1,6 +1,6 @@
-"""The sums of a tar's index. The record holds them, so that `status` and a resumed `annotate` read no index.
+"""Summarizes each shard's index. The summaries are stored, so `status` and a resumed `annotate` read no index.
 
-A tar of an earlier release has none, and an edit of its rows drops them. They are then read from the index.
+A shard has no summary if an earlier release wrote it, or if its rows were edited. Its index is then read after all.
 """
 
 import math
@@ -21,7 +21,7 @@ Sums = dict[str, Any]
 the videos. Empty values are left out."""
 
 FACT = "sums"
-"""The name of the sums among the facts of a tar's result."""
+"""The key under which a shard's statistics are stored in its `RecordEntry.facts`."""
 _NUMBERS = ("clips_found", "annotated", "outdated", "video_seconds")
 COLUMNS = ("clip_id", "source", "num_frames", "height", "width", "fps", "unused", *source_time.COLUMNS)
 _MAX_INDEXES_FOR_FORMATS = 100

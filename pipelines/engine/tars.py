@@ -1,7 +1,7 @@
-"""What the record of a dataset folder (`shared.output`) says of its tars and batches.
+"""Looks up shards and video batches in a dataset folder's record, the log of its committed files (`shared.output`).
 
-A tar is a result. One that replaces clips is staged: it is not current until `pipelines.maintain.replacement` commits
-it, and its fact `replaced` lists the rows that are waiting for that. A batch is a result without files once all its
+Each tar has one entry. A tar with relabeled clips is hidden from readers until `pipelines.maintain.replacement` commits
+it, and the fact `replaced` lists the rows that are waiting for that. A batch gets an entry without files once all its
 tars are written.
 """
 
@@ -14,8 +14,10 @@ from . import manifest
 from .manifest import LabelingSetup
 
 RUN = "run"
-"""The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still
-current."""
+"""The key under which the record stores the `LabelingSetup` in progress.
+
+During a `--redo`, the manifest still has the previous setup, whose clips readers see.
+"""
 REOPENED = RecordEntry(facts={"reopened": True})
 """The state of a finished batch of which some videos are labeled again."""
 NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
@@ -30,12 +32,14 @@ class Tars:
     """
 
     def __init__(self, target: Output) -> None:
+        """Reads the dataset's current recipe and the one being applied, and groups its shards by video batch."""
         self.target = target
         self.out = target.folder
         self.folder = target.uri("shards")
         self.current_run = next(iter(manifest.runs(self.out).values()), None)
         self.run = LabelingSetup(**target.results[RUN].facts) if RUN in target.results else self.current_run
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)
+
         self.by_batch: dict[int, list[str]] = defaultdict(list)
         """The keys of the tars of each batch number, under any setup."""
         for key in sorted(target.results):
@@ -72,7 +76,7 @@ def batch_key(name: str) -> str:
 
 
 def tar_key(tar: str) -> str:
-    """The key of a tar's result. It stays when the tar is written again without some clips."""
+    """Returns a tar's key in the dataset's record. Rewriting the tar without some clips does not change its key."""
     return f"shards/{tar.partition('.')[0]}"
 
 

@@ -1,5 +1,7 @@
-"""What travels between the scheduler and its workers (paths and numbers, never pixels), and what a failed task costs:
-`RULES`."""
+"""Defines the messages between the scheduler and its workers, and the retry policy for each kind of failure.
+
+Messages hold paths and numbers, never pixels.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -41,10 +43,15 @@ class RetryRule:
     """Whether the failure counts against the video or clip. Such an attempt is recorded, and still counts after
     resuming."""
     attempts: int | None = None
-    """The task is given up after this many such failures. None: `fleet.attempts`; for storage,
-    `fleet.storage_patience_s`."""
+    """The number of such failures after which retries end.
+
+    With None, `fleet.attempts` applies, or for storage errors the time limit `fleet.storage_patience_s`.
+    """
     then: FailureKind | None = None
-    """The kind that failures count as after `attempts`. None: the task is set aside until the command is repeated."""
+    """The kind as which further failures count after `attempts`.
+
+    With None, a task that is not to blame is postponed until the command is repeated.
+    """
     wait_s: float = 0.0
     """The wait before the second attempt. It doubles before each further one, up to `MAX_WAIT_S`."""
     alone: bool = False
@@ -89,7 +96,7 @@ class Task:
 
 @dataclass(frozen=True, kw_only=True)
 class Call:
-    """A request of a busy worker to its network process. See `calls`."""
+    """A worker's inference request to the process that hosts the shared networks. See `workers.calls`."""
 
     mailbox: int
     """The descriptor of the file that holds the request."""
@@ -184,19 +191,20 @@ def wait_before(kind: FailureKind, times: int) -> float:
 
 @dataclass(frozen=True, kw_only=True)
 class Worker:
-    """Describes a worker process: its code, and the resources it needs."""
+    """Specifies a worker process: the class that runs its tasks, and the cores, GPUs and memory that it needs."""
 
     factory: str
-    """`module:Class`. Called with `arguments`; the instance is called with each task and returns numbers and
-    strings."""
+    """The class to instantiate with `arguments`, as `module:Class`. The instance is called with each task."""
     arguments: dict[str, Any] = field(default_factory=dict)
     path: tuple[str, ...] = ()
     """Folders that are added to the module search path."""
     kinds: frozenset[TaskKind] = frozenset(("pack", "annotate", "cut"))
     """The kinds of tasks that the worker accepts."""
     at_first: "Worker | None" = None
-    """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so
-    it starts cutting at once, and the first clips are ready when the other workers have loaded their models."""
+    """A worker without models that the process runs until a task needs them.
+
+    It starts cutting videos at once, so the first clips are ready when the other workers have loaded their models.
+    """
     threads: int = 1
     """The threads of torch and other libraries. The recipe fixes it, so that sums do not depend on the machine."""
     cpus: float = 1.0
@@ -204,8 +212,10 @@ class Worker:
     memory_bytes: int = 0
     """The estimated memory of the worker while it annotates a clip."""
     networks: "Worker | None" = None
-    """The network process of the worker's `group`, whose `cpus` and `gpus` are reserved for the whole group. Its
-    instance is called with a worker's number and request."""
+    """The process that runs the neural networks for all workers of the same `group`.
+
+    Its `cpus` and `gpus` are reserved for the whole group.
+    """
     group: int = 0
     limits: Fleet = field(default_factory=Fleet)
 

@@ -59,7 +59,10 @@ def has_source_frames(description: Description) -> bool:
 
 
 def has_scale_sources(description: Description, rows: list[IndexRow]) -> bool:
-    """Returns whether the sequences state the scale sources of these index rows. Earlier releases stated none."""
+    """Returns whether an export's metadata and the dataset's index rows agree on where the metric scale comes from.
+
+    Metadata of earlier releases does not state this, and counts as agreeing.
+    """
     return all(
         sequence.get("scale_source") in (None, _find_scale_source(sequence, rows))
         for sequence in description["sequences"]
@@ -99,7 +102,7 @@ def hash_summary(description: Description) -> str:
 
 
 def predict_summary(rows: list[IndexRow]) -> Description:
-    """Returns the entries of `hash_summary` that these clips have if they were exported singly and without warnings."""
+    """Predicts the hashed fields of an export's metadata, assuming one sequence for each clip and no warnings."""
     sequences = [
         {"name": row["clip_id"], "caption": "", "notes": [], "clips": [{"clip_id": row["clip_id"]}]} for row in rows
     ]

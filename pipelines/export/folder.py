@@ -36,10 +36,12 @@ class ExportFolder:
     """
 
     def __init__(self, target: Output, settings: dict[str, Any], format_: Format, *, redo: bool = False) -> None:
+        """Checks that an existing export has these settings, unless `redo` is set, and saves them in a new folder."""
         self.target = target
         self.settings = settings
         self.format = format_
         self.queue = CommitQueue(target)
+
         other_settings = self._describe_other_settings()
         self.has_other_settings = other_settings is not None
         if self.has_other_settings and not redo:
@@ -55,11 +57,11 @@ class ExportFolder:
             self._commit_settings()
 
     def list_keys(self) -> set[str]:
-        """Returns the keys of the results that hold clips."""
+        """Returns the key of each exported clip or shot in the folder's record."""
         return self.target.results.keys() - {SETTINGS, _LISTS}
 
     def read_description(self, key: str) -> Description:
-        """Reads the description of a result. It has no sequences if the folder lacks that result."""
+        """Reads the JSON metadata of an exported clip or shot. An unknown key gives an empty list of sequences."""
         return descriptions.read(self.target.uri(key)) if key in self.target.results else {"sequences": []}
 
     def read_listed_captions(self) -> dict[str, str]:
@@ -67,11 +69,11 @@ class ExportFolder:
         return realestate10k.read_captions(self.target.folder) if self.format.lists else {}
 
     def knows_files(self, key: str) -> bool:
-        """Returns whether the record names the files of a result. The first releases kept no record."""
+        """Returns whether the files of an exported clip or shot were recorded. The first releases recorded none."""
         return bool(self.target.results[key].fingerprint)
 
     def has_files(self, key: str) -> bool:
-        """Returns False if the user has deleted all frames and labels of a result."""
+        """Returns False if the user has deleted all frames and labels of an exported clip or shot."""
         names = (name for name in self.target.results[key].files if name != key)
         return not self.knows_files(key) or any(files.exists(self.target.uri(name)) for name in names)
 
@@ -130,7 +132,7 @@ class ExportFolder:
         self.queue.add(key, RecordEntry(fingerprint=fingerprint, files=names, facts=facts), staged_files)
 
     def amend(self, key: str, description: Description, provenance: Provenance) -> None:
-        """Gives a result a new description at once. Its fingerprint and its other files stay."""
+        """Updates the JSON metadata of an exported clip or shot at once, and keeps its fingerprint and other files."""
         content = descriptions.encode(description)
         is_unchanged = self.target.has_written(key, content) or description == self.read_description(key)
         amended = replace(self.target.results[key], facts=PackedFacts(_to_facts(provenance, description)))

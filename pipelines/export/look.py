@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 
 
 MAX_POINTS = 400_000
-"""The most points that the viewer of a laptop rotates smoothly."""
+"""The approximate number of points in a PLY export, which a viewer on a laptop can still rotate smoothly."""
 MAX_SHOTS = 24
 """The most shots of an edited video that one command shows."""
 MAX_SHOT_FRAMES = 200
@@ -87,7 +87,7 @@ def look(
     if beside is not None:
         pieces = [main_piece]
 
-    # Each piece has a world of its own, so it gets a page of its own. The pages link to each other.
+    # Parts of the video with separate coordinate frames get separate pages, which link to each other.
     links = [
         _link_to(piece, MAIN_PAGE if piece is main_piece else f"piece-{number}.html")
         for number, piece in enumerate(pieces, 1)
@@ -243,7 +243,7 @@ def _choose_default_clip(dataset_folder: str) -> str:
 
 
 def sample_point_cloud(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
-    """Samples about `MAX_POINTS` pixels of a clip, and returns their world positions and colors.
+    """Subsamples the pixels of a clip to a point cloud of limited size, and returns its world positions and colors.
 
     Static pixels come from all frames, and moving pixels only from the first.
     """

@@ -1,7 +1,7 @@
 """Records what exported files were made from, and decides whether new files may replace them.
 
-An export follows its dataset. `find_obstacle` has the few exceptions, in which the existing files stay and the command
-fails. `--redo` overrides them.
+A repeated export normally updates its files. `find_obstacle` detects the few cases in which that would lose data. The
+existing files then stay and the command fails, unless it has `--redo`.
 """
 
 from collections.abc import KeysView, Mapping

@@ -49,7 +49,7 @@ class ExportReport:
         return clip_id in self.failures or clip_id in self.outdated
 
     def unlist(self, names: Iterable[str]) -> None:
-        """Takes these sequences out of the format's lists."""
+        """Leaves these sequences out of the JSON files that list all exported videos."""
         for name in names:
             self.captions.pop(name, None)
 

@@ -70,7 +70,7 @@ class Frame:
 
     @property
     def may_move(self) -> Bool[np.ndarray, "H W"]:
-        """The dynamic and the unknown pixels: what a format with one mask must not offer as static."""
+        """The mask of pixels that move or whose motion is unknown, for formats that have only one motion mask."""
         return self.dynamic | self.unknown
 
     @property
@@ -102,7 +102,7 @@ class ExportSequence:
             size: The size of the exported frames.
             sources: Reads the frames from the source video, unless the size is `stored`.
             even: Whether to crop a row or a column if that makes the size even, as H.264 video needs it.
-            undistort: Whether to remove the lens distortion that the solve of the shot found.
+            undistort: Whether to remove the lens distortion that was estimated when the clips were joined.
         """
         self.shot = shot
         self.k1 = 0.0 if undistort else shot.world.piece.k1
@@ -146,8 +146,8 @@ class ExportSequence:
 
     def has(self, label: str) -> bool:
         """Returns whether every clip has this label, such as `flow`. Pointmaps count as `depth`."""
-        slots = {label, "points"} if label == "depth" else {label}
-        return all(slots & set(dict(row["annotators"])) for row in self.shot.rows)
+        accepted_labels = {label, "points"} if label == "depth" else {label}
+        return all(accepted_labels & set(dict(row["annotators"])) for row in self.shot.rows)
 
     def clips(self, parts: Collection[str] = PARTS) -> Iterator[AnnotatedClip]:
         """Yields the clips at their stored size, with the labels in `parts`. Missing depth is taken from pointmaps."""

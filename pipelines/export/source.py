@@ -48,8 +48,10 @@ class SourceReader:
             rgb = undistortion.resample_rgb(rgb)
 
         # Thumbnails of the first frame show whether the video was replaced.
-        read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
-        if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
+        source_thumbnail, stored_thumbnail = (
+            cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb)
+        )
+        if cv2.absdiff(source_thumbnail, stored_thumbnail).mean() > _MAX_DIFFERENCE:
             raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")
         return rgb
 

@@ -63,6 +63,7 @@ class ExportUpdate:
     def __init__(
         self, origin: SourceDataset, folder: ExportFolder, request: ExportRequest, report: ExportReport
     ) -> None:
+        """Reads which clips the export folder already holds, and from which dataset and options each was exported."""
         self._origin = origin
         self._folder = folder
         self._request = request
@@ -70,7 +71,7 @@ class ExportUpdate:
         self._sources = SourceReader(origin.out)
 
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
-        """The provenance of each result before this update, by its key."""
+        """The provenance of each previously exported clip or shot, by its key."""
         self._keys_by_clip = defaultdict[str, list[str]](list)
         for key in self._existing.keys:
             for clip_id in self._existing[key].clip_ids:
@@ -293,7 +294,7 @@ class ExportUpdate:
         return self._origin.fingerprint(map(_without_ignored, group.rows), *options)
 
     def _list_options(self, group: shots.ClipGroup) -> list[object]:
-        """Returns what decides the files of a group, apart from the labels of its clips."""
+        """Lists the settings and code versions that affect the exported files of a clip or shot, for hashing."""
         options: list[object] = [self._folder.settings, self._folder.format.version]
         if len(group.solved_rows) > 1:
             options += [shots.VERSION, [row["clip_id"] for row in group.rows]]

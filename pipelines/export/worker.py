@@ -62,7 +62,7 @@ class _Stager:
 
 
 class Exporter:
-    """Stages the files of one clip, or of consecutive clips, for the command to commit."""
+    """Exports clips or shots in a worker process. It writes to a staging folder, which the main process commits."""
 
     def __init__(self, *, out: str, to: str, format_name: str, size: str, motion: bool) -> None:
         self._origin = SourceDataset(out)

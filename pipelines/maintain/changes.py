@@ -67,6 +67,7 @@ class SourceChanges:
     duplicates: list[Entry] = field(default_factory=list)
     removed: list[Entry] = field(default_factory=list)
     unproven: moves.FolderMove | None = None
+    """A suspected move of a folder of videos, which the stored clips could not confirm."""
 
     def without_left_out(self, entries: Iterator[Entry]) -> Iterator[Entry]:
         """Filters out duplicates of labeled videos, and videos that the user has removed."""
@@ -187,6 +188,7 @@ class _SourceComparison:
     """
 
     def __init__(self, stored: DatasetContents, listing: Listing) -> None:
+        """Prepares to compare the videos that a dataset has recorded (`stored`) with those now in its source."""
         self._left_out = listing.left_out
         self._source_root = place(listing.source)
         self._stored = stored
@@ -194,14 +196,15 @@ class _SourceComparison:
         self._changes = SourceChanges()
         self._hashes = VideoHashCache(stored.out)
         self._removed = Blocklist(stored.out)
+
         self._sizes: set[tuple[int | None, str]] = set()
-        """The size and the tag of each recorded video."""
+        """The file size and the time range of each recorded video."""
         self._is_finished = True
         """Whether all batches are committed."""
         self._listed: dict[str, Entry] = {}
-        """What the source says of the known videos that differ, by key."""
+        """The current entries of the recorded videos whose file or metadata differ, by key."""
         self._unknown: list[Entry] = []
-        """The entries at new places that may be known videos."""
+        """The files at new paths that may be moved, duplicated or removed videos."""
 
     def apply(self, entries: Iterator[Entry]) -> SourceChanges:
         """Classifies the dataset's videos as unchanged, moved, changed or missing, and commits the updates.
@@ -407,10 +410,10 @@ class _SourceComparison:
     def _find_moved_videos(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
         """Maps videos that are gone from their paths to new files with the same content, cheapest test first."""
         moved: dict[StoredVideo, Entry] = {}
-        for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
+        for match_videos in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
             matched_keys = {entry.key for entry in moved.values()}
             files_left = [entry for entry in new_files if entry.key not in matched_keys and stamps.size(entry.stamp)]
-            moved |= pair(files_left, [video for video in lost_videos if video not in moved])
+            moved |= match_videos(files_left, [video for video in lost_videos if video not in moved])
         return moved
 
     def _pair_by_hash(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
@@ -434,13 +437,13 @@ class _SourceComparison:
         by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
         for entry in new_files:
             by_size[_size_and_range(entry)].append(entry)
-        are_few = len(new_files) * sum(not video.entry.stamp for video in lost_videos) <= _MAX_PAIRS
+        can_try_all_pairs = len(new_files) * sum(not video.entry.stamp for video in lost_videos) <= _MAX_PAIRS
 
         moved: dict[StoredVideo, Entry] = {}
         matched_keys: set[str] = set()
         for video in lost_videos:
             old_entry = video.entry
-            candidates = new_files if are_few and not old_entry.stamp else by_size[_size_and_range(old_entry)]
+            candidates = new_files if can_try_all_pairs and not old_entry.stamp else by_size[_size_and_range(old_entry)]
             if not candidates or not old_entry.followed or self._stored.sha256(video):
                 continue
             clip = self._stored.find_clip(video)
@@ -538,9 +541,8 @@ class _SourceComparison:
                 self._changes.has_moved_with_other_labels = True
                 self._update_metadata(video, label_changes.with_labels_of(new_entry, old_entry))
             else:
-                self._listed[old_entry.key] = replace(
-                    new_entry, known_as=old_entry.known_as
-                )  # its clips keep their IDs
+                # With the same `known_as`, the video's clips keep their IDs.
+                self._listed[old_entry.key] = replace(new_entry, known_as=old_entry.known_as)
                 self._mark_for_relabeling(video, is_taken=False)
 
     def _find_lost_labels(self, video: StoredVideo, new_entry: Entry) -> str | None:

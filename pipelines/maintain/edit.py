@@ -27,17 +27,21 @@ class DatasetEdit:
     """A transaction on a dataset: it collects changes to the manifest and the shards, and `apply` commits them."""
 
     def __init__(self, stored: DatasetContents, *, is_resumable: bool = False) -> None:
-        """With `is_resumable`, rewritten tars survive an interruption, so that the same edit can use them later."""
+        """Starts an empty transaction on a dataset's list of videos (its manifest) and its shards.
+
+        With `is_resumable`, rewritten tars survive an interruption, so that repeating the edit can reuse them.
+        """
         self._is_resumable = is_resumable
         self._stored = stored
         self._target = stored.target
+
         self.results: dict[str, RecordEntry | None] = {}
         self.entries: dict[tuple[int, str], Entry | None] = {}
         """The new manifest entry of a video, by its batch and its key; None drops it."""
         self.batches: dict[int, list[Entry]] = {}
         """For each batch, the videos that replace all those that it has."""
         self.run: LabelingSetup | None = None
-        """A new setup for the manifest's header."""
+        """A new recipe and source for the manifest's header."""
         self._changed = dict(stored.changed)
         self._contents: dict[str, str] = {}
         self._dropped: dict[str, set[str]] = defaultdict(set)
@@ -46,7 +50,7 @@ class DatasetEdit:
         self._unwanted: dict[int, set[str]] = defaultdict(set)
         """For each batch, the clip IDs, video keys and video URIs whose intermediate files are deleted."""
         self._moved: dict[str, ColumnValues] = {}
-        """The new source of waiting clips, by the URI of their artifact."""
+        """The new video path and hash of each clip that is not yet in a shard, by the URI of its file."""
 
     def update(self, video: StoredVideo, new_entry: Entry) -> None:
         """Updates a video's path, modification time and metadata in the manifest and in its clips' index rows.
@@ -112,13 +116,13 @@ class DatasetEdit:
                 self.results[key] = with_replaced(result, marked | clip_ids if is_replaced else marked - clip_ids)
 
     def reopen(self, batch: int) -> None:
-        """Lets the scheduler work on the videos of a finished batch whose rows wait for a replacement."""
+        """Reopens a finished batch of videos, so that `annotate` relabels the clips that are marked for replacement."""
         key = tars.batch_key(self._stored.names(batch)[0])
         if self.result(key) is not None:
             self.results[key] = tars.REOPENED
 
     def begin_change(self, video: StoredVideo, stamp: str) -> None:
-        """Starts to replace the clips of a video by those of its file with this stamp."""
+        """Schedules a changed video for relabeling. `stamp` identifies the new version of its file."""
         self.cancel_change(video)
         was_finished = self.result(tars.batch_key(self._stored.names(video.batch)[-1])) is not None
         self._changed[video_key(video.entry)] = {"stamp": stamp, "was_finished": was_finished}
@@ -126,7 +130,7 @@ class DatasetEdit:
         self.reopen(video.batch)
 
     def cancel_change(self, video: StoredVideo) -> None:
-        """Drops the staged and waiting clips of a video, and keeps its current ones."""
+        """Cancels the relabeling of a video: discards its uncommitted new clips, and keeps those that readers see."""
         rows = self._stored.rows(video)
         self.drop_clips(video, (row for row in rows if not DatasetContents.is_current(row)))
         self.mark(rows, is_replaced=False)

@@ -142,8 +142,8 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
 
 def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]:
     """Maps each abbreviated clip ID among `names` to the full ID. The name of a file is never an abbreviation."""
-    earlier = Blocklist(stored.out)
-    prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in earlier.places]
+    blocklist = Blocklist(stored.out)
+    prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in blocklist.places]
     if not prefixes:
         return {}
 
@@ -159,9 +159,9 @@ def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
 
     Raises InputError for a name that the dataset never had.
     """
-    earlier = Blocklist(dataset_folder)
-    clip_ids = {clip_id for removal in earlier.all for clip_id in (removal.clip, *removal.clips)}
-    uris = set(map(files.absolute, earlier.places))
+    blocklist = Blocklist(dataset_folder)
+    clip_ids = {clip_id for removal in blocklist.all for clip_id in (removal.clip, *removal.clips)}
+    uris = set(map(files.absolute, blocklist.places))
     for name in names:
         if name not in clip_ids and files.absolute(name) not in uris:
             listing = terminal.command("worldreel", "clips", dataset_folder)

@@ -39,7 +39,7 @@ class Removal:
         return cls(**fields)
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:
-        """Whether these frames of the same video show what was removed. Consecutive clips may share one frame."""
+        """Returns whether a frame range overlaps the removed footage by more than a shared boundary frame."""
         if self.first_frame is None or self.last_frame is None:
             return True
         return first_frame < self.last_frame and self.first_frame < last_frame
@@ -56,10 +56,12 @@ class Blocklist:
     """
 
     def __init__(self, dataset_folder: str | None) -> None:
+        """Reads the dataset's list of removed videos and clips, and indexes it by hash, file size and path."""
         self.all = read(dataset_folder, Removal.from_json) if dataset_folder else []
         self._by_video: dict[str, list[Removal]] = defaultdict(list)
         for removal in self.all:
             self._by_video[removal.sha256 or removal.video].append(removal)
+
         self.sizes = {removal.size for removal in self.all if removal.clip is None and removal.size is not None}
         """The sizes of removed videos. Only files of these sizes can be copies of them."""
         self._unhashed_clips = {removal.clip for removal in self.all if removal.sha256 is None}
@@ -84,7 +86,7 @@ class Blocklist:
 
 
 def add(dataset_folder: str, removals: Iterable[Removal]) -> None:
-    """Adds the removals that the file does not have yet."""
+    """Adds videos or clips to the dataset's blocklist, `removed.jsonl`, without duplicating any entry."""
     all_removals = dict.fromkeys([*Blocklist(dataset_folder).all, *removals])
     lines = (
         json.dumps({name: value for name, value in vars(removal).items() if value not in (None, ())})

@@ -41,10 +41,13 @@ def begin_retry(target: Output, retry: str) -> None:
     for video in stored.videos():
         rows = [row for row in stored.rows(video) if "tar" in row and not row["is_replaced"]]
         failed = [row for row in rows if row["status"] != "screened" and is_retried(row["reason"])]
+
+        # A video that was only partly readable is cut again as a whole.
         if (failed or retry == "failed") and any(row["unused"] for row in rows):
             failed = rows
         if not failed:
             continue
+
         if unreadable_uri := _find_unreadable_input(stored, [video]):
             problem = "cannot be read, so it is not retried; restore it, or delete its clips with `worldreel remove`"
             log.warning(terminal.plain(f"{unreadable_uri}: {problem}"))

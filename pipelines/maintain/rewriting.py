@@ -41,7 +41,7 @@ class ShardChange:
 
 
 def list_drafts(target: Output) -> list[str]:
-    """Returns the keys of all drafts in a folder's record."""
+    """Returns the keys of the tars that an edit has rewritten, but has not yet made visible to readers."""
     return [key for key in target.results if key.startswith(_DRAFT_PREFIX)]
 
 
@@ -92,7 +92,7 @@ class ShardRewriter:
         return results
 
     def _count_threads(self) -> int:
-        """Limits the threads by the temporary disk, which holds each tar before it is uploaded to a bucket."""
+        """Returns how many shards to rewrite at once. Tars for a bucket must first fit on the temporary disk."""
         if not files.is_remote(self._folder):
             return _MAX_THREADS
         usable_bytes = shutil.disk_usage(tempfile.gettempdir()).free // 2

@@ -24,9 +24,9 @@ from ..sources import Entry
 from .options import stored_options
 
 CHANGED = "changed"
-"""The key of a result that has, for each video whose clips are being replaced, the stamp of its new file."""
+"""The key of the record's list of changed videos that are being relabeled, each with its file's new version."""
 EVERY_ROW = "*"
-"""Stands for all rows of a tar among those that wait for a replacement. The rows of an incomplete tar are not known."""
+"""A wildcard that marks all clips of a shard for replacement. It is used if the shard has lost its tar or its index."""
 _OF_CLIP = ("clip_id", "status", "reason", "first_frame", "last_frame", "num_frames", "fps")
 _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
 
@@ -63,10 +63,11 @@ class DatasetContents(Tars):
     """A snapshot of a locked dataset, for looking up its source videos and the clips of each."""
 
     def __init__(self, target: Output) -> None:
+        """Finds the dataset's shards, its changed videos, and the folders with clips that are not yet packed."""
         super().__init__(target)
         self.changed = target.results.get(CHANGED, RecordEntry()).facts
         self._open: dict[str, list[str]] = defaultdict(list)
-        """The folders with the artifacts of each batch, by its name."""
+        """The temporary folders of each batch of videos, by the batch's name."""
         for folder in filter(files.exists, artifacts_folders(self.out)):
             for name in files.list_folder(folder):
                 self._open[name.rstrip("/")].append(files.join(folder, name.rstrip("/")))
@@ -105,12 +106,12 @@ class DatasetContents(Tars):
         return EVERY_ROW in self.target.results[key].facts.get("replaced", ())
 
     def find_missing_file(self, batch: int) -> str:
-        """The URI of a file that an incomplete tar of this batch lacks."""
+        """Returns the URI of the lost tar or index of the first incomplete shard in this batch of videos."""
         index, tar = map(self.target.uri, self.target.results[self.find_incomplete(batch)[0]].files)
         return index if files.exists(tar) else tar
 
     def describe_incomplete(self, batch: int) -> str:
-        """The sentence that refuses work on a batch whose incomplete tar cannot be labeled again."""
+        """Returns the error message for a shard that has lost a file and cannot be rebuilt from its videos."""
         return (
             f"{self.find_missing_file(batch)}: is missing, and cannot be made again because some of its source "
             "videos are missing too. Either restore that file or those videos, or delete them with `worldreel remove`."
@@ -135,12 +136,12 @@ class DatasetContents(Tars):
 
         # Earlier releases left a moved video's old path in the index. They knew only moves that keep the name.
         name = files.printable(entry.uri).rpartition("/")[2]
-        former = [
+        former_paths = [
             source
             for source, tag in by_source
             if (source.rpartition("/")[2], tag) == (name, entry.tag) and source not in video.places
         ]
-        closest = max(former, key=lambda source: _count_shared_names(source, entry.uri), default="")
+        closest = max(former_paths, key=lambda source: _count_shared_names(source, entry.uri), default="")
         return by_source.get((closest, entry.tag), [])
 
     def find_rows(self, batch: manifest.VideoBatch, entry: Entry) -> list[StoredRow]:
@@ -161,11 +162,12 @@ class DatasetContents(Tars):
         rows = [row for row in self.rows(video) if self.is_current(row) or video_key(video.entry) not in self.changed]
         # A clip whose relabeling failed comes last, because it may stem from an earlier version of the file.
         rows.sort(key=lambda row: row["status"] == "annotated" and bool(row["reason"]))
-        in_rows = next(filter(None, (row.get("source_sha256") for row in rows)), None)
+        indexed_hash = next(filter(None, (row.get("source_sha256") for row in rows)), None)
+
         if video_key(video.entry) in self.changed:
-            return in_rows
-        in_artifacts = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.batch))
-        return in_rows or next(filter(None, in_artifacts), None)
+            return indexed_hash
+        pending_hashes = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.batch))
+        return indexed_hash or next(filter(None, pending_hashes), None)
 
     def find_clip(self, video: StoredVideo) -> dict[str, Any] | None:
         """Returns the JSON metadata of the first readable clip of a video, or None if it has no such clip."""

@@ -26,6 +26,7 @@ class Trial:
     """
 
     def __init__(self, recipe: Config, plan: Plan) -> None:
+        """Chooses the file that caches the recipe's smoke test. There is none if the result must not be cached."""
         self._path = None
         weight_paths = list(_find_weights(plan))
         if weight_paths and all(_is_self_contained(value) for _, value in recipe if isinstance(value, Annotator)):

@@ -111,7 +111,7 @@ class Entry:
 
     @property
     def tag(self) -> str:
-        """Distinguishes the time ranges of one video; empty for the whole video. The ids of its clips end with it."""
+        """The suffix of clip IDs that tells apart the time ranges of one video. It is empty for a whole video."""
         if self.has_frame_range:
             return video_options.frame_range_tag(self.start_frame, self.end_frame)
         return video_options.range_tag(self.start, self.end)

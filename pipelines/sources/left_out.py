@@ -27,6 +27,7 @@ class LeftOut:
     """
 
     def __init__(self, *, is_reported: bool = True) -> None:
+        """Starts an empty report of the files and table rows that are skipped while a source is searched for videos."""
         self.is_reported = is_reported
         """Whether the listing warns about the paths when it ends."""
         self.used: set[str] = set()
@@ -77,7 +78,7 @@ class LeftOut:
         return bool(uri)
 
     def table(self) -> bytes:
-        """The content of `FILE_NAME`; empty if nothing is left out."""
+        """Encodes the skipped paths and their reasons as CSV. The result is empty if no path was skipped."""
         text = io.StringIO()
         csv.writer(text).writerows(self)
         return b"path,reason\r\n" + text.getvalue().encode() if text.tell() else b""

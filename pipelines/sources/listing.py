@@ -245,15 +245,17 @@ class Listing:
         *,
         import_labels: bool = True,
     ) -> None:
-        """`recorded_keys` returns the keys of the videos in the dataset folder.
+        """Prepares a cached listing of the videos in `source`, which is not read until the first iteration.
 
-        See `entries` for the other arguments.
+        `recorded_keys` returns the keys of the videos that the dataset already has. The other arguments are passed on
+        to `entries`.
         """
         self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))
         self.source = source
         self.config = config
         self._video_folder = video_folder
         self._import_labels = import_labels
+
         self._cache_file = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._cache_file.close)

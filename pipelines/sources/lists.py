@@ -48,12 +48,17 @@ class VideoList:
     """A list of videos. Its relative paths start at `video_folder`, or else at the list's own folder."""
 
     def __init__(self, uri: str, video_folder: str | None, is_recorded: IsRecorded) -> None:
+        """Prepares to read the table or text file at `uri`, which lists videos with their captions and metadata.
+
+        `is_recorded` says whether the dataset already has a video.
+        """
         self.uri = uri
         folder, _, name = uri.rpartition("/")
         self.prompts_uri = _find_prompts(folder) if name == "videos.txt" else None
         self._video_folder = video_folder or _folder_of(uri)
         self._is_recorded = is_recorded
         self._presence = MissingFileFinder()
+
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
         self._was_ignored = False
@@ -61,9 +66,10 @@ class VideoList:
         self._pose_columns = PoseColumns(uri, copy.deepcopy(self._table).with_bad_rows, locate_label_file)
 
     def read(self, left_out: LeftOut, *, import_labels: bool = True) -> Iterator[Entry]:
-        """Yields the entries of all usable rows, and adds the other rows and the unread columns to `left_out`.
+        """Yields a video entry for each time range of the list's usable rows.
 
-        Without `import_labels`, the column `poses` is not read.
+        Malformed rows, missing videos and unused columns are reported to `left_out`. Without `import_labels`, the
+        column `poses` is not read.
         """
         left_out.list_uri = self.uri
         num_absent = 0
@@ -286,7 +292,7 @@ def stamp_tree(folder: str) -> str:
 
 
 def with_signature(entry: Entry) -> Entry:
-    """The entry with the signed address that this process has for it, if there is one."""
+    """Adds the video's signed URL to its entry, if this process knows one."""
     signed = url_secrets.signed(entry.uri)
     return entry if signed == entry.uri else replace(entry, signed=signed)
 

@@ -44,7 +44,10 @@ def split_by_range(row: tables.Row) -> list[tables.Row]:
 
 
 def without_ranges(row: tables.Row) -> tables.Row:
-    """Returns the row for the whole video. It has the licences of all parts, and otherwise the first part's values."""
+    """Reduces a table row with several time ranges to a row for the whole video.
+
+    It keeps the lists of licences and captions, and the first value of any other per-range list.
+    """
     cells = _cells_without_range(row)
     for column, values in _read_lists(cells).items():
         if meaning_of(column) not in ("licence", "caption"):  # reading a text handles a list

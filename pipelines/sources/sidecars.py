@@ -81,21 +81,21 @@ def apply(
     videos = iter(videos)
     with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
         while group := list(itertools.islice(videos, 16 * _READ_AT_ONCE)):
-            readings = [
+            futures_by_video = [
                 {
                     uri: readers.submit(_read_sidecar, uri, entry.uri)
-                    for uri in beside + find_in_caption_folders(entry.uri)
+                    for uri in adjacent_uris + find_in_caption_folders(entry.uri)
                 }
-                for entry, beside in group
+                for entry, adjacent_uris in group
             ]
-            for (entry, beside), reading in zip(group, readings):
-                for uri, future in reading.items():
+            for (entry, adjacent_uris), future_by_uri in zip(group, futures_by_video):
+                for uri, future in future_by_uri.items():
                     sidecar = future.result()
                     if sidecar is None:
                         left_out.unread_metadata[entry.uri] = uri
                         continue
                     values = {name: getattr(entry, name) or getattr(sidecar, name) for name in (*FIELDS, "label_file")}
-                    if prefers_text_files and not entry.tag and uri in beside and uri.lower().endswith(".txt"):
+                    if prefers_text_files and not entry.tag and uri in adjacent_uris and uri.lower().endswith(".txt"):
                         values["caption"] = sidecar.caption or entry.caption
                     entry = replace(entry, **values)
                 yield entry

@@ -20,9 +20,9 @@ def infer_from_path(root: str, uri: str) -> str:
 
 
 def parse_cell(uri: str, cell: str) -> str:
-    """Parses a cell of the column `split`.
+    """Parses a table's `split` cell to `train`, `validation` or `test`.
 
-    Other values only give a warning, since the column may mean something else.
+    An unknown value gives "" and a warning instead of an error, because the column may mean something else.
     """
     name = unicodedata.normalize("NFKC", cell).strip().rstrip(".").lower()
     if name not in _CELLS:

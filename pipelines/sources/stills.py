@@ -98,7 +98,7 @@ def have_caption_files(folder: str, images: list[str], names: list[str]) -> bool
 
 
 def _compare_neighbors(folder: str, images: list[str], previews: dict[str, _Preview]) -> list[float]:
-    """The mismatch between each sampled image and the next one of its sequence."""
+    """Measures how much each sampled image differs from the next one of its sequence, where 1 means unrelated."""
     return [
         _mismatch(previews[name], _read_preview(folder, following))
         for name, following in itertools.pairwise(images)
@@ -119,5 +119,5 @@ def _differ_in_size(images: list[_Preview]) -> bool:
 
 
 def _mismatch(image: _Preview, other: _Preview) -> float:
-    """0 for images that differ only in brightness, and about 1 for unrelated ones."""
+    """Compares two thumbnails: the result is 0 if they differ only in brightness, and about 1 if they are unrelated."""
     return float((image.gray - other.gray).var() / (image.gray.var() + other.gray.var() + _NOISE))

@@ -35,7 +35,7 @@ class _Rank:
         self._stop = threading.Event()
 
     def find_address(self) -> tuple[str, int]:
-        """Host and a free port, where the other ranks can reach this one."""
+        """Returns an IP address and a free port at which the other ranks can reach this one."""
         return _own_address(), network.find_free_port()
 
     def train(
@@ -112,9 +112,9 @@ def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
 
     outcomes = multiprocessing.get_context("spawn").SimpleQueue()
     with signals.hidden_from_children(signal.SIGINT), spawning.parcel(train) as parcel:
-        started = multiprocessing.start_processes(_run_local_rank, (parcel, environment, outcomes), ranks, join=False)
+        processes = multiprocessing.start_processes(_run_local_rank, (parcel, environment, outcomes), ranks, join=False)
     try:
-        _join(started)
+        _join(processes)
     except multiprocessing.ProcessExitedException as error:
         if outcomes.empty():
             raise InputError(_DIED.format(error)) from None
@@ -136,12 +136,14 @@ def _run_local_rank(rank: int, train: Callable[[], Any], environment: dict[str, 
     system.die_with(os.getppid())
     if "OMP_NUM_THREADS" not in os.environ:
         torch.set_num_threads(1)
+
     outcome = _train_rank(train, environment | {"RANK": str(rank), "LOCAL_RANK": str(rank)}, network.LOOPBACK)
-    is_refused = isinstance(outcome, InputError | StorageError)
-    if is_refused or rank == 0:
+    has_failed = isinstance(outcome, InputError | StorageError)
+    if has_failed or rank == 0:
         outcomes.put(outcome)
+
     sys.stdout.flush()
-    os._exit(is_refused)  # native threads of libraries sometimes abort a regular exit
+    os._exit(has_failed)  # native threads of libraries sometimes abort a regular exit
 
 
 def _join(started: Any) -> None:

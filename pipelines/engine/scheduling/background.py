@@ -1,4 +1,4 @@
-"""Keeps requests to storage off the thread that schedules, and passes their results and the workers' back to it."""
+"""Runs storage I/O in background threads, and delivers its results and those of workers to the scheduler's thread."""
 
 import contextlib
 import queue
@@ -26,7 +26,10 @@ class Background:
     """
 
     def __init__(self, patience_s: float, on_trouble: Callable[[str], None]) -> None:
-        """`on_trouble` gets the message of each StorageError that is retried."""
+        """Sets for how many seconds storage errors are retried.
+
+        `on_trouble` is called with the message of each error.
+        """
         self._patience_s = patience_s
         self._on_trouble = on_trouble
         self._callbacks = queue.SimpleQueue[Callable[[], object]]()

@@ -8,8 +8,10 @@ from itertools import islice
 from ..tasks import PendingTask, Task, TaskKind
 
 _NUM_CANDIDATES = 4
-"""The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no
-others."""
+"""The next task is picked at random from this many at the head of its queue.
+
+Otherwise, a task that always takes the scheduler down would block the others after every restart.
+"""
 _MAX_CLIPS = 50_000
 """No video is cut while this many clips wait. It bounds the scheduler's memory."""
 
@@ -22,7 +24,10 @@ class Backlog:
     """
 
     def __init__(self, max_short: int) -> None:
-        """A video is short if at most `max_short` of its clips wait."""
+        """Creates empty task queues.
+
+        A video counts as short while at most `max_short` of its clips wait for labeling.
+        """
         self._max_short = max_short
         self._packs: deque[PendingTask] = deque()
         self._cuts: deque[PendingTask] = deque()
@@ -31,8 +36,8 @@ class Backlog:
         """The waiting clips of short and of long videos, by the URI of their video."""
         self._counts = Counter[TaskKind]()
         self._cut_lead_s = 0.0
-        """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is
-        labeled."""
+        """How many more seconds workers have spent on cutting than on other tasks. While it is positive, clips of long
+        videos may go first. Otherwise, all long videos would be cut before any is labeled."""
 
     def add(self, pending: PendingTask) -> None:
         """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""
@@ -66,8 +71,10 @@ class Backlog:
         short_videos = list(islice(self._short.values(), _NUM_CANDIDATES))
         clips = random.choice(short_videos) if short_videos else min(self._long.values(), key=len, default=deque())
         cuts = self._cuts if self.has("cut") else deque()
-        catches_up = self._cut_lead_s > 0 and len(self._long) > 1  # one long video must not keep short ones waiting
-        queues = (self._packs, clips, cuts) if short_videos or catches_up else (self._packs, cuts, clips)
+
+        # Cutting goes before the clips of a single long video, which must not keep short videos waiting.
+        is_labeling_behind = self._cut_lead_s > 0 and len(self._long) > 1
+        queues = (self._packs, clips, cuts) if short_videos or is_labeling_behind else (self._packs, cuts, clips)
 
         for queue in queues:
             if not (queue and queue[0].task.kind in kinds and fits(queue[0].task)):
@@ -76,6 +83,7 @@ class Backlog:
             queue.remove(pending)
             self._counts[pending.task.kind] -= 1
 
+            # A long video counts as short again once few enough of its clips wait.
             if queue is clips and len(queue) == self._max_short:
                 self._short[pending.uri] = self._long.pop(pending.uri)
             elif queue is clips and not queue:

@@ -1,11 +1,12 @@
-"""Tells the fault of a device from the fault of a task. A device is a GPU, or a machine if the task uses no GPU.
+"""Decides whether a failure was caused by the task or by its device, which is a GPU or, for CPU tasks, a machine.
 
-A task that fails is tried elsewhere, and uses up no attempt there. If it succeeds, each device that failed it gets a
-strike, and a device with several strikes in a row is faulty. If it has failed in two places, its next attempt is
-decisive, and goes to a worker that is known to be sound. With only one device, every attempt is decisive.
+A failed task is retried elsewhere without using up an attempt. If it succeeds, each device on which it failed gets a
+strike, and several strikes in a row mark a device as faulty. After failures in two places, the next attempt goes to a
+worker that is known to work, and is "decisive": its failure counts against the task. With only one device, every
+attempt is decisive.
 
-The places are the machines, because all GPUs of one may fail together. Once all machines have failed a task, they are
-the GPUs. A machine may cut videos well and fail at labeling, so each kind of task has its own `Health`.
+Other machines are tried before other GPUs of the same machine, because those may all fail together. A machine may cut
+videos well and fail at labeling, so each kind of task has its own `Health`.
 """
 
 import time
@@ -25,7 +26,10 @@ class Health:
     """Tracks the successes and failures of one kind of task on each device, to tell bad devices from bad tasks."""
 
     def __init__(self, expects_workers: Callable[[], bool]) -> None:
-        """`expects_workers` says whether workers are starting that may be on further devices."""
+        """Starts tracking the failures of GPUs and machines, with no worker registered yet.
+
+        `expects_workers` says whether workers are still starting, which may add further devices.
+        """
         self._expects_workers = expects_workers
         self.workers = OrderedDict[Device, set[int]]()
         """The started workers of each device. The device with the latest success is the last."""
@@ -60,6 +64,7 @@ class Health:
         return self._strikes[device] >= _MAX_STRIKES
 
     def is_sound(self, device: Device) -> bool:
+        """Returns whether a device has finished a task, and has not been blamed for a failure since."""
         return device in self._succeeded and not self._strikes[device]
 
     def may_retry(self, worker: int, device: Device, pending: PendingTask) -> bool:

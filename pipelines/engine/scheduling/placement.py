@@ -1,4 +1,4 @@
-"""Which worker gets which task. The cost of a task does not grow with the number of workers."""
+"""Assigns tasks to workers. The time that one assignment takes does not grow with the number of workers."""
 
 import heapq
 import time
@@ -51,6 +51,7 @@ class Placement:
         self.machine_of: dict[int, Machine] = {}
         """The machine of each worker that has started."""
         self.health = {kind: Health(partial(self.expects_workers, kind)) for kind in TIME_LIMITS}
+
         self.backlog = Backlog(fleet.clips_per_shard)
         self._alone = deque[PendingTask]()
         """Tasks that need a machine to themselves."""
@@ -139,11 +140,11 @@ class Placement:
         It visits every machine, which is too slow to do after every task.
         """
         self._largest.clear()
-        asks_all = bool(self._alone) or any(self._retries.values())
-        if asks_all:
+        has_retries = bool(self._alone) or any(self._retries.values())
+        if has_retries:
             self._resting.clear()
         for machine in self.machines.values():
-            self._to_ask |= machine.idle if asks_all else machine.blocked
+            self._to_ask |= machine.idle if has_retries else machine.blocked
             machine.blocked.clear()
 
     def assign(self) -> Iterator[tuple[int, PendingTask]]:
@@ -165,6 +166,7 @@ class Placement:
                 heapq.heappush(self._resting[kinds], worker)
 
     def _candidates(self) -> Iterator[int]:
+        """Yields the idle workers whose situation has changed, and then other idle workers while tasks are waiting."""
         yield from sorted(self._to_ask)
         self._to_ask.clear()
         for kinds, resting in self._resting.items():
@@ -179,7 +181,7 @@ class Placement:
         """
         kinds = self.workers[worker].kinds
         if self.workers[worker].at_first and self.is_starting:
-            kinds -= {"annotate"}  # for those that are loading their models
+            kinds -= {"annotate"}  # this worker begins without models, and leaves labeling to the others
         if machine.num_alone:
             kinds -= {"annotate"}
         elif self._alone and self._is_on_largest(worker, self._alone[0].task.kind):

@@ -1,5 +1,4 @@
-"""The scheduler: gives tasks to workers, commits shards, and tries again what failed, as `tasks.RULES` says. Nothing
-else does.
+"""The scheduler of `annotate` gives tasks to workers, commits shards, and retries failures as `tasks.RULES` says.
 
     while a batch is open:
         open batches while few tasks wait
@@ -39,7 +38,7 @@ from .commits import Commits
 from .placement import Placement
 
 _POLL_S = 0.25
-"""The interval of the work that takes time for each worker or batch."""
+"""The interval between periodic checks, which visit every machine or batch and are too slow to follow each task."""
 _CLIP_SEARCH_S = 2.0
 """The interval between searches for the first clips of videos that are still being cut, while no worker is idle."""
 _MAX_SEARCHES = 8
@@ -137,19 +136,19 @@ class Scheduler:
         Raises InputError if too many tasks fail, and StorageError if storage stays unavailable.
         """
         self._batches = batches
-        patience_s = None
+        close_timeout_s = None
         try:
             self._write_reports()
             self._run_periodic_checks()
             while self._open or self._batches is not None or self.background.is_busy:
                 self._step()
         except KeyboardInterrupt:
-            patience_s = _INTERRUPTED_S
+            close_timeout_s = _INTERRUPTED_S
             raise
         finally:
             if self._pool is not None:
                 self._pool.close()
-            self.background.close(patience_s)
+            self.background.close(close_timeout_s)
 
     def _step(self) -> None:
         """Runs one iteration of the event loop: fetches videos, gives tasks to idle workers, and handles results."""
@@ -227,10 +226,7 @@ class Scheduler:
         self.background.run(read_saved_state, queue_tasks)
 
     def _add_tasks(self, batch: OpenBatch, tasks: list[PendingTask]) -> None:
-        """Queues tasks for a batch of videos.
-
-        Also packs its next shard, or closes the batch, if that is now possible.
-        """
+        """Queues tasks for a batch of videos, and packs its next shard or closes the batch if that is possible."""
         for pending in tasks:
             self._placement.add(pending)
         for pending in batch.pack_tasks(self._tars.has):
@@ -312,20 +308,22 @@ class Scheduler:
 
         If the worker's machine or GPU may be the cause, the task is tried elsewhere without using up an attempt.
         """
-        rule = RULES[failure.kind]
+        retry_policy = RULES[failure.kind]
         task = pending.task
         machine = self._placement.machine_of[worker]
         device = self._placement.device_of(worker, task.kind)
 
+        # Unless this attempt counts against the task (`is_decisive`), suspect the hardware.
         if not pending.is_decisive and failure.kind != "vanished":
             pending.failed_on[device] = time.monotonic(), failure
             if self._placement.health[task.kind].is_faulty(device):
                 self._exclude_device(device, task.kind, failure)
 
-        pending.alone = rule.alone and (pending.is_decisive or not rule.blames)
+        # After a lack of memory, the retry may get a machine to itself.
+        pending.alone = retry_policy.alone and (pending.is_decisive or not retry_policy.blames)
         if failure.kind == "storage":
             self._wait_for_storage(pending, failure.message)
-        elif not rule.blames:
+        elif not retry_policy.blames:  # the worker was killed or lost through no fault of the task
             if worker in machine.idle:
                 self._start_worker(worker)
             self._retry_lost(pending, failure)
@@ -407,19 +405,19 @@ class Scheduler:
 
         If that keeps happening, it counts as a crash, or the task is postponed until the command is repeated.
         """
-        rule = RULES[failure.kind]
+        retry_policy = RULES[failure.kind]
         task = pending.task
         pending.blameless_failures[failure.kind] += 1
-        times = pending.blameless_failures[failure.kind]
+        num_failures = pending.blameless_failures[failure.kind]
         self._journal.write("lost", task=task.kind, key=task.key, kind=failure.kind, message=failure.message)
 
-        if rule.attempts is None or times < rule.attempts:
-            self._call_later(wait_before(failure.kind, times), lambda: self._placement.add(pending))
-        elif rule.then:
-            message = f"{failure.message}, {times} times"
-            self._use_up_attempt(pending, replace(failure, kind=rule.then, message=message))
+        if retry_policy.attempts is None or num_failures < retry_policy.attempts:
+            self._call_later(wait_before(failure.kind, num_failures), lambda: self._placement.add(pending))
+        elif retry_policy.then:
+            message = f"{failure.message}, {num_failures} times"
+            self._use_up_attempt(pending, replace(failure, kind=retry_policy.then, message=message))
         else:
-            self._set_aside.append(f"{failure.message}, {times} times")
+            self._set_aside.append(f"{failure.message}, {num_failures} times")
 
     def _wait_for_storage(self, pending: PendingTask, message: str) -> None:
         """Retries a task with backoff after a storage error.
@@ -439,10 +437,7 @@ class Scheduler:
         )
 
     def _check_patience(self, message: str) -> None:
-        """Reports that storage is unavailable.
-
-        Raises StorageError if nothing has succeeded for `storage_patience_s`.
-        """
+        """Reports a storage outage, and raises StorageError once it has outlasted `fleet.storage_patience_s`."""
         now = time.monotonic()
         self._storage_down_since = self._storage_down_since or now
         self._report_storage_trouble(message)
@@ -467,10 +462,10 @@ class Scheduler:
 
         failure_counts = Counter(filter(None, self._recent_failures))
         if failure_counts:
-            ((worst, times),) = failure_counts.most_common(1)
-            if times > self._fleet.max_failure_share * _RECENT_TASKS:
+            ((cause, count),) = failure_counts.most_common(1)
+            if count > self._fleet.max_failure_share * _RECENT_TASKS:
                 raise InputError(
-                    f"stopped because {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}). Run "
+                    f"stopped because {count} of the last {_RECENT_TASKS} tasks failed in the same way ({cause}). Run "
                     "`worldreel status` on the dataset folder to see the errors. Fix their cause, then repeat this "
                     "command with `--retry quarantined`."
                 )
@@ -503,28 +498,28 @@ class Scheduler:
             self._journal.write("worker started", worker=worker, **outcome.value)
             return
 
-        rule = RULES[outcome.kind]
+        retry_policy = RULES[outcome.kind]
         facts = {"node": outcome.node, "gpu": outcome.gpu, "kind": outcome.kind, "message": outcome.message}
         self._journal.write("worker not started", worker=worker, **facts, log=outcome.log)
 
         # Failures are counted for each worker, unless their cause must be common to all workers.
         is_one_gpu = bool(outcome.gpu) and self._placement.has_several_gpus and outcome.kind != "storage"
         may_be_device = bool(outcome.node) or is_one_gpu
-        cause = outcome.kind, None if rule.blames and not may_be_device else worker
+        cause = outcome.kind, None if retry_policy.blames and not may_be_device else worker
         self._failed_starts[cause] += 1
-        times = max(self._failed_starts[cause], self._failed_loads[worker] * rule.blames)
+        num_failures = max(self._failed_starts[cause], self._failed_loads[worker] * retry_policy.blames)
 
-        if may_be_device and times >= rule.starts:
+        if may_be_device and num_failures >= retry_policy.starts:
             device = Device(outcome.node or socket.gethostname(), outcome.gpu)
             self._exclude_worker(worker, device, f"a worker cannot start: {outcome.message}")
             return
         if outcome.kind == "storage":
             self._check_patience(outcome.message)
-        elif times >= rule.starts:
+        elif num_failures >= retry_policy.starts:
             why = f"a worker cannot start: {outcome.message} {outcome.log}".rstrip()
             raise InputError(outcome.message if outcome.kind == "refused" else why)
         self._placement.expect(worker)
-        self._call_later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
+        self._call_later(wait_before(outcome.kind, num_failures), lambda: self._start_worker(worker))
 
     def _exclude_faulty_devices(self, worker: int, pending: PendingTask) -> None:
         """Records a task's success, and excludes the machines or GPUs that keep failing tasks which succeed elsewhere.
@@ -563,7 +558,7 @@ class Scheduler:
         self._start_worker(worker)
 
     def _check_workers(self) -> None:
-        """Raises InputError if all workers for a kind of task are left out."""
+        """Raises InputError if no worker remains for some kind of task, because all were excluded as faulty."""
         for kind, sentence in self._left_out.items():
             if not (self._placement.health[kind].workers or self._placement.expects_workers(kind)):
                 raise InputError(RESUME.format(f"no working machine remains for {_ACTIVITY[kind]}. {sentence}"))

@@ -1,7 +1,8 @@
-"""Calls from a worker to its network process, and the time that they take.
+"""Sends inference requests from a worker to the process that hosts the shared networks, and times them.
 
-Request and answer lie in the worker's mailbox, a file in memory that both processes have open. Only a `Call` passes
-through the two guards, which let one worker in at a time and so know whose clip the network process works on.
+The request and its answer are written to the worker's mailbox, a file in memory that both processes have open. Only a
+small `Call` passes through the supervisors of the two processes. They admit one request at a time, and so know which
+clip caused a failure.
 """
 
 import os
@@ -33,7 +34,10 @@ class Caller:
         """The sums of what `Callee` measures, and of `queued`: the time in which calls waited for their turn."""
 
     def __call__(self, request: Any) -> Any:
-        """Sends a request and returns the answer. If the request fails, this worker is killed instead."""
+        """Sends an inference request to the process with the shared networks, and waits for its answer.
+
+        If the request fails, this method never returns, because the worker's supervisor kills the process.
+        """
         with self._lock:
             _write_message(self._mailbox, request)
             began = time.perf_counter()
@@ -56,7 +60,10 @@ class Callee:
         self._idle_since: float | None = None
 
     def __call__(self, host: Callable[[int, Any], Any], call: Call) -> Done:
-        """Lets `host` answer a request. Returns the time that this took, and the idle time before it."""
+        """Runs a worker's inference request with `host`, and writes the answer to the file that held the request.
+
+        Returns the time that this took, and the idle time before it.
+        """
         idle = time.perf_counter() - self._idle_since if self._idle_since else 0.0
         clock = Clock()
         _write_message(call.mailbox, host(call.mailbox, _read_message(call.mailbox)))

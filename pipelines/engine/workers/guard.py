@@ -86,17 +86,23 @@ class Guard:
     def __init__(
         self, worker: Worker, environment: dict[str, str] | None = None, networks: "Guard | None" = None
     ) -> None:
-        """`networks` is the guard of the worker's network process, which must not have started yet."""
+        """Prepares the supervision of a worker process, without starting that process.
+
+        If the worker's neural networks run in a shared process, `networks` is the supervisor of that process, which
+        must not have started yet.
+        """
         self._worker = worker
         self._environment = environment or {}
         self._networks = networks
         self.thread = ThreadPoolExecutor(1, thread_name_prefix="guard")
+
         self._mailboxes: list[int] = []
-        """Descriptors of mailboxes: a worker's own or, for a network process, those of all its workers."""
+        """The in-memory files for inference requests: a worker's own, or those of all workers that it serves."""
         if networks is not None:
             self._mailboxes.append(calls.new_mailbox())
             networks._mailboxes.append(self._mailboxes[0])
         self._waiting = queue.PriorityQueue[_QueuedCall]()
+
         self._process: subprocess.Popen[bytes] | None = None
         self._loaded = worker
         """The description of the current process."""
@@ -111,7 +117,7 @@ class Guard:
         self._shared_file = tempfile.TemporaryFile()  # noqa: SIM115
         self._shared_file.truncate(2)
         self._signs = mmap.mmap(self._shared_file.fileno(), 2)
-        """The process's `shared.process.heartbeat.signs`."""
+        """Two shared bytes, by which the process signals progress and that it is waiting for storage."""
         self.closing = False
         """Any thread may set this to interrupt the current task."""
 
@@ -143,6 +149,7 @@ class Guard:
             outcome = self._load(self._worker)
             if not isinstance(outcome, Done):
                 return outcome
+
         self._num_tasks += 1
         began = time.monotonic()
         outcome = self._send_and_wait(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
@@ -182,6 +189,7 @@ class Guard:
         """
         if self.closing:
             return _CLOSING
+
         is_new_task = attempt.num_calls == 0
         needs_recycling = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
         is_healthy = self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
@@ -189,6 +197,7 @@ class Guard:
             outcome = self.start()
             if not isinstance(outcome, Done):
                 return outcome
+
         self._num_tasks += is_new_task
         attempt.num_calls += 1
         return self._send_and_wait(call, attempt)

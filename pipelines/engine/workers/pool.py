@@ -81,7 +81,10 @@ class LocalPool:
     """
 
     def __init__(self, workers: Sequence[Worker]) -> None:
-        """Raises InputError if this process may not open enough files for so many workers."""
+        """Assigns this machine's GPUs to the workers, and creates a supervisor for each process without starting it.
+
+        Raises InputError if the limit of open files is too low for so many workers.
+        """
         self.workers = workers
         _raise_file_limit(len(workers) + sum(workers[group[0]].networks is not None for group in groups(workers)))
         gpus = _visible_gpus() if any((worker.networks or worker).gpus for worker in workers) else []
@@ -94,11 +97,12 @@ class LocalPool:
         for numbers in groups(workers):
             networks = workers[numbers[0]].networks
             first_gpu = int(gpus_taken + 1e-6)
-            share = (networks or workers[numbers[0]]).gpus
-            visible = gpus[first_gpu : first_gpu + max(1, round(share))] if share else []
-            gpus_taken += share
-            environment = {"CUDA_VISIBLE_DEVICES": ",".join(visible)} if gpus else None
-            self._gpus |= dict.fromkeys(numbers, ",".join(visible))
+            gpu_share = (networks or workers[numbers[0]]).gpus
+            group_gpus = gpus[first_gpu : first_gpu + max(1, round(gpu_share))] if gpu_share else []
+            gpus_taken += gpu_share
+            environment = {"CUDA_VISIBLE_DEVICES": ",".join(group_gpus)} if gpus else None
+            self._gpus |= dict.fromkeys(numbers, ",".join(group_gpus))
+
             network_guard = Guard(networks, environment) if networks else None
             self._network_guards += filter(None, [network_guard])
             self._guards |= {number: Guard(workers[number], environment, network_guard) for number in numbers}
@@ -135,7 +139,7 @@ def _with_gpu(outcome: Outcome, gpu: str) -> Outcome:
 
 
 def groups(workers: Sequence[Worker]) -> list[list[int]]:
-    """Groups the numbers of the workers that share a network process. Any other worker is a group by itself."""
+    """Groups the indices of workers that share one copy of the neural networks. Any other worker is its own group."""
     numbers_by_group: dict[tuple[str, int], list[int]] = {}
     for number, worker in enumerate(workers):
         numbers_by_group.setdefault(("group", worker.group) if worker.networks else ("worker", number), []).append(
@@ -190,7 +194,7 @@ def _visible_gpus() -> list[str]:
 
 
 def completed_future(outcome: Outcome) -> Future[Outcome]:
-    """A future that has this result already."""
+    """Wraps an outcome in a future that is already finished."""
     future: Future[Outcome] = Future()
     future.set_result(outcome)
     return future

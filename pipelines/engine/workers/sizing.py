@@ -1,5 +1,4 @@
-"""Chooses the number of workers, and which of them share a network process, from the machines' cores, memory and
-GPUs."""
+"""Chooses how many workers fit the machines' cores, memory and GPUs, and which of them share their networks."""
 
 import math
 from dataclasses import replace
@@ -47,8 +46,8 @@ def fit_workers(
 
     uses_gpus = (annotator.networks or annotator).gpus
     num_assistants = (fleet.cpu_workers or _count_assistants(workers, cpus, machines)) if uses_gpus else 0
-    are_enough = num_assistants >= (len(workers) if annotator.networks else 1)
-    if are_enough and all_fit:  # otherwise assistants may find no room, and annotators must do everything
+    has_enough_assistants = num_assistants >= (len(workers) if annotator.networks else 1)
+    if has_enough_assistants and all_fit:  # otherwise assistants may find no room, and annotators must do everything
         workers = [replace(worker, kinds=worker.kinds - assistant.kinds) for worker in workers]
     if len(workers) > 1 and not (num_assistants or annotator.gpus or grows):  # on a cluster, the others may come late
         workers[-1] = replace(workers[-1], at_first=assistant)
@@ -110,7 +109,7 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
     cores = min((machine["CPU"] // count for machine, count in capacities), default=math.inf)
     memory = min((machine.get("memory", math.inf) / count for machine, count in capacities), default=math.inf)
 
-    # Choose the size of a group. On a cluster, `fleet.workers` has always asked for GPUs.
+    # Choose the size of a group. On a cluster, `fleet.workers` also determines how many GPUs are requested.
     if worker.gpus or not capacities or (grows and fleet.workers):
         group_size = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
     else:
@@ -125,10 +124,10 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
     count = fleet.workers or group_size * max(max_groups, 1)
     num_groups = max(min(count, max_groups), math.ceil(count / group_size))
     group_size = math.ceil(count / num_groups)
-    cpus = min(
-        group_size * worker.cpus, max(cores, worker.cpus)
-    )  # while the network process works, its caller does not
-    # what the network process keeps for the other clips must not count against the one that it works on
+
+    # The process with the networks needs no core of its own, because its caller waits while it works.
+    cpus = min(group_size * worker.cpus, max(cores, worker.cpus))
+    # That process also holds data of the other workers' clips, so its memory limit grows with the group.
     limits = networks.limits.changed(
         worker_gib=networks.limits.worker_gib + (group_size - 1) * worker.memory_bytes / 2**30
     )

@@ -1,6 +1,6 @@
-"""The worker process: runs tasks for its guard until the pipe closes.
+"""The main program of a worker process, which runs tasks for its supervisor until their pipe closes.
 
-An exception becomes an answer and does not end it.
+An exception is sent back as a `Failure` instead of ending the process.
 """
 
 import contextlib
@@ -45,12 +45,15 @@ def main(pipe: connection.Connection) -> None:
                     outcome = failures.explain(error, is_fatal=True)
             pipe.send(outcome)
             if isinstance(message, Task):
-                # it counts objects, not bytes, and would let reference cycles hold the arrays of many clips
+                # Automatic collection counts objects, not bytes, so cycles could hold the arrays of many clips.
                 gc.collect()
 
 
 def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, Outcome]:
-    """Creates the worker and loads its models; None if that fails, with the reason."""
+    """Creates a worker object, which loads its models.
+
+    Returns (worker, `Done`), or (None, `Failure`) after an error.
+    """
     module, _, name = description.factory.partition(":")
     try:
         return getattr(importlib.import_module(module), name)(**description.arguments), Done()

@@ -44,10 +44,7 @@ def image_name(number: int) -> str:
 
 
 def write_image_and_mask(frame: Frame, folder: Path) -> None:
-    """Writes a frame and its mask.
-
-    The mask is 0 on overlays and on pixels that may move, which COLMAP should ignore.
-    """
+    """Writes a frame and its mask for COLMAP. The mask is 0 on overlays and on pixels that may move."""
     name = image_name(frame.number)
     mask = ~(frame.may_move | frame.overlay) * np.uint8(255)
     writers.new_file(folder / "images" / name).write_bytes(writers.encode_png(frame.rgb))
@@ -79,11 +76,11 @@ def _write_clips(
     for clip in sequence.clips():
         assert clip.cameras is not None
         tracked = points.track(clip, sequence.view, sequence.k1)
-        starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
+        frame_starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
 
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
             image_id = first_image + t
-            seen = slice(starts[t], starts[t + 1])
+            in_frame = slice(frame_starts[t], frame_starts[t + 1])
             intrinsics = writers.format_numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
             if sequence.k1:
                 cameras.write(f"{image_id} OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0\n")
@@ -95,13 +92,15 @@ def _write_clips(
                 f"{image_id} {writers.format_numbers((*quaternion, *cam_from_world[:3, 3]))} "
                 f"{image_id} {image_name(image_id - 1)}\n"
             )
-            observed = zip(tracked.uv[seen].tolist(), (first_point + tracked.point[seen]).tolist())
+            observed = zip(tracked.uv[in_frame].tolist(), (first_point + tracked.point[in_frame]).tolist())
             images.write(" ".join(f"{u:.2f} {v:.2f} {point}" for (u, v), point in observed) + "\n")
 
         # A point's track lists its observations as (image ID, index among that image's 2-D points).
-        elements = np.stack((first_image + tracked.frame, np.arange(len(tracked.frame)) - starts[tracked.frame]), 1)
+        observations = np.stack(
+            (first_image + tracked.frame, np.arange(len(tracked.frame)) - frame_starts[tracked.frame]), 1
+        )
         lengths = np.bincount(tracked.point)
-        tracks = np.split(elements[np.argsort(tracked.point, kind="stable")], np.cumsum(lengths)[:-1])
+        tracks = np.split(observations[np.argsort(tracked.point, kind="stable")], np.cumsum(lengths)[:-1])
         errors = np.bincount(tracked.point, tracked.error_px) / lengths
         rows = zip(tracked.p_world.tolist(), tracked.color.tolist(), errors.tolist(), tracks)
         for point, (p_world, (red, green, blue), error, track) in enumerate(rows, first_point):

@@ -33,7 +33,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
             stack.enter_context(writers.open_video(folder / f"{name}.mp4", sequence))
             for name in ("video", "masked", "depth", "flow", "mask")
         )
-        arriving = None
+        incoming_flow_image = None
         for frame in sequence.frames():
             add_rgb(frame.rgb)
             add_masked(np.where(frame.may_move[..., None], np.uint8(MISSING_GRAY), frame.rgb))
@@ -41,10 +41,10 @@ def write(sequence: ExportSequence, root: Path) -> None:
             add_mask(frame.may_move * np.uint8(255))
 
             # As in VACE, a frame shows the flow that arrives at it. A clip's first frame shows the outgoing flow.
-            leaving = None if (vectors := frame.flow) is None else flow_colors(vectors)
-            shown = leaving if arriving is None else arriving
-            add_flow(np.full_like(frame.rgb, 255) if shown is None else shown)
-            arriving = leaving
+            outgoing_flow_image = None if (vectors := frame.flow) is None else flow_colors(vectors)
+            flow_image = outgoing_flow_image if incoming_flow_image is None else incoming_flow_image
+            add_flow(np.full_like(frame.rgb, 255) if flow_image is None else flow_image)
+            incoming_flow_image = outgoing_flow_image
 
     _write_prompts(sequence.name, sequence.caption, root)
 

@@ -1,5 +1,4 @@
-"""What `worldreel export` writes without `--format`: COLMAP, nerfstudio and every label as image files, in one
-folder."""
+"""The default format of `worldreel export`: COLMAP, nerfstudio and per-frame label files, all in one folder."""
 
 from pathlib import Path
 
@@ -13,7 +12,7 @@ from . import colmap, nerfstudio, writers
 
 
 def write(sequence: ExportSequence, folder: Path) -> None:
-    """Writes the labels that the sequence has."""
+    """Writes a clip or shot as a nerfstudio dataset and a COLMAP model, plus files of depth, flow and instances."""
     nerfstudio.write_frames(sequence, (_write_label_files(frame, folder) for frame in sequence.frames()), folder)
     if sequence.has("cameras"):
         colmap.write_model(sequence, folder)

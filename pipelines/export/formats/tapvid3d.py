@@ -39,19 +39,21 @@ def write(sequence: ExportSequence, root: Path) -> None:
     cam_from_world = camera.invert(np.stack(poses))
     p_cam = camera.transform(cam_from_world[:, None], _fill_lost_positions(tracks))
 
-    # The layout has one set of intrinsics. Under it, each point keeps its pixel and its depth.
+    # TAPVid-3D stores one set of intrinsics for all frames. Adjust x and y so that each point keeps its pixel.
     intrinsics = np.stack(frame_intrinsics)[:, None]
-    common = np.median(intrinsics[:, 0], axis=0)
+    median_intrinsics = np.median(intrinsics[:, 0], axis=0)
     z = p_cam[..., 2:]
-    p_cam[..., :2] = (p_cam[..., :2] * intrinsics[..., :2] + z * (intrinsics[..., 2:] - common[2:])) / common[:2]
-    if (zoom := np.abs(intrinsics[..., 0] / common[0] - 1).max()) > _NOTED_ZOOM:
+    p_cam[..., :2] = (
+        p_cam[..., :2] * intrinsics[..., :2] + z * (intrinsics[..., 2:] - median_intrinsics[2:])
+    ) / median_intrinsics[:2]
+    if (zoom := np.abs(intrinsics[..., 0] / median_intrinsics[0] - 1).max()) > _NOTED_ZOOM:
         sequence.notes.append(
             f"the camera zooms, but TAPVid-3D stores one focal length. To keep each point on its pixel, "
             f"its x and y were rescaled by up to {zoom:.0%}."
         )
 
     # TAPVid-3D cannot mark a position as unknown, so its readers would take a point that is lost in view for occluded.
-    is_in_view = (z[..., 0] > 0) & is_inside(camera.project(p_cam, common, near=1e-6), sequence.view)
+    is_in_view = (z[..., 0] > 0) & is_inside(camera.project(p_cam, median_intrinsics, near=1e-6), sequence.view)
     is_complete = np.asarray((tracks.valid | ~is_in_view).all(0))
     if not is_complete.any():
         raise MissingLabels("all its tracks are lost inside the image")
@@ -64,7 +66,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
         queries_xyt=queries[is_complete][:, (1, 2, 0)],
         tracks_XYZ=p_cam[:, is_complete].astype(np.float32),
         visibility=tracks.visible[:, is_complete],
-        fx_fy_cx_cy=common,
+        fx_fy_cx_cy=median_intrinsics,
         extrinsics_w2c=cam_from_world,
         valid=tracks.valid[:, is_complete],
         scale_source=sequence.shot.scale_source,

@@ -103,7 +103,7 @@ def publish(
 
 
 def raise_if_incomplete(published: PublicationSummary) -> None:
-    """Lists the clips that failed, and raises InputError if there are any."""
+    """Prints the clips that could not be published with their reasons, and raises InputError if there are any."""
     if not published.failures:
         return
 
@@ -184,6 +184,7 @@ def _commit(
         contents[PREVIEWS] = previews
     fingerprint = config.digest([content.hex() for content in contents.values()])
 
+    # An entry that stays None is deleted by the commit.
     results: dict[str, RecordEntry | None] = dict.fromkeys(target.results)
     results |= {key: replace(target.results[key], is_current=True) for key in shard_keys}
     results["card"] = RecordEntry(fingerprint=fingerprint, files=sorted(contents), facts={"dataset": origin.identity})
@@ -192,16 +193,16 @@ def _commit(
 
 def _draw_previews(origin: SourceDataset, rows: list[IndexRow]) -> bytes | None:
     """Draws the dataset card's preview JPEG, with one row of images per clip. Returns None if no clip can be read."""
-    lines = []
+    image_rows = []
     for row in rows:
         try:
-            lines.append(_draw_preview(origin, row))
+            image_rows.append(_draw_preview(origin, row))
         except InputError as error:
             messages.warning(f"{PREVIEWS} does not show the clip {row['clip_id']}: {error}")
 
-    if not lines:
+    if not image_rows:
         return None
-    return cv2.imencode(".jpg", np.concatenate(lines)[..., ::-1], [cv2.IMWRITE_JPEG_QUALITY, 85])[1].tobytes()
+    return cv2.imencode(".jpg", np.concatenate(image_rows)[..., ::-1], [cv2.IMWRITE_JPEG_QUALITY, 85])[1].tobytes()
 
 
 def _draw_preview(origin: SourceDataset, row: IndexRow) -> np.ndarray:
@@ -212,9 +213,9 @@ def _draw_preview(origin: SourceDataset, row: IndexRow) -> np.ndarray:
     depth = visualize.depth(clip.depth.z[middle], clip.depth.valid[middle])[0]
     dynamic = visualize.marked(clip.rgb[middle], clip.motion.dynamic[middle])[0]
 
-    line = np.concatenate((clip.rgb[middle][0], depth, dynamic), axis=1)
-    height = round(line.shape[0] * _PREVIEW_WIDTH / line.shape[1])
-    return cv2.resize(line, (_PREVIEW_WIDTH, height), interpolation=cv2.INTER_AREA)
+    image_row = np.concatenate((clip.rgb[middle][0], depth, dynamic), axis=1)
+    height = round(image_row.shape[0] * _PREVIEW_WIDTH / image_row.shape[1])
+    return cv2.resize(image_row, (_PREVIEW_WIDTH, height), interpolation=cv2.INTER_AREA)
 
 
 def _choose_output_folder(dataset_folder: str, dest: str) -> str:

@@ -30,7 +30,7 @@ ShardItem = tuple[str, dict[str, bytes], ColumnValues]
 
 
 class Conversion(NamedTuple):
-    """How a converted clip differs from the stored one."""
+    """The tar members and index columns that change when a stored clip is re-encoded for publishing."""
 
     members: dict[str, bytes]
     """The members that were encoded again, and `json`, which lists all members of the converted clip."""
@@ -131,7 +131,7 @@ def _read_verified(folder: str, row: IndexRow, parts: set[str] | None = None) ->
 
 
 def _complete_members(folder: str, row: IndexRow, conversion: Conversion) -> dict[str, bytes]:
-    """Returns all members of a converted clip. Those that the conversion did not change are read from the dataset."""
+    """Returns all tar members of a re-encoded clip, reading the unchanged ones from the original dataset."""
     facts = unseal(conversion.members["json"])
     unchanged_suffixes = {*facts["crc32"], *facts.get("crc32_added", ())} - conversion.members.keys()
     return _read_verified(folder, row, unchanged_suffixes) | conversion.members

@@ -161,8 +161,8 @@ says where that unit comes from.
         A licence is named only if all videos share it, the Hub knows it, and no labeling model restricts it.
         """
         name, *others = {re.sub(r"\s+", "-", licence.strip().lower()) for licence in self.licences}
-        is_plain = not others and not any(" of an annotator " in reason for reason in self.restrictions)
-        if is_plain and (name == "not-stated" or _HUB_LICENCES.fullmatch(name)):
+        has_one_licence = not others and not any(" of an annotator " in reason for reason in self.restrictions)
+        if has_one_licence and (name == "not-stated" or _HUB_LICENCES.fullmatch(name)):
             return {"license": name.replace("not-stated", "unknown")}
         return {"license": "other", "license_name": "see-the-card"}
 

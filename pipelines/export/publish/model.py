@@ -1,5 +1,4 @@
-"""`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with
-a card."""
+"""Publishes a trained model and its model card to a folder or the Hugging Face Hub, in the layout of diffusers."""
 
 import json
 import logging
@@ -246,7 +245,7 @@ def _open_in_current_layout(folder: Path) -> Iterator[Path]:
 
     with TemporaryDirectory() as temporary:
         world_model.load(folder).save(temporary)
-        if (folder / "adapters").is_dir():  # those of a loaded model are new
+        if (folder / "adapters").is_dir():  # loading creates fresh adapters, so copy the trained ones
             shutil.copytree(folder / "adapters", Path(temporary, "adapters"), dirs_exist_ok=True)
         metadata = json.loads((folder / record.TRAINING).read_text()) | integrity.describe_files(Path(temporary))
         Path(temporary, record.TRAINING).write_text(json.dumps(metadata, indent=1))

@@ -35,6 +35,7 @@ class Licence:
         return metadata
 
     def describe(self) -> str:
+        """Returns the model card's paragraph on which licence applies to the weights, with links to its files."""
         if self.name is None:
             return (
                 "Training began with random weights, so no base model's licence applies. "

@@ -80,9 +80,13 @@ def write_shards(
 
 
 class _ShardJob:
-    """What remains to be done for one shard, and which of its clips have failed."""
+    """Tracks one shard during publishing: the clips that must still be re-encoded or checked, and those that failed."""
 
     def __init__(self, shard: PlannedShard, converted_names: Collection[str]) -> None:
+        """Starts tracking a shard that is to be published.
+
+        `converted_names` lists the clip files that an interrupted `publish` has already re-encoded, which are reused.
+        """
         self.shard = shard
         self.to_convert = [
             clip
@@ -90,6 +94,7 @@ class _ShardJob:
             if clip.needs_conversion and conversion_name(shard.fingerprint, clip) not in converted_names
         ]
         self.to_check: list[PlannedClip] = []
+
         self.has_failed_to_pack = False
         self.is_committed = False
         self.num_open_tasks = 0
@@ -165,7 +170,11 @@ class _JobRunner:
         self._free_packing_slots = _count_packing_slots(target, [job.shard for job in jobs])
 
     def run(self) -> None:
-        """Writes and commits all shards."""
+        """Writes and commits all shards of a published dataset on the workers.
+
+        A shard's clips are first checked or re-encoded where needed, and then packed into a tar. Each step begins when
+        all tasks of the previous one have finished.
+        """
         self._target.reserve([file for job in self._jobs.values() for file in current.files_of(job.name)])
 
         for task, outcome in self._cpu_workers.run(self._first_tasks()):
@@ -235,6 +244,7 @@ class _JobRunner:
             job.to_check = job.remaining_clips
 
     def _commit(self, job: _ShardJob) -> None:
+        """Records a packed shard and its failed clips. A new shard stays hidden from readers until the final commit."""
         previous = self._target.results.get(job.key)
         is_current = previous is not None and previous.is_current
         facts = {"failed": sorted(job.failures)} if job.failures else {}

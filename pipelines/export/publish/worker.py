@@ -99,7 +99,10 @@ class Publisher:
         return self._convert(row, uri)
 
     def _read_published_copy(self, row: IndexRow, tar: str) -> ShardItem:
-        """Reads a clip from a tar of the existing publication, and gives it the current caption, licences and split."""
+        """Reads a clip from an already published tar, as a fallback if the dataset's own copy is unusable.
+
+        The clip gets the current caption, licences and split from `row`. Raises InputError if its labels are outdated.
+        """
         index = shards.read_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])
         (published_row,) = index.slice(position, 1).to_pylist()

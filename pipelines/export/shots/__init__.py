@@ -1,4 +1,7 @@
-"""Reads consecutive clips as one shot. `annotate.joining` solves the shot, and this folder applies the solution."""
+"""Reads consecutive clips as one shot, by applying the cameras and depth that `annotate.joining` solves for them.
+
+A *seam* is the boundary between one clip's last frame and the next clip's first frame.
+"""
 
 from .grouping import ClipGroup, choose_groups, consecutive, has_clip
 from .shot import VERSION, Shot, join_clips

@@ -12,7 +12,7 @@ from ...common.clip_filter import ClipFilter
 
 @dataclass(frozen=True, kw_only=True)
 class ClipGroup:
-    """The clips that are read together: one clip, or those clips of a shot that pass the user's filters."""
+    """One clip or one shot to export: the clips that pass the user's filters, and those needed to solve its cameras."""
 
     rows: list[IndexRow]
     """The index rows of the chosen clips, with the frames and pixels that `--kept` excludes."""
@@ -21,7 +21,7 @@ class ClipGroup:
 
     @property
     def unchosen_rows(self) -> list[IndexRow]:
-        """The clips that affect the result although none of their frames is in it."""
+        """The index rows of the clips that are filtered out, but still help to solve the shot's cameras."""
         chosen_ids = {row["clip_id"] for row in self.rows}
         return [row for row in self.solved_rows if row["clip_id"] not in chosen_ids]
 

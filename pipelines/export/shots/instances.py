@@ -1,4 +1,4 @@
-"""Gives each object one ID for a whole shot, by matching the masks on both sides of each seam."""
+"""Gives each object one ID for a whole shot, by matching instance masks across the boundaries of its clips."""
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace

@@ -26,7 +26,7 @@ _SAME_SURFACE = 0.03
 
 
 def distort_pixels(uv: Pixels, intrinsics: Intrinsics, k1: float) -> Pixels:
-    """Returns where the lens shows the points that a pinhole with the same intrinsics shows at `uv`."""
+    """Applies radial distortion with the coefficient `k1` to the pixel coordinates of a pinhole camera."""
     if not k1:
         return uv
     focal, center = intrinsics[:2], intrinsics[2:]
@@ -46,6 +46,7 @@ class Undistortion:
     """Resamples the frames and labels of a lens with radial distortion to those of a pinhole, at the same size."""
 
     def __init__(self, lens_intrinsics: Intrinsics, k1: float, size: Size) -> None:
+        """Precomputes the pixel maps that remove the radial distortion `k1`, and the resulting pinhole intrinsics."""
         self._lens_intrinsics = lens_intrinsics
         self._k1 = k1
         self._size = size
@@ -61,7 +62,7 @@ class Undistortion:
         self._stored_uv = self._to_stored(centers)
 
     def straighten_points(self, uv: Float[np.ndarray, "N 2"]) -> Float[np.ndarray, "N 2"]:
-        """Does what `undistort_pixels` does, but many times faster, because it interpolates a table."""
+        """Undistorts pixel coordinates by interpolating a lookup table, which is faster than `undistort_pixels`."""
         corners = BilinearCorners.around(uv.astype(np.float32), *self._size)
         return uv + corners.mean(corners.read(self._offsets))
 
@@ -154,7 +155,7 @@ def sample_image(image: np.ndarray, uv: Float[np.ndarray, "H W 2"], interpolatio
 
 
 def _map_frames(resample: Callable[[np.ndarray], np.ndarray], frames: np.ndarray) -> np.ndarray:
-    if not any(frames.strides):  # one number stands for a label that was not read
+    if not any(frames.strides):  # a broadcast scalar is the placeholder for a label that was not read
         return frames
     resampled = np.empty(frames.shape, frames.dtype)
     for t, frame in enumerate(frames):

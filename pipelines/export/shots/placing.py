@@ -74,18 +74,18 @@ def _place_scene_flow(
     start, end = frames
     size = clip.shape[1:]
     stored_poses = clip.cameras.world_from_cam
-    moves = stored_flow.any(axis=-1)  # static points stay static
-    vectors = stored_flow[moves]
+    is_moving = stored_flow.any(axis=-1)  # static points stay static
+    vectors = stored_flow[is_moving]
 
-    start_uv = np.argwhere(moves)[:, ::-1] + camera.CENTER
-    start_z = clip.depth.z[start][moves]
+    start_uv = np.argwhere(is_moving)[:, ::-1] + camera.CENTER
+    start_z = clip.depth.z[start][is_moving]
     p_start = camera.transform(stored_poses[start], camera.unproject(start_uv, start_z, clip.cameras.intrinsics[start]))
     p_end_cam = camera.transform(camera.invert(stored_poses[end]), p_start + vectors)
     end_uv = camera.project(p_end_cam, clip.cameras.intrinsics[end], near=1e-9)
     end_z = p_end_cam[:, 2]
 
     # A vector that ends beside its object, or behind another surface, must not get that surface's correction.
-    start_factors = placement.depth_factor(start, size)[moves]
+    start_factors = placement.depth_factor(start, size)[is_moving]
     is_end_visible = np.abs(sample_nearest(clip.depth.z[end], end_uv) - end_z) < _SAME_SURFACE * end_z
     end_factors = np.where(is_end_visible, sample_nearest(placement.depth_factor(end, size), end_uv), start_factors)
 
@@ -101,5 +101,5 @@ def _place_scene_flow(
     has_depth = (start_z > 0) & (end_z > 0)
 
     scene_flow = np.zeros_like(stored_flow)
-    scene_flow[moves] = np.where(has_depth[:, None], corrected, rotated)
+    scene_flow[is_moving] = np.where(has_depth[:, None], corrected, rotated)
     return scene_flow

@@ -1,8 +1,8 @@
-"""Removes the jump in depth that remains at a seam after the solve, pixel by pixel.
+"""Removes the per-pixel jump in depth that remains between two consecutive clips after they are aligned.
 
-The solve corrects depth by coarse fields that it measures on the static scene. Two clips still disagree about details,
-and about the distance of each moving object. Here they meet halfway, and optical flow carries that correction into both
-clips while it fades out.
+The alignment corrects depth by coarse fields that it measures on the static scene. Two clips still disagree about
+details, and about the distance of each moving object. Each clip takes half of that difference, and optical flow
+propagates the correction into the clip while it fades out.
 """
 
 from dataclasses import dataclass, replace
@@ -34,7 +34,7 @@ Mask = Bool[np.ndarray, "H W"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class SeamCorrection:
-    """The logarithms of the factors on the depth of the two frames at a seam."""
+    """Per-pixel log-depth corrections for a clip's last frame (`before`) and the next clip's first frame (`after`)."""
 
     before: Field
     after: Field
@@ -53,7 +53,7 @@ def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow)
     last_z, last_dynamic = _read_frame(earlier, -1)
     first_z, first_dynamic = _read_frame(later, 0)
 
-    # Predict the depth of each point after the seam. A moving point is assumed to have the speed of its next step.
+    # Predict the depth of each point in the later clip. A moving point is assumed to have a constant velocity.
     p_cam = camera.unproject(uv, last_z, earlier.cameras.intrinsics[-1])
     p_world = camera.transform(earlier.cameras.world_from_cam[-1], p_cam)
     is_usable_end = _is_inside_surface(first_z)
@@ -113,7 +113,7 @@ def _fade_into_clip(
     further frame back to the one before it in `frames`.
     """
     uv = camera.pixel_centers(*clip.shape[1:]).numpy().astype(np.float32)
-    length = min(FADE_FRAMES, len(frames) - 1)  # the frame at the clip's other seam must not change
+    length = min(FADE_FRAMES, len(frames) - 1)  # the frame at the clip's other end must not change
     is_object = _find_moving_objects(clip)
     for distance, t in enumerate(frames[:length]):
         if distance:

@@ -40,7 +40,7 @@ def measure_seam(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> Se
     if earlier.motion is None or later.motion is None or min(len(earlier.rgb), len(later.rgb)) < 2:
         return seam
 
-    # A point needs valid scene flow just before and after the seam. This also applies the exclusions of `curate`.
+    # A point needs valid scene flow on both sides of the boundary. This also applies the exclusions of `curate`.
     uv = camera.pixel_centers(*size).numpy().reshape(-1, 2)
     end_uv = uv + seam.flow.reshape(-1, 2)
     previous_uv = uv if earlier.flow is None else uv + earlier.flow.backward[-1].reshape(-1, 2)

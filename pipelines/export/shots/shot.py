@@ -61,7 +61,7 @@ class World:
         return link_instances(motions, self.flow_after)
 
     def flow_after(self, index: int) -> Flow:
-        """Returns the optical flow between the stored frames at the seam after the clip with this index."""
+        """Returns the optical flow between the last frame of clip `index` and the first frame of the next clip."""
         heartbeat.move_on()
         flows = codecs.decode_flow(self.piece.seam_flows[index])
         return Flow(forward=flows[:1], backward=flows[1:], source="seam")
@@ -111,7 +111,7 @@ class Shot:
 
     @classmethod
     def of_clip(cls, row: IndexRow, read: Read) -> "Shot":
-        """Returns one clip as it is stored."""
+        """Wraps a single clip as a shot, without changing its labels."""
         return cls(world=World(rows=[row], piece=Piece(clips=range(1)), read=read), rows=[row])
 
     @property
@@ -149,7 +149,10 @@ class Shot:
             yield undistortion.apply(clip) if undistortion else clip
 
     def measure_seam(self, earlier: AnnotatedClip, later: AnnotatedClip) -> SeamMotion:
-        """Returns the motion between two neighbors that `clips` has yielded, with at least `seam_motion.PARTS`."""
+        """Computes the optical flow and scene flow from one clip's last frame to the next clip's first frame.
+
+        Both clips must come from `clips`, with at least the labels in `seam_motion.PARTS`.
+        """
         index = [row["clip_id"] for row in self.world.rows].index(earlier.id)
         flow = self.world.flow_after(index)
         if self.world.undistortion:

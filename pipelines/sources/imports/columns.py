@@ -31,7 +31,10 @@ class PoseColumns:
     def __init__(
         self, list_uri: str, read_rows: Callable[[], Iterator[tables.Row | tables.BadRow]], locate: Callable[[str], str]
     ) -> None:
-        """`read_rows` reads the list from its start, and `locate` turns the path in a cell into a URI."""
+        """Prepares to read the camera pose columns of a table of videos.
+
+        `read_rows` reads the table from its start, and `locate` turns the path in a cell into a URI.
+        """
         self._list_uri = list_uri
         self._read_rows = read_rows
         self._locate = locate

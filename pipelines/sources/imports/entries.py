@@ -1,4 +1,4 @@
-"""Completes the entries that have a label file, and predicts which labels they bring."""
+"""Adds metadata to the videos that come with a label file, and predicts which labels can be imported."""
 
 import itertools
 from collections.abc import Iterable, Iterator
@@ -43,7 +43,7 @@ def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
 
 
 def _with_own_labels(entry: Entry) -> Entry:
-    """Makes an npz file that is named as a video its own label file, unless it has another one."""
+    """Uses an `.npz` video as its own label file, unless the entry names another one."""
     if entry.label_file or not entry.uri.lower().endswith(".npz"):
         return entry
     return replace(entry, label_file=entry.uri)

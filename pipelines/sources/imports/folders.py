@@ -42,6 +42,7 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
         raise NotFound(f"{pose_folder}: no such folder, expected ViPE's results as {VipeFolder.about.layout}")
     if not has_video_folder:
         raise NotFound(f"{video_folder}: no such folder; {_VIDEOS_ADVICE}")
+
     names = [name.removesuffix(".npz") for name in files.list_folder(pose_folder) if name.endswith(".npz")]
     unused_files = files.list_stamps(video_folder)
     suffixes = (*VIDEO_SUFFIXES, *map(str.upper, VIDEO_SUFFIXES), "/")  # ViPE also takes folders of frames

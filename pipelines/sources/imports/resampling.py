@@ -19,7 +19,10 @@ class LabelResampler:
     """
 
     def __init__(self, source_map: SourceMap, clip_size: Size, window: tuple[float, float, float, float]) -> None:
-        """`window` is the left, top, width and height of the part of the source video that the maps cover."""
+        """Locates each pixel of the clip in the imported depth maps and masks.
+
+        `window` is the left, top, width and height of the part of the source video that those maps cover.
+        """
         height, width = clip_size
         centers = np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1) + 0.5
         fractions = (source_map.to_source(centers, clip_size) - window[:2]) / window[2:]

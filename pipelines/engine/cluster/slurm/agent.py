@@ -40,7 +40,10 @@ class Agent:
         threading.Thread(target=lambda: _report("command_ended", status=process.wait()), daemon=True).start()
 
     def start_ray(self, options: list[str], variables: dict[str, str]) -> None:
-        """Starts a Ray node, and reports when it is ready and when it ends. Its output stays out of the job's log."""
+        """Runs `ray start` on this Slurm node, and reports when Ray is ready and when it ends.
+
+        Ray's output stays out of the job's log.
+        """
         self._ray_folder = variables["RAY_TMPDIR"]
         os.makedirs(self._ray_folder, mode=0o700, exist_ok=True)
         # After an installation with pipx or uv, the PATH has no Ray, or that of another environment.
@@ -61,7 +64,10 @@ class Agent:
             process.terminate()
 
     def quit(self, keep_ray_logs: bool) -> None:
-        """Kills all descendants of the agent, and exits. `ray stop` would also stop the Ray of other jobs."""
+        """Kills all processes that this program started on its Slurm node, deletes Ray's logs unless kept, and exits.
+
+        `ray stop` is not used, because it would also stop the Ray of other jobs.
+        """
         for process in psutil.Process().children(recursive=True):
             with suppress(psutil.NoSuchProcess):
                 process.kill()

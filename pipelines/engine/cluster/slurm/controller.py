@@ -48,9 +48,9 @@ def read_kill_wait_s() -> int:
 
 
 def own_node() -> str:
-    """Returns the name of this machine.
+    """Returns Slurm's name of this machine, or its host name if Slurm provides none, as under `salloc`.
 
-    Under `salloc`, Slurm does not tell it, and it need not be a node of the job.
+    In that case, the machine need not be a node of the job.
     """
     return os.environ.get("SLURMD_NODENAME") or socket.gethostname().partition(".")[0]
 

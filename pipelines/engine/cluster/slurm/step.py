@@ -35,10 +35,16 @@ class Node:
 
 
 class Step:
-    """The head's connection to the agents. Its attributes are updated during `wait_until` and `close`."""
+    """Controls the processes on all nodes of a Slurm job from the first node, through one `srun` of `agent.py`.
+
+    Its attributes are updated during `wait_until` and `close`.
+    """
 
     def __init__(self, head_address: str, saving_time_s: float) -> None:
-        """Starts the agents. The commands will be asked to stop `saving_time_s` before the job's time limit."""
+        """Uses `srun` to start a process manager (`agent.py`) on every node of the Slurm job.
+
+        The user's commands will be asked to stop `saving_time_s` before the job's time limit.
+        """
         self.nodes: list[Node] = []
         self.ray_nodes: set[str] = set()
         self.failed_ray_nodes: list[str] = []
@@ -140,7 +146,10 @@ class Step:
             self.request("stop_commands")
 
     def _check_time_limit(self) -> None:
-        """Stops the commands if the time limit is near. It is read repeatedly, because `scontrol` can change it."""
+        """Asks the running commands to save their work and stop if the Slurm job's time limit is near.
+
+        The limit is read anew every time, because `scontrol` can change it.
+        """
         job = controller.read_job_state()
         saving_time_s = min(self._saving_time_s, job.time_limit_s / 2)  # a short trial must have time to work
         working_time_s = job.time_left_s - saving_time_s
