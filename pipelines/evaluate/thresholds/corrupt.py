@@ -153,34 +153,65 @@ def _shift_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Gener
 
 
 CORRUPTIONS = (
-    Corruption(name="scale_drift", what=("depth grows by {:.0%} "
-    "through the clip"), apply=_drift_scale, mild=0.05, harmful=0.4),
-    Corruption(name="scale_flicker", what=("depth scale of each frame "
-    "off by {:.1%}"), apply=_flicker_scale, mild=0.01, harmful=0.2),
-    Corruption(name="other_unit", what=("depth {:.0%} larger than "
-    "the cameras' unit"), apply=_change_unit, mild=0.03, harmful=0.5),
+    Corruption(
+        name="scale_drift", what="depth grows by {:.0%} through the clip", apply=_drift_scale, mild=0.05, harmful=0.4
+    ),
+    Corruption(
+        name="scale_flicker",
+        what="depth scale of each frame off by {:.1%}",
+        apply=_flicker_scale,
+        mild=0.01,
+        harmful=0.2,
+    ),
+    Corruption(
+        name="other_unit", what="depth {:.0%} larger than the cameras' unit", apply=_change_unit, mild=0.03, harmful=0.5
+    ),
     Corruption(name="uneven_depth", what="depth of patches off by {:.0%}", apply=_bend_depth, mild=0.02, harmful=0.2),
     Corruption(name="wide_edges", what="near surfaces {:.0f} px too wide", apply=_widen_edges, mild=3.0, harmful=24.0),
-    Corruption(name="center_jitter", what=("centers off by {:.2%} "
-    "of the depth"), apply=_jitter_centers, mild=0.0003, harmful=0.02),
-    Corruption(name="rotation_jitter", what=("cameras rotated by "
-    "{:.2f}° an axis"), apply=_jitter_rotations, mild=0.02, harmful=0.5),
+    Corruption(
+        name="center_jitter",
+        what="centers off by {:.2%} of the depth",
+        apply=_jitter_centers,
+        mild=0.0003,
+        harmful=0.02,
+    ),
+    Corruption(
+        name="rotation_jitter",
+        what="cameras rotated by {:.2f}° an axis",
+        apply=_jitter_rotations,
+        mild=0.02,
+        harmful=0.5,
+    ),
     Corruption(name="focal_error", what="focal length off by {:.0%}", apply=_change_focal, mild=0.03, harmful=0.5),
     Corruption(name="zoom", what="focal length drifts by {:.0%}", apply=_zoom, mild=0.02, harmful=0.5),
-    Corruption(name="flow_noise", what=("flow of patches off "
-    "by {:.1f} px"), apply=_add_flow_noise, mild=0.5, harmful=6.0),
-    Corruption(name="swapped_poses", what=("{:.0f} pairs of "
-    "cameras exchanged"), apply=_swap_poses, mild=None, harmful=2.0),
-    Corruption(name="frozen_camera", what=("the camera stops for "
-    "the last {:.0%}"), apply=_freeze_camera, mild=None, harmful=0.9),
-    Corruption(name="inverted_poses", what=("world-from-camera is "
-    "camera-from-world"), apply=_invert_poses, mild=None, harmful=1.0),
+    Corruption(
+        name="flow_noise", what="flow of patches off by {:.1f} px", apply=_add_flow_noise, mild=0.5, harmful=6.0
+    ),
+    Corruption(
+        name="swapped_poses", what="{:.0f} pairs of cameras exchanged", apply=_swap_poses, mild=None, harmful=2.0
+    ),
+    Corruption(
+        name="frozen_camera", what="the camera stops for the last {:.0%}", apply=_freeze_camera, mild=None, harmful=0.9
+    ),
+    Corruption(
+        name="inverted_poses",
+        what="world-from-camera is camera-from-world",
+        apply=_invert_poses,
+        mild=None,
+        harmful=1.0,
+    ),
     Corruption(name="missed_objects", what="no pixel is marked dynamic", apply=_erase_motion, mild=None, harmful=1.0),
-    Corruption(name="wrong_scene_flow", what=("scene flow off by "
-    "{:.0%} of itself"), apply=_skew_scene_flow, mild=0.05, harmful=1.0),
-    Corruption(name="leaking_scene_flow", what=("all moves {:.1%} "
-    "of depth"), apply=_shift_scene_flow, mild=None, harmful=0.005),
-)  # fmt: skip
+    Corruption(
+        name="wrong_scene_flow",
+        what="scene flow off by {:.0%} of itself",
+        apply=_skew_scene_flow,
+        mild=0.05,
+        harmful=1.0,
+    ),
+    Corruption(
+        name="leaking_scene_flow", what="all moves {:.1%} of depth", apply=_shift_scene_flow, mild=None, harmful=0.005
+    ),
+)
 
 
 def _poses(clip: AnnotatedClip) -> Float64[np.ndarray, "T 4 4"]:
