@@ -9,7 +9,7 @@ import pyarrow as pa
 T = TypeVar("T")
 
 
-def map_rows(batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[dict[str, Any]], T]) -> list[T]:
+def map_rows(batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[Any], T]) -> list[T]:
     """Applies `function` to each row of an Arrow batch, but calls it only once for rows that are equal.
 
     The function gets those of the `columns` that the batch has. They may hold numbers and plain words, also inside

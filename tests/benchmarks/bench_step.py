@@ -2,7 +2,7 @@
 goes.
 
 Run: python tests/benchmarks/bench_step.py [--base wan] [--ways diffusers eager full compiled float8] [--profile]
-[--steps 5]
+    [--steps 5]
 
 On a GPU: the shape of CogVideoX-5B, widened, at 49x480x720, and the ceilings that its step is compared with, measured
 in the same run (a large bfloat16 product; attention by each backend). `--base wan22` takes the shape of Wan 2.2

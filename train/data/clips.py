@@ -95,7 +95,7 @@ class Selection:
         self._elsewhere = shards_elsewhere
         self._own_table: pa.Table | None = None
         self._shared_table: MappedTable | None = None
-        self._cached_rows: dict[int, dict[str, Any]] = {}
+        self._cached_rows: dict[int, SelectionRow] = {}
 
         if isinstance(selection, pa.Table):
             table: Any = selection
@@ -180,7 +180,7 @@ class Selection:
             self._cached_rows[number] = self._read_row(number)
         return self._cached_rows[number]
 
-    def _read_row(self, number: int) -> dict[str, Any]:
+    def _read_row(self, number: int) -> SelectionRow:
         """Reads one clip's row from the table in memory, or else from its row group in the Parquet file."""
         if self._table is not None:
             return self._table.slice(number, 1).to_pylist()[0]

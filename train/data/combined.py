@@ -11,7 +11,7 @@ from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.output import kinds
-from ...shared.shards.row_types import SelectionRow
+from ...shared.shards.row_types import SelectionRow, with_columns
 from .clips import SUMMARY, Selection
 
 
@@ -71,4 +71,4 @@ class CombinedSelection(Selection):
         """Returns a clip's row, with the absolute URI of its shard."""
         index = bisect.bisect(self._first_rows, number) - 1
         row = self._parts[index].row(number - self._first_rows[index])
-        return row | {"shard": files.join(self._roots[index], row["shard"])}
+        return with_columns(row, {"shard": files.join(self._roots[index], row["shard"])})

@@ -36,10 +36,12 @@ def with_motion(row: SelectionRow) -> str | None:
     """
     sentences = []
     excluded = unusable_labels(row)
-    if row.get("camera_motion") and "cameras" not in excluded:
-        sentences.append(f"Camera: {', '.join(row['camera_motion']).replace('_', ' ')}.")
-    if row.get("object_motion") and excluded.isdisjoint({"cameras", "depth", "dynamic"}):
-        phrases = dict.fromkeys(map(_object_phrase, row["object_motion"][:MAX_OBJECTS]))
+    camera_motion = row.get("camera_motion")
+    if camera_motion and "cameras" not in excluded:
+        sentences.append(f"Camera: {', '.join(camera_motion).replace('_', ' ')}.")
+    object_motion = row.get("object_motion")
+    if object_motion and excluded.isdisjoint({"cameras", "depth", "dynamic"}):
+        phrases = dict.fromkeys(map(_object_phrase, object_motion[:MAX_OBJECTS]))
         sentences.append(f"Objects: {', '.join(phrases)}.")
     if not sentences:
         return None

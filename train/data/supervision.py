@@ -7,7 +7,6 @@ time does not grow with the dataset.
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -16,6 +15,7 @@ from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards.exclusion_columns import map_unusable_labels
 from ...shared.shards.kept import exclusions_in, sampling_weights
+from ...shared.shards.row_types import SelectionRow
 from ..config import Generator, Joint, Stage, TrainRecipe
 from . import moving_pixels
 from .clips import Selection
@@ -164,7 +164,11 @@ def _in_splits(batch: pa.RecordBatch, recipe: TrainRecipe) -> np.ndarray:
     return np.isin(batch["split"].to_numpy(zero_copy_only=False), recipe.splits)
 
 
-def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, Any]]:
+class _PickedRow(SelectionRow):
+    is_sampled: bool
+
+
+def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[_PickedRow]:
     """Picks up to `NUM_CLIPS` random labeled clips of the training splits, and returns their rows of the clip table.
 
     Rejected clips can be picked too. Each row gets the entry `is_sampled`, which says whether training uses the clip.
@@ -181,7 +185,7 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[dict[str, An
     candidates = np.flatnonzero(np.concatenate(is_candidate))
     row_numbers = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
     return [
-        selection.row(int(row)) | {"is_sampled": sampled}
+        _PickedRow(**selection.row(int(row)), is_sampled=sampled)
         for row, sampled in zip(row_numbers, np.concatenate(is_sampled)[row_numbers])
     ]
 

@@ -13,7 +13,7 @@ from worldreel.shared.process import heap
 from worldreel.train import loop
 from worldreel.train.config import SIZES, Conditions, Size, TrainRecipe
 from worldreel.train.models import origin, world_model
-from worldreel.train.run.monitoring import first_samples, log, predictions
+from worldreel.train.run.monitoring import first_samples, log
 
 TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
 
@@ -55,7 +55,7 @@ def main(folder: Path, cases: list[str]) -> None:
 
     A case is a recipe's name and the names of its conditioning inputs, joined with plus signs.
     """
-    log.Log.draw = first_samples.write = predictions.write = os.fsync = lambda *_, **__: None
+    log.Log.draw = first_samples.write = os.fsync = lambda *_, **__: None
     heap.keep()
     datasets = {
         frames: corpus.write(
