@@ -1,8 +1,8 @@
 """The labels of synthetic clips against their exact ground truth. It guards against regressions; see also
 `bench_filmed.py`.
 
-    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in] [--set
-    OPTION]
+    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in]
+        [--set OPTION]
 
 The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or dataset folders whose labels are
 true (`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the

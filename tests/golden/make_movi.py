@@ -1,8 +1,11 @@
 """A scene of `miniatures.independent.world`, as tensorflow-datasets writes it with MOVi-E's features: what
 `movi_e-train…` here is.
 
-Run where tensorflow-datasets is installed beside what the tests need: PYTHONPATH=.:tests python
-tests/golden/make_movi.py The features are those that google-research/kubric declares in challenges/movi/movi_e.py; what
+Run where tensorflow-datasets is installed beside what the tests need:
+
+    PYTHONPATH=.:tests python tests/golden/make_movi.py
+
+The features are those that google-research/kubric declares in challenges/movi/movi_e.py; what
 no importer reads is zero.
 """
 
