@@ -488,7 +488,7 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
 
 
 def _without_thousands_separators(text: str) -> str:
-    """Removes the thousands separators from a number if they cannot be decimal marks, as in `1,300.5` and `1 300`."""
+    """Removes thousands separators that are spaces or apostrophes, or differ from the decimal mark (`1,300.5`)."""
     grouped = _GROUPED_NUMBER.fullmatch(text)
     if grouped is None:
         return text

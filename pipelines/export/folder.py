@@ -185,7 +185,7 @@ class ExportFolder:
 
 
 def splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
-    """Encodes `splits.json` as `{file name: content}`. The result is empty if the clips were not curated."""
+    """Encodes `splits.json` as `{file name: content}`. The result is empty if no clip has a split."""
     return {SPLITS: json.dumps(splits, indent=1).encode()} if any(splits.values()) else {}
 
 

@@ -29,7 +29,7 @@ class VideoHashCache:
     def read(self, entry: Entry) -> str | None:
         """Returns a video's SHA-256, from the cache if the file's size and modification time are unchanged.
 
-        The result is None for an unreadable file, and for a dataset scene without files of its own.
+        The result is None for a missing file, and for a dataset scene without files of its own.
         """
         stamp, sha256 = self._cache.get(entry.uri, (None, None))
         if stamp == entry.stamp:

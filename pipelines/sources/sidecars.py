@@ -114,7 +114,7 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
 def _read_sidecar(uri: str, video: str) -> Entry | None:
     """Reads a video's caption file or JSON metadata file into an entry.
 
-    After a warning, an unreadable file gives None, and a file with unrelated content gives an entry without metadata.
+    After a warning, an invalid file gives None, and a file with unrelated content gives an entry without metadata.
     """
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")

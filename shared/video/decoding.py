@@ -49,7 +49,7 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
     """Opens a video file with PyAV, and yields the container and the video stream that ffmpeg would choose.
 
     The decoder uses one thread, and raises on damaged data instead of concealing it. Raises InputError if the file is
-    not a video, and StorageError if it cannot be read.
+    missing or not a video, and StorageError if access is denied or remote storage fails.
     """
     with contextlib.ExitStack() as stack:
         try:

@@ -120,7 +120,7 @@ def _match_videos(
     """Pairs each predicted video that the protocol covers with the ground truth of the same name.
 
     The names of all other videos are added to `left_out`, under the reason. Ground truth in third-party formats is
-    never resized.
+    not cropped or resized to match a predicted clip.
     """
     is_published = not sources.is_npz_or_dataset_folder(true)
     readers = sources.find_published(true, options.true_png) if is_published else sources.find_ground_truth(true)
