@@ -139,3 +139,10 @@ def test_annotator_subclass_may_use_the_deprecated_smoke_test_attributes() -> No
 
     assert (Earlier().supports_smoke_test, Earlier().skip_smoke_test) == (False, True)
     assert (Annotator.supports_smoke_test, Annotator.skip_smoke_test) == (True, False)
+
+
+def test_a_stage_receives_its_required_labels_and_the_optional_ones_that_exist() -> None:
+    reader = stage("reader", "result", requires=("x",), uses=("y", "absent"), scores=())
+    plan = Plan.of([stage("a", "x"), stage("b", "y"), stage("c", "unrelated"), reader])
+
+    assert plan.inputs(reader) == ("x", "y")

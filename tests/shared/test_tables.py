@@ -163,3 +163,8 @@ def test_number_file_rejects_a_row_with_a_word_or_too_few_values(tmp_path: Path)
     path.write_text("1 2\n3\n")
     with pytest.raises(InputError, match="line 2: has 1 numbers, expected 2 as above"):
         tables.numbers(str(path))
+
+
+@pytest.mark.parametrize(("decimal_comma", "expected"), [(False, [0.0, 1.0]), (True, [0.1])])
+def test_a_single_comma_separates_numbers_unless_the_table_has_decimal_commas(decimal_comma, expected):
+    assert tables.parse_numbers("0,1", decimal_comma) == expected

@@ -24,3 +24,16 @@ def test_warp_from_downsampled_flow_matches_the_full_resolution_warp() -> None:
         inner = np.s_[8:-8, 8:-8]
         np.testing.assert_allclose(np.dstack(at)[inner], (offsets + center + step)[inner], atol=0.02)
         assert trust[inner].min() > 0.99
+
+
+def test_a_track_stays_unreliable_after_one_inconsistent_step() -> None:
+    backward = np.zeros((2, 16, 16, 2), np.float32)
+    forward = backward.copy()
+    forward[0] = 3  # the backward flow of the first step does not undo this
+    flow = Flow(forward=forward, backward=backward, source="test")
+
+    _, _, over_second_step = warping.trace(flow, 1, 2)
+    _, _, over_both_steps = warping.trace(flow, 0, 2)
+
+    assert over_second_step.min() > 0.99
+    assert over_both_steps.max() < 0.01
