@@ -31,7 +31,7 @@ class SourceDataset:
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
 
     def with_split(self, row: IndexRow) -> IndexRow:
-        """Returns the index row with the split that `curate` gave the clip or its video, or with the split None."""
+        """Returns the index row with the split that `curate` gave the clip or its video, or else its stored one."""
         split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
         if split not in ("train", "validation", "test"):  # the split becomes a part of file names
             split = None

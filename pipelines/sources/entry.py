@@ -98,7 +98,7 @@ class Entry:
         """Returns a SHA-256 that identifies the content of the video or dataset scene.
 
         A scene is hashed by its total size and a sample of its files. The result is None for a scene without files of
-        its own. Raises InputError if a file cannot be read.
+        its own. Raises InputError if a file is unusable, and StorageError if access to it is denied.
         """
         if self.dataset == "capture":
             return capture.hash_content(self.uri)
