@@ -1,5 +1,6 @@
-"""Keeps the imports of earlier releases working: `shared.shards` is `worldreel.shared.shards`, unless the user has a
-`shared`.
+"""Keeps the imports of earlier releases working.
+
+For example, `shared.shards` imports `worldreel.shared.shards`, unless the user has a package named `shared`.
 
 No code runs when Python starts. An installation only adds a folder of five small modules with the old names to the end
 of `sys.path` (see hatch_build.py). When a program imports one of those modules, the module calls `redirect`. This
@@ -38,8 +39,7 @@ _RENAMED = {
         "*": "train.experiments.recipes",
     },
 }
-"""What the documented names of a module are called today. The module may be gone; then `*` names the module of all
-other names."""
+"""The current names of what earlier manuals documented, by old module. `*` is the module that has all other names."""
 
 
 def install() -> None:

@@ -1,6 +1,6 @@
-"""A clip in closed form, and the shard `golden-000000` that every later version must still read. Run: python
-tests/golden/make.py
+"""Writes the shard `golden-000000`, which every later version must still read.
 
+Run it with `python tests/golden/make.py`.
 Never run it to make a failing test pass: a new format gets a new golden shard beside this one.
 """
 
@@ -16,8 +16,7 @@ NAME = "golden-000000"
 
 
 def clip(clip_id: str = "a1b2c3d4", *, frames: int = 9, height: int = 24, width: int = 32) -> AnnotatedClip:
-    """Formulas of frame, row and column in every slot; a world that could not exist, but whose every number is
-    known."""
+    """Builds a clip whose labels are formulas of frame, row and column: physically impossible, but known exactly."""
     t, y, x = np.meshgrid(np.arange(frames), np.arange(height), np.arange(width), indexing="ij")
     keys = (frames - 1) // 4
     rgb = np.stack([40 + 4 * x + 2 * t, 30 + 5 * y + t, 200 - 2 * x - 2 * y], axis=-1).clip(0, 255).astype(np.uint8)

@@ -1,5 +1,4 @@
-"""A scene of `miniatures.independent.world`, as tensorflow-datasets writes it with MOVi-E's features: what
-`movi_e-train…` here is.
+"""Writes the files `movi_e-train…`: a synthetic scene, stored by tensorflow-datasets with MOVi-E's features.
 
 Run where tensorflow-datasets is installed beside what the tests need:
 

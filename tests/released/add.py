@@ -1,5 +1,4 @@
-"""Writes tests/released/NAME.tar.xz: small data of every kind that a release stores, for test_released.py to open for
-ever.
+"""Writes tests/released/NAME.tar.xz, a sample of all that a release stores, which test_released.py must open.
 
 python tests/released/add.py               # of this checkout, named after its commit
 python tests/released/add.py CHECKOUT      # of another one

@@ -160,10 +160,10 @@ def as_file(path: str, value: Any) -> dict[str, Any]:
 
 
 def list_curate_cases() -> tuple[dict[str, Case], dict[str, Case]]:
-    """The cases whose recipes are compared, and those whose verdicts are. It writes the dataset `scores` for the
-    second.
+    """Returns the `curate` cases whose recipes are compared, and those whose verdicts are compared.
 
-    Each clip there has one score. So one case can set a threshold of all scores, which takes far less time.
+    It also writes the dataset `scores`, which the second group needs. Each clip there has one score, so that one case
+    can set a threshold for all scores, which takes far less time.
     """
     each: dict[str, Case] = {"default": ("default", [])}
     judged = dict(each)
@@ -236,9 +236,8 @@ def observe_train(name_or_file: str, overrides: list[str]) -> dict[str, Any]:
     recipe = origin.inherit(recipes.train_recipe(name_or_file, overrides), **typed)
     options = recipe.model_dump(mode="json")
     options["model"]["decoder"] = recipe.model.decoder_config.model_dump(mode="json")  # also if it is given by name
-    options["model"]["base"] = options["model"]["base"].rpartition("/train/weights/")[
-        2
-    ]  # each version has its own folder
+    # Each version has the included model in its own checkout.
+    options["model"]["base"] = options["model"]["base"].rpartition("/train/weights/")[2]
     return {"recipe": options}
 
 

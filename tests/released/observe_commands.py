@@ -1,5 +1,4 @@
-"""Runs `export`, `generate`, `remove`, `publish` and the example plug-ins, and writes the results for
-test_last_release.py.
+"""Records what `export`, `generate`, `remove`, `publish` and the example plug-ins do, for test_last_release.py.
 
 python observe_commands.py begin RESULT      # with the release, after `observe.py`
 python observe_commands.py continue RESULT   # afterwards, with the present code

@@ -1,5 +1,4 @@
-"""The last release, taken from git, is the oracle: its folders continue as they began, and its options keep their
-meaning.
+"""Runs the last release beside this version, to test that its folders resume and its options keep their meaning.
 
 `observe.py` and `observe_commands.py` do the work once with each version. `intended.yaml` lists the differences that we
 want. WORLDREEL_COMPARE=OLD..NEW compares two other commits; without NEW, it compares OLD with this code.

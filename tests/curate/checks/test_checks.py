@@ -1,5 +1,7 @@
-"""Each check keeps ground truth and notices the error it exists for; SpatialVID's statistics against sums done by
-hand."""
+"""Tests that each check passes ground truth, and detects the error that it was written for.
+
+SpatialVID's camera statistics are compared with values that are known in closed form.
+"""
 
 import re
 from collections.abc import Callable
@@ -449,9 +451,8 @@ def test_camera_travel_scores_match_hand_computed_values() -> None:
     scores = camera_path_scores(poses_of(centers))
     assert scores["move_dist"] == pytest.approx(0.9)
     assert scores["dist_level"] == 2  # 0.28 is reached, 0.92 is not
-    assert camera_path_scores(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(
-        0.09
-    )  # a room ten times as large
+    # In a room that is ten times as large, the same path counts a tenth as much.
+    assert camera_path_scores(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(0.09)
     assert scores["parallax"] == pytest.approx(0.9 / 0.5)
 
 
@@ -459,9 +460,8 @@ def test_camera_travel_is_measured_from_five_poses_per_second() -> None:
     zigzag = np.zeros((25, 3))
     zigzag[1::2, 0] = 0.1
     assert camera_path_scores(poses_of(zigzag), fps=5.0)["move_dist"] == pytest.approx(2.4)
-    assert camera_path_scores(poses_of(zigzag), fps=10.0)["move_dist"] == pytest.approx(
-        0
-    )  # every second pose: always at 0
+    # At 10 fps, only every second pose is used, and those are all at 0.
+    assert camera_path_scores(poses_of(zigzag), fps=10.0)["move_dist"] == pytest.approx(0)
 
 
 def test_panning_in_place_adds_nothing_to_the_camera_path_length() -> None:

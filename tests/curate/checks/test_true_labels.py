@@ -1,5 +1,4 @@
-"""The law of the checks: true labels pass, whether they arrive as ground truth or as estimates, and whatever the
-motion."""
+"""Tests that exact labels pass every check for any motion, whether they are marked as ground truth or as estimates."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -103,9 +103,8 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
 
     expected_files = stored_bytes(tmp_path / "1")
     assert stored_bytes(tmp_path / "4") == expected_files
-    assert (
-        len([name for name in expected_files if name.endswith(".tar")]) == 3
-    )  # of the first shard two: it has eight clips
+    # The first shard has eight clips, and so takes two tars.
+    assert len([name for name in expected_files if name.endswith(".tar")]) == 3
 
 
 @pytest.mark.slow

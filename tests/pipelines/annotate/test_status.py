@@ -85,10 +85,9 @@ def test_saved_progress_counts_match_the_shard_index(out: Path) -> None:
     assert (progress.shards, progress.shards_committed, progress.complete) == (3, 3, True)
     assert progress.video_seconds == pytest.approx(6 * 5 / 8)
 
+    # The next run counts the stored clips again when it starts.
     recounted = Progress()
-    shard_statistics.add_batch(
-        recounted, [shard_statistics.summarize_rows([row]) for row in rows]
-    )  # as the next run begins
+    shard_statistics.add_batch(recounted, [shard_statistics.summarize_rows([row]) for row in rows])
     assert (recounted.videos_cut, recounted.videos_failed, recounted.clips_found) == (5, 1, progress.clips_found)
     assert (recounted.screened, recounted.failed, recounted.annotated) == (
         progress.screened,

@@ -279,7 +279,6 @@ def test_read_only_commands_change_no_files(world: Workspace, command: str) -> N
         before = snapshot_files(folder)
         names = {*folder.rglob("*")}
         assert "Traceback" not in world.run(command, folder)[1]
-        assert {name for name, _ in before.items() ^ snapshot_files(folder).items()} <= {
-            "loss.png"
-        }  # `status` draws it anew
+        # Only the loss plot may change, because `status` redraws it.
+        assert {name for name, _ in before.items() ^ snapshot_files(folder).items()} <= {"loss.png"}
         assert {path.name for path in names ^ {*folder.rglob("*")}} <= {"loss.png"}

@@ -51,13 +51,14 @@ def guard() -> Iterator[Guard]:
         ("shape_a", 60.0, "exception", "ValueError: too many values", "misbehave"),
         ("refuse_a", 60.0, "refused", "its flow is flat", "misbehave"),
         ("segv_a", 60.0, "crash", "SIGSEGV", "last words"),
+        # The last word must come from the stack of the hanging process.
         (
             "gil_a",
             1.0,
             "timeout",
             "made no progress for 1 s (fleet.clip_timeout_s)",
             "misbehave",
-        ),  # the stack of a process that hangs
+        ),
         ("memory_a", 60.0, "out of memory", "more than 1536 MiB", ""),
         ("device_a", 60.0, "crash", "AcceleratorError: an illegal memory access", "misbehave"),
     ],

@@ -1,5 +1,4 @@
-"""Each format is read as its consumer reads it, and a frame is reprojected into a later one across the joins of a
-shot."""
+"""Reads each export format as its consumer would, and reprojects frames across the clip boundaries of a shot."""
 
 import json
 import zipfile

@@ -1,5 +1,4 @@
-"""Flow, scene flow and tracks of a joined shot must agree with the frames, depth and cameras of the same file, at any
-size."""
+"""Tests that an exported shot's flow, scene flow and tracks agree with its frames, depth and cameras, at any size."""
 
 import io
 from dataclasses import replace

@@ -1,5 +1,4 @@
-"""Tracks of points that are labeled as static, in a clip without instance masks: a red board in front of a blue
-wall."""
+"""Tests the tracks of static points in a clip without instance masks, which shows a red board before a blue wall."""
 
 from dataclasses import replace
 
