@@ -30,7 +30,7 @@ def lad_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> flo
 
 
 def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> tuple[float, float]:
-    """Returns the (s, t) that minimize Σ |s·depth + t - reference|.
+    """Fits the scale s and the shift t that minimize Σ |s·depth + t - reference| (least absolute deviations).
 
     For a given s the best t is the median residual. The remaining cost is convex in s, so its subgradient is bisected
     to nine digits. Constant depth keeps s = 1.
@@ -52,7 +52,10 @@ def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) 
     while high - low > 1e-9 * max(abs(low), abs(high), 1e-3 * spread):
         middle = (low + high) / 2
         gradient = _subgradient(d, g, middle)
-        low, high = (middle if gradient <= 0 else low), (middle if gradient >= 0 else high)
+        if gradient <= 0:
+            low = middle
+        if gradient >= 0:
+            high = middle
     s = (low + high) / 2
     return s, float((g - s * d).median())
 

@@ -57,7 +57,7 @@ def undistort(
 ) -> Float64[np.ndarray, "*batch 2"]:
     """Removes lens distortion from normalized image coordinates, by Newton's method.
 
-    The result is NaN where no point in front of the camera maps to `xy`.
+    The result is NaN where the method finds no point in front of the camera that maps to `xy`.
     """
     guess = xy.copy()
     with np.errstate(all="ignore"):

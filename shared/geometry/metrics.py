@@ -1,7 +1,7 @@
-"""The standard error metrics of labels against ground truth. Each function returns its values by name.
+"""The standard error metrics of labels against ground truth. Most functions return several values by name.
 
-The caller aligns the prediction first (`shared.geometry.align`), except for cameras, whose metrics include the
-alignment. Fractions are between 0 and 1, lengths are in the unit of the ground truth, and angles are in degrees.
+The caller aligns the prediction first (`shared.geometry.align`), except for `scaled_depth` and the camera metrics.
+Fractions are between 0 and 1, lengths are in the unit of the ground truth, and angles are in degrees.
 """
 
 from collections.abc import Callable, Mapping, Sequence

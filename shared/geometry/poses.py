@@ -47,6 +47,7 @@ def from_quaternions(
 
 
 def inverse(target_from_source: Float64[np.ndarray, "*batch 4 4"]) -> Float64[np.ndarray, "*batch 4 4"]:
+    """Inverts rigid transforms."""
     transposed = np.swapaxes(target_from_source[..., :3, :3], -1, -2)
     return pose(transposed, -(transposed @ target_from_source[..., :3, 3:])[..., 0])
 

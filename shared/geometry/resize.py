@@ -23,14 +23,20 @@ def covering_size(source: tuple[int, int | float], size: Size) -> Size:
 
 @dataclass(frozen=True)
 class Resize:
-    """Frames of the size `source` are resized to `resized`, and then cropped to `size` at the center."""
+    """Applies the same resize and center crop to frames, labels and intrinsics.
+
+    Images of the size `source` are resized to `resized`, and then cropped to `size`.
+    """
 
     source: Size
     resized: Size
     size: Size
     exact_ties: bool = True
-    """A pixel center on the border of two source pixels takes the second. If False, floating-point rounding decides:
-    imported datasets and training samples are made that way, and their bytes must stay the same."""
+    """Whether nearest-neighbor sampling always takes the second of two equally near source pixels.
+
+    If False, floating-point rounding decides. Imported datasets and training samples are made that way, and their bytes
+    must stay the same.
+    """
 
     @classmethod
     def covering(cls, source: Size, size: Size, *, exact_ties: bool = True) -> "Resize":
@@ -61,6 +67,7 @@ class Resize:
         return u / self.scale[0], v / self.scale[1]
 
     def intrinsics(self, intrinsics: Float[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 4"]:
+        """Converts the intrinsics (fx, fy, cx, cy) of the source frame to those of the crop."""
         return intrinsics * np.tile(self.scale, 2) - (0, 0, *self.corner[::-1])
 
     def pixels(self, uv: Float64[np.ndarray, "N 2"]) -> Float64[np.ndarray, "N 2"]:

@@ -12,7 +12,8 @@ def fit_motions(
     """Fits a weighted rigid motion from `start` to `end` for each of N point sets. Returns rotations and translations.
 
     A rigid motion satisfies end - start = c x (end + start) + t, where c is the Cayley vector of its rotation, so the
-    fit is linear and needs no iteration. A set whose squared radius is below `stiffness` is hardly rotated.
+    fit is linear and needs no iteration. `stiffness` damps the rotation: a set whose squared radius is far below it is
+    hardly rotated.
     """
     weights = (weights / weights.sum(1, keepdims=True))[:, None]
     start_center = weights @ start

@@ -1,4 +1,4 @@
-"""The robust kernel and the weighted median that all fits share."""
+"""The Cauchy kernel and the weighted median, for robust fits."""
 
 from typing import TypeVar
 

@@ -1,6 +1,6 @@
 """Samples images where flow ends, and checks forward flow against backward flow.
 
-Convention: pixels have their corner origin, so pixel (i, j) is sampled exactly at (i + 0.5, j + 0.5).
+Convention: the origin is the image's top left corner, so pixel (i, j) is sampled exactly at (i + 0.5, j + 0.5).
 """
 
 import math
@@ -35,7 +35,7 @@ def sample(
 
     num_points = math.prod(uv.shape[len(batch) : -1])  # not -1, which fails for an empty batch
     grid = uv.to(image.dtype).reshape(batch.numel(), 1, num_points, 2)
-    # a copy from the CPU would wait for the GPU
+    # The size is built on the device, because a copy from the CPU would wait for the GPU.
     size = torch.stack((grid.new_full((), width), grid.new_full((), height)))
     grid = 2 * grid / size - 1
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
-"""The labels of a clip that get a verdict."""
+"""The labels of a clip that `curate` accepts or excludes."""
 ACROSS = "scene_flow_across"
 """The component of scene flow perpendicular to the viewing ray.
 

@@ -38,9 +38,9 @@ class Instance:
     box: tuple[float, ...]
     """Left, top, right and bottom in the frame where the instance is largest, as shares of the width and height."""
     size: float | None
-    """The diagonal of the box around the central 90 % of the instance's points."""
+    """The diagonal of the 3-D box from the 5th to the 95th percentile of the points, where the instance is largest."""
     path: tuple[tuple[float, ...] | None, ...]
-    """The instance's center in every latent frame, in world coordinates."""
+    """The instance's center in world coordinates in every fourth frame, or None where it has too few valid points."""
     path_length: float | None
     """The distance that the instance's center travels."""
     rotation_deg: float | None
@@ -54,7 +54,7 @@ class Instance:
 
 
 def dynamic_instances(clip: AnnotatedClip) -> list[Instance]:
-    """Returns every instance that moves at some time, the largest first."""
+    """Summarizes every object that moves at some time of the clip, the largest in the image first."""
     instances = [_summarize_instance(clip, instance_id, areas) for instance_id, areas in dynamic_areas(clip).items()]
     return sorted(instances, key=lambda instance: -instance.share)
 
@@ -118,7 +118,7 @@ def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.nd
 
 
 def _sample_scene_flow(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
-    """Samples the valid scene flow of each moving object in each frame.
+    """Samples the valid scene flow of each moving object in each frame where it has at least `MIN_POINTS` such pixels.
 
     Yields (frame, instance ID, number of valid pixels, flat indices of the sampled pixels, their scene flow).
     """
@@ -133,9 +133,8 @@ def _sample_scene_flow(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.
         for instance_id in np.unique(ids).tolist():
             object_pixels = pixels[ids == instance_id]
             if len(object_pixels) >= MIN_POINTS:
-                sampled = object_pixels[
-                    np.linspace(0, len(object_pixels) - 1, min(NUM_PAIRED, len(object_pixels))).astype(int)
-                ]
+                num_sampled = min(NUM_PAIRED, len(object_pixels))
+                sampled = object_pixels[np.linspace(0, len(object_pixels) - 1, num_sampled).astype(int)]
                 yield t, instance_id, len(object_pixels), sampled, scene_flow.reshape(-1, 3)[sampled]
 
 

@@ -54,7 +54,8 @@ Trajectory = Float64[np.ndarray, "T 7"]
 def camera_motion(clip: AnnotatedClip) -> list[str] | None:
     """Describes a clip's camera motion in words, such as `["pan_left", "slow", "steady"]`.
 
-    Translation is measured against the median depth of the static scene. Returns None without cameras or depth.
+    Translation is measured against the median depth of the static scene. Returns None if the clip lacks cameras or
+    depth maps, or if the camera translates and no depth is valid.
     """
     if clip.cameras is None or clip.depth is None:
         return None

@@ -110,6 +110,7 @@ def remove_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
 
 
 def _exclude_scene_flow(motion: Motion, mask: Bool[np.ndarray, "T H W"]) -> Motion:
+    """Returns the motion labels with scene flow marked as invalid where it depends on the wrong depth in `mask`."""
     valid = motion.scene_flow_valid & ~_find_affected_steps(mask, motion, stride=1)
     key_valid = motion.key_scene_flow_valid
     if key_valid is not None:
@@ -133,7 +134,10 @@ def _find_affected_steps(mask: Bool[np.ndarray, "T H W"], motion: Motion, stride
 
 
 def _split_objects(motion: Motion, frame: int, is_moving: Mask, min_pixels: int) -> Iterator[Mask]:
-    """Yields the masks of a frame's objects: the instances, and the connected moving regions outside of them."""
+    """Yields a mask for each moving object of a frame that has at least `min_pixels` pixels.
+
+    An object is an instance, or a connected moving region outside the instances.
+    """
     ids = _instance_ids(motion, frame)
     for instance in _find_frequent(ids[is_moving], min_pixels):
         is_instance = is_moving & (ids == instance)
@@ -160,10 +164,10 @@ class _Hits(NamedTuple):
 
 
 class _StaticScene:
-    """The static surfaces that a clip's latent frames show, as a point cloud."""
+    """A point cloud of a clip's static background, which tells the depth of what a moving object covers."""
 
     def __init__(self, depth: Depth, cameras: Cameras, motion: Motion) -> None:
-        """Builds a point cloud of the static background from every fourth frame, without objects that ever move."""
+        """Builds the background's point cloud from every fourth frame, without the objects that move in any of them."""
         self.cell_px = max(1, round(max(depth.z.shape[1:]) / GRID_CELLS))
         self._depth = depth
         self._motion = motion
@@ -185,7 +189,11 @@ class _StaticScene:
         return self._project(points, frame, region)
 
     def render_depth(self, points: _Hits, region: Mask) -> Float32[np.ndarray, " pixels"]:
-        """Returns, for each pixel of a region, the median depth of the points that land there, and 0 if none does."""
+        """Renders the depth of the background at each pixel of the mask `region`, from projected background points.
+
+        Each cell of a coarse grid has the median depth of its points. A pixel takes the farthest of the 3x3 cells
+        around it, which is 0 if they are all empty.
+        """
         is_inside = region[points.rows, points.columns]
         hits = _Hits._make(values[is_inside] for values in points)
 
@@ -201,7 +209,7 @@ class _StaticScene:
         return farthest[rows // self.cell_px, columns // self.cell_px]
 
     def _sample_points(self, frame: int) -> Points:
-        """Returns the world points of a frame's static surfaces, one for each grid cell."""
+        """Unprojects a frame's static background into world points: at most one per grid cell, none at depth edges."""
         z = self._depth.z[frame] * self._depth.valid[frame]
         if self._motion.sky is not None:
             z[self._motion.sky[frame]] = SKY_DEPTH
@@ -219,15 +227,15 @@ class _StaticScene:
         return camera.transform(self._world_from_cam[frame], p_cam)
 
     def _remove_resting_objects(self, frame: int) -> None:
-        """Removes background points that were sampled from a resting object which moves in this frame.
+        """Removes the background points that lie on an object which moves in this frame, but rested in another.
 
         Objects with an instance ID were left out already, so this handles only moving pixels without one.
         """
-        is_unnamed = self._motion.dynamic[frame] & (_instance_ids(self._motion, frame) == 0)
-        if not is_unnamed.any():
+        moves_without_id = self._motion.dynamic[frame] & (_instance_ids(self._motion, frame) == 0)
+        if not moves_without_id.any():
             return
         for source in self._nearest_sources(frame):
-            hits = self._project(self._points[source], frame, is_unnamed)
+            hits = self._project(self._points[source], frame, moves_without_id)
             depth_ratio = self._depth.z[frame, hits.rows, hits.columns] / hits.z
             is_on_object = np.abs(depth_ratio - 1) < SAME_SURFACE
             self._points[source] = np.delete(self._points[source], hits.indices[is_on_object], axis=0)

@@ -48,8 +48,8 @@ class PixelFilter(Config):
 
     def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
         """Omits newer options that have their default, because checkpoints and latent caches hash the `repr`."""
-        unset = (("min_confidence", 0.0), ("soft_weights", True))
-        return (option for option in super().__repr_args__() if option not in unset)
+        omitted_defaults = (("min_confidence", 0.0), ("soft_weights", True))
+        return (option for option in super().__repr_args__() if option not in omitted_defaults)
 
     @property
     def parts(self) -> frozenset[str]:
@@ -112,6 +112,7 @@ def reliable_depth(clip: AnnotatedClip, options: PixelFilter) -> Bool[np.ndarray
 
 
 def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    """Returns the clip with its depth and pointmaps marked as invalid where the depth fails a filter."""
     if clip.depth is None:
         return clip
     valid = reliable_depth(clip, options)

@@ -65,7 +65,7 @@ def instance_color(number: int) -> UInt8[np.ndarray, " 3"]:
 def heat(
     value: Float32[np.ndarray, "T H W"], largest: float, known: Bool[np.ndarray, "T H W"] | None = None
 ) -> UInt8[np.ndarray, "T H W 3"]:
-    """Colors values from 0 (blue) to `largest` (red); gray where not known."""
+    """Renders a heat map from 0 (blue) to `largest` (red). Pixels outside the mask `known` are gray."""
     colors = _turbo(np.clip(value / largest, 0, 1))
     return colors if known is None else np.where(known[..., None], colors, UNKNOWN)
 

@@ -56,13 +56,13 @@ class WindowExclusions:
 
     @property
     def hard_filter(self) -> PixelFilter:
-        """The pixel filter for masks and for weights of 0 or 1, which cannot express a low confidence."""
-        least = max(self.pixels.min_confidence, LOW_CONFIDENCE)
-        return self.pixels.changed(min_confidence=least) if self.unsure_depth else self.pixels
+        """The pixel filter for binary masks and weights. With `unsure_depth`, it also removes low-confidence depth."""
+        min_confidence = max(self.pixels.min_confidence, LOW_CONFIDENCE)
+        return self.pixels.changed(min_confidence=min_confidence) if self.unsure_depth else self.pixels
 
     @property
     def of_all_objects(self) -> bool:
-        """Whether the masks are usable, but the scene flow of all their objects is excluded."""
+        """Whether the scene flow of all moving objects is excluded, although the motion masks are usable."""
         return "scene_flow" in self.labels and "dynamic" not in self.labels
 
     def excluded_motion(self, motion: Motion, frames: slice) -> Mask:
@@ -75,7 +75,10 @@ NO_EXCLUSIONS = WindowExclusions()
 
 
 def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> AnnotatedClip:
-    """Marks the pixels that curation excluded or filtered as invalid, for readers that use masks instead of weights."""
+    """Marks excluded object motion and filtered pixels as invalid, for readers that use masks instead of loss weights.
+
+    Other labels that are excluded as a whole, such as all depth, stay in the clip.
+    """
     motion = clip.motion
     if motion is not None and (exclusions.of_all_objects or exclusions.instances):
         usable = ~exclusions.excluded_motion(motion, slice(None))
@@ -94,7 +97,7 @@ class SceneFlowWeights(NamedTuple):
 
 
 class CameraWeights(NamedTuple):
-    """The weights of the parts of all cameras of a clip."""
+    """The loss weights of a clip's camera translation, rotation and field of view, which are the same in all frames."""
 
     translation: float
     rotation: float
@@ -102,18 +105,20 @@ class CameraWeights(NamedTuple):
 
 
 class LabelWeights:
-    """Computes the per-pixel loss weights of a clip's labels. A label that was not read has the weight 0.
+    """Computes the per-pixel loss weights of a clip's labels, from their validity, confidence and exclusions.
 
-    A method's `stride` is 1 for all frames, or `KEY_STRIDE` for the latent frames.
+    Depth, cameras and motion labels that were not read have the weight 0. A method's `stride` is 1 for all frames, or
+    `KEY_STRIDE` for the latent frames.
     """
 
     def __init__(self, clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> None:
+        """Drops the labels that curation excluded, and prepares the masks that all loss weights share."""
         self.clip = _without_excluded(clip, exclusions.labels)
-        """The clip without the labels that are rejected as a whole, so that nothing can be derived from them."""
+        """The clip without the labels that are excluded as a whole, so that nothing can be derived from them."""
         self._exclusions = exclusions
         self._nowhere = np.zeros(clip.shape, bool)
         self._is_scene = np.ones(clip.shape, bool) if clip.overlay is None else ~clip.overlay
-        # Both are stored with the motion mask, but concern depth even if that mask is rejected.
+        # Both are stored with the motion mask, but concern depth even if that mask is excluded.
         self._sky = clip.motion and clip.motion.sky
         self._unknown = clip.motion and clip.motion.unknown
 
@@ -125,7 +130,7 @@ class LabelWeights:
 
     @cached_property
     def has_depth(self) -> Mask:
-        """True where the clip has an estimate of depth, however unreliable. The sky has none."""
+        """True where the clip has an estimate of depth, however unreliable. The sky and overlays have none."""
         if self.clip.depth is None:
             return self._nowhere
         return self.clip.depth.valid & self._is_scene & ~self.is_sky
@@ -148,9 +153,11 @@ class LabelWeights:
         return self._nowhere if self.clip.motion is None else self.clip.motion.static() & self._is_scene
 
     def video(self, stride: int = 1) -> Weight:
+        """Returns the loss weight of the RGB frames, which is 0 on overlays such as subtitles, and 1 elsewhere."""
         return self._is_scene[::stride].astype(np.float32)
 
     def depth(self, stride: int = 1) -> Weight:
+        """Returns the loss weight of depth. It follows the confidence, and is 0 where depth is missing or filtered."""
         return self._weight_by_confidence(self._has_reliable_depth[::stride], slice(None, None, stride))
 
     def points(self, stride: int = 1) -> Weight:
@@ -230,7 +237,7 @@ class LabelWeights:
         """Returns the loss weights of the cameras' translation, rotation and field of view.
 
         An uncertain focal length lowers all three, and the field of view most. A camera at rest keeps the weight of its
-        pose, which is the same for any focal length.
+        pose, which is the same for any focal length. Without depth, translation has no scale and gets the weight 0.
         """
         if self.clip.cameras is None:
             return CameraWeights(translation=0.0, rotation=0.0, field_of_view=0.0)
@@ -240,10 +247,7 @@ class LabelWeights:
 
     @property
     def _focal_weight(self) -> float:
-        """The loss weight of targets that depend on the focal length.
-
-        It falls as the focal length gets less certain.
-        """
+        """The loss weight of targets that depend on the focal length, which falls as that length gets less certain."""
         cameras = self.clip.cameras
         if cameras is None:
             return 0.0

@@ -91,6 +91,7 @@ class PatchTemplates:
         self._pixel_sizes[points] = z / self._surfaces.intrinsics[t, 0]
 
     def compare(self, t: int, points: Int[np.ndarray, " N"], uv: Pixels, z: Values) -> PatchComparison:
+        """Pairs the templates of these points with the patches at `uv` in frame `t`, scaled for the depths `z`."""
         zoom = self._pixel_sizes[points] * self._surfaces.intrinsics[t, 0] / z
         patches = self._sample(t, uv, zoom)
         return PatchComparison(wanted=self._patches[points], found=patches, weights=self._weights[points], zoom=zoom)

@@ -29,20 +29,20 @@ class MovingPointTracker:
     def __init__(self, surfaces: Surfaces, tracks: Tracks, first: Indices, owners: Owners) -> None:
         """Selects the tracks that lie on objects, and stores their color patches as templates.
 
-        `first` has each track's query frame, and `owners` has the ID of its object.
+        `first` has the frame in which each track starts, and `owners` has the ID of its object.
         """
         self._surfaces = surfaces
         self._tracks = tracks
         self._first = first
         self._owners = owners
-        self._is_wanted = tracks.valid.any(0) & (owners != STATIC)
+        self._is_on_object = tracks.valid.any(0) & (owners != STATIC)
         self._variance = np.zeros(len(first), np.float32)
         """How far each point may have drifted from its query, in square pixels."""
         self._neighbors = NeighborMotion(surfaces)
         self._appearance = PatchTemplates(surfaces, len(first))
 
-        for t in np.unique(first[self._is_wanted]).tolist():
-            points = np.flatnonzero(self._is_wanted & (first == t))
+        for t in np.unique(first[self._is_on_object]).tolist():
+            points = np.flatnonzero(self._is_on_object & (first == t))
             self._appearance.remember(t, points, tracks.p_world[t, points], owners[points])
 
     def follow(self, direction: int) -> None:
@@ -55,7 +55,7 @@ class MovingPointTracker:
         num_carried = np.zeros(len(self._first), int)
         self._variance[:] = 0
         for t, later in pairwise(range(len(valid))[::direction]):
-            is_alive = self._is_wanted & valid[t] & (direction * (t - self._first) >= 0)
+            is_alive = self._is_on_object & valid[t] & (direction * (t - self._first) >= 0)
             is_seen = is_alive & self._tracks.visible[t]
             if is_seen.any():
                 self._follow_flow(t, later, np.flatnonzero(is_seen))

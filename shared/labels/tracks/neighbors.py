@@ -29,7 +29,7 @@ class _Sample:
     p_world: Points
     owners: Owners
     in_frame: dict[int, Points]
-    """Their positions in the two adjacent frames; NaN where flow does not lead there."""
+    """The points' world positions in the two adjacent frames, by frame number. NaN where their flow fails."""
 
 
 class NeighborMotion:

@@ -32,9 +32,10 @@ class Sightings:
 
     @property
     def valid(self) -> PerFrame:
-        """False where a point's surface is gone: its color has changed, and the depth or a dynamic object explains why.
+        """False in the frames where a supposedly static point is gone from its position, although nothing occludes it.
 
-        Neither sign is enough alone, because lighting changes and estimated depth flickers.
+        The color there must have changed. In addition, the frame must show a farther surface, or some frame a dynamic
+        object. Neither sign is enough alone, because lighting changes and estimated depth flickers.
         """
         return ~(self.is_unobstructed & self.is_recolored & (self.is_farther | self.is_dynamic.any(0)))
 

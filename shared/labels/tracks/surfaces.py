@@ -85,6 +85,7 @@ class Surfaces:
     """Looks up a clip's depth, object IDs and flow for point tracking. Raises InputError if a label is missing."""
 
     def __init__(self, clip: AnnotatedClip) -> None:
+        """Prepares a clip's labels for point tracking. Without depth maps, depth is taken from the pointmaps."""
         if missing := find_missing_label(clip):
             raise InputError(f"clip {clip.id}: has no {missing}, which tracks are derived from")
         assert clip.cameras is not None
@@ -132,7 +133,7 @@ class Surfaces:
         """Finds the pixels around each position that show the point's own object and have depth."""
         corners = BilinearCorners.around(uv, *self.size)
         shown = corners.read(self.owners[t])
-        # Without an instance, the mask of an object comes and goes.
+        # The motion mask of an object without an instance ID flickers, so static pixels may show that object too.
         is_own = (shown == owners) | ((owners == UNNAMED) & (shown == STATIC))
         return corners.only(is_own & corners.read(self.has_depth[t]) & self.is_inside(uv))
 
@@ -180,7 +181,7 @@ def find_missing_label(clip: AnnotatedClip) -> str:
 
 
 def _find_owners(clip: AnnotatedClip) -> Int32[np.ndarray, "T H W"]:
-    """Labels each pixel with what it shows: an instance ID, static background, an overlay, or other possible motion."""
+    """Builds a map of object IDs for tracking, with special IDs for background, overlays and unassigned motion."""
     motion = clip.motion
     assert motion is not None
     owners = np.zeros(clip.shape, np.int32) if motion.instances is None else motion.instances.astype(np.int32)
