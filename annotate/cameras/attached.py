@@ -75,7 +75,10 @@ Steps = Float32[np.ndarray, "S rows columns 2"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ImageMotion:
-    """How much the image moves at each grid point during a clip, relative to the fast-moving part of the frame."""
+    """How much the image moves at each point of a pixel grid during a clip, relative to the frame's fast-moving part.
+
+    It is used to find regions that are fixed to the camera, such as a car's hood.
+    """
 
     travel: Grid
     """The extent of the summed flow. Swaying back and forth does not add up in it."""
@@ -103,14 +106,14 @@ def _detect_attached_region(views: Views) -> Attached | None:
     usable = weight > MIN_WEIGHT
 
     # The region must stay in place while most of the remaining image keeps moving.
-    streaming = _measure_image_motion(steps, usable)
-    if streaming is None:
+    image_motion = _measure_image_motion(steps, usable)
+    if image_motion is None:
         return None
-    region = _find_still_region(streaming, weight)
+    region = _find_still_region(image_motion, weight)
     rest = usable & (_distance_to(region) > RING_INNER)
     if not (region & usable).any() or not rest.any():
         return None
-    if np.average(streaming.lasting[rest] > MIN_LASTING, weights=weight[rest]) < MIN_MOVING:
+    if np.average(image_motion.lasting[rest] > MIN_LASTING, weights=weight[rest]) < MIN_MOVING:
         return None
 
     # The remaining image must be one rigid scene that lies behind the region.
@@ -145,22 +148,21 @@ def _measure_image_motion(steps: Steps, usable: Region) -> ImageMotion | None:
     return ImageMotion(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
 
 
-def _find_still_region(streaming: ImageMotion, weight: Grid) -> Region:
+def _find_still_region(image_motion: ImageMotion, weight: Grid) -> Region:
     """Returns a mask of the regions at the image border that stay in place while their surroundings keep moving."""
     candidates = []
     for max_travel in STILL_TRAVEL_SHARES:
-        count, labels = cv2.connectedComponents((streaming.travel < max_travel).astype(np.uint8), connectivity=4)
+        count, labels = cv2.connectedComponents((image_motion.travel < max_travel).astype(np.uint8), connectivity=4)
         for component in (labels == label for label in range(1, count)):
             is_at_border = component[1:-1, 1:-1].sum() < component.sum()
             if is_at_border and weight[component].sum() > MIN_SHARE * weight.sum():
-                around = streaming.lasting[_ring_around(component) & (weight > MIN_WEIGHT)]
+                around = image_motion.lasting[_ring_around(component) & (weight > MIN_WEIGHT)]
                 candidates.append((np.sum(around > MIN_JUMP * max_travel) / max(len(around), 1), component))
 
     # Among overlapping candidates, prefer the one with the most motion around it.
     region = np.zeros(weight.shape, bool)
-    for moving_share, component in sorted(
-        candidates, key=lambda candidate: (candidate[0], candidate[1].sum()), reverse=True
-    ):
+    candidates.sort(key=lambda candidate: (candidate[0], candidate[1].sum()), reverse=True)
+    for moving_share, component in candidates:
         if moving_share > MIN_STREAMING and not (component & region).any():
             region |= component
     return region
@@ -188,7 +190,7 @@ def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
     nearer_share = np.mean(inverse_depth[region] > np.median(inverse_depth[rest]))
     if nearer_share >= IN_FRONT_SHARE:
         return True
-    # a network may take a glossy hood for what it mirrors
+    # A network may give a glossy hood the depth of its reflections, so a low region is never ruled out.
     return None if nearer_share > BEHIND_SHARE or bottom_bias > MIN_BORDER_BIAS else False
 
 

@@ -24,12 +24,9 @@ from ...shared.geometry.solver import cauchy_weight
 MAX_INVERSE_DEPTH = 100.0
 """The largest inverse depth, as a multiple of the median. Rocks in front of a mountainside come close to it."""
 NEAR_Z = 0.05
-"""The near plane of projection, in median depths. Closer points are projected as if they lay on it."""
+"""The near plane of projection, as a share of a point's depth in its source camera. Smaller depths are clamped."""
 MIN_DEPTH_RATIO = 0.1
-"""The least ratio of a point's depth in the target camera to that in the source camera.
-
-Below it, the point counts as behind.
-"""
+"""A point counts as behind the target camera if its depth there is less than this share of that in the source."""
 BEHIND_COST = 9.0
 """The robust cost that a point behind the camera counts with, in place of that of its residual."""
 PRIOR_OUTLIER = 0.5
@@ -65,10 +62,7 @@ class Problem:
     prior: Float[Tensor, "K N"] | None = None
     """A network's inverse depth, each keyframe in a unit of its own; 0 where it is not known."""
     certainty: Float[Tensor, "E N"] | None = None
-    """A further factor of the weights, from the flow model's uncertainty.
-
-    Only the solver applies it, and no test of a solution.
-    """
+    """A further factor of the weights, from the flow model's uncertainty. It enters only through `solver_weight`."""
 
     @property
     def solver_weight(self) -> Float[Tensor, "E N"]:
@@ -162,9 +156,9 @@ class SolverSettings:
     prior_sigma: float | None = None
     """Relative standard deviation of the problem's prior on inverse depth; None: it is not used."""
     damping: float = 1e-6
-    """Levenberg damping.
+    """Levenberg damping, relative to the diagonal of the cameras' Hessian.
 
-    It is tiny because the diagonal of B is not that of its Schur complement: 1e-4 freezes ln f.
+    It is tiny because the Schur complement has a smaller diagonal: 1e-4 freezes ln f.
     """
     smoothing: float = 1e-4
     """The pull of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
@@ -241,7 +235,7 @@ class Reprojection(NamedTuple):
 
 
 def predict(problem: Problem, state: State) -> Reprojection:
-    """Projects the points of every edge into its target camera, and compares them with the flow."""
+    """Reprojects each keyframe's grid points into its paired keyframes, and compares them with the flow."""
     rotation, translation = (part.to(problem.points) for part in relative_poses(state, problem.edges))
     focal = state.log_focal.exp().to(problem.points)[problem.edges[:, 1]]
     d = state.inverse_depth[problem.edges[:, 0]]
@@ -507,7 +501,7 @@ def neighbor_mean(d: Float[Tensor, "K N"], grid: tuple[int, int]) -> Float[Tenso
 
 
 def solve(problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit]:
-    """Runs bundle adjustment by iteratively reweighted Gauss-Newton, until the robust cost stops changing.
+    """Runs bundle adjustment by iteratively reweighted Gauss-Newton, until it converges or runs out of iterations.
 
     Returns the optimized cameras and depths, and the quality of their fit.
     """
@@ -521,7 +515,8 @@ def solve(problem: Problem, state: State, settings: SolverSettings) -> tuple[Sta
     for iteration in range(settings.iterations):
         if iteration and iteration % 3 == 0:
             new_sigma = _estimate_noise(problem, predicted)
-            previous_cost = previous_cost if new_sigma == sigma else cost(problem, predicted, new_sigma)
+            if new_sigma != sigma:
+                previous_cost = cost(problem, predicted, new_sigma)
             sigma = new_sigma
 
         normal = _regularize(normal_equations(problem, state, sigma, sparsity, predicted), problem, state, settings)
@@ -538,7 +533,7 @@ def solve(problem: Problem, state: State, settings: SolverSettings) -> tuple[Sta
 
 
 def _last_std(system: Float[Tensor, "F F"]) -> float:
-    """Returns the standard deviation of the last unknown, which is infinite if the system does not constrain it."""
+    """Returns the standard deviation of the last unknown (ln f) of a Hessian, or infinity if it is unconstrained."""
     last = torch.zeros_like(system[0])
     last[-1] = 1
     variance = float(torch.linalg.solve_ex(system, last)[0][-1])
@@ -586,7 +581,10 @@ def _regularize(normal: NormalEquations, problem: Problem, state: State, setting
 
 
 def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
-    """Returns the quadratic form that integrates the squared second derivative of values at these (unsorted) times."""
+    """Builds a smoothness penalty: the matrix Q for which vᵀ Q v integrates the squared second derivative of v.
+
+    The values v are given at `times`, which need not be sorted.
+    """
     times, order = times.sort()
     speed = torch.eye(len(times)).to(times)[order].diff(dim=0) / times.diff()[:, None]
     change = speed.diff(dim=0)

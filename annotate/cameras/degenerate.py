@@ -14,7 +14,7 @@ STILL_PX = 0.35
 LOW_PARALLAX_PX = 1.5
 """Below this `parallax_spread` the flow says little about depth."""
 BORDER = 2
-"""The width of the frame's border, in points of the coarse grid."""
+"""The width of the frame's border, in grid points."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
 """The least `agreeing_border` and `inlier_separation` of cameras that fit the background rather than an object."""
 STILL_BORDER = 0.3
@@ -37,9 +37,9 @@ class Agreement:
     """Inlier statistics that show how much of the optical flow the estimated cameras and depths explain."""
 
     agreeing: float
-    """Share of the flow's weight within max(1, 4σ) pixels."""
+    """The weighted share of the flow whose reprojection error is below max(1, 4σ) pixels."""
     agreeing_border: float
-    """Share of the weight along the frame's border within max(1, 4σ) pixels."""
+    """The same share along the frame's border."""
     inlier_separation: float
     """Inliers within max(1, 4σ) pixels over those within twice that.
 
@@ -63,8 +63,8 @@ def find_long_edges(problem: Problem) -> Bool[Tensor, " E"]:
 
 def median_residual(problem: Problem, state: State) -> float:
     """Returns the median reprojection error of confident points in pixels, taken per edge and then over edges."""
-    size = bundle.predict(problem, state).residual.norm(dim=1)
-    return _median_of_medians(size, problem.weight)
+    error_px = bundle.predict(problem, state).residual.norm(dim=1)
+    return _median_of_medians(error_px, problem.weight)
 
 
 def median_flow(problem: Problem) -> float:
@@ -113,10 +113,9 @@ def parallax_spread(problem: Problem, state: State) -> float:
     rotation_only = replace(
         state, translation=torch.zeros_like(state.translation), inverse_depth=torch.zeros_like(state.inverse_depth)
     )
-    translation_flow = (bundle.predict(problem, state).residual - bundle.predict(problem, rotation_only).residual).norm(
-        dim=1
-    )
-    quantiles = torch.quantile(translation_flow, translation_flow.new_tensor([0.1, 0.9]), dim=1)
+    translation_flow = bundle.predict(problem, state).residual - bundle.predict(problem, rotation_only).residual
+    length_px = translation_flow.norm(dim=1)
+    quantiles = torch.quantile(length_px, length_px.new_tensor([0.1, 0.9]), dim=1)
     return float((quantiles[1] - quantiles[0]).median())
 
 
@@ -137,9 +136,10 @@ def measure_agreement(problem: Problem, state: State, sigma_px: float) -> Agreem
 
 
 def loses_tracking(problem: Problem, state: State) -> bool:
-    """Detects a step of the trajectory that no flow supports, so that the parts before and after it are unrelated.
+    """Returns whether camera tracking breaks between two consecutive keyframes, because too little flow links them.
 
-    Averages over the clip miss such a step, because they give no weight to flow that is not confident.
+    The poses before and after such a gap are unrelated. Averages over the clip miss it, because they give no weight to
+    flow that is not confident.
     """
     error_px = bundle.predict(problem, state).residual.norm(dim=1)
     is_tracked = (problem.weight > bundle.CONFIDENT) & (error_px < MAX_TRACKED_ERROR_PX)
@@ -152,7 +152,7 @@ def loses_tracking(problem: Problem, state: State) -> bool:
 
 
 def is_static(problem: Problem) -> bool:
-    """Returns whether the camera is static, so that only objects move."""
+    """Returns whether the camera seems static: most of the image, or enough of its border, has no optical flow."""
     return median_flow(problem) < STILL_PX or measure_still_border(problem) > STILL_BORDER
 
 
@@ -172,8 +172,8 @@ def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float
 def ground_cue(problem: Problem, state: State, static: Float[Tensor, "K N"]) -> float:
     """Computes the correlation between inverse depth and image row over the static points.
 
-    It is positive if the bottom of the image is nearer, as with a ground plane. That tells a scene from its
-    depth-reversed twin.
+    It is positive if the bottom of the image is nearer, as with a ground plane. That tells the true solution from
+    one in which near and far are reversed.
     """
     weight = torch.zeros_like(static).index_add_(0, problem.edges[:, 0], problem.weight) * static + 1e-9
     d, row = (

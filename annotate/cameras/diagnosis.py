@@ -108,7 +108,10 @@ def _diagnose(
 
 
 def _misses_camera_motion(views: Views, cameras: Cameras, focal_px: float) -> bool:
-    """Detects poses without translation that the video contradicts. A tool may write them when its tracking fails."""
+    """Returns whether the poses claim a camera that stays in one place, but fail to explain the video's optical flow.
+
+    An external tool may write such poses when its tracking fails.
+    """
     if not np.allclose(cameras.world_from_cam[:, :3, 3], 0, atol=1e-12) or degenerate.is_static(views.far):
         return False
     state, _ = _solve_depth(views, cameras, focal_px)

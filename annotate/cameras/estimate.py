@@ -1,8 +1,8 @@
 """Estimates poses and focal lengths from optical flow. Lengths are in pixels at the working size of `Views`.
 
-`search.py` solves the keyframes from several starts by flow alone. A network's depth gives one more start, which wins
-where the parallax is too small to decide. The keyframes are then refined on a fine grid, and the frames between them
-are solved last.
+`search.py` solves the keyframes from several initializations by flow alone. A network's depth gives one more, which
+wins unless flow alone is clearly better. The keyframes of a moving camera are then refined on a fine grid, and the
+frames between them are solved last.
 """
 
 from dataclasses import dataclass, replace
@@ -150,8 +150,8 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
 def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady: bool = False) -> CameraEstimate:
     """Refines a rotation-only keyframe solution on its inliers, and extends it to the cameras of all frames.
 
-    `is_steady` marks a nearly still camera, which turns too little to reveal its focal length and is not refined. It
-    was recognized by comparing frames directly, so it does not depend on flow to link them.
+    `is_steady` marks a nearly still camera, which turns too little to reveal its focal length and is not refined. It is
+    not checked for lost tracking either, because it was recognized by comparing frames directly.
     """
     inliers = epipolar.reweight(views.coarse, solution.static)
     settings = initialization.ROTATING
@@ -221,6 +221,8 @@ def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> Sta
     )
 
 
-def _resize_grid(values: Float[Tensor, "K n"], grid: tuple[int, int], wanted: tuple[int, int]) -> Float[Tensor, "K N"]:
+def _resize_grid(
+    values: Float[Tensor, "K n"], grid: tuple[int, int], new_grid: tuple[int, int]
+) -> Float[Tensor, "K N"]:
     """Interpolates values bilinearly from one grid to another."""
-    return F.interpolate(values.view(-1, 1, *grid), size=wanted, mode="bilinear", align_corners=False).flatten(1)
+    return F.interpolate(values.view(-1, 1, *grid), size=new_grid, mode="bilinear", align_corners=False).flatten(1)

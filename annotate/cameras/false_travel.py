@@ -1,4 +1,4 @@
-"""Recognizes a pan or a zoom that bundle adjustment has taken for travel.
+"""Recognizes a pan or a zoom that bundle adjustment has mistaken for camera translation ("travel").
 
 Through a long lens, a pan shifts the whole image and a zoom scales it. Travel in front of a flat wall does nearly the
 same, so the solver may settle on that, and triangulation then flattens the scene.

@@ -15,7 +15,7 @@ Below 14°, where `curate` flags a lens too, a pan looks more like a sliding ima
 MAX_RELIEF_PX, MIN_BEND_PX = 1.0, 0.07
 """The largest residual of a homography on a planar scene, and the precision of a fitted homography, in pixels."""
 MIN_FILLED = 0.4
-"""The share of flat colors in a drawing.
+"""The least share of flat colors in a drawing.
 
 Screens and drawings have 0.5 to 0.8; of 78 real videos only a dark one had as much.
 """
@@ -48,12 +48,12 @@ def is_planar(problem: Problem, given_focal_px: float | None) -> bool:
         return False
 
     relief, sliding_error, *rotation_errors = np.median(errors, axis=0).tolist()
-    # the homography averages out the noise of the flow, so it tells a sliding image from a pan by less than that noise
+    # The homography averages out the flow's noise, so even a smaller difference tells a sliding image from a pan.
     return relief < MAX_RELIEF_PX and min(rotation_errors) > max(2.5 * min(relief, sliding_error), MIN_BEND_PX)
 
 
 def _rotate_towards(start: Points, end: Points, focal_px: float) -> Points:
-    """Moves `start` by the pure camera rotation that best aligns it with `end` (Kabsch 1976)."""
+    """Warps the centered pixel positions `start` by the camera rotation that best aligns them with `end` (Kabsch)."""
     end = (end - end.mean(0)) * np.linalg.norm(start.std(0)) / np.linalg.norm(end.std(0)) + end.mean(0)
     before, after = (np.column_stack((uv / focal_px, np.ones(len(uv)))) for uv in (start, end))
     u, _, vt = np.linalg.svd(before.T @ after)

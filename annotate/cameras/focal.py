@@ -26,7 +26,7 @@ class Focal:
 
     @classmethod
     def known(cls, given_px: float | None, network_px: float | None, long_side: int) -> "Focal":
-        """Chooses the best prior: a given focal length, else a network's, else the default."""
+        """Chooses the prior on the focal length: a given value, else a depth network's prediction, else the default."""
         if given_px:
             return cls(given_px, "given", REL_SIGMA["given"])
         if network_px:
@@ -38,18 +38,18 @@ class Focal:
         return self.rel_sigma is None
 
     def free_in(self, settings: SolverSettings) -> SolverSettings:
-        """Frees the focal length in these settings, unless it is given. The prior only keeps it from collapsing."""
-        return (
-            settings
-            if self.rel_sigma is None
-            else replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
-        )
+        """Returns solver settings that also optimize the focal length, unless it is given.
+
+        This value becomes a weak prior, which only keeps the estimate from collapsing.
+        """
+        if self.rel_sigma is None:
+            return settings
+        return replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
     def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
         """Runs bundle adjustment, and calibrates the focal length if the flow constrains it better than this prior.
 
-        Otherwise the focal length is fixed at the prior. Returns the state, its fit, and the focal length that was
-        used.
+        Otherwise the focal length is fixed at the prior. Returns the state, its fit, and the final focal length.
         """
         if self.rel_sigma is not None:
             prior = math.log(self.px), self.rel_sigma / SIGMA_INFLATION

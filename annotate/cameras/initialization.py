@@ -30,7 +30,10 @@ def fit_rotation_only(
 
 
 def solve_roughly(problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit]:
-    """Fits a rotation-only camera to a quarter of the points, which is enough for so few unknowns."""
+    """Fits a rotation-only camera to a quarter of the points, which is enough for so few unknowns.
+
+    All points of the returned state lie at infinity.
+    """
     thinned = problem.subsample()
     far = torch.zeros_like(state.inverse_depth)
     state, fit = bundle.solve(thinned, replace(state, inverse_depth=far[:, : len(thinned.points)]), settings)

@@ -1,6 +1,6 @@
 """Chooses the keyframes of bundle adjustment, and the edges between them.
 
-Thresholds in pixels assume a long side of about 320; the caller works at that size.
+The thresholds on flow are shares of the image's long side.
 """
 
 from itertools import pairwise
@@ -49,9 +49,9 @@ def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int,
 
 
 def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side: int) -> PairFlows:
-    """Returns the clip's flow cache for frames of at most `long_side` pixels, with its keyframe graph filled in.
+    """Returns the clip's flow cache at a long side of at most `long_side` pixels, with its keyframe graph filled in.
 
-    Flow between keyframes is refined, and not only chained. The keyframes are therefore chosen before any
+    Flow between consecutive keyframes is refined, and not only chained. The keyframes are therefore chosen before any
     other use of the cache, so that its results do not depend on which stage asks first.
     """
     pairs = PairFlows.of(rgb, flow).at_most(long_side)
@@ -65,7 +65,8 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
 def choose(pairs: PairFlows) -> list[int]:
     """Chooses the keyframes for bundle adjustment, and returns their frame numbers, including the first and the last.
 
-    A keyframe is added whenever the flow from the previous one would become too large or too unreliable.
+    A keyframe is added whenever the flow from the previous one would become too large or too unreliable. Too many
+    keyframes are thinned out, and too few are replaced by evenly spaced ones.
     """
     num_frames = len(pairs.rgb)
     long_side = max(pairs.size)
@@ -98,8 +99,8 @@ def choose(pairs: PairFlows) -> list[int]:
 def find_neighbors(keys: list[int], t: int) -> list[int]:
     """Chooses up to four keyframes to match frame `t` against, and returns their indices into `keys`.
 
-    A frame between keyframes gets the two nearest on each side. A keyframe gets its neighbors, and the keyframes up to
-    `MAX_GAP` away.
+    A frame between keyframes gets the two nearest on each side. A keyframe gets the others within `MAX_GAP` keyframes,
+    or only the nearest and the farthest on each side if those are more than four.
     """
     after = int(np.searchsorted(keys, t))
     if keys[after] != t:

@@ -25,9 +25,9 @@ def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[n
 
 
 def guess_depth(inverse: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:
-    """Converts relative inverse depth to depth.
+    """Converts relative inverse depth to a rough depth, by guessing the unknown shift.
 
-    The unknown shift is set so that the farthest point is at four median depths.
+    An inverse depth of 0 is put at four times the median depth.
     """
     return 1 / (inverse + np.median(inverse, (-2, -1), keepdims=True) / 3 + 1e-9)
 

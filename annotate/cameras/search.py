@@ -92,9 +92,10 @@ def refit_on_inliers(problem: Problem, solution: Solution, focal: Focal) -> Solu
 
 
 def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[Solution, bool]:
-    """Resolves the depth-reversal ambiguity of low parallax, by comparing a solution with its near-far mirrored twin.
+    """Resolves the depth-reversal ambiguity of low parallax, by solving again with near and far swapped.
 
-    Returns the better of the two, and whether that choice is only a guess.
+    Returns the better solution, and whether that choice is only a guess. A solution in which the bottom of the image is
+    clearly nearer is accepted without the comparison.
     """
     ground = degenerate.ground_cue(problem, solution.state, solution.static)
     if ground > MIN_GROUND_CUE:
@@ -125,7 +126,7 @@ def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[
 def solve_point_subsets(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
     """Yields alternative camera solutions, in case `solution` has followed a moving object instead of the background.
 
-    They start from its outliers, and from the points with the least flow, which are mostly background.
+    They are first fitted to its outliers, or to the points with the least flow, which are mostly background.
     """
     outliers = epipolar.reweight(problem, 1 - solution.static)
     slowest = initialization.favor_slow_points(problem)
@@ -160,7 +161,10 @@ def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution
 
 
 def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State, Fit]:
-    """Solves from a start, with more smoothing of depth than usual until the basin of convergence is found."""
+    """Runs the first bundle adjustment from an initial state, with extra smoothing of depth to help it converge.
+
+    A second pass with the usual smoothing also optimizes the focal length, unless that is given.
+    """
     state, fit = bundle.solve(
         problem, state, SolverSettings(iterations=25, damping=1e-5, tolerance=1e-3, smoothing=0.002)
     )

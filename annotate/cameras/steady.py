@@ -34,7 +34,8 @@ STEADY_PX = 0.6
 def fit_steady_camera(views: Views, focal_px: float) -> tuple[State, Fit] | None:
     """Detects a nearly still camera, as on a tripod, and fits its small rotations to the unchanged background.
 
-    Returns None if too little of the image border stays unchanged, or if rotation does not explain the flow there.
+    Returns None if the clip has fewer than three keyframes, if too little of the image border stays unchanged, or if
+    rotation does not explain the flow of the unchanged regions.
     """
     problem = views.coarse
     compared = keyframes.pick_evenly(views.keys, 9)
@@ -105,8 +106,8 @@ def _window_moments(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
 
 def _cornerness(moments: Moments) -> Float32[np.ndarray, "H W"]:
     """Computes the Shi-Tomasi corner response from 0 to 1. It is low on blank walls and lines, which hide shifts."""
-    least = cv2.cornerMinEigenVal(moments.gray, 9).clip(min=0)
-    return least / (least + 0.1 * np.median(least[::4, ::4]) + 1e-12) * (moments.variance > MIN_VARIANCE)
+    eigenvalue = cv2.cornerMinEigenVal(moments.gray, 9).clip(min=0)
+    return eigenvalue / (eigenvalue + 0.1 * np.median(eigenvalue[::4, ::4]) + 1e-12) * (moments.variance > MIN_VARIANCE)
 
 
 def _correlation(a: Moments, b: Moments) -> Float32[np.ndarray, "H W"]:

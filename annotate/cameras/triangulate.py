@@ -36,8 +36,7 @@ class Triangulation:
     frames: list[int]
     inverse_depth: Float32[np.ndarray, "K h w"]
     precision: Float32[np.ndarray, "K h w"]
-    """1 / variance of the inverse depth, if flow errors were independent; 0 where fewer than two other frames see a
-    point."""
+    """1 / variance of the inverse depth, if flow errors were independent. It is 0 where too few frames see a point."""
     is_outlier: Bool[np.ndarray, "K h w"]
     """True where no static point at any depth has the observed flow."""
     median_depth: float
@@ -106,11 +105,8 @@ def triangulate(
     for t in frames:
         observations = _collect_observations(pairs, cameras.world_from_cam, intrinsics, t, points)
         observations = replace(observations, translation=observations.translation / unit)
-        frame_maps.append(
-            _evaluate_depth(
-                observations, _solve_inverse_depth(observations), grid, min_views=min(2, len(observations.weight))
-            )
-        )
+        min_views = min(2, len(observations.weight))
+        frame_maps.append(_evaluate_depth(observations, _solve_inverse_depth(observations), grid, min_views))
 
     d, precision, is_outlier, noise = (np.stack(maps) for maps in zip(*frame_maps))
     return Triangulation(
@@ -141,7 +137,7 @@ def find_outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T 
 def median_depth(
     pairs: PairFlows, world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]
 ) -> float:
-    """Estimates the scene's median depth by triangulation, in the cameras' unit. Returns 1 if there is no parallax."""
+    """Estimates the scene's median depth by triangulation, in the cameras' unit. Returns 1 if no point gets a depth."""
     _, points = keyframes.point_grid(pairs.size, 20)
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):

@@ -39,10 +39,7 @@ class Views:
     prior: Float32[np.ndarray, "T h2 w2"] | None = None
     """A network's inverse depth; 0 where it is not known."""
     known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
-    """The intrinsics of the clip or of each frame.
-
-    Measurements are moved to the one centered camera of bundle adjustment.
-    """
+    """The intrinsics of the clip or of each frame, from which the flow is converted to the solver's centered camera."""
     device: str = "cpu"
 
     @classmethod
@@ -104,7 +101,10 @@ class Views:
 
     @cached_property
     def far(self) -> Problem:
-        """The coarse problem's edges between keyframes at least 2 apart: solutions are judged by them."""
+        """The coarse problem with only the edges that skip a keyframe, if there are any.
+
+        It is used to judge solutions.
+        """
         return self.coarse.only(degenerate.find_long_edges(self.coarse))
 
     def problem(self, frames: list[int], edges: Int64[np.ndarray, "E 2"], long_side_points: int) -> Problem:

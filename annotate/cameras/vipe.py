@@ -111,7 +111,10 @@ class Vipe(Annotator):
         return VipeSession(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
 
     def _attempts(self) -> dict[tuple[str, ...], str]:
-        """Maps the commands to try to their presets: the configured one, then lighter ones with no further weights."""
+        """Maps the ViPE commands to try to their presets: the configured command first, and then lighter fallbacks.
+
+        The fallbacks need no further weights.
+        """
         without_video_model = self.changed(preset="no_vda") if self.preset == "default" and self.dense_depth else self
         attempts = (self, without_video_model, self.changed(dense_depth=False))
         script = self.command or (self.python, drivers.SCRIPTS["vipe.py"])
@@ -134,7 +137,10 @@ class Vipe(Annotator):
 
 
 def _mark_instances(clip: AnnotatedClip, flow: FlowModel) -> Labels:
-    """Labels every instance as dynamic. Raises InputError if ViPE gave no instances."""
+    """Builds motion masks in which every object that ViPE segmented is dynamic, whether it moves or not.
+
+    Raises InputError if ViPE gave no instance masks.
+    """
     instances = clip.instances
     if instances is None:
         raise InputError(

@@ -23,8 +23,8 @@ MAX_COST = 0.93
 def fit_on_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
     """Tests whether the camera zooms from a fixed position, which the solver may have mistaken for forward motion.
 
-    Returns the zooming solution and its focal length if it explains the flow as well as the translating solution
-    `moving`, and otherwise None.
+    Returns the zooming solution and its focal length if the zoom is large, and explains the flow about as well as the
+    translating solution `moving`. Returns None otherwise, or if the focal length is given.
     """
     if focal.is_given:
         return None

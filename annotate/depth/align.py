@@ -32,8 +32,8 @@ MAX_REL_SIGMA = 0.1
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     """Brings the clip's raw depth and its cameras to one scale, and corrects a network's depth by triangulation.
 
-    Returns the labels `depth`, which is invalid under overlays such as logos, and `unit`, the scale factor for the
-    cameras.
+    Depth that already has the cameras' scale keeps its values. Returns quality scores and two labels: `depth`, which is
+    invalid under overlays such as logos, and `unit`, the scale factor for the cameras.
     """
     raw = clip.raw_depth
     cameras = clip.cameras
@@ -93,7 +93,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         scores["depth_size_ratio"] = ratio
         depth = replace(depth, metric=metric)
         unit = replace(unit, metric=metric)
-    if depth.metric and scale_origin.SCORE not in clip.scores:  # an export brings its own
+    if depth.metric and scale_origin.SCORE not in clip.scores:  # a reimported export already has this score
         scores[scale_origin.SCORE] = float(not is_measured and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
 
@@ -174,18 +174,18 @@ def _log_ratios(
 
 
 def _preserve_metric_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
-    """Adjusts the triangulation, so that flow errors cannot rescale depth when both it and the cameras are metric.
+    """Keeps noisy triangulation from changing the scale of depth, when both depth and cameras are already in meters.
 
-    All points share these errors, so the triangulated scale is no more certain than a typical point. If it differs from
-    the depth's scale by less than that, the triangulation is rescaled to the depth. If too few points are reliable, the
-    triangulation gets zero precision.
+    All points share the errors of the flow, so the triangulated scale is no more certain than a typical point. If it
+    differs from the depth's scale by less than that, the triangulation is rescaled to the depth. If too few points are
+    reliable, the triangulation gets zero precision.
     """
     usable = find_reliable_points(clip, triangulation)
     log_ratios = _log_ratios(raw, triangulation, usable) if usable.mean() >= 0.1 else np.empty(0)
     if not len(log_ratios):
         return replace(triangulation, precision=np.zeros_like(triangulation.precision))
 
-    # Noise makes the points that it brings nearer seem more certain, so the network's depth chooses them again.
+    # Points that noise brings nearer seem more certain. To avoid that bias, select them again by the raw depth.
     z = warping.resized(raw.z[triangulation.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     expected = np.exp(np.median(log_ratios)) * (z > 0) / (z + 1e-9)
     ratio = np.median(
@@ -205,7 +205,8 @@ def _rescale_to_cameras(
 ) -> tuple[Depth, float, dict[str, float]]:
     """Scales depth that needs no correction, such as a dataset's, by its median ratio to the triangulated depth.
 
-    Returns the scaled depth, the logarithm of that ratio, and the scores of the fit.
+    Returns the scaled depth, the logarithm of that ratio, and the scores of the fit. If too few points could be
+    triangulated, the depth is unchanged and there are no scores.
     """
     log_ratios = _log_ratios(raw, triangulation, find_reliable_points(clip, triangulation))
     if len(log_ratios) < MIN_POINTS:
@@ -224,8 +225,7 @@ def _correct_network_depth(
 ) -> tuple[Depth, float, dict[str, float]]:
     """Corrects a network's depth by triangulation, and propagates it to the frames that the network skipped.
 
-    Returns the depth at the cameras' scale, the logarithm of the factor back to the network's scale, and quality
-    scores.
+    Returns the depth at the cameras' scale, the log of the factor back to the network's scale, and quality scores.
     """
     network_z = raw.z[triangulation.frames]
     if raw.inverse:
@@ -255,7 +255,8 @@ def _convert_relative_depth(
 ) -> Float32[np.ndarray, "K H W"]:
     """Converts affine-invariant inverse depth to depth, by fitting each frame's scale and shift to triangulation.
 
-    Frames with too few `usable` points take the mean fit of the others. Invalid pixels get the depth 0.
+    A frame whose fit fails, as with too few `usable` points, takes the mean fit of the others. The depth is 0 at pixels
+    that come out near or beyond infinity, and everywhere if all fits fail.
     """
     coarse = warping.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT)
     fits = {}

@@ -158,7 +158,10 @@ class GeometryCrafter(Annotator):
 
     @shareable
     def load(self) -> Annotate:
-        """Fetches the weights and returns the model. Raises InputError without them, or without `accept_licence`."""
+        """Downloads missing weights, and returns the model.
+
+        Raises InputError if that fails or `accept_licence` is off.
+        """
         self.check()
         for network in self.networks():
             get(network)
@@ -268,10 +271,7 @@ def _load_networks_lazily(config: GeometryCrafter, device: str) -> "geometry_cra
 
 
 class MoGePrior:
-    """Predicts a pointmap for each frame with MoGe, which GeometryCrafter takes as its prior.
-
-    A frame without valid pixels borrows the focal length and the depth shift of the nearest frame that has some.
-    """
+    """Predicts a pointmap for each frame with MoGe, which GeometryCrafter takes as its prior."""
 
     def __init__(self, net: "moge.MoGe") -> None:
         self._net = net

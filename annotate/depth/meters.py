@@ -32,9 +32,10 @@ KNOWN_SIZES = {
 
 
 def measure_size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
-    """Returns how tall the depth makes people and cars, relative to their usual height, or None if there are none.
+    """Checks the scale of metric depth by how tall it makes people and cars, relative to their usual height.
 
-    For example, 0.5 means that everything is half as far as it should be. It is a weighted median over the instances.
+    For example, 0.5 means that everything is half as far as it should be. The result is a weighted median over the
+    instances, or None if none is seen well enough to be measured.
     """
     measurements = sorted(_measure_instances(clip, depth))
     if not measurements:
@@ -49,9 +50,10 @@ def is_plausible(ratio: float) -> bool:
 
 
 def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[float, float]]:
-    """Yields (measured height / usual height, weight) for each person and car, to check the depth's metric scale.
+    """Yields (measured height / usual height, weight) for people and cars, to check the depth's metric scale.
 
-    Only frames that show the instance upright and in full count. The weight is the sum of its heights in pixels.
+    Every fourth frame is examined, and at least `MIN_FRAMES` of them must show the instance upright and not cut off.
+    The weight is the sum of its heights in pixels.
     """
     if clip.motion is None or clip.motion.instances is None:
         return

@@ -114,8 +114,7 @@ Predict = Callable[[UInt8[np.ndarray, "K H W 3"]], "list[FramePrediction]"]
 class LoadedMoGe:
     """Runs MoGe-2 on a clip to predict its metric depth and one focal length.
 
-    The focal length is solved outside the network call, so that a network shared by several workers need not wait for
-    it.
+    The focal length is solved outside the network call, so that it does not block a network that workers share.
     """
 
     def __init__(self, config: MoGe2, net: "moge2.MoGe2 | Predict") -> None:
@@ -125,7 +124,7 @@ class LoadedMoGe:
         self._predict = MoGePredictor(config, net) if isinstance(net, nn.Module) else net
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """Predicts the clip's raw depth in meters. Frames without a valid pixel get no depth."""
+        """Runs MoGe-2 on some or all of the clip's frames, and returns their depth in meters and one focal length."""
         from ..networks.moge import focal_px
         from .frame_selection import choose_depth_frames
 
@@ -155,17 +154,19 @@ class MoGePredictor:
 
     @in_network()
     def __call__(self, rgb: UInt8[np.ndarray, "K H W 3"]) -> "list[FramePrediction]":
-        """Predicts all frames. They are copied to the GPU and back only once, so that it stays busy in between."""
+        """Runs MoGe-2 on the frames in batches. The results leave the GPU only at the end, so that it stays busy."""
         import torch
 
         frames = torch.tensor(rgb, device=self._device)
         batch_size = self._config.frames_at_once
 
-        def run(part: "Tensor") -> "list[tuple[Tensor, Tensor, Tensor]]":
-            return in_batches(lambda batch: self._run(part[batch]), len(part), batch_size)
+        def run(chunk: "Tensor") -> "list[tuple[Tensor, Tensor, Tensor]]":
+            return in_batches(lambda batch: self._run(chunk[batch]), len(chunk), batch_size)
 
-        parts = map_frames(run, frames.split(len(rgb) if self._config.gpus else 1), on_cpu=not self._config.gpus)
-        return [FramePrediction.from_network_output(*maps) for part in parts for batch in part for maps in zip(*batch)]
+        chunks = map_frames(run, frames.split(len(rgb) if self._config.gpus else 1), on_cpu=not self._config.gpus)
+        return [
+            FramePrediction.from_network_output(*maps) for chunk in chunks for batch in chunk for maps in zip(*batch)
+        ]
 
     def _run(self, rgb: "Tensor") -> "tuple[Tensor, Tensor, Tensor]":
         """Runs the network on one batch. Returns each frame's pointmap, validity mask and metric scale."""
@@ -216,6 +217,6 @@ def _solve_depth_with_shared_focal(frames: list[FramePrediction]) -> tuple[Float
     focal = float(np.median(focals[focals > 0]))
     for k in np.flatnonzero(np.isfinite(focals)):
         frame = frames[k]
-        _, shift = solve_samples(frames[k].samples, focal)
+        _, shift = solve_samples(frame.samples, focal)
         z[k] = np.where(frame.valid, (frame.z + float(shift)) * frame.scale, 0).clip(min=0)
     return z, focal

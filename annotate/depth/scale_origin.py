@@ -25,7 +25,7 @@ def mark_scale_source(labels: Labels, stage: Stage) -> Labels:
 
 
 def is_measured(raw: RawDepth, cameras: Cameras, *, has_scale_of_cameras: bool) -> bool:
-    """Returns whether both depth and cameras are in measured meters after their alignment.
+    """Returns whether the metric scale of aligned depth and cameras was measured, rather than guessed by a network.
 
     `has_scale_of_cameras` says whether the depth was computed from the cameras, or was scaled to fit them.
     """

@@ -50,9 +50,9 @@ def score_multiview_consistency(
 ) -> tuple[dict[str, float], static.Maps]:
     """Measures how well the log depth maps of different frames agree, by warping a few of them into the other frames.
 
-    Returns the score `depth_held_out` (the mean error), and maps of the error in the regions that another frame
-    contradicts, with 0 elsewhere. Such a region, for example a window, is left out of the score and loses confidence
-    instead.
+    Returns the score `depth_held_out` (the mean error, absent if the frames overlap too little), and maps of the error
+    in the regions that another frame contradicts, with 0 elsewhere. Such a region, for example a window, is discounted
+    in the score and loses confidence instead.
     """
     references = static.choose_reference_frames(len(frames), HELD_OUT_FRAMES)
     errors = []
@@ -83,10 +83,10 @@ def _find_contradiction(difference: Map) -> Map:
 
 
 def _mean_error(errors: Float32[np.ndarray, " N"], is_counted: Bool[np.ndarray, " N"]) -> float:
-    """Averages the errors where `is_counted`, with a lower bound that is derived from the median of all errors.
+    """Averages the depth errors where `is_counted`, but limits how much leaving out the others can improve the result.
 
-    The bound is the mean of an exponential distribution with that median. So leaving out regions helps only where the
-    rest is clearly better, and does not help depth that is poor everywhere.
+    The lower bound is the mean of an exponential distribution with the median of all errors, so depth that is poor
+    everywhere gains nothing. The result never exceeds the mean of all errors.
     """
     counted_mean = errors.sum(where=is_counted) / max(is_counted.sum(), 1)
     return float(min(max(counted_mean, np.median(errors) / np.log(2)), errors.mean()))

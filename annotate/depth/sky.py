@@ -59,11 +59,11 @@ class _SkyCandidates:
     regions: Int32[np.ndarray, "h w"]
     """The IDs of the smooth, sky-colored regions without parallax; 0 elsewhere."""
     at_top: Mask
-    """The regions that touch the top of the frame."""
+    """The regions that touch the top of the frame. If one also touches the bottom, only its blue pixels count."""
     z: Map
     """The network's depth, divided by `unit`."""
     unit: float
-    """The network's median depth outside `at_top`."""
+    """The network's median depth outside `at_top`, or 1 for relative inverse depth."""
 
 
 def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
@@ -83,9 +83,9 @@ def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
 
 
 def find_uncertain(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
-    """Marks the regions that may be either sky or a surface, in a clip where no sky was found.
+    """Marks the regions that may be either sky or a surface, so that their depth can be down-weighted.
 
-    They keep their depth.
+    The masks are empty if the clip already has sky, or if the depth network marks the sky itself.
     """
     has_sky = clip.motion is not None and clip.motion.sky is not None and clip.motion.sky.any()
     return np.zeros(clip.shape, bool) if has_sky or raw.marks_sky else _segment_sky_like_regions(clip, raw, "uncertain")
@@ -239,9 +239,9 @@ def _grow_sky_mask(frame: _SkyCandidates, min_blue: float) -> Mask:
     while added.any():
         added = np.isin(regions, regions[_match_nearest_sky_color(frame.rgb, sky, regions > 0)])
         sky = sky | added
-    sky |= _match_nearest_sky_color(
-        frame.rgb, sky, may_be_sky & ~_is_plain_sky(frame.rgb)
-    )  # boundaries and narrow gaps
+
+    # Add the pixels at boundaries and in narrow gaps.
+    sky |= _match_nearest_sky_color(frame.rgb, sky, may_be_sky & ~_is_plain_sky(frame.rgb))
 
     # Fill the sky-colored holes that do not reach the bottom of the frame.
     holes = cv2.connectedComponents((~sky).view(np.uint8), connectivity=4)[1].astype(np.intp)
@@ -250,7 +250,10 @@ def _grow_sky_mask(frame: _SkyCandidates, min_blue: float) -> Mask:
 
 
 def _match_nearest_sky_color(rgb: UInt8[np.ndarray, "h w 3"], sky: Mask, wanted: Mask) -> Mask:
-    """Marks the `wanted` pixels outside the sky mask that have the same color as the nearest sky pixel."""
+    """Marks the `wanted` pixels outside the sky mask that have about the same color as the nearest sky pixel.
+
+    A pixel that is not blue must also lie within `MAX_OCCLUDER_PX` of the sky.
+    """
     beyond, source = nearest(sky, wanted & ~sky)
     is_near = _is_blue(rgb[beyond]) | (np.hypot(*np.subtract(beyond, source)) < MAX_OCCLUDER_PX)
     continues = np.zeros_like(sky)

@@ -84,6 +84,7 @@ class LoadedDepthModel:
     """Runs a depth model of the transformers library on a clip to predict its raw depth."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
+        """Moves the network to its device, tunes ZoeDepth for a CPU, and finds out whether the depth is relative."""
         from ..networks.cpu import int8, zoedepth
 
         self._config = config
@@ -101,7 +102,7 @@ class LoadedDepthModel:
         self._relative = kind == "relative" if config.relative is None else config.relative
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """Runs the depth network on a subset of the clip's frames, and returns its unaligned depth.
+        """Runs the depth network on some or all of the clip's frames, and returns its unaligned depth.
 
         If the network also predicts focal lengths, their median is included.
         """
@@ -189,7 +190,7 @@ class LoadedDepthModel:
 def _is_midas(config: Any) -> bool:
     """Returns whether a model is a MiDaS-style DPT, which predicts relative inverse depth.
 
-    Those on DINOv2 are metric.
+    A DPT with a DINOv2 backbone predicts metric depth.
     """
     backbone = getattr(config, "backbone_config", None)
     return config.model_type == "dpt" and getattr(backbone, "model_type", None) != "dinov2"

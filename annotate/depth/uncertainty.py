@@ -54,8 +54,7 @@ def estimate_sigma(
 def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map, prior_sigma: Map) -> Map:
     """Returns the standard deviation of a frame's log depth, from a prior and from its difference to triangulation.
 
-    `inverse_depth` and `precision` are triangulated. `log_z` is NaN outside the static scene, which keeps
-    `prior_sigma`.
+    `inverse_depth` and `precision` are triangulated. Pixels at which `log_z` is NaN keep `prior_sigma`.
     """
     is_known = np.isfinite(log_z)
     log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))

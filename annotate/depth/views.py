@@ -61,8 +61,7 @@ class PosedFrames:
     def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
         """Projects the pixels of frame t, whose log depth is `log_z`, into frame `other`.
 
-        Returns their coordinates and their log depth in that camera. The log depth is NaN for points that are out of
-        view.
+        Returns their coordinates and their log depth in that camera. Points out of view get (0, 0) and NaN.
         """
         far, by_depth = self._homographies(t, other)
         x, y, z_ratio = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)

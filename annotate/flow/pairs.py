@@ -36,18 +36,17 @@ class _TrackedPoints(NamedTuple):
 
 
 class PairFlows:
-    """A caching `FlowModel` for one clip, which can also give flow at a smaller working size.
+    """Computes and caches the optical flow between any two frames of one clip. It is itself a `FlowModel`.
 
-    The model is asked only for adjacent frames. Flow between other frames is chained and then refined, because small
-    steps cannot jump to the next tile of a repeated texture. Only the direct pairs get a whole field unasked: adjacent
-    frames, adjacent latent frames, and the pairs given to `compare`.
+    The wrapped model runs only on adjacent frames. Flow between other frames is chained and then refined, because small
+    steps cannot jump to the next tile of a repeated texture. The steps of a chain are the "direct" pairs: adjacent
+    frames, adjacent latent frames (every fourth), and the pairs given to `PairFlows.compare`.
     """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
-        """Creates an empty cache for the frames `rgb`.
+        """Creates an empty optical flow cache for the frames `rgb`.
 
-        `larger` is the cache of the same clip at a higher resolution. Its direct pairs are downsampled instead of
-        computed again.
+        `larger` is the cache of the same clip at full resolution, whose flow is downsampled where possible.
         """
         self.rgb = rgb
         self.flow = flow
@@ -60,7 +59,7 @@ class PairFlows:
         `keyframes.with_keyframes` chooses both.
         """
         self._direct = {t: {t - 1, t + 1} for t in range(len(rgb))}
-        """For each frame, the frames to which its flow is computed directly."""
+        """For each frame, the frames that a chain of flow fields may reach from it in one step."""
         self.compare((t, t + step) for t in range(0, len(rgb), KEY_STRIDE) for step in (-KEY_STRIDE, KEY_STRIDE))
 
         model = flow.model if isinstance(flow, RetryingFlow) else flow
@@ -83,7 +82,7 @@ class PairFlows:
             self._uncertainty.update(zip(pairs, () if flow.uncertainty is None else flow.uncertainty))
 
     def compare(self, pairs: Iterable[Pair]) -> None:
-        """Marks these pairs for direct flow, which is computed when it is first needed."""
+        """Lets points be tracked between these frames in one step, by refined flow that is computed on demand."""
         for first, last in pairs:
             self._direct[first].add(last)
 
@@ -107,11 +106,9 @@ class PairFlows:
         requested_pairs = [(int(i), int(j)) for i, j in pairs]
         if requested_pairs and self._larger is None and not self._fields and all(map(_is_adjacent, requested_pairs)):
             return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
-        return (
-            np.stack([self._field(pair) for pair in requested_pairs])
-            if requested_pairs
-            else np.zeros((0, *self.size, 2), np.float32)
-        )
+        if not requested_pairs:
+            return np.zeros((0, *self.size, 2), np.float32)
+        return np.stack([self._field(pair) for pair in requested_pairs])
 
     def with_stride(self, stride: int) -> Flow:
         """Returns the forward and backward optical flow between the frames 0, `stride`, 2 * `stride`, and so on."""
@@ -217,8 +214,8 @@ class PairFlows:
     def at_most(self, long_side: int) -> "PairFlows":
         """Returns a flow cache for the same clip, downscaled to at most `long_side` pixels, for estimating geometry.
 
-        That cache also refines the flow between adjacent frames, whereas the stored labels keep the model's own flow.
-        Calling `compare` on it does not affect this instance.
+        That cache refines the flow between adjacent frames with DIS, unless it came from DIS. This cache, and so the
+        stored labels, keep the model's own flow.
         """
         scale = min(1.0, long_side / max(self.size))
         small = (round(self.size[0] * scale), round(self.size[1] * scale))
@@ -281,8 +278,7 @@ class PairFlows:
     def _track_points(self, chain: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
         """Follows points along the flow of a sequence of frame pairs, accumulating their forward-backward error.
 
-        `cache` holds the result for each prefix of the sequence. Its entry for the empty prefix has the starting
-        points.
+        `cache` holds the result for each prefix of the sequence, with the starting points under the empty prefix.
         """
         if chain not in cache:
             uv, cycle, trust = self._track_points(chain[:-1], cache)

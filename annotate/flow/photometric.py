@@ -23,7 +23,7 @@ def error(first: Gray, second: Gray, flow: Field) -> Map:
 
 
 def contrast(image: Map) -> Map:
-    """Returns the standard deviation around each pixel. The finest detail is left out, because warping blurs it."""
+    """Returns the local standard deviation plus `NOISE`. The finest detail is left out, because warping blurs it."""
     smooth = cv2.GaussianBlur(image, (3, 3), 0)
     mean = cv2.blur(smooth, (WINDOW_PX, WINDOW_PX))
     variance = cv2.blur(smooth * smooth, (WINDOW_PX, WINDOW_PX)) - mean * mean
@@ -31,6 +31,6 @@ def contrast(image: Map) -> Map:
 
 
 def agreement(first: Gray, second: Gray, flow: Field) -> Map:
-    """Scores each flow vector: near 1 if the two patches match, and near 0 if their error exceeds their contrast."""
+    """Scores each flow vector: near 1 if its two patches match, and near 0 if their error is twice their contrast."""
     relative = error(first, second, flow) / (contrast(first.astype(np.float32)) + 4 * NOISE)
     return np.exp(-(relative**2))

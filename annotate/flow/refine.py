@@ -14,8 +14,7 @@ from .fields import Field, read_along, resized_field
 MAX_CHANGE = 20
 """The largest change of a flow vector, in multiples of its forward-backward error.
 
-On a repeated pattern, a jump to the next repetition raises no error, so only this threshold keeps precise flow in
-place.
+On a repeated pattern, a jump to the next repetition fits the colors as well, so only this threshold prevents it.
 """
 MAX_ERROR_RATIO = 1.5
 """The ratio of photometric errors that decides between two flow vectors.
@@ -83,13 +82,13 @@ def _compare_flows(
     """Decides for each pixel whether the refined flow from `first` to `second` may replace the original flow.
 
     It compares their photometric errors, and also their forward-backward errors, which rise where the refinement has
-    lost a bending limb.
+    lost a bending limb. A change that is far larger than the original's forward-backward error is never accepted.
     """
     error_before, error_after = (photometric.error(first, second, flow) for flow, _ in (original, refined))
     cycle_before, cycle_after = (_cycle_error(*flows) for flows in (original, refined))
 
     is_near = cv2.magnitude(*cv2.split(refined[0] - original[0])) < MAX_CHANGE * cycle_before
-    # within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow
+    # Within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow.
     is_consistent = cycle_after < np.maximum(cycle_before, CYCLE_TOLERANCE_PX)
     return _Verdict(
         is_harmless=is_near & is_consistent & (error_after < MAX_ERROR_RATIO * error_before),

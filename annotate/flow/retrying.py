@@ -16,6 +16,7 @@ class RetryingFlow:
         self.source = model.source
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
+        """Computes the flow of all frame pairs, in smaller batches if they do not fit into GPU memory at once."""
         with in_network():
             results = in_batches(lambda batch: self.model(rgb, pairs[batch]), len(pairs), len(pairs))
         if len(results) <= 1:

@@ -73,10 +73,7 @@ class SeaRaft(Annotator):
 
     @shareable
     def load(self) -> FlowModel:
-        """Loads the network.
-
-        Raises ValueError if the weights are unavailable, or belong to another network or variant.
-        """
+        """Loads SEA-RAFT. Raises InputError if the weights are unavailable, or belong to another network or variant."""
         net = self._build().load_checkpoint(get(self.networks()[0]))
         return LoadedSeaRaft(self, net)
 
@@ -90,6 +87,7 @@ class LoadedSeaRaft:
     """SEA-RAFT as a `FlowModel`, on the GPU if the options ask for one."""
 
     def __init__(self, config: SeaRaft, net: "SeaRAFT") -> None:
+        """Moves the SEA-RAFT network to its device, and prepares it for batched inference on the frames of a clip."""
         import torch
 
         from .sea_raft_video import VideoFlow

@@ -31,7 +31,10 @@ Pair = tuple[int, int]
 
 
 class VideoFlow:
-    """A `SeaRAFT` prepared for inference on one device. Memory grows with `pairs_at_once`, not with the clip."""
+    """Runs SEA-RAFT on many frame pairs of one clip, in batches that share their per-frame features.
+
+    Its working memory grows with `pairs_at_once`, and not with the length of the clip.
+    """
 
     def __init__(
         self,
@@ -42,7 +45,7 @@ class VideoFlow:
         channels_last: bool = False,
         compiled: bool = False,
     ) -> None:
-        """Prepares the network.
+        """Prepares a copy of SEA-RAFT for fast inference, by fusing its layers and optionally compiling them.
 
         `dtype` is that of the convolutions; correlation, coordinates and upsampling stay in float32.
         """
@@ -60,9 +63,10 @@ class VideoFlow:
     def __call__(
         self, frames: Num[Tensor, "T 3 H W"], pairs: Int64[np.ndarray, "N 2"]
     ) -> Iterator[tuple[list[int], Float[Tensor, "n 2 H W"], Float[Tensor, "n 4 H W"]]]:
-        """Yields batches of results: indices into `pairs`, flow in pixels, and SEA-RAFT's `info`.
+        """Computes the optical flow of the frame pairs, and yields it in batches, not necessarily in their order.
 
-        Each index comes once.
+        A batch has the indices into `pairs`, the flow in pixels, and SEA-RAFT's `info`, from which the uncertainty
+        follows. Each index comes once.
         """
         positions: dict[Pair, list[int]] = {}
         for position, (first, second) in enumerate(pairs.tolist()):
@@ -73,7 +77,8 @@ class VideoFlow:
                 with self._precision(cells[0]):
                     full = self.net.upsample(*cells)
                 flow, info = self.net.finish(*full, size, self.net.scale)
-                # a pair may be in `pairs` more than once
+
+                # A pair may be in `pairs` more than once.
                 answers = [(position, k) for k, pair in enumerate(predicted) for position in positions[pair]]
                 source = [k for _, k in answers]
                 yield [position for position, _ in answers], _select(flow, source), _select(info, source)
@@ -226,6 +231,7 @@ class _FoldedRefine(nn.Module):
     """
 
     def __init__(self, refine: ConvNeXtBlock) -> None:
+        """Takes over a ConvNeXt block's layers, and multiplies its last three linear maps in double precision."""
         super().__init__()
         self.dwconv = refine.dwconv
         self.norm = refine.norm

@@ -51,7 +51,7 @@ class Origins(NamedTuple):
 
 
 class Neighbor(NamedTuple):
-    """A source frame for interpolating a frame in between, with the position of each interpolated pixel in it."""
+    """One of the two frames from which a frame between them is interpolated, with the warp that leads into it."""
 
     frame: int
     share: float
@@ -73,7 +73,7 @@ def size_within(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
 
 
 def divided(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
-    """Divides a size by the integer that leaves about `num_pixels` pixels. Such resizing is up to 10 times as fast."""
+    """Shrinks a height and width to about `num_pixels` pixels by an integer factor, for up to 10x faster resizing."""
     factor = max(1, round((size[0] * size[1] / num_pixels) ** 0.5))
     return -(-size[0] // factor), -(-size[1] // factor)
 
@@ -97,7 +97,7 @@ def resized_mask(masks: np.ndarray, size: Sequence[int]) -> np.ndarray:
 def reduced(flow: Flow, size: tuple[int, int] | None = None) -> Flow:
     """Downsamples a clip's flow to `size`, scaling its vectors to match, and caches the result.
 
-    The default size has about `NUM_PIXELS` pixels.
+    The default size has about `NUM_PIXELS` pixels. Downsampled flow has no uncertainty.
     """
     size = size or divided(flow.forward.shape[1:3], NUM_PIXELS)
     if size == flow.forward.shape[1:3]:

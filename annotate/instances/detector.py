@@ -103,6 +103,7 @@ class _Detector:
     """Runs a detection model of the transformers library on frames, and keeps the classes that can move."""
 
     def __init__(self, name: str, processor: Any, net: Any, device: str) -> None:
+        """Moves the detector to its device. Raises InputError if it knows no class that can move."""
         self._name = name
         self._processor = processor
         self._net = net.float().to(device).eval()
@@ -147,8 +148,7 @@ class _Detector:
     def _preprocess(self, rgb: Frames) -> Any:
         """Resizes and normalizes frames into the detector's input.
 
-        For DETR on a GPU, torch does this on the device, because the image processor would keep the GPU waiting for 80
-        ms.
+        For DETR on a GPU, torch does this on the device. The image processor would keep the GPU waiting for 80 ms.
         """
         import torch
 

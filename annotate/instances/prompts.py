@@ -27,7 +27,7 @@ Of two masks of similar quality, the larger wins.
 def suppress_border_regions(
     logits: Float32[np.ndarray, "T h w"], occupied: Bool[np.ndarray, "T h w"]
 ) -> Float32[np.ndarray, "T h w"]:
-    """Negates the motion logits of the moving regions that lie along the frame's border, rather than reach in from it.
+    """Marks moving regions as static, by negating their logits, if they run along the frame's border as a strip.
 
     Such regions are not objects, but water, or near ground that the cameras explain badly. Pixels that are `occupied`
     by an instance keep their logits.
@@ -52,7 +52,8 @@ def add_moving_instances(
 ) -> tuple[Instances, list[int]]:
     """Adds the moving objects that the detector missed, by prompting SAM where the `probability` of motion is high.
 
-    Returns all instances, and for each ID from 0 on its parent: the instance of which it is a part, or else itself.
+    Returns the old and new instances together, and a list of parent IDs that is indexed by ID. A new mask that is only
+    a part, such as a limb, has the detected instance as its parent. Every other ID is its own parent.
     """
     motion_probability = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
     detected_ids = warping.resized_mask(detected.ids, tracker.size)

@@ -110,11 +110,12 @@ class CachingSegmenter:
 class Segmenter:
     """Runs SAM 2.1. Called with frames, it returns a function that segments prompts in any one of them.
 
-    `name` identifies the weights and the input size. Embeddings take up to 16 MiB a frame. They wait on the host, so
-    that the clips of other workers take none of a GPU's memory.
+    `name` identifies the weights and the input size. Embeddings take up to 16 MiB a frame. They are kept in CPU
+    memory, so that the clips of workers that share the network do not fill the GPU.
     """
 
     def __init__(self, name: str, net: "Sam2", device: str) -> None:
+        """Moves SAM to its device, and chooses the batch size and the precision: bfloat16 if the GPU supports it."""
         import torch
 
         self._name = name

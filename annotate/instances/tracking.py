@@ -34,7 +34,7 @@ MATCH_IOU, EXTEND_IOU = 0.2, 0.5
 MIN_SIMILARITY = 0.7
 """The least similarity that re-identifies a lost track.
 
-The similarity is the Bhattacharyya coefficient of the colors, minus the distance in frame widths.
+The similarity is the Bhattacharyya coefficient of the colors, minus the distance as a share of the long side.
 """
 STEADY_FRAMES = 2
 """The radius, in frames, within which other keyframes vote on a keyframe's masks."""
@@ -71,7 +71,10 @@ class Track:
 
 
 class Tracker:
-    """Links SAM's masks in the keyframes of one clip into tracks. Masks have the size `size`."""
+    """Tracks object masks through a clip, by running SAM on every n-th frame and linking its masks by optical flow.
+
+    Those frames are the `keyframes`. Masks have the reduced resolution `size`.
+    """
 
     def __init__(self, clip: Clip, flow: Flow, segment: Segment, every: int) -> None:
         self.size = warping.divided(clip.shape[1:], NUM_PIXELS)
@@ -140,7 +143,8 @@ class Tracker:
     def _stabilize_masks(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
         """Returns the mask logits of keyframe t by instance ID, after a majority vote among the nearby keyframes.
 
-        The vote restores parts that a mask has lost, and drops masks that appear only for a moment.
+        The vote restores parts that a mask has lost, and drops masks that appear only for a moment. It is skipped
+        unless two other keyframes lie within `STEADY_FRAMES` frames.
         """
         origins = {t: warping.pixel_grid(self.size)}
         for other in self.keyframes:
@@ -174,7 +178,11 @@ class Tracker:
         return {track: read(track.logits[start], *at) > 0 for track in tracks}
 
     def _extend_tracks(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:
-        """Continues the tracks without a mask in keyframe t, by prompting SAM with their `expected` mask's box."""
+        """Tries to continue the object tracks that have no mask in keyframe t, by prompting SAM with a box.
+
+        The box is that of the track's `expected` mask, which optical flow has predicted. SAM's mask is added to the
+        track if it is confident, overlaps the expected one, and is mostly free of other objects.
+        """
         for track in tracks:
             if t in track.logits:
                 occupied = occupied | (track.logits[t] > 0)

@@ -59,11 +59,12 @@ class Adjustment:
     """The errors of the chain and of the estimate; None if the frames have too few features."""
 
     def find_objection(self, *, is_chain_whole: bool, has_conflicting_clips: bool) -> str:
-        """Returns a reason to reject the joint bundle adjustment and just chain the clips, or "" if there is none.
+        """Returns a reason to keep the clips' own cameras instead of their joint bundle adjustment, or else "".
 
         Args:
             is_chain_whole: Whether the relative pose of all adjacent clips could be measured without the adjustment.
-            has_conflicting_clips: Whether clips for which it could not disagree on the lens or on the kind of motion.
+            has_conflicting_clips: Whether two adjacent clips without a measured relative pose disagree on the focal
+                length, or on whether the camera translates.
         """
         if self.held_out_errors_px is None:
             return "the frames have too few features to test a joint solution"
@@ -131,7 +132,7 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
 
 
 def _static_weights(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tensor, "K N"]:
-    """Finds the moving points that the masks missed, by their residuals."""
+    """Scores from 0 to 1 how well each grid point fits a static scene, to catch motion that the masks missed."""
     noise_px = bundle.noise_px(estimate.errors_px(graph.problem) ** 2, graph.problem.weight, bundle.MIN_SIGMA_PX)
     return epipolar.static_by_residual(estimate.undistort(graph.problem), estimate.state, noise_px)
 
@@ -164,7 +165,8 @@ def _try_distortion(
 ) -> ShotEstimate:
     """Repeats bundle adjustment with radial lens distortion, and returns the result if it is convincing.
 
-    The distortion must be significant, and must not worsen held-out feature tracks. Otherwise `pinhole` is returned.
+    The distortion must be significant but below `MAX_DISTORTION`, and held-out feature tracks must fit about as well as
+    before. Otherwise `pinhole` is returned.
     """
     distorted = sparse_bundle.adjust(graph, pinhole, replace(free, distortion=True), iterations=6)
     strength = abs(distorted.lens.distortion)

@@ -21,7 +21,7 @@ class ChainLink:
     cameras: Cameras
     size: tuple[int, int]
     first_depth: float
-    """The median depth of the first frame that has depth; 1 if none has, which is the camera solver's unit."""
+    """The median depth of the first frame with enough valid depth, or else 1, which is the camera solver's unit."""
     last_depth: float
     join: Join | None
     """None if the step from the previous clip could not be measured."""

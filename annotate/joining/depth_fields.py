@@ -39,10 +39,10 @@ def fit_keyframes(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[np.ndar
 def blend_seams(
     placements: Sequence[Placement], seams: Sequence[SeamMatches | None], size: tuple[int, int], k1: float
 ) -> list[Placement]:
-    """Removes the jump in depth at each boundary between clips, by scaling both sides smoothly to meet halfway.
+    """Removes the jump in depth at the boundaries between clips, by scaling both sides smoothly to meet halfway.
 
-    `seams` has the point matches across each boundary. `size` and the radial distortion `k1` describe the stored
-    frames.
+    `seams` has the point matches across each boundary, and a boundary with too few is skipped. `size` and the radial
+    distortion `k1` describe the stored frames.
     """
     grid, _ = point_grid(size, GRID_POINTS)
     blended = list(placements)

@@ -125,7 +125,11 @@ def build_graph(
 
     The clips' stored depth becomes a prior, after scaling it as in their initial alignment `chained`.
     """
-    keyframes, edges, depths, fallback_depths, scale_sigmas = [], [], [], [], []
+    keyframes = []
+    edges = []
+    depths = []
+    fallback_depths = []
+    scale_sigmas = []
     for link, clip_tracks, placement in zip(links, tracks, chained):
         scale = float(placement.depth_factors[0, 0, 0])
         keyframes += clip_tracks.keyframes
@@ -135,6 +139,7 @@ def build_graph(
         scale_sigmas.append(GUESSED_SCALE_SIGMA if link.join is None else SCALE_SIGMA)
         scale_sigmas += [SCALE_SIGMA] * (len(clip_tracks.keyframes) - 1)
 
+    # A keyframe with too little depth takes its median from the keyframes around it.
     depth = torch.stack(depths)
     has_depth = depth > 0
     median_depth = np.array(fallback_depths)

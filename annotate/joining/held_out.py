@@ -21,7 +21,7 @@ from .graph import KeyframeGraph, ShotEstimate
 MAX_ANCHORS = 48
 """The largest number of keyframes from which tracks start."""
 OFFSETS = (-6, -2, 2, 6)
-"""The keyframes in which an anchor's features are looked for. They are nearer than the two ends of any loop."""
+"""The offsets of the keyframes in which a keyframe's features are looked for. All are shorter than any loop."""
 MAX_ERROR_PX = 3.0
 """A match that no estimate explains within this distance is taken to be wrong."""
 MIN_MATCHES = 20
@@ -30,7 +30,8 @@ MIN_MATCHES = 20
 def find_tracks(graph: KeyframeGraph, matcher: FeatureMatcher) -> list[Problem]:
     """Matches SIFT features from evenly spaced keyframes to their neighbors, as held-out data for scoring cameras.
 
-    Returns one problem per starting keyframe, whose points are its features. Unmatched features have zero weight.
+    Returns a bundle adjustment problem for each of those keyframes that has enough matches. Its points are the
+    keyframe's features, and the unmatched ones have zero weight.
     """
     count = len(graph.keyframes)
     tracks = []

@@ -15,7 +15,7 @@ _MAX_SQUARED_RADIUS = 1.4
 
 @dataclass(frozen=True, kw_only=True)
 class Lens:
-    """Everything about a lens but its focal length, which `bundle.State` holds."""
+    """A camera's principal point, pixel aspect and radial distortion. The focal length is in `bundle.State`."""
 
     size: tuple[int, int]
     principal_point: tuple[float, float]

@@ -42,9 +42,10 @@ Loop = tuple[Edge, Edge]
 
 
 class LoopFinder:
-    """Searches a shot for loops, given an estimate that may have drifted."""
+    """Detects loop closures among the keyframes of a shot, given camera poses that may have drifted."""
 
     def __init__(self, graph: KeyframeGraph, estimate: ShotEstimate, matcher: FeatureMatcher) -> None:
+        """Prepares loop closure detection, and sums the distance and rotation along the path to bound its drift."""
         self._graph = graph
         self._matcher = matcher
         self._lens = estimate.lens
@@ -107,7 +108,8 @@ class LoopFinder:
     def _measure_edge(self, source: int, target: int) -> Edge | None:
         """Verifies a loop closure candidate, and tracks the source keyframe's grid points into the target keyframe.
 
-        Returns the tracked points as a graph edge, or None if the keyframes do not show the same place.
+        Returns the tracked points as a graph edge. Returns None if too few points match, or if their relative pose
+        implies more drift than is plausible.
         """
         target_from_source = self._relative_pose(source, target)
         if target_from_source is None or not self._is_within_drift(source, target, target_from_source):
@@ -130,7 +132,7 @@ class LoopFinder:
         return Edge(first.frame, second.frame, torch.where(weight[:, None] > 0, uv, points), weight)
 
     def _relative_pose(self, source: int, target: int) -> Float[np.ndarray, "4 4"] | None:
-        """Estimates target_from_source by PnP on matched features; None if too few of them agree."""
+        """Estimates the transform from one keyframe's camera to another's by PnP. Returns None with too few inliers."""
         in_source, in_target = self._matcher.match(source, target)
         if len(in_source) < MIN_INLIERS:
             return None

@@ -68,7 +68,9 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
         seam, flow = (Seam(), None) if earlier is None else _measure_seam(earlier, clip)
         if group and flow is None:
             yield group
-            group, tracker, earlier = [], GridTracker(), None
+            group = []
+            tracker = GridTracker()
+            earlier = None
 
         # One clip that must keep its cameras decides for its group, so the later ones need not be tracked.
         chain_reason = (group[-1].chain_reason if group else "") or _reason_to_keep_cameras(clip, earlier)
@@ -143,6 +145,7 @@ def _reason_to_keep_cameras(clip: AnnotatedClip, earlier: AnnotatedClip | None =
 
 
 def _has_given_labels(clip: AnnotatedClip) -> bool:
+    """Returns whether the clip's cameras come from outside worldreel's solver, or its depth has a measured scale."""
     if clip.cameras is None or clip.depth is None:
         return False
     has_own_cameras = clip.cameras.source.startswith("flow_ba") and not clip.has_given_cameras

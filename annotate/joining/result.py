@@ -59,8 +59,7 @@ class Piece:
     num_loops: int = 0
     """The number of keyframe pairs with which loops were closed."""
     seams: Sequence[Mapping[str, float]] = ()
-    """For each step from one clip to the next: `scale`, `focal_ratio`, `inlier_share` and, with depth,
-    `depth_spread`."""
+    """The `scale`, `focal_ratio`, `inlier_share` and, with depth, `depth_spread` of each step to the next clip."""
     seam_flows: Sequence[bytes] = ()
     """For each such step, the forward and the backward flow at the stored size, as `codecs.encode_flow` packs them."""
     split_reason: str = ""

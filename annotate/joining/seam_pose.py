@@ -41,16 +41,16 @@ class Join:
 
 
 def estimate_join(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matches: SeamMatches) -> Join:
-    """Estimates the pose and scale of the later clip in the earlier one.
+    """Estimates the relative pose of two consecutive clips by PnP, and their relative scale from their depth.
 
     Args:
         earlier: A clip with cameras and depth.
         later: The clip that follows it.
-        flow: The flow across their seam.
+        flow: The optical flow between the earlier clip's last frame and the later clip's first.
         matches: The matches of that flow that have depth.
 
     Raises:
-        InputError: With the reason, if the result is uncertain.
+        InputError: If the clips' focal lengths or depths disagree, or if too few points match or fit the pose.
     """
     assert earlier.cameras and earlier.depth and later.cameras and later.depth  # noqa: PT018
     _check_focal_lengths(earlier.cameras, later.cameras)
@@ -139,8 +139,8 @@ def _check_focal_lengths(earlier: Cameras, later: Cameras) -> None:
 def _intrinsics_after_seam(earlier: Cameras, later: Cameras) -> Float64[np.ndarray, " 4"]:
     """Chooses the intrinsics of the later clip's first frame, for estimating its pose in the earlier clip by PnP.
 
-    Unless they are known, they are extrapolated from the earlier clip, including its zoom. PnP would explain the
-    difference between two independent estimates by a jump along the optical axis.
+    Unless they are known, they are extrapolated from the earlier clip, including its zoom. With the later clip's own
+    estimate, PnP would explain the difference in focal length by a jump along the optical axis.
     """
     if later.focal_source == "given":
         return later.intrinsics[0]
@@ -149,7 +149,7 @@ def _intrinsics_after_seam(earlier: Cameras, later: Cameras) -> Float64[np.ndarr
 
 
 def _fit_scale(depth: Float[np.ndarray, " N"], later_depth: Float[np.ndarray, " N"]) -> float:
-    """Returns the factor that takes `later_depth` to `depth`. Raises InputError if no single factor does."""
+    """Fits the scale from `later_depth` to `depth` as their median ratio. Raises InputError if the ratios scatter."""
     log_ratio = np.log(depth / later_depth)
     spread = float(np.median(np.abs(log_ratio - np.median(log_ratio))))
     if spread > MAX_DEPTH_SPREAD:
@@ -168,6 +168,7 @@ class _StepSolver:
     def __init__(
         self, p_last: Float64[np.ndarray, "N 3"], uv: Float64[np.ndarray, "N 2"], intrinsics: Float64[np.ndarray, " 4"]
     ) -> None:
+        """Sets up PnP between the 3-D points `p_last` and the pixels `uv` at which the next frame shows them."""
         self._p_last = p_last
         self._uv = uv
         self._intrinsics = intrinsics

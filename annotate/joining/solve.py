@@ -37,7 +37,7 @@ def solve_shot(num_clips: int, read_clip: ReadClip) -> Iterator[Piece]:
 
 
 def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
-    """Aligns consecutive clips by joint bundle adjustment where possible, or else by concatenating their camera paths.
+    """Aligns consecutive clips by joint bundle adjustment if that helps, or else by concatenating their camera paths.
 
     Returns one result for each run of clips that could be connected.
     """

@@ -51,9 +51,10 @@ class FreeUnknowns:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _BatchEquations:
-    """The normal equations of the edges that start at B keyframes, after their depths were eliminated.
+    """The normal equations of bundle adjustment for a batch of B keyframes, after their depths were eliminated.
 
-    They are built in L local unknowns: the relative pose of each edge, the scale of the prior, and the lens.
+    Each keyframe has L local unknowns: the relative pose of each outgoing edge, the scale of its depth prior, the focal
+    length and the distortion.
     """
 
     keyframes: Int[Tensor, " B"]
@@ -176,10 +177,13 @@ def _eliminate_depths(
     keyframes: Int[Tensor, " B"],
     targets: Int[Tensor, "B D"],
 ) -> _BatchEquations:
-    """Builds the Schur complement of the depths of keyframes that have D edges each, which end at `targets`."""
+    """Builds the normal equations of a batch of keyframes, and eliminates their depths by the Schur complement.
+
+    Each keyframe has flow to D others, its row of `targets`. The depth prior and the pose damping are added here.
+    """
     count, degree = targets.shape
-    scale = POSE_PARAMS * degree  # the position of the prior's scale among the local unknowns
-    size = scale + 1 + LENS_PARAMS
+    scale_index = POSE_PARAMS * degree  # the position of the prior's scale among the local unknowns
+    size = scale_index + 1 + LENS_PARAMS
 
     def by_keyframe(values: Tensor) -> Tensor:
         return values.unflatten(0, (count, degree))
@@ -205,13 +209,13 @@ def _eliminate_depths(
     residual, weight = _depth_prior(graph, estimate, keyframes)
     depth_hessian += weight
     depth_gradient += weight * residual
-    coupling[:, scale] = -weight * inverse_depth
-    hessian[:, scale, scale] = (weight * inverse_depth**2).sum(1)
-    gradient[:, scale, 0] = -(weight * inverse_depth * residual).sum(1)
+    coupling[:, scale_index] = -weight * inverse_depth
+    hessian[:, scale_index, scale_index] = (weight * inverse_depth**2).sum(1)
+    gradient[:, scale_index, 0] = -(weight * inverse_depth * residual).sum(1)
 
     damping = torch.full((count, POSE_PARAMS), RELATIVE_POSE_DAMPING)
     damping[:, :3] *= (graph.median_prior[keyframes] * estimate.log_scale[keyframes].exp()) ** 2
-    hessian[:, :scale, :scale] += torch.diag_embed(damping.repeat(1, degree))
+    hessian[:, :scale_index, :scale_index] += torch.diag_embed(damping.repeat(1, degree))
 
     response = coupling / depth_hessian[:, None]
     columns, local_from_shot = _local_unknowns(keyframes, targets, linear.adjoint, len(graph.keyframes))

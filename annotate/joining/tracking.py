@@ -83,7 +83,7 @@ class _Interval:
 
 
 class GridTracker:
-    """Tracks grid points through consecutive clips of one size."""
+    """Chooses keyframes in consecutive clips, and tracks grid points between them for a joint bundle adjustment."""
 
     def __init__(self) -> None:
         self.num_keyframes = 0
@@ -159,7 +159,10 @@ def _at_working_size(rgb: UInt8[np.ndarray, "T H W 3"], *stored_flows: Flow | No
 
 
 def _choose_keyframes(flows: PairFlows, points: Float[Tensor, "N 2"]) -> list[int]:
-    """Chooses each keyframe as far from the one before as the grid can be tracked reliably."""
+    """Chooses a clip's keyframes, as far apart as flow tracks `points` reliably, but at most `MAX_KEYFRAME_GAP`.
+
+    Multiples of `KEY_STRIDE` are preferred. The first and the last frame are always keyframes.
+    """
     last_frame = len(flows.rgb) - 1
     keys = [0]
     while keys[-1] < last_frame:

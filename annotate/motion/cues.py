@@ -48,6 +48,7 @@ class MotionCues:
     """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow, device: str = "cpu") -> None:
+        """Resizes a clip's frames to the flow's resolution, and puts them, a blurred copy and the flow on `device`."""
         frames = warping.resized(rgb, flow.forward.shape[1:3])
         smooth = np.zeros((*frames.shape[:3], 4), np.float32)
         smooth[..., :3] = frames
@@ -99,6 +100,7 @@ class _PhotometricComparison:
     def __init__(
         self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], neighbors: NeighborFrames
     ) -> None:
+        """Scales the brightness of each neighboring frame to that of `here`, by their median ratio along the flow."""
         self.here = here[:, None, None]
         self.others = neighbors
         matched_colors = filters.sample(images, neighbors.frames, neighbors.ends[..., ::6, ::6])

@@ -49,8 +49,8 @@ class FindDynamic:
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
         """Computes the clip's motion masks, which say whether each pixel is dynamic, static or unknown.
 
-        Per-pixel evidence of motion is grouped into objects, with SAM if it is enabled. The sky and overlays are never
-        dynamic.
+        A network gives per-pixel evidence of motion, which is pooled over the objects that the clip has or SAM finds.
+        The sky and overlays are never dynamic.
         """
         sky = find_sky(clip)
         if len(clip.rgb) < 2:
@@ -231,9 +231,9 @@ def _build_motion_label(
 
 
 def _score_mask_stability(dynamic: Masks, logits: MotionLogits) -> dict[str, float]:
-    """Computes the score `motion_mask_stability`: the IoU of the final motion masks and the thresholded motion logits.
+    """Computes the score `motion_mask_stability`: a lenient IoU of the final motion masks and the motion logits.
 
-    Pixels with uncertain logits count as agreeing.
+    Pixels with logits from 0 to `CONFIDENT_LOGIT` never count as disagreeing.
     """
     dynamic = warping.resized_mask(dynamic, logits.shape[1:])
     disagreement = np.mean(np.where(dynamic, logits < 0, logits > CONFIDENT_LOGIT))
@@ -243,4 +243,5 @@ def _score_mask_stability(dynamic: Masks, logits: MotionLogits) -> dict[str, flo
 
 
 def _probability(logits: MotionLogits) -> Float32[np.ndarray, "T h w"]:
+    """Converts motion logits to probabilities, shifted so that the threshold `DYNAMIC_LOGIT` gives 0.5."""
     return 1 / (1 + np.exp(DYNAMIC_LOGIT - logits))

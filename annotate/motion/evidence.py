@@ -76,7 +76,7 @@ def load(device: str, every: int = 1) -> PredictMotion:
 
 
 def smooth_along_flow(logits: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> MotionLogits:
-    """Extends the motion logits of `frames` to all frames, by a decaying average along the optical flow."""
+    """Smooths the motion logits of `frames` and extends them to all frames, by a decaying average along the flow."""
     grid = warping.pixel_grid(logits.shape[1:])
 
     # The two channels are the weighted logit and its weight.

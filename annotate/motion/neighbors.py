@@ -94,7 +94,7 @@ class FlowTracker:
                 ends.append(at)
 
         others = (first[..., None] + signs[..., None] * gaps).clip(0, self._last)
-        # rounded, so that a camera that stands still has no parallax at all
+        # The poses are rounded, so that a camera that stands still has no parallax at all.
         poses = (camera.invert(self._world_from_cam[others]) @ self._world_from_cam[first, None]).round(9)
         homographies = camera.plane_homographies(poses, self._intrinsics[first, None], self._intrinsics[others])
         other_from_first = self.pixels.new_tensor(poses)

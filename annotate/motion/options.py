@@ -31,7 +31,7 @@ _TESTS = [
     "speed",
     "all",
 ]
-"""The names of the tests that a dynamic pixel must pass to get scene flow."""
+"""The names of the validity tests of scene flow, whose pass rates become scores. `all` is their combination."""
 
 
 class Motion(Annotator):

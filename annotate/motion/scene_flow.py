@@ -35,7 +35,8 @@ class Options(Protocol):
 def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
 
-    Scene flow that a dataset or a network has provided is kept, and its gaps are filled from optical flow and depth.
+    Scene flow that a dataset or a network has provided is kept. Between adjacent frames, its gaps are filled from
+    optical flow and depth.
     """
     assert clip.motion is not None
     assert clip.flow is not None
@@ -86,6 +87,7 @@ class _SceneFlowEstimator:
     """Computes scene flow from flow and depth (equation 5 of the paper) at the dynamic pixels of a clip."""
 
     def __init__(self, clip: AnnotatedClip, config: Options) -> None:
+        """Collects the labels that scene flow needs, and marks the dynamic pixels that lie on no depth edge."""
         geometry = clip.points or clip.depth
         assert geometry is not None
         assert clip.motion is not None
@@ -110,9 +112,10 @@ class _SceneFlowEstimator:
     def __call__(
         self, flow: Flow
     ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"], dict[str, float]]:
-        """Returns world-frame displacements, their validity, and the share of dynamic pixels that passes each test.
+        """Lifts optical flow to 3-D scene flow in world coordinates, using the clip's depth and cameras.
 
-        Static pixels are exactly 0, and valid where their depth is. Pixels of unknown motion are 0, and never valid.
+        Returns the vectors, their validity mask, and the pass rate of each validity test on the dynamic pixels. Static
+        pixels are exactly 0, and valid where their depth is. Pixels of unknown motion are 0, and never valid.
         """
         starts = slice(0, len(flow.forward) * flow.stride, flow.stride)
         valid = np.ascontiguousarray(self._has_depth[starts] & ~self._dynamic[starts])
@@ -146,10 +149,10 @@ class _SceneFlowEstimator:
     def _compute_displacements(
         self, flow: Flow, pair: int, passed: Counter[str]
     ) -> tuple[Int64[Tensor, " N"], Float32[Tensor, "N 3"]]:
-        """Lifts the optical flow of one frame pair to 3-D displacements, at the dynamic pixels that pass every test.
+        """Lifts the optical flow of one frame pair to 3-D displacements, at the dynamic pixels where that is reliable.
 
-        Returns these pixels' flat indices and world-frame displacements. Adds the number that pass each test to
-        `passed`.
+        Returns these pixels' flat indices and world-frame displacements. The counter `passed` is increased by the
+        number of pixels that pass each test of reliability, such as forward-backward consistency.
         """
         t = pair * flow.stride
         later = (pair + 1) * flow.stride

@@ -24,6 +24,7 @@ class MotionUNet(nn.Module):
     """A small U-Net that segments moving pixels from flow and color residuals. It takes inputs of any size."""
 
     def __init__(self) -> None:
+        """Builds the U-Net's encoder, a layer of global context, and a decoder with additive skip connections."""
         super().__init__()
         self.into = nn.Sequential(_layer(cues.NUM_CHANNELS, 2 * WIDTHS[0], 1), _layer(2 * WIDTHS[0], WIDTHS[0]))
         self.down = nn.ModuleList(nn.Sequential(_layer(a, b, stride=2), _layer(b, b)) for a, b in pairwise(WIDTHS))

@@ -36,9 +36,10 @@ Maps = Float32[np.ndarray, "T h w"]
 class InstanceMotionVote:
     """Decides in which frames each instance of a clip moves, by a vote of its pixels at the resolution of `flow`.
 
-    `still_px` is the speed below which an instance is static, in pixels of `pairs` per `KEY_STRIDE` frames. `nearness`
-    is a network's inverse depth with a median of 1. It is 0 where it is unknown, or cannot be compared with the
-    cameras.
+    `still_px` is the speed below which an instance is static, in pixels of `pairs` per `KEY_STRIDE` frames.
+
+    `nearness` is a network's inverse depth with a median of 1. It is 0 where it is unknown, or cannot be compared with
+    the cameras.
     """
 
     def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, still_px: float) -> None:
@@ -52,7 +53,11 @@ class InstanceMotionVote:
         self._still_px = still_px
 
     def __call__(self, ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, "T N"]:
-        """Returns, for each frame and each ID from 0 to `count`, whether that instance moves."""
+        """Decides, for each frame and each instance ID from 0 to `count`, whether that object moves.
+
+        Enough of its pixels must have a high `probability` of motion in the nearby frames, and it must be fast enough
+        at some time. An object that travels along with the camera moves in all frames.
+        """
         if not count:
             return np.zeros((len(ids), 1), bool)
 

@@ -112,8 +112,8 @@ def _extract_static_scene(
 ) -> Map:
     """Returns a log depth map of the static scene alone, with NaN on the `moving` objects and the `empty` pixels.
 
-    The halo of background pixels that a blurry network pulls towards an object is removed too. `blur` (0 to 1) sets its
-    width.
+    The halo of background pixels that a blurry network pulls towards an object is removed too.
+    `blur`, from 0 to 1, sets the halo's width.
     """
     kernel = np.ones((2 * round(blur * HALO_SHARE * max(log_z.shape)) + 1,) * 2, np.uint8)
     around = cv2.dilate(moving.view(np.uint8), kernel) > 0

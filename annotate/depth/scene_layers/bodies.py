@@ -170,8 +170,8 @@ def _solve_distances(
 ) -> dict[int, dict[int, float]]:
     """Solves the log distance of each moving object from the camera, and returns it by object ID and frame.
 
-    An object without any network depth, such as a briefly visible ball, takes the distance of an object that it
-    touches.
+    An object without any network depth, such as a briefly visible ball, borrows the distance of an object that it
+    touches, or else that of the static scene below or behind it.
     """
     solved = {}
     without_depth = {}
@@ -200,10 +200,11 @@ def _crop_object_masks(ids: Int32[np.ndarray, "T H W"]) -> Iterator[_ObjectMask]
 
 
 def _split_distance_and_shape(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[float, Map]:
-    """Splits a network's log depth of one object into its median, and a map of the offsets from that median.
+    """Splits a network's log depth of one object into a median, and a map of the offsets from that median.
 
-    For a blurry network (`blur` up to 1), only the mask's interior is read, smoothed, and clamped to `relief`. For a
-    sharp one (`blur` 0), each pixel keeps its own depth, because the mask may be too large or too small.
+    For a blurry network (`blur` up to 1), only the mask's interior is read and smoothed, and the offsets are softly
+    clamped to `relief` / `blur`². For a sharp one (`blur` 0), each pixel keeps its own depth, because the mask may be
+    too large or too small, and the median is that of the whole map.
     """
     boundary_distance = cv2.distanceTransform(np.pad(mask.view(np.uint8), 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
     interior = (boundary_distance >= min(BOUNDARY_PX * blur, boundary_distance.max() / 2)) & np.isfinite(log_z)
@@ -246,8 +247,7 @@ def _average_nearby_correction(evidence: DepthEvidence, k: int, log_z: float, bo
 def _observe_object(patch: _ObjectMask, ids: Int32[np.ndarray, "h w"], scene: Map, network: float) -> distance.Sighting:
     """Collects the cues to a moving object's distance in one frame: its size, and the depth below and behind it.
 
-    `scene` is the log depth of the static scene, and `network` is the object's log distance according to the depth
-    network.
+    `scene` is the log depth of the static scene, and `network` is the depth network's log distance of the object.
     """
     rows, columns = (indices + side.start for indices, side in zip(np.nonzero(patch.mask), patch.box))
     height, width = ids.shape

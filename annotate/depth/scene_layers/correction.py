@@ -42,7 +42,7 @@ GAPS = (1, 4)
 CLEAR_GAIN = 0.06
 """The relative drop in photometric error at which a correction is applied in full."""
 POOR_NETWORK = 0.2
-"""The measured error of a network from which a correction needs no such drop.
+"""The relative error of a network from which a correction is applied in full, unless the photometric error rises.
 
 Every network errs as much in some regions.
 """
@@ -86,7 +86,10 @@ def correct_by_triangulation(
 
 
 def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, views: PosedFrames) -> static.Maps:
-    """Returns the triangulated points' realistic precision, which is 0 at outliers and without texture or depth."""
+    """Returns the precision of triangulated inverse depth, lowered because neighboring points share flow errors.
+
+    It is 0 at outliers, in regions without texture, and where `log_z` is NaN.
+    """
     grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in triangulation.frames)
     texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
     is_usable = np.isfinite(log_z) & ~triangulation.is_outlier & (texture > MIN_TEXTURE)
@@ -140,9 +143,7 @@ def _solve_scales(
     # Solve by iteratively reweighted least squares.
     pulls = pair_weights * pair_offsets
     both_ways = pair_weights + pair_weights.T
-    share = min(
-        1.0, static.MAX_REFERENCE_FRAMES / count
-    )  # the errors of frames that are close together are not independent
+    share = min(1.0, static.MAX_REFERENCE_FRAMES / count)  # the errors of nearby frames are not independent
     scales = np.zeros(count)
     for _ in range(4):
         weights = (
@@ -170,9 +171,10 @@ def _measure_network_error(log_z: static.Maps, inverse_depth: static.Maps, preci
 def _fuse_with_triangulation(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
     """Fuses triangulated inverse depth into a network's log depth map, from coarse to fine.
 
-    Returns the change to add to `log_z`, and the standard deviation after it. The measurement is the ratio of the two
-    inverse depths, whose noise is symmetric even without parallax. Its local mean is weighed against a prior of no
-    change.
+    Returns the change to add to `log_z`, and the standard deviation after it.
+
+    The measurement is the ratio of the two inverse depths, whose noise is symmetric even without parallax. Its local
+    mean is weighed against a prior of no change.
     """
     fused = log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     for radius in RADII:

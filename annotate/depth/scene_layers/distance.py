@@ -79,10 +79,10 @@ class _LinearConstraints:
 
 
 def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: float) -> dict[int, float]:
-    """Solves a moving object's log distance in each frame that shows it. The result is NaN if there is no cue at all.
+    """Solves a moving object's log distance from the camera in each frame that shows it.
 
     It combines the depth network (whose noise is `flicker`), contact with the ground, the object's growth in the
-    optical flow, and a prior of smooth motion.
+    optical flow, and a prior of smooth motion. The result is NaN if no frame has depth on, below or behind the object.
     """
     frames = np.arange(min(sightings), max(sightings) + 1)
     indices = np.array(list(sightings)) - frames[0]
@@ -106,6 +106,7 @@ def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flick
     def constrain(
         where: np.ndarray, offset: np.ndarray | float, target: Vector, sigma: Vector | float, weight: float = 1
     ) -> _LinearConstraints:
+        """Pulls the log distance to `target` in the frames `where`. Frames close in time share their weight."""
         neighbors = (np.abs(indices[where, None] - indices[where]) < CORRELATED_S * fps / 2).sum(1)
         sigmas = np.broadcast_to(sigma, where.shape)[where]
         return _LinearConstraints(
@@ -160,10 +161,14 @@ class _MotionPrior:
     def __init__(
         self, frames: np.ndarray, at: np.ndarray, centers: np.ndarray, cameras: Cameras, fps: float, size: float
     ) -> None:
+        """Computes a smooth line of sight from the camera to the object in each of `frames`.
+
+        `centers` has the object's pixel positions in `frames[at]`, and `size` is its size in the unit of the cameras.
+        """
         poses = cameras.world_from_cam[frames]
         steps = np.arange(len(frames))
         rays = np.einsum("fab,fb->fa", poses[at, :3, :3], camera.rays(centers, cameras.intrinsics[frames[at]]))
-        # In the world frame, where the shake of the camera is gone and only that of the mask is left to smooth.
+        # Smooth the rays in world coordinates, where the camera's shake is gone and only the mask's jitter is left.
         rays = gaussian_filter1d(
             np.stack([np.interp(steps, at, axis) for axis in rays.T], 1), 2, axis=0, mode="nearest"
         )

@@ -85,7 +85,7 @@ def _fuse(first: Estimate, second: Estimate) -> Estimate:
 def _warp_estimate(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
     """Warps the (value, precision) estimates of the object pixels from frame `t - sign` to frame t, along the flow.
 
-    A pixel whose flow leaves its object copies the nearest pixel whose flow stays on it.
+    A pixel whose flow leaves its object copies the nearest successfully warped pixel, if that is on the same object.
     """
     is_body = ids[t] > 0
     if not len(previous) or not is_body.any():
@@ -104,7 +104,7 @@ def _warp_estimate(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Fl
     at = u[None], v[None]
 
     was_body = previous_ids > 0
-    # a channel at a time, because masks index a plain image several times as fast
+    # Warp one channel at a time, because masks index a single-channel image several times as fast.
     channels = previous[:, 0] * previous[:, 1], previous[:, 1], np.ones_like(previous[:, 1])
     total, precision, cover = (read(_to_image(values, was_body), *at)[0] for values in channels)
     stays = warping.nearest_values(previous_ids, at)[0] == current_ids[is_body]

@@ -22,10 +22,7 @@ from .trust import MAX_FLICKER, estimate_noise_sigma
 MAX_REFERENCE_FRAMES = 13
 """The largest number of reference frames, from which the surface is fused. Each depth map is compared with them all."""
 SAME_SURFACE = 0.2
-"""The difference of ln z above which two estimates belong to different surfaces.
-
-It is doubled where their colors agree.
-"""
+"""The difference of ln z above which two estimates belong to different surfaces. Fusion allows up to twice that."""
 OUTLIER_SIGMAS = 8.0
 """The outlier threshold for merging depth maps, in standard deviations of the network's flicker."""
 WINDOW_PX = 9
@@ -46,7 +43,7 @@ Maps = Float32[np.ndarray, "K h w"]
 class Reprojection:
     """The depth and color differences that result from projecting one frame's points into another frame.
 
-    All maps are 0 where the other frame does not show the points.
+    All maps are 0 at points that have no depth, or that fall outside the other frame.
     """
 
     growth: Map

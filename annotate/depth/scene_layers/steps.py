@@ -41,7 +41,7 @@ def measure_distance_change(
     """Measures how an object's log distance changes from frame t to t + 1, by fitting a rigid motion to its flow.
 
     `shape` is the object's log depth relative to its distance. Returns the change and its standard deviation, or NaN
-    for both if flow has lost the object.
+    for both if flow tracks too few of the object's points.
     """
     assert clip.flow is not None
     assert clip.cameras is not None

@@ -28,7 +28,7 @@ MAX_FLICKER = 0.06
 """The upper bound of the flicker, as a standard deviation of a body's ln z. It is that of the weakest networks."""
 MIN_FLICKER = 1e-4
 BODY_OVER_SCENE = 5.0
-"""The largest ratio of a network's flicker on moving objects to that on the static scene, which hardly changes."""
+"""The assumed ratio of a network's flicker on moving objects to that on the static scene, if it cannot be measured."""
 NUM_POINTS = 500
 _HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
 """The fifth difference passes white noise at its own strength, and little even of a limb that swings in five frames."""
@@ -45,10 +45,7 @@ class Flicker:
 
 
 def estimate_noise_sigma(errors: np.ndarray) -> float:
-    """Estimates the standard deviation of Gaussian noise from the smallest third of `errors`.
-
-    The rest may be signal.
-    """
+    """Estimates the standard deviation of noise from the smallest third of `errors`, as the rest may be signal."""
     return max(float(np.quantile(np.abs(errors), 1 / 3)) / 0.43, MIN_FLICKER)
 
 
@@ -87,8 +84,8 @@ def measure_flicker(
 ) -> Flicker:
     """Measures a depth network's frame-to-frame noise on moving objects, by tracking their points along the flow.
 
-    `log_z` is the objects' log depth in `frames`. Unless these are consecutive, noise cannot be told from motion, and
-    the result is derived from the noise on the static scene, `scene_flicker`.
+    `log_z` is the objects' log depth in `frames`. Unless points can be tracked through six consecutive frames, noise
+    cannot be told from motion, and the result is derived from the noise on the static scene, `scene_flicker`.
     """
     windows = (slice(k, k + len(_HIGH_PASS)) for k in range(len(frames) - len(_HIGH_PASS) + 1))
     noises = [noise for window in windows for noise in _track_depth_noise(log_z[window], frames[window], ids, clip)]
