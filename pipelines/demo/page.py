@@ -20,8 +20,7 @@ ROOM = "generated"
 MOTION = "motion.png"
 PATHS = "paths.png"
 UPDATE = "update.js"
-"""The page's newest content as a script. A page that was opened from disk may load a script, but may fetch nothing
-else."""
+"""The page's newest content, as a script, because a page that was opened from disk cannot fetch other data."""
 
 _LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
 _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))
@@ -42,7 +41,7 @@ class MotionErrors:
     """The errors of the included decoder on a real clip, measured against the clip's labels."""
 
     rotation: float | None
-    """The error as a share of the camera's rotation; None if the camera does not turn."""
+    """The error as a share of the camera's rotation; None if the camera hardly turns."""
     scene_flow: float | None
     """The error as a share of the objects' motion; None if nothing moves."""
 

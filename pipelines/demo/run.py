@@ -31,7 +31,7 @@ POLL_S = 1.0
 def run_demo(folder: str) -> None:
     """Runs `worldreel demo`: annotates, curates, trains and generates, and shows the results in `folder`/index.html.
 
-    If it is run again, each step resumes where it stopped.
+    If it is run again, labeling and training resume where they stopped.
     """
     started = time.monotonic()
     demo_folder = Path(folder)
@@ -119,9 +119,10 @@ def _retry_in_background(action: Callable[[], None]) -> Iterator[None]:
 
 
 def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> list[gallery.Card]:
-    """Curates the demo's clips, prints each clip's verdict, and returns the clips' cards for the results page.
+    """Curates the demo's clips, prints each verdict, and returns a summary (card) of each clip for the results page.
 
-    `when_selected` is called as soon as the clips are selected, so that training need not wait for the report.
+    It also writes the curation report, and a 3-D view of the clip that the page shows first. `when_selected` is called
+    as soon as the clips are selected, so that training need not wait for these.
     """
     dataset_folder = str(demo_folder / "data")
     recipe = recipes.curate_recipe("default", [])
@@ -142,7 +143,7 @@ def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> 
 
 
 def _showing_order(card: gallery.Card) -> tuple[bool, bool, int]:
-    """Sorts kept clips first, and otherwise in the order of the shots. The page opens with the first clip."""
+    """Returns a clip's sort key on the results page: kept clips first, unlabeled ones last, and else in shot order."""
     captions = [*(shot.caption for shot in footage.SHOTS), card.caption]
     return not card.keep, not card.labels, captions.index(card.caption)
 

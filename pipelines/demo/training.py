@@ -31,7 +31,7 @@ class TrainingProcess:
         self._log = log
 
     def begin(self) -> None:
-        """Lets the training begin, and returns at once. The clips must have their selection."""
+        """Tells the subprocess to start training, and returns at once. The dataset must have been curated."""
         assert self._process.stdin is not None
         with contextlib.suppress(BrokenPipeError):  # `wait` reports a process that has ended
             self._process.stdin.write(b"\n")
@@ -62,7 +62,7 @@ def start_process(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator
 
 def _train_when_told(dataset_folder: str, run_folder: str) -> None:
     """Imports the trainer, waits for the parent process to send a line on stdin, and then trains the demo's model."""
-    from ..train.run import train  # it takes seconds, which the process that starts this one must not spend
+    from ..train.run import train  # a slow import, which must not delay the parent process
 
     is_told = bool(sys.stdin.readline())
 

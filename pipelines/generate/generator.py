@@ -89,9 +89,8 @@ class ClipGenerator:
         self.camera_range = camera_range.read(folder)
         self.camera_scale = float(camera_scale)
 
-        self._parallel = self._recipe.parallel.changed(
-            **({"precision": "float32"} if self._device.type == "cpu" else {})
-        )
+        overrides = {"precision": "float32"} if self._device.type == "cpu" else {}
+        self._parallel = self._recipe.parallel.changed(**overrides)
         self._models = placement.place(models, self._parallel, self._recipe.sizes, self._device)
         self._sampler = sampler.resolve(models)
 
@@ -100,7 +99,7 @@ class ClipGenerator:
         self._overlap = overlap
         self.conditions = models.config.conditions.active
         self.takes_camera_paths = isinstance(self.conditions.get("camera"), Camera)
-        # rows of a list often share a file, which is then read and commented on once
+        # Rows of a list often share a file. The cache reads it, and prints its warnings, only once.
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
 
         self.settings: dict[str, Any] = {
@@ -112,7 +111,7 @@ class ClipGenerator:
             "overlap": overlap,
             "version": VERSION,
         }
-        """What decides a clip besides its image, prompt and conditions. `model` is a hash of the model's files."""
+        """The settings that determine a clip besides its inputs. `model` is a hash of the model's files."""
         self._default_texts = dict(conditions or {})
         self.options = self.settings | dict.fromkeys(self.conditions) | requests.identify(self._default_texts)
         """The settings, and the conditions that the command gives to every clip that does not have its own."""
@@ -136,11 +135,11 @@ class ClipGenerator:
         return values
 
     def measure_path(self, image: Image, values: np.ndarray) -> camera_range.Extent:
-        """Measures how far a camera path goes within one window, which is all that the model sees at a time."""
+        """Measures the largest move and turn of a camera path within any window of frames that is generated at once."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._plan_windows(size)
-        pieces = (windows.cut_values(values, index, size.frames, overlap) for index in range(count))
-        return camera_range.cover([camera_range.measure_path(torch.from_numpy(piece)) for piece in pieces])
+        window_paths = (windows.cut_values(values, index, size.frames, overlap) for index in range(count))
+        return camera_range.cover([camera_range.measure_path(torch.from_numpy(path)) for path in window_paths])
 
     def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:
         """Returns sentences that say how well a generated clip follows its conditions."""
@@ -148,7 +147,7 @@ class ClipGenerator:
         return list(filter(None, sentences))
 
     def clip_id(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> str:
-        """Hashes all inputs and settings that determine a clip. `more` holds further entries of its provenance."""
+        """Computes a clip's ID as a hash of its inputs, the generator's settings, and the extra metadata `more`."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         return sampling.clip_id_of(image, prompt, str(size), self.settings, more, conditions=conditions)
 
@@ -174,7 +173,11 @@ class ClipGenerator:
         return 1 - size.height * size.width / (height * width)
 
     def __call__(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> AnnotatedClip:
-        """Generates a labeled clip that starts with `image`. `more` holds further entries of its provenance."""
+        """Generates a video with depth, cameras and motion labels from its first frame `image` and a prompt.
+
+        `conditions` are further inputs, such as a camera path. `more` is metadata to store with the clip, such as its
+        name, and also changes the clip's ID.
+        """
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         prompts = [prompt, *self._then]
         overlap, count = self._plan_windows(size)
@@ -190,9 +193,11 @@ class ClipGenerator:
                 conditions=conditions,
             )
 
-        for seam, drift in enumerate(drifts, 1):
+        for window_number, drift in enumerate(drifts, 1):
             differences = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
-            log.debug(f"Windows {seam} and {seam + 1} differ in their shared frames by: {differences}")
+            log.debug(
+                f"Windows {window_number} and {window_number + 1} differ in their shared frames by: {differences}"
+            )
         if self._frames is not None and self._frames < len(clip.rgb):
             clip = windows.shorten(clip, self._frames)
 
@@ -233,7 +238,8 @@ class ClipGenerator:
     def _check_prompt(self, subject: str, text: str) -> list[str]:
         """Returns warnings if a prompt has words that the text encoder does not know, or exceeds its token limit.
 
-        `subject` names the prompt in these warnings.
+        `subject` names the prompt in these warnings. A model that reads cached text embeddings raises an error instead,
+        if its cache lacks the prompt.
         """
         encoder = self._models.text
         notes = []
@@ -251,7 +257,10 @@ class ClipGenerator:
 
 
 def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
-    """Returns the folder that `run` refers to (by default the included model), and the local folder of its weights."""
+    """Finds the model that `run` names, or the included model for None, and downloads or exports it if necessary.
+
+    Returns the run folder or published model folder, and the local folder with the weights.
+    """
     if run is None and step is not None:
         raise InputError("The included model has no checkpoints. Leave out --step, or pass a run folder.")
     root = SHIPPED if run is None else hub.model_folder(run)

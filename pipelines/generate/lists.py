@@ -50,14 +50,14 @@ class GenerationInput:
 
     @property
     def provenance(self) -> dict[str, Any]:
-        """The entries that the item adds to the provenance of its clip."""
+        """The metadata to store with the generated clip: its name and test set, if it has a name."""
         return {} if self.name is None else {"name": self.name, "test_set": self.test_set}
 
 
 class ImageList:
     """The user's table of images and prompts, with one row for each clip to generate.
 
-    The constructor raises InputError if a row lacks an image or a usable name.
+    The constructor raises InputError if the table is empty, or if a row lacks an image or a usable name.
     """
 
     def __init__(self, uri: str) -> None:
@@ -76,8 +76,8 @@ class ImageList:
     def items(self, unusable_columns: Collection[str] = ()) -> list[GenerationInput]:
         """Returns the image, prompt and conditions of each row of the table, and skips duplicate rows.
 
-        Rows that would share a video name get a hash appended to it. `unusable_columns` are ignored, although their
-        names are known; see `resuming.read_items`.
+        Rows that would share a video name get a hash appended to it. The columns in `unusable_columns`, such as a
+        condition that the model lacks, are ignored with a warning.
         """
         unread = self._find_unread_columns(unusable_columns)
         by_cells: dict[tuple[str, ...], GenerationInput] = {}
@@ -107,7 +107,7 @@ class ImageList:
         """Returns the columns of the input table that generation ignores, and warns about them.
 
         A column is ignored if its name is unknown, if it is one of `unusable_columns`, or if its cells do not fit its
-        name.
+        name, as when `camera` holds notes instead of file names.
         """
         present = {column for row in self._rows for column in row.cells if _text(row, column)}
         unknown = present - set(self._known_columns)

@@ -33,7 +33,7 @@ class PlannedClip:
     id: str
     """A hash of everything that decides the clip's bytes."""
     row: str
-    """A hash of what the item itself gives: its image, its prompt and its conditions."""
+    """A hash of the clip's own inputs: its image, prompt, conditions and camera scale."""
     options: dict[str, Any]
     """The model and the options of the command."""
 
@@ -64,10 +64,10 @@ def plan_clip(generator: ClipGenerator, item: GenerationInput, image: Image) -> 
 
 
 def read_items(table: ImageList, output_folder: str, generator: ClipGenerator) -> list[GenerationInput]:
-    """Reads a table of images and prompts, consistently with the clips that `output_folder` already has.
+    """Reads the images and prompts to generate videos from, so that a list that an older release began can resume.
 
-    A table may have a column of the user's, such as `camera`, whose name got a meaning only in a later release. If the
-    existing clips were generated without that column, and it still cannot affect them, it stays ignored.
+    A user's own column, such as `camera`, may have become an input of the model since then. It stays ignored if the
+    clips in `output_folder` were generated without it, and it still cannot affect them.
     """
     unusable_columns = registered_conditions().keys() - generator.conditions.keys()
     has_paths = generator.takes_camera_paths and (table.has_camera_paths or generator.options["camera"] is not None)

@@ -1,7 +1,6 @@
 """`worldreel generate`: clips with all labels from images and prompts, by a trained model or the included one.
 
-Each clip is one result of the output folder: a shard, `videos/NAME.mp4`, and the image that it starts with as
-`images/NAME.png`.
+For each clip, the output folder gets a shard, the video as `videos/NAME.mp4`, and the input as `images/NAME.png`.
 """
 
 import logging
@@ -28,11 +27,10 @@ from .lists import GenerationInput, ImageList
 log = logging.getLogger(__name__)
 
 _NOTABLE_CROP = 0.2
-"""A crop that removes more than this share of an image gets a warning. Cropping 16:9 to 3:2, or 3:2 to 4:3, removes
-less."""
+"""Cropping more than this share of an image gives a warning. 16:9 to 3:2, or 3:2 to 4:3, crops less."""
 _MAX_LISTED = 5
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
-"""The ID, the members and the index row of a clip. A rank sends them to the first rank, which alone writes files."""
+"""A clip's ID, encoded files and index row. Each rank sends them to the first rank, which alone writes files."""
 
 
 def generate(
@@ -47,8 +45,7 @@ def generate(
 ) -> list[str]:
     """Generates the clips that the output folder still lacks, and returns the IDs of all requested clips.
 
-    Under torchrun, the ranks share the work. `step` selects a checkpoint of the run, and `options` are those of
-    `ClipGenerator`.
+    Under torchrun, the ranks share the work. `step` selects a checkpoint, and `options` go to `ClipGenerator`.
 
     Raises:
         InputError: Before any clip is generated, if an input cannot be read or, without `redo`, if a clip would
@@ -66,9 +63,10 @@ def generate(
 
         with world.together():
             clip_generator = ClipGenerator(run, sampler, step=step, **options)
-            items = (
-                resuming.read_items(inputs, output_folder, clip_generator) if isinstance(inputs, ImageList) else inputs
-            )
+            if isinstance(inputs, ImageList):
+                items = resuming.read_items(inputs, output_folder, clip_generator)
+            else:
+                items = inputs
 
         with world.together():
             if world.is_first:
@@ -112,9 +110,10 @@ def is_first_rank() -> bool:
 
 
 def _plan_clips(clip_generator: ClipGenerator, items: Sequence[GenerationInput]) -> list[resuming.PlannedClip]:
-    """Reads all inputs before generation starts, and returns a plan with the ID of each clip.
+    """Reads and validates all inputs before generation starts, and returns each with the ID that its clip will have.
 
     It warns about heavy cropping, camera paths beyond the training range, and prompts that the model cannot read.
+    Raises InputError for an unusable input, and for a `--camera-scale` without a camera path.
     """
     planned = []
     cropped = []
@@ -152,7 +151,7 @@ def _show_progress(bar: messages.ProgressBar, done: int, total: int, seconds: fl
 
 
 def _generate_clip(clip_generator: ClipGenerator, item: GenerationInput) -> AnnotatedClip:
-    """Generates a clip, and reports how well it follows its conditions."""
+    """Generates one clip from an image and a prompt, and logs how well it follows conditions such as a camera path."""
     image = item.read_image()
     conditions = clip_generator.request(image, item.conditions, item.camera_scale)
     clip = clip_generator(image, item.prompt, conditions, **item.provenance)
@@ -170,7 +169,8 @@ def _commit(target: Output, name: str, fingerprint: str, clip: _Encoded, facts: 
     staging = target.staging()
     shards.write_shard(f"{staging}/shards", f"generated-{fingerprint}", [clip])
     copies = {f"videos/{name}.mp4": "rgb.mp4", f"images/{name}.png": "input_image.png"}
-    contents = {path: clip[1][member] for path, member in copies.items() if member in clip[1]}
+    _, encoded_files, _ = clip
+    contents = {path: encoded_files[file_name] for path, file_name in copies.items() if file_name in encoded_files}
     target.put(f"videos/{name}", fingerprint, {**output.staged_files(staging), **contents}, facts)
 
 
@@ -187,7 +187,7 @@ def size_of(run: str | None) -> Size:
 def save_clip(clip: AnnotatedClip, out: str) -> None:
     """Adds a clip to a folder of generated clips. It replaces an earlier one with its ID."""
     encoded = _encode(clip)
-    fingerprint = digest(encoded[1]["json"].decode(), 12)  # that member has all checksums
+    fingerprint = digest(encoded[1]["json"].decode(), 12)  # the JSON file has the checksums of all others
     with output.write(out, kinds.GENERATION) as target:
         if not target.is_up_to_date(f"videos/{clip.id}", fingerprint):
             _commit(target, clip.id, fingerprint, encoded, {})

@@ -21,12 +21,12 @@ _OTHER_PROGRAMS = ("external", "vipe", "server")
 class Trial:
     """Caches on disk that a recipe's networks have passed a trial run together, so that later workers can skip it.
 
-    The entry holds for these options and weights, this version and this machine. Nothing is cached for recipes with
-    plug-ins or external programs, which can break between two starts.
+    The result holds for the same options, weights, software and hardware. Nothing is cached for recipes without weight
+    files, or for those with plug-ins or external programs, which can break between two starts.
     """
 
     def __init__(self, recipe: Config, plan: Plan) -> None:
-        """Chooses the file that caches the recipe's smoke test. There is none if the result must not be cached."""
+        """Chooses the file whose existence shows that the recipe's trial run passed, unless that must not be cached."""
         self._path = None
         weight_paths = list(_find_weights(plan))
         if weight_paths and all(_is_self_contained(value) for _, value in recipe if isinstance(value, Annotator)):

@@ -51,6 +51,8 @@ class NetworkUnderTest:
 
 @dataclass(frozen=True, kw_only=True)
 class Verdict:
+    """The result of checking a network on the synthetic test scene."""
+
     is_right: bool
     finding: str
     """The score and its threshold, as a clause."""
@@ -69,27 +71,32 @@ def list_testable_networks(plan: Plan, motion: Motion) -> list[NetworkUnderTest]
     testable = [subject for stage in plan.stages if (subject := _find_testable_network(stage))]
     networks_by_source = {network.source: network for stage in plan.stages for network in stage.networks}
 
-    def add(label: Literal["mask", "box"], source: str, load: Callable[[Any], Any]) -> None:
-        def on_device() -> Any:
+    def add_if_used(label: Literal["mask", "box"], source: str, load: Callable[[Any], Any]) -> None:
+        def load_on_device() -> Any:
             return load(weights.device_of(motion.gpus))
 
         if network := networks_by_source.get(source):
             testable.append(
-                NetworkUnderTest(name=network.name, label=label, load=on_device, gpus=motion.gpus, networks=(network,))
+                NetworkUnderTest(
+                    name=network.name, label=label, load=load_on_device, gpus=motion.gpus, networks=(network,)
+                )
             )
 
-    add(
+    add_if_used(
         "mask",
         segmenter.published_weights(motion.variant).source,
         lambda device: segmenter.load(motion.variant, device),
     )
     # another detector may not take a drawing for a person
-    add("box", detector.DEFAULT, lambda device: detector.load(detector.DEFAULT, device))
+    add_if_used("box", detector.DEFAULT, lambda device: detector.load(detector.DEFAULT, device))
     return testable
 
 
 def _find_testable_network(stage: Stage) -> NetworkUnderTest | None:
-    """Returns the optical flow or monocular depth network that a labeling stage runs, or None if it has neither."""
+    """Returns the optical flow or monocular depth network that a labeling stage runs, for its self-test.
+
+    Returns None for other stages, and for those without known weights, such as classical optical flow.
+    """
     is_depth = "raw_depth" in stage.provides and not stage.requires
     if not is_depth and "flow" not in stage.provides:
         return None
@@ -127,7 +134,8 @@ def require(subject: NetworkUnderTest, *, again: bool = False) -> Verdict:
 def why_unusable(subject: NetworkUnderTest, *, dry_run: bool) -> str | None:
     """Checks a network on a synthetic scene, and returns why `--recipe auto` must not use it, or None if it may.
 
-    A cached result is reused. With `dry_run`, the network is never run, and counts as usable if nothing is cached.
+    A cached result is reused. With `dry_run`, the network is never run, and counts as usable if nothing is cached. If
+    self-tests are switched off, every network counts as usable.
     """
     if is_switched_off():
         return None
@@ -176,7 +184,7 @@ def run_self_test(subject: NetworkUnderTest, *, can_reuse: Callable[[Verdict], b
     """
     model = None
     if not all(map(weights.find, subject.networks)):
-        model = subject.load()  # it downloads the files by which the verdict is remembered
+        model = subject.load()  # downloads the weight files, on which the cache file's name depends
 
     with _open_verdict_cache(subject) as cache_file:
         if (cached := _read_verdict(cache_file)) and can_reuse(cached):
@@ -200,8 +208,8 @@ def run_self_test(subject: NetworkUnderTest, *, can_reuse: Callable[[Verdict], b
 
 def _load_cached_verdict(subject: NetworkUnderTest) -> Verdict | None:
     """Returns the cached result of a network's self-test, or None, without running anything."""
-    with contextlib.suppress(OSError), open(_verdict_cache_path(subject)) as record:
-        return _read_verdict(record)
+    with contextlib.suppress(OSError), open(_verdict_cache_path(subject)) as cache_file:
+        return _read_verdict(cache_file)
     return None
 
 
@@ -248,11 +256,14 @@ def _verdict_cache_path(subject: NetworkUnderTest) -> Path:
 
 
 def cache_path(name: str, settings: Any, weight_paths: Iterable[Path], *, on_gpu: bool) -> Path:
-    """Returns the cache file for a test result. Its name hashes the settings, weights, libraries and hardware."""
+    """Returns the file that caches a test result for these settings, weight files, libraries and hardware.
+
+    Weight files are identified by their path, size and modification time.
+    """
     paths = [path for entry in weight_paths for path in (sorted(entry.glob("*")) if entry.is_dir() else [entry])]
-    stamps = [(str(path.resolve()), path.stat().st_size, path.stat().st_mtime_ns) for path in paths]
+    file_stats = [(str(path.resolve()), path.stat().st_size, path.stat().st_mtime_ns) for path in paths]
     libraries = [metadata.version(library) for library in ("torch", "transformers")]
-    key = config.digest([name, settings, stamps, libraries, _describe_hardware(on_gpu=on_gpu)])
+    key = config.digest([name, settings, file_stats, libraries, _describe_hardware(on_gpu=on_gpu)])
     return Path.home() / ".cache" / "worldreel" / "proofs" / f"{key}.json"
 
 

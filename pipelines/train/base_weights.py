@@ -17,7 +17,7 @@ _PATTERNS = (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, integrity.TRAINING)
 
 
 def list_rows(recipe: TrainRecipe) -> list[dict[str, Any]]:
-    """Describes the recipe's base model without downloading it. A model with random weights has no row."""
+    """Describes the recipe's pretrained base model, if it has one, for `tools weights`. Nothing is downloaded."""
     base = recipe.model.base
     if not bases.is_published(base):
         return []

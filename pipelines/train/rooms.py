@@ -78,8 +78,7 @@ def prepare_data(dataset: str, run_folder: AnyPath, size: Size, *, held_out: int
 def predict_selection(dataset: str, run_folder: AnyPath, size: Size) -> pa.Table | None:
     """Predicts the table of clips of a synthetic dataset such as `rooms:4000`, for a dry run of training.
 
-    Only the first clip is rendered, and its row is repeated. Returns None if the dataset is a folder, or is already
-    rendered.
+    Only the first clip is rendered, and its row is repeated. Returns None for a folder or already rendered data.
     """
     source = source_of(dataset)
     if source is None or has_selection(str(run_folder / source.folder)):
@@ -96,7 +95,8 @@ def render(
     """Renders synthetic clips into a dataset folder that is ready for training, and returns its path.
 
     `numbers` is COUNT or FIRST-LAST, and `held_out` further clips form the test split. Finished shards are reused. Of
-    several ranks, one renders and the others wait.
+    several ranks, one renders and the others wait. A finished dataset is not changed, and raises InputError if it has
+    other training clips or another size.
     """
     for_training = source.numbers(numbers)
     while not has_selection(str(dataset_folder)):
@@ -123,7 +123,10 @@ def render(
 
 
 def _write_dataset(source: Source, for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
-    """Renders the missing shards of a synthetic dataset, and writes a selection that keeps all its clips."""
+    """Renders the missing shards of a synthetic dataset, removes outdated ones, and selects all clips as usable.
+
+    The scenes numbered `for_training` form the training split, and `held_out` reserved scenes the test split.
+    """
     dataset_folder = paths.of(target.folder)
     for_test = HELD_OUT[:held_out]
     keys = []

@@ -68,8 +68,10 @@ def train(
     )
     if address is not None:
         outcome = run_on_cluster(train_rank, address, ranks)
+    elif ranks is not None:
+        outcome = run_here(train_rank, ranks)
     else:
-        outcome = train_rank() if ranks is None else run_here(train_rank, ranks)
+        outcome = train_rank()
 
     if os.environ.get("RANK", "0") == "0":
         _show_outcome(outcome, run_folder)
@@ -124,7 +126,10 @@ def show_forecast(
 
 
 def cache_text(dataset_folder: str, folder: str, recipe: TrainRecipe) -> None:
-    """Writes the text embedding of every prompt that this recipe can sample, and of the empty prompt."""
+    """Precomputes the text embeddings of a dataset's prompts, so that training need not load the text encoder.
+
+    It writes those of every prompt that the recipe can sample, and of the empty prompt, to `folder`.
+    """
     output.check(folder, kinds.TEXT_CACHE, inputs=[dataset_folder])
     clips.check_current(dataset_folder)
     selection = clips.Selection(dataset_folder, shards_elsewhere=True)  # no shard is read

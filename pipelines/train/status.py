@@ -59,7 +59,7 @@ def suggest_generating(run_folder: str, recipe: TrainRecipe) -> None:
 
 
 def describe_decoder(lines: Sequence[str]) -> list[str]:
-    """Picks the decoder's errors from the lines of `baseline.describe`."""
+    """Returns the lines of a decoder's evaluation that give its errors, without the warnings."""
     return [line.capitalize() for line in lines if baseline.NOT_LEARNED not in line]
 
 
@@ -150,10 +150,8 @@ def _make_table_rows(run_folder: AnyPath, status: dict[str, Any]) -> Iterator[tu
     if status["checkpoints"]:
         yield "Saved steps", ", ".join(map(str, status["checkpoints"]))
     if status["model_step"]:
-        yield (
-            "Model",
-            f"{run_folder}/model" + ("" if status["complete"] else f" (still that of step {status['model_step']})"),
-        )
+        remark = "" if status["complete"] else f" (still that of step {status['model_step']})"
+        yield "Model", f"{run_folder}/model{remark}"
     if status["samples"]:
         yield "Last preview", status["samples"][-1]
 
@@ -170,7 +168,7 @@ def _count_windows_being_encoded(run_folder: AnyPath) -> int:
 
 
 def _warn_if_waiting(run_folder: AnyPath) -> None:
-    """Warns if the devices mostly waited for data in the latest steps."""
+    """Warns if data loading is the bottleneck of a training run's latest steps, and suggests a remedy."""
     metrics = [line for line in log.read(run_folder / "metrics.jsonl") if "samples_per_second" in line]
     if problem := waiting.describe(metrics, load(TrainRecipe, run_folder / "recipe.yaml")):
         # The advice depends on the machines of the run, which earlier releases did not record.
@@ -186,9 +184,9 @@ def _warn_about_problems(run_folder: AnyPath, status: dict[str, Any]) -> None:
         _warn_if_waiting(run_folder)
     if status["diverged"] and not status["failure"]:
         messages.warning("Training had diverged at its newest checkpoint. Use `--back-to` to return to an earlier one.")
-    if problems := [
-        f"{text}: {status['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in status["events"]
-    ]:
+
+    problems = [f"{text}: {status['events'][kind]}" for kind, text in _PROBLEMS.items() if kind in status["events"]]
+    if problems:
         messages.warning(f"The run has had these problems, which {run_folder}/events.jsonl describes:", *problems)
     warn_about_decoder(status["outputs"])
     for step in status["kept"]:

@@ -28,11 +28,9 @@ Repair = Callable[[AnnotatedClip], AnnotatedClip]
 Verdict = Literal["sound", "not determined", "doubtful", "wrong"]
 
 MAX_DISAGREEMENT = 0.25
-"""The largest mean disagreement (0 to 1) between labels and measured flow at any step. Above it, the labels are
-doubtful."""
+"""Labels are doubtful if their mean disagreement with the measured flow (0 to 1) exceeds this at any frame."""
 MIN_DISAGREEMENT, MAX_REMAINING_SHARE = 0.04, 0.5
-"""A correction is accepted if the labels disagree by this much, and it leaves at most this share of the
-disagreement."""
+"""A correction needs at least this disagreement to begin with, and must leave at most this share of it."""
 FACTORS = np.geomspace(0.45, 2.2, 15)
 """Errors of the focal length and of the unit of depth that are tried."""
 MIN_FACTOR_ERROR = 0.07
@@ -51,8 +49,8 @@ CLEAR_COLOR_GAIN = 0.1
 MAX_SMOOTH_RANGE_PX = 0.25
 """A pixel is at a motion boundary if the difference between two flows varies by more than this around it."""
 MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
-"""A mask is wrong if this share of a frame moves outside of it, while its own colors change by less than this share as
-much."""
+"""The signs of a wrong motion mask: the least share of a frame that moves outside it, and the largest ratio of the
+color change inside the mask to that of these moving pixels."""
 MIN_BEHIND_AREA = 0.01
 """The share of a frame that must lie behind the background for the audit to call the clip wrong.
 
@@ -61,8 +59,7 @@ MIN_BEHIND_AREA = 0.01
 MIN_FLOW_PX, MIN_FLOW_ERROR = 0.2, 0.12
 """The length of labeled flow is compared where flow is this long. It is wrong if it is off by this share."""
 MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25
-"""The median flow over four frames that contradicts a caption, and the share of the frame in which it must be
-reliable."""
+"""To contradict a caption, the median flow over four frames must be this long, and reliable in this image share."""
 CAMERA_PHRASE = re.compile(
     r"\bcamera (?:\w+ly )?(?:pan|turn|move|track|truck|slide|glide|tilt)(?:s|es|ing)? "
     r"(?:\w+ly )?(?:to the |towards the )?"
@@ -92,8 +89,7 @@ class AuditResult:
     verdict: Verdict
     findings: tuple[Finding, ...] = ()
     agreement: float | None = None
-    """The agreement of the labels with the frames at the clip's worst step, 0 to 1. None if no step could be
-    examined."""
+    """How well the labels agree with the measured flow at the worst frame, from 0 to 1. None if it is unknown."""
     remark: str = ""
     """Why a clip is doubtful or not determined."""
 
@@ -182,7 +178,7 @@ def _measure_geometry_disagreement(
 ) -> Float64[np.ndarray, " N"]:
     """Measures, for each frame pair, how much the flow implied by depth and cameras contradicts the measured flow.
 
-    Each value is a mean from 0 to 1 over the static pixels, or NaN if too few of them have reliable flow.
+    Each value is a trimmed mean from 0 to 1 over the static pixels, or NaN if too few of them have reliable flow.
 
     Args:
         correct: A trial correction, which is first applied to the depth and the cameras.
@@ -219,8 +215,8 @@ def _measure_flow_disagreement(clip: AnnotatedClip, pairs: Sequence[FramePair]) 
 def _average_per_step(pair_scores: np.ndarray, pairs: Sequence[FramePair]) -> Float64[np.ndarray, " S"]:
     """Converts scores of frame pairs into one score for each step from a frame to the next.
 
-    A step gets the mean of the pairs that span it and are at most `MEDIUM_GAP` frames apart, or NaN if none has a
-    score.
+    A step gets the mean score of the pairs that span it and are at most `MEDIUM_GAP` frames apart. Without such a
+    score, it gets NaN.
     """
     sums, counts = np.zeros((2, len(pairs[0].rgb) - 1))
     for pair, value in zip(pairs, pair_scores):
@@ -334,7 +330,10 @@ def _correct_from(start: int, correct: Correction, geometry: Geometry) -> Geomet
 
 
 def _interpolate_best_factor(factors: Float64[np.ndarray, " F"], errors: Float64[np.ndarray, " F"]) -> float:
-    """Returns the factor with the lowest error on a geometric grid, refined by a parabola through its neighbors."""
+    """Finds the scale factor with the lowest error, given the errors of geometrically spaced candidates.
+
+    The result is interpolated by a parabola through the best candidate and its two neighbors.
+    """
     best = int(errors.argmin())
     if 0 < best < len(errors) - 1:
         left, middle, right = errors[best - 1 : best + 2]
@@ -376,8 +375,9 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Findin
 def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: EdgeMatch) -> Finding | None:
     """Detects labels that are off by one frame, and so belong to the previous or the next image.
 
-    In each frame, the depth edges and the motion each cast a vote from -1 to 1. Exact edges reveal a shift even in
-    steady motion. Other labels reveal it only where the motion changes.
+    In each frame, the depth edges and the motion each vote, from -1 to 1, on whether they match a neighboring image
+    better. Exact edges reveal a shift even in steady motion. Other labels reveal it only where the motion changes. Only
+    a shift of the whole clip can be repaired.
     """
     steps = _select_adjacent_pairs(pairs)
     if clip.flow is None:
@@ -391,7 +391,7 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: Ed
     def vote_by_motion(label_step: int, step: int) -> float:
         if not (label_step < len(steps) and 0 <= step < len(steps)):
             return np.nan
-        # A color edge moves with the object before it, so at boundaries the flow of a larger mask would always win.
+        # A color edge moves with the nearer object, so at boundaries the flow of a larger mask would always win.
         where = is_usable[label_step] & is_usable[step] & _is_smooth(flows[label_step] - flows[step])
         unshifted, shifted = (steps[step].color_misfit(flows[t], where) for t in (step, label_step))
         return (unshifted - shifted) / max(CLEAR_COLOR_GAIN, MAX_REMAINING_SHARE * unshifted)
@@ -411,6 +411,7 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: Ed
 
 
 def _is_smooth(flow: Flow) -> Bool[np.ndarray, "H W"]:
+    """Marks the pixels that are not near a discontinuity of the flow."""
     return ~_dilate(cv2.morphologyEx(flow, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1) > MAX_SMOOTH_RANGE_PX)
 
 
@@ -463,9 +464,9 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding
 
 
 def _find_moving_pixels(pair: FramePair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
-    """Marks the pixels that move in both the measured and the labeled flow, which leaves out moving shadows.
+    """Marks the pixels that move in both the reliable measured flow and the flow label, which leaves out shadows.
 
-    If nothing moves in the labels, the measured flow alone decides.
+    If nothing moves in the label, the measured flow alone decides.
     """
     moving = pair.is_reliable & (pair.length > MIN_FLOW_PX)
     is_labeled = np.abs(labeled).max(-1) > MIN_FLOW_PX / 10

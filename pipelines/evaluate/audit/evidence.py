@@ -24,8 +24,7 @@ Map = Float32[np.ndarray, "H W"]
 EdgeMatch = Float64[np.ndarray, "T 3"]
 
 MEDIUM_GAP, LONG_GAP = 4, 16
-"""The gaps, in frames, of the pairs that are compared besides adjacent frames. Slow motion shows only over such
-gaps."""
+"""Frames this far apart are compared besides adjacent ones, because slow motion shows only over such gaps."""
 MIN_TOLERANCE_PX, RELATIVE_TOLERANCE = 1.0, 0.12
 """A label disagrees fully if it is off by the larger of this distance and this share of the flow."""
 SENSOR_SHARE_OF_SIDE, SENSOR_SHARE_OF_FLOW = 0.004, 0.08
@@ -36,14 +35,11 @@ COLOR_NOISE = 1.0
 MIN_PIXELS, MIN_RELIABLE_AREA = 50, 0.05
 """A pair of frames says nothing if its flow is reliable in fewer pixels, or in a smaller share of the frame."""
 OUTLIER_SHARE = 0.2
-"""This share of the pixels may contradict exact labels: shadows, reflections and occlusions do not move with their
-surface."""
+"""The share of the pixels that may contradict even exact labels, because of shadows, reflections and occlusions."""
 UNMARKED_SHARE = 0.6
-"""`OUTLIER_SHARE` for sensor labels without a dynamic mask. In traffic, vehicles have more than half of the textured
-pixels."""
+"""`OUTLIER_SHARE` for sensor labels without a motion mask. In traffic, most textured pixels lie on vehicles."""
 MIN_DEPTH_STEP = 0.05
-"""Adjacent pixels lie on different surfaces if the logarithm of their depth steps by this much more than beside
-them."""
+"""A difference in log depth between adjacent pixels is an edge if it exceeds the neighboring ones by this much."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -113,7 +109,11 @@ class FramePair:
         return float(values[: round((1 - outlier_share) * len(values))].mean())
 
     def color_misfit(self, flow: Flow, where: Bool[np.ndarray, "H W"]) -> float:
-        """Returns the mean log ratio of the photometric errors of `flow` and the measured flow; NaN for few pixels."""
+        """Measures how much worse `flow` aligns the colors of the two frames than the measured flow does.
+
+        Returns the mean log ratio of the two photometric errors, over the pixels of `where` that have reliable measured
+        flow. The result is NaN if there are too few such pixels.
+        """
         ratios = ((self.color_difference(flow) + COLOR_NOISE) / (self.residual + COLOR_NOISE))[self.is_reliable & where]
         return float(np.log(ratios).mean()) if len(ratios) >= MIN_PIXELS else np.nan
 
@@ -132,8 +132,8 @@ class FramePair:
 def measure_flow(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[FramePair]:
     """Estimates optical flow between pairs of frames with DIS, as independent evidence for checking labels.
 
-    Every frame is paired with the next one and with one `MEDIUM_GAP` frames away, and some frames with one `LONG_GAP`
-    frames away. The adjacent pairs come first, in order.
+    The pairs of adjacent frames come first, in order. As far as the clip's length allows, pairs that are `LONG_GAP` and
+    `MEDIUM_GAP` frames apart follow, which reveal slow motion.
     """
     num_frames = len(rgb)
     gap = min(MEDIUM_GAP, len(rgb) // 2)

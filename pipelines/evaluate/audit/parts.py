@@ -27,7 +27,7 @@ VERSION = 8
 """The version of the audit. Raise it when verdicts change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33
-"""A scene is audited in clips of this many adjacent frames. They overlap, so that every step lies in one."""
+"""A scene is audited in clips of up to this many frames. They overlap, so that no pair of neighbors is missed."""
 _GAP = 1.5
 """A step between frame numbers is a gap if it is this many times as long as the median step."""
 
@@ -62,7 +62,7 @@ class AuditPart:
         return len(self.clip_ids) or 1
 
     def readers(self) -> Iterator[Reader]:
-        """Yields each clip's name, its extra index columns, and a function that loads the clip."""
+        """Yields, for each clip of this group, its name, extra metadata columns, and a function that loads the clip."""
         if (parsed_source := sources.parse_dataset(self.source)) is not None:
             yield from _make_scene_readers(parsed_source[0], self.place)
             return
@@ -125,9 +125,10 @@ def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str]]) -> Itera
 
 
 def _make_scene_readers(kind: str, uri: str) -> list[Reader]:
-    """Cuts a dataset's scene into overlapping clips that cover all its frames, and returns a lazy reader for each.
+    """Cuts a dataset's scene into overlapping clips for the audit, and returns a lazy reader for each.
 
-    A scene that cannot be opened gets a single reader, which raises that error when it is called.
+    No clip spans a cut between shots or a gap in the frame numbers. A scene that cannot be opened gets a single reader,
+    which raises that error when it is called.
     """
     dataset = datasets.DATASETS[kind]
     assert isinstance(dataset, Dataset)

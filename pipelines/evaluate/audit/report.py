@@ -83,9 +83,9 @@ def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Su
 
 
 def _build_selection_rows(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Table:
-    """Turns the index of one audited shard into selection rows, which say whether each clip is kept and why.
+    """Converts the audit results of one shard into rows of the selection file, which says which clips are kept.
 
-    Also adds the clips to the running counts in `summary` and `verdicts`.
+    Also adds the clips to the running counts in `summary` and `verdicts`. Unreadable clips are only counted.
     """
     rows = []
     for row in index.to_pylist():

@@ -1,8 +1,8 @@
 """`worldreel evaluate audit`: finds wrong labels by comparing them with flow that is measured in each clip's frames.
 
-REPORT is laid out like a dataset folder: its index has a row of findings for each clip, its selection keeps the clips
-without errors, and its pages show the others. Work is done in parts; a part is reused as long as its labels are the
-same.
+The report's folder is laid out like a dataset folder. Its index has a row of findings for each clip, and its selection
+keeps the clips that are neither wrong nor doubtful. Clips are audited in groups (parts), whose results are reused as
+long as their labels do not change.
 """
 
 import contextlib
@@ -41,12 +41,12 @@ def audit(
         source: A dataset folder, or a dataset given as `KIND:FOLDER`.
         to: The folder for the report.
         sample: Audit only this many clips or scenes, chosen by a hash of their names.
-        repair: A folder for the clips in which no error was found, or none remains after their repair.
+        repair: A folder for a cleaned dataset, with the repaired clips and those that are neither wrong nor doubtful.
         workers: The number of worker processes.
         address: The address of a Ray cluster to run on instead of this machine.
 
     Raises:
-        InputError: If there is nothing to audit, or if the cluster's machines do not share the folder.
+        InputError: If there is nothing to audit, if an output folder cannot be used, or if a worker task fails.
     """
     # The processes of a cluster have other working directories.
     source = sources.canonical(source)
@@ -175,7 +175,7 @@ def _audit_parts(
 
 
 def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterator[engine_tasks.Task]:
-    """Yields the worker tasks, after reserving the file names that they will write in each output folder."""
+    """Yields the audit's worker tasks, after registering the files that they will write in each output folder."""
     for first in range(0, len(tasks), _PARTS_PER_RESERVATION):
         batch = tasks[first : first + _PARTS_PER_RESERVATION]
         for target in targets:

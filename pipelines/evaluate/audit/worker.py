@@ -22,7 +22,7 @@ from .report import StoredVerdict
 WIDTH = 160
 """Frames and labels are reduced to about this width in pixels."""
 _NUM_SOUND_SHOWN = 4
-"""The report can show this many sound clips of each part."""
+"""This many clips at the start of each group are stored for the report even if their labels are sound."""
 _Item = tuple[str, dict[str, bytes], dict[str, Any]]
 """A clip's ID, its encoded files by name, and its index row, ready to be written to a shard."""
 
@@ -86,7 +86,8 @@ def audit_part(task: Task) -> None:
 def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_AuditedClip]:
     """Loads and audits each clip of a group, and yields the readable clips with their results.
 
-    Also appends an entry for every clip, readable or not, to `report_items`.
+    For every clip, readable or not, it also appends to `report_items` what the report stores: the clip's ID, its
+    encoded files if it is to be shown, and a metadata row with the verdict.
     """
     num_stored = 0
     for number, (name, columns, read) in enumerate(part.readers()):
@@ -104,18 +105,19 @@ def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_Audite
 
         # Frames and labels are stored only for suspect clips and a few examples, up to a limit for long scenes.
         is_shown = result.verdict != "sound" or number < _NUM_SOUND_SHOWN
-        members = {}
+        encoded_files = {}
         if is_shown and num_stored < parts.CLIPS_PER_PART:
-            members = shards.encode(scored, shards.Store())
+            encoded_files = shards.encode(scored, shards.Store())
             num_stored += 1
-        report_items.append((clip.id, members, row))
+        report_items.append((clip.id, encoded_files, row))
         yield _AuditedClip(clip, columns, result)
 
 
 def _repair_clips(examined: Iterable[_AuditedClip]) -> Iterator[_Item]:
-    """Yields the encoded clips of the repaired dataset: those without errors, and those whose repair worked.
+    """Repairs the label errors that the audit found, and yields the encoded clips of the cleaned dataset.
 
-    A repair has worked if a second audit finds the clip sound.
+    A repaired clip is included only if a second audit finds it sound. Doubtful clips and those with an error that
+    cannot be repaired are left out. All other clips keep their labels.
     """
     for clip, columns, result in examined:
         is_kept = StoredVerdict.from_audit(result).is_kept

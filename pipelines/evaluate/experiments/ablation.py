@@ -1,8 +1,9 @@
 """`worldreel evaluate ablate`: trains each variant (arm) of the paper's ablation, and tests it on held-out clips.
 
-What an arm decodes from the latents of held-out clips, with and without noise, is compared with their labels. From the
-first frame of each clip it also generates one, which is compared with the true clip and judged by annotators from its
-pixels, as in the paper. Finished arms are not trained again, and measured again only by other annotators or networks.
+Each model decodes the latents of held-out clips, with and without noise, and its outputs are compared with their
+labels. It also generates a video from each clip's first frame. That video is compared with the true clip and, as in the
+paper, with labels that annotators estimate from its pixels. Finished runs are not trained again, and are evaluated
+again only if the annotators or the metrics change.
 """
 
 import json
@@ -79,7 +80,7 @@ def ablate(
         options: The networks of the video quality metrics.
 
     Raises:
-        InputError: If a variant is unknown, or no clip is held out.
+        InputError: If a variant is unknown, if no clip is held out, or if `to` holds results of other settings.
     """
     folder = Path(to)
     options = (options or MetricNetworkPaths()).with_fetched()
@@ -95,14 +96,14 @@ def ablate(
         batches = _read_held_out(dataset_folder, recipe, clips)
         stream = partial(Stream, dataset_folder, sizes=recipe.sizes, partial_clips=recipe.partial_clips)
         data_hash = stream(splits=recipe.splits).hash + stream(splits=("test",)).hash
-        setup = {"clips": clips, "steps": steps, "data": data_hash}
+        settings = {"clips": clips, "steps": steps, "data": data_hash}
         judge_hash = fingerprint(annotators, options)
 
         # Shorter runs come first, because longer ones may continue from their checkpoints.
         tasks = {}
         for run in sorted(runs, key=lambda run: (run[1], len(runs[run].phases))):
             run_folder = folder / keys[run]
-            _check_earlier_result(run_folder / RESULT, runs[run], setup)
+            _check_earlier_result(run_folder / RESULT, runs[run], settings)
             tasks[run] = partial(
                 _train_and_measure, dataset_folder, run_folder, runs[run], annotators, options, clips, steps
             )
@@ -113,17 +114,17 @@ def ablate(
             fps = recipe.model.fps or stream(splits=recipe.splits).fps
             baseline_rows = ablation_baselines.measure(batches, Judge(annotators, options), fps)
             target.put(_BASELINES_KEY, baselines_hash, {}, {"rows": baseline_rows})
-        references = target.results[_BASELINES_KEY].facts["rows"]
-        constant = metrics.average([arms.measure_baseline(batch) for batch in batches])
+        baseline_results = target.results[_BASELINES_KEY].facts["rows"]
+        constant_metrics = metrics.average([arms.measure_baseline(batch) for batch in batches])
 
-        rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": constant}]
+        rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": constant_metrics}]
         for (arm, seed), result in _run_tasks(runs, tasks, at_once):
             if not target.is_up_to_date(key := keys[arm, seed], judge_hash):
-                target.put(key, judge_hash, {f"{key}/{RESULT}": json.dumps(result | setup, indent=1).encode()})
-            rows.append(_make_result_row((arm, seed), result, references))
-            ablation_report.write(folder, rows + references, names, clips)
-    ablation_report.show(folder, rows + references)
-    return {"rows": rows + references}
+                target.put(key, judge_hash, {f"{key}/{RESULT}": json.dumps(result | settings, indent=1).encode()})
+            rows.append(_make_result_row((arm, seed), result, baseline_results))
+            ablation_report.write(folder, rows + baseline_results, names, clips)
+    ablation_report.show(folder, rows + baseline_results)
+    return {"rows": rows + baseline_results}
 
 
 def _make_result_row(
@@ -223,7 +224,8 @@ def _train_and_measure(
 ) -> dict[str, Any]:
     """Trains or resumes one run of the ablation, and evaluates its model on the held-out clips.
 
-    Returns the recipe, the mean metrics (`measures`) and the metrics of every clip (`each`).
+    The generated clips, and an image of the decoder's outputs if it was trained, are saved in the run folder. Returns
+    the recipe, the mean metrics (`measures`) and the metrics of every clip (`each`). Exits if a signal stops the run.
     """
     _copy_shared_stages(run_folder, recipe)
     batches = _read_held_out(dataset_folder, recipe, clips)
@@ -233,7 +235,7 @@ def _train_and_measure(
         raise SystemExit(STOPPED_STATUS)
 
     models = world_model.load(run_folder / "model")
-    models = replace(models, config=models.config.changed(warp=False, upscale=1))  # a trained base passes them on
+    models = replace(models, config=models.config.changed(warp=False, upscale=1))  # else inherited from the base
     has_decoder = arms.has_decoder(recipe)
     for module in models.modules:
         module.to(device.default())
@@ -265,9 +267,8 @@ def _train_and_measure(
     means = metrics.average(per_clip)
     if len(per_clip) > 1:
         for name in means.keys() & RENDERING_COLUMNS.values():
-            means[f"{name} error"] = float(
-                np.std([clip_scores[name] for clip_scores in per_clip], ddof=1) / len(per_clip) ** 0.5
-            )
+            std = np.std([clip_scores[name] for clip_scores in per_clip], ddof=1)
+            means[f"{name} error"] = float(std / len(per_clip) ** 0.5)
         means |= {f"made {name}": frechet(true, generated_features[name]) for name, true in true_features.items()}
 
     if has_decoder:
@@ -283,7 +284,7 @@ def _measure_rendering(batch: Batch, clip: AnnotatedClip, estimated: AnnotatedCl
 
 
 def _compare_rendering(rendered: Measures, unrendered: Measures) -> Measures:
-    """Lists a clip's PSNR and flow gap without the renderer and with it, and the differences between the two."""
+    """Combines a clip's metrics without and with the learned renderer, and adds the change that the renderer makes."""
     change = {name: rendered[name] - unrendered[name] for name in RENDERING}
     return {
         f"{name} {how}": scores[name] for how, scores in zip(HOW, (unrendered, rendered, change)) for name in RENDERING
@@ -291,7 +292,7 @@ def _compare_rendering(rendered: Measures, unrendered: Measures) -> Measures:
 
 
 def _read_held_out(dataset_folder: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
-    """Reads the first `clips` clips of the test split, each as a batch of one. Raises InputError if it is empty."""
+    """Reads up to `clips` clips of the test split, each as a batch of one. Raises InputError if it has none."""
     try:
         stream = Stream(dataset_folder, seed=0, batch=1, sizes=recipe.sizes, splits=("test",))
     except InputError as error:

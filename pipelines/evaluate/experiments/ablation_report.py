@@ -38,14 +38,13 @@ QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} fo
 RENDERING = ("PSNR", "flow gap")
 HOW = ("unrendered", "rendered", "change")
 RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
-"""The columns of arms with a renderer: PSNR against the true video, and the gap between the video's flow and the
-generated flow."""
+"""The columns for models with a renderer: PSNR, and the gap between the generated flow and that of the video."""
 BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
 
 
 def describe_worse_metrics(row: ArmResult, rows: Sequence[ArmResult]) -> list[str]:
-    """Describes the measures by which one row is worse than the row of the repeated first frame."""
+    """Lists, as text, the metrics on which a run is worse than the baseline in `rows` that repeats the first frame."""
     repeated = next(other for other in rows if other["arm"] == baselines.REPEATED)
     return baselines.describe_worse_metrics(_strip_generated_prefix(row), _strip_generated_prefix(repeated))
 
@@ -85,7 +84,10 @@ def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str
 
 
 def _format_summary(rows: Sequence[ArmResult]) -> str:
-    """Formats a table of whether each run is worse than a repeated first frame, and how many clips were measured."""
+    """Formats a Markdown table that flags the runs that are worse than a video that repeats the first frame.
+
+    It also shows on how many clips each group of metrics could be computed.
+    """
     lines = []
     for row in rows:
         if "clips_measured" in row:

@@ -22,8 +22,7 @@ from ....train.step import stages
 from ..model.decoder import measure_prediction, predict_constant
 
 CLEAN, NOISY = "clean ", "noisy "
-"""Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a
-noisy one."""
+"""Prefixes of the metrics of the decoder's two inputs: a clip's true latent, and one that the transformer denoised."""
 NUM_TIMES = 9
 """The number of diffusion times from which each clip is denoised."""
 
@@ -31,8 +30,9 @@ NUM_TIMES = 9
 def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     """Builds the training recipe of the ablation variant (arm) `name` from a base recipe.
 
-    Each stage takes its steps, learning rate and options from the base's phase of the same kind. Only the options that
-    define the variant, such as a frozen backbone, differ. The base's renderer, if it has one, is trained last.
+    Each stage takes its steps, learning rate and options from the base's phase of the same kind, except for the options
+    that define the variant, such as a frozen backbone. Warping and upscaling are turned off. If the base has a renderer
+    and the variant trains the decoder, the renderer is trained last.
 
     Raises InputError if the variant is unknown, or needs a kind of phase that the base lacks.
     """
@@ -53,7 +53,8 @@ def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
 def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
     """Returns whether a run of `recipe` can start from the final checkpoint of a run of `other`.
 
-    It can if it trains the same model through all phases of `other`, and then through at least one more.
+    It can if it trains the same model through all phases of `other` and at least one more, and if both recipes or
+    neither train the decoder.
     """
     count = len(other.phases)
     return (
@@ -142,12 +143,11 @@ def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> di
         errors["true depth log-RMSE"] = metrics.scaled_depth(generated_depth, true_depth)["log_rmse"]
     if bool(batch.has_cameras):
         world_from_generated = torch.tensor(clip.cameras.world_from_cam[latent_frames, :3, :3])
-        true_from_generated = world_from_generated.mT @ batch.world_from_cam[0, :, :3, :3].double()
-        errors["true camera angle"] = float(metrics.angle_deg(true_from_generated[1:]).mean())
+        generated_from_true = world_from_generated.mT @ batch.world_from_cam[0, :, :3, :3].double()
+        errors["true camera angle"] = float(metrics.angle_deg(generated_from_true[1:]).mean())
     if bool(batch.has_motion):
-        errors["true mask IoU"] = metrics.mask(torch.tensor(clip.motion.dynamic[latent_frames]), batch.dynamic[0])[
-            "iou"
-        ]
+        generated_masks = torch.tensor(clip.motion.dynamic[latent_frames])
+        errors["true mask IoU"] = metrics.mask(generated_masks, batch.dynamic[0])["iou"]
     return errors
 
 
@@ -207,7 +207,7 @@ def _denoise(models: Models, batch: Batch, position: int) -> stages.Denoised:
 
 
 def _predict(models: Models, latent: Tensor) -> Predicted:
-    """Decodes a latent to the CPU. With `gate_scene_flow`, scene flow outside the motion mask is set to 0."""
+    """Decodes a latent's geometry, and moves it to the CPU. `gate_scene_flow` zeroes the static pixels' scene flow."""
     predicted = models.dpt(latent).cpu()
     is_kept = (predicted.dynamic_logit > 0) | (not models.config.gate_scene_flow)
     return replace(predicted, scene_flow=predicted.scene_flow * is_kept[..., None])
@@ -222,9 +222,10 @@ def _split_joint(phase: Phase) -> list[Phase]:
 
 
 def _make_stage_phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
-    """Returns the base recipe's phases of the same kind as `stage`, overridden with the options that `stage` sets.
+    """Builds the training phases for one stage of the ablation variant `name`, from those of the base recipe.
 
-    Raises InputError, which names the ablation variant `name`, if the recipe has no suitable phase.
+    They are the base's phases of the same kind, with the options that `stage` sets. A self-supervised stage falls back
+    on the schedule of the decoder phases. Raises InputError if the base has no suitable phase.
     """
     phases = [phase for phase in base.phases if phase.stage.kind == stage.kind]
     if phases:

@@ -20,7 +20,7 @@ TRACK_ERROR = "scene flow of tracks"
 """The error of scene flow at tracked points, relative to their motion. Predicting none gives 1."""
 _SCORED = "true depth, poses, masks or tracks"
 _WITHOUT_UNIT = ("depth log-RMSE scaled", "d1.25 scaled", "camera angle", "mask IoU")
-"""The measures that need no unit of length. Sparse ground truth would give a sample another unit than its labels do."""
+"""The metrics that do not depend on scale. Sparse ground truth is normalized to another scale than dense labels."""
 
 
 class _Window(NamedTuple):

@@ -1,7 +1,7 @@
 """`worldreel evaluate sweep`: do stricter thresholds on label errors give a better model?
 
-Every point of the sweep selects, trains and measures, in a folder that holds its selection, run and result. The same
-command continues an interrupted sweep. All points are measured on the same held-out clips, on which none is trained.
+For each curation setting (point), the data is curated, and a model is trained and evaluated, in a folder of its own.
+Repeating the command resumes the sweep. All models are evaluated on the same held-out clips.
 """
 
 import hashlib
@@ -79,11 +79,10 @@ def sweep(dataset_folder: str, folder: str, recipe: SweepRecipe) -> list[dict[st
         device.announce(is_large=True)
         recipe = _with_saved_options(sweep_folder, _strip_url_secrets(recipe))
         definition = _check_definition(sweep_folder, dataset_folder, recipe)
-        held_out = (
-            _hold_out_real(dataset_folder, recipe)
-            if recipe.filmed
-            else _hold_out_annotated(dataset_folder, sweep_folder, recipe)
-        )
+        if recipe.filmed:
+            held_out = _hold_out_real(dataset_folder, recipe)
+        else:
+            held_out = _hold_out_annotated(dataset_folder, sweep_folder, recipe)
         trivial = held_out.measure(decoder.predict_constant)
         files.write_whole(str(sweep_folder / "sweep.json"), (json.dumps(definition, indent=1) + "\n").encode())
         files.write_whole(str(sweep_folder / "sweep.yaml"), definition["recipe"].encode())
@@ -178,9 +177,8 @@ def _hold_out_annotated(dataset_folder: str, sweep_folder: Path, recipe: SweepRe
     if recipe.held_out:
         rows = _curate_into(recipe.held_out, CurateRecipe(checks=NO_CHECKS, duplicates=None), sweep_folder / "held_out")
     else:
-        rows = _curate_into(dataset_folder, recipe.curate, sweep_folder / "held_out").filter(
-            pc.field("split") == "validation"
-        )
+        rows = _curate_into(dataset_folder, recipe.curate, sweep_folder / "held_out")
+        rows = rows.filter(pc.field("split") == "validation")
     kept = _with_split(rows.filter(rows["keep"]), "validation")
     if not len(kept):
         raise InputError(
@@ -227,17 +225,20 @@ def _run_point(
 ) -> dict[str, Any]:
     """Curates the data with one setting of the sweep, trains a model on it, and returns the model's row of results.
 
-    If a row of `done` has the same training clips and seed, its metrics are copied instead.
+    `done` holds the rows of the earlier settings. If one of them has the same training data and seed, its metrics are
+    copied instead. If curation keeps no clip, nothing is trained, and the row has no metrics.
     """
     sweep_folder = point_folder.parent.parent
-    curate = curate_recipe(recipe, point)
+    curation = curate_recipe(recipe, point)
     training = recipe.train.changed(
         seed=point.seed, model=recipe.train.model.changed(seed=point.seed), shards_elsewhere=True
     )
 
     kept = CURATED.empty_table()
     if not point.only_rooms:
-        kept = _select_training_rows(_curate_into(dataset_folder, curate, point_folder / "curated"), held_out, training)
+        kept = _select_training_rows(
+            _curate_into(dataset_folder, curation, point_folder / "curated"), held_out, training
+        )
     if point.control:
         original = point.changed(control=False).label, point.seed
         num_clips = next(row["clips"] for row in done if (row["label"], row["seed"]) == original)
@@ -253,28 +254,28 @@ def _run_point(
         )
         training = training.changed(mixture=_compute_dataset_shares(kept, training) | {source.name: 1.0})
         kept = pa.concat_tables([kept, _read_rows(synthetic, synthetic, SELECTION)], promote_options="default")
-    kept = kept.replace_schema_metadata(curate.pixels.metadata())
+    kept = kept.replace_schema_metadata(curation.pixels.metadata())
     write_selection(point_folder, [kept, held_out.validation], kept.schema)
 
-    selection = Stream(kept, sizes=training.sizes, partial_clips=training.partial_clips).hash
+    selection_hash = Stream(kept, sizes=training.sizes, partial_clips=training.partial_clips).hash
     for other in done:
-        if (other.get("selection"), other["seed"]) == (selection, point.seed):
-            same = {name: other[name] for name in ("run", "measures", "selection", "held_out")}
-            return row | same | {"note": f"the selection of {other['label']}"}
+        if (other.get("selection"), other["seed"]) == (selection_hash, point.seed):
+            reused_results = {name: other[name] for name in ("run", "measures", "selection", "held_out")}
+            return row | reused_results | {"note": f"the selection of {other['label']}"}
 
     train(str(point_folder), str(point_folder / "run"), training)
     with decoder.load_decoder(point_folder / "run" / "model", training) as predict:
         errors = held_out.measure(predict)
     return row | {
         "run": str((point_folder / "run").relative_to(sweep_folder)),
-        "selection": selection,
+        "selection": selection_hash,
         "held_out": held_out.num_clips,
         "measures": {name: errors[name] for name in MEASURES if name in errors},
     }
 
 
 def _select_training_rows(rows: pa.Table, held_out: _EvaluationSet, recipe: TrainRecipe) -> pa.Table:
-    """Returns the rows that training can sample, without held-out videos and their duplicates (same `split_key`)."""
+    """Builds the training split from all clips that can be sampled, except held-out videos and their duplicates."""
     keys = rows.filter(pc.field("source").isin(list(held_out.sources)))["split_key"]
     rows = rows.filter(~pc.field("split_key").isin(keys))
     return _with_split(rows.filter(_compute_sampling_weights(rows, recipe) > 0), "train")

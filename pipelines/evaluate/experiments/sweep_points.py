@@ -152,7 +152,10 @@ def list_points(recipe: SweepRecipe) -> list[SweepPoint]:
 
 
 def curate_recipe(recipe: SweepRecipe, point: SweepPoint) -> CurateRecipe:
-    """Returns the curation options of one run of the sweep, with its strictness and its varied options applied."""
+    """Returns the curation options of one run of the sweep, with its strictness and its varied options applied.
+
+    A strictness of None turns off all checks and pixel weights. A control run is curated with a strictness of 0.
+    """
     overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
     chosen = load(CurateRecipe, recipe.curate, overrides)
     if point.strictness is None:

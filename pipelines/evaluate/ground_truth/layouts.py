@@ -147,6 +147,7 @@ def _read_tum(folder: Path) -> GroundTruth:
 
 
 def _read_tum_list(path: Path) -> tuple[np.ndarray, list[Path]]:
+    """Reads a TUM RGB-D list such as `rgb.txt`, and returns the timestamps in seconds and the paths of the files."""
     rows = [words for line in tables.lines(str(path)) if (words := line.partition("#")[0].split())]
     with reading.expect(str(path), "lines of a timestamp and a file name"):
         seconds, names = zip(*rows, strict=True)
@@ -187,6 +188,7 @@ def _read_kinect_pose(uri: str) -> np.ndarray:
 
 
 def _read_kinect_depth(uri: str) -> np.ndarray:
+    """Reads a depth map of 7-Scenes, and reprojects it from the depth camera to the color camera, in meters."""
     millimeters = reading.read_uint16(uri)
     is_valid = (millimeters > 0) & (millimeters < 65535)
     points = poses.unproject((millimeters / 1000).astype(np.float32), KINECT_DEPTH_INTRINSICS)[is_valid]
@@ -215,8 +217,10 @@ def _read_kitti(images: Sequence[Path]) -> GroundTruth:
     world_from_cam = {}
     if (trajectory := folder.parents[1] / "poses" / f"{folder.name}.txt").exists():  # the test sequences have none
         zero_from_cam = poses.pose(np.eye(3), -np.linalg.solve(projection[:, :3], projection[:, 3]))
-        by_name = dict(enumerate(trajectories.read(str(trajectory)) @ zero_from_cam))
-        world_from_cam = {n: by_name[int(image.stem)] for n, image in enumerate(images) if int(image.stem) in by_name}
+        pose_by_number = dict(enumerate(trajectories.read(str(trajectory)) @ zero_from_cam))
+        world_from_cam = {
+            n: pose_by_number[int(image.stem)] for n, image in enumerate(images) if int(image.stem) in pose_by_number
+        }
 
     # KITTI has the centers of pixels at integers, and we have their corners there.
     to_pixels = np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, 1]]) @ from_lidar

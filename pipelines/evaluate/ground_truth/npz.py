@@ -48,6 +48,7 @@ def read_plain(folder: Path) -> GroundTruth:
     with reading.expect(str(path), "arrays of ground truth with their frame numbers"), np.load(path) as stored:
 
         def by_frame(label: str, frame_shape: tuple[int, ...] | None = None) -> dict[int, np.ndarray]:
+            """Maps frame numbers to the file's arrays of one label. The result is empty if it lacks the label."""
             if label not in stored:
                 return {}
             numbers_key = f"{label.removesuffix('_moves')}_frames"

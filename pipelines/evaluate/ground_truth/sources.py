@@ -54,7 +54,10 @@ def find_ground_truth(uri: str) -> Readers:
 
 
 def match_name(readers: Readers, source: str) -> str:
-    """Returns the name of a video's ground truth: that of the file, or for `NAME/video.mp4` that of its folder."""
+    """Returns the name under which to look up a video's ground truth, which is usually the stem of its file.
+
+    `NAME/video.mp4` gives `NAME` if there is ground truth of that name, and none named `video`.
+    """
     path = PurePosixPath(source)
     is_named_by_folder = path.name == "video.mp4" and path.stem not in readers and path.parent.name in readers
     return path.parent.name if is_named_by_folder else video_name(source)
@@ -91,7 +94,10 @@ def is_dataset_folder(uri: str) -> bool:
 
 
 def is_npz_or_dataset_folder(uri: str) -> bool:
-    """Returns whether `uri` is a dataset folder or has top-level .npz files. Deeper ones are other tools' depth."""
+    """Returns whether `uri` is a dataset folder, an .npz file, or a folder with .npz files at its top level.
+
+    Those in subfolders do not count, because they are the depth maps of other tools.
+    """
     if sources.parse_dataset(uri) is not None:
         return False
     names = reading.folder(uri) if files.is_folder(uri) else [uri]
@@ -139,7 +145,7 @@ def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
     """Opens a dataset's scene as ground truth, whose depth maps and poses are loaded when a frame is accessed."""
     scene = dataset.open(uri)
     numbers = np.concatenate(scene.facts.shots).tolist()
-    first = scene.frame(numbers[0])
+    first_frame = scene.frame(numbers[0])
 
     def read(label_name: str, number: int) -> np.ndarray:
         if (values := getattr(scene.frame(number), label_name)) is None:
@@ -150,11 +156,9 @@ def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
         return values
 
     def load_lazily(label_name: str) -> PerFrame:
-        return (
-            {}
-            if getattr(first, label_name) is None
-            else LazyFrames(partial(read, label_name), dict(zip(numbers, numbers)))
-        )
+        if getattr(first_frame, label_name) is None:
+            return {}
+        return LazyFrames(partial(read, label_name), dict(zip(numbers, numbers)))
 
     return GroundTruth(frames=numbers, depth=load_lazily("z"), world_from_cam=load_lazily("world_from_cam"))
 
@@ -207,9 +211,9 @@ def _list_files(folder: str, pattern: str) -> list[str]:
 def _read_depth(uri: str, values_per_unit: float) -> Float32[np.ndarray, "H W"]:
     if uri.endswith(".png"):
         return (reading.read_uint16(uri) / values_per_unit).astype(np.float32)
-    return _squeeze(
-        reading.read_exr_channel(uri, ("Z", "depth", "R")) if uri.endswith(".exr") else reading.read_array(uri)
-    )
+    if uri.endswith(".exr"):
+        return _squeeze(reading.read_exr_channel(uri, ("Z", "depth", "R")))
+    return _squeeze(reading.read_array(uri))
 
 
 def _squeeze(values: np.ndarray) -> Float32[np.ndarray, "H W"]:

@@ -11,8 +11,7 @@ from ....shared.geometry import poses
 from ....shared.label_files import text_formats
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
-"""Matches an image line of COLMAP: IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The next line has only
-numbers."""
+"""Matches COLMAP's line IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME, but not the numbers after it."""
 
 
 def frame_order(name: str) -> tuple[int, str]:

@@ -98,14 +98,18 @@ class GroundTruth:
     def for_clip(self, clip: Clip) -> "GroundTruth":
         """Adapts the ground truth of a whole video to a clip that was cut from it.
 
-        The frames are renumbered from 0, the maps are resized and cropped like the clip, and the first camera becomes
-        the world frame.
+        The frames are renumbered from 0, the maps are resized and cropped like the clip, and the first known camera
+        becomes the world frame. Flow and scene flow are dropped where the clip skips frames of the ground truth.
         """
         numbers = clip.frames.tolist()
         size = clip.shape[1:]
         mapping = self._source_map(clip)
+
+        # Flow is usable only from the frames whose successor is the same in the clip and in the ground truth.
         steps = set(pairwise(self.frames))
         starts = {first for first, second in pairwise(numbers) if (first, second) in steps}
+
+        # Locate each pixel of the clip in the source frame, as fractions of its width and height.
         zoom = np.divide(mapping.source_size, self.size or mapping.source_size)[::-1]  # the video may be a resized copy
         centers = np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5
         x, y = np.moveaxis(mapping.to_source(centers, size) / mapping.source_size[::-1], -1, 0)
@@ -168,7 +172,10 @@ class GroundTruth:
         )
 
     def _source_map(self, clip: Clip) -> SourceMap:
-        """Returns the mapping from the clip's pixels to these labels. Without a stored one, it is a center crop."""
+        """Returns the crop and resize that map the clip's pixels to those of the ground truth.
+
+        A center crop is assumed if the clip stores no mapping, or if the ground truth is itself cropped.
+        """
         if self.shows_source and clip.source_map is not None:
             return clip.source_map
         maps = (values.shape[:2] for label in (self.depth, self.dynamic) for values in label.values())

@@ -42,8 +42,7 @@ class FileOptions(Config):
     predicted_png: float = 1000.0
     """For predicted depth in 16-bit PNG files: the stored value of one ground-truth unit."""
     true_png: float = 1000.0
-    """For ground-truth depth in 16-bit PNG files: the stored value of one unit. It is 256 for KITTI, 5000 for TUM and
-    Bonn."""
+    """For ground-truth depth in 16-bit PNG files: the stored value of one unit (KITTI: 256; TUM and Bonn: 5000)."""
 
 
 class _Prediction(NamedTuple):
@@ -106,6 +105,7 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
 
 
 def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
+    """Yields the predicted labels of each clip of a dataset folder, or of each video in a third-party format."""
     if sources.is_dataset_folder(uri):
         for clip in shards.read_clips(uri):
             yield _Prediction(video_name(clip.source), GroundTruth.from_clip(clip), clip)
@@ -148,9 +148,10 @@ def _match_videos(
 
 
 def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protocol) -> tuple[list[int], list[int]]:
-    """Returns the frame numbers that the protocol scores, first in the prediction and then in the ground truth.
+    """Returns two matching lists of the frame numbers to score: those of the prediction, and of the ground truth.
 
-    Raises InputError unless the prediction has either all frames of the video, or exactly the scored ones.
+    An annotated clip is scored on all its frames, and any other prediction on those that the protocol chooses. Raises
+    InputError if the lengths of the prediction, the ground truth and the protocol do not fit together.
     """
     name = prediction.name
     predicted = prediction.labels.frames

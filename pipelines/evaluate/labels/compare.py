@@ -14,7 +14,7 @@ from ....shared.geometry import align, metrics
 from ..ground_truth.truth import GroundTruth, PerFrame, stack
 
 AFFINE_PIXELS = 1 << 18
-"""Scale and shift are fitted on at most this many evenly spaced pixels."""
+"""Scale and shift are fitted on evenly spaced pixels, of which there are fewer than twice this number."""
 
 Errors = dict[str, float]
 
@@ -121,7 +121,11 @@ def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _PairedDepth
 
 
 def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
-    """Computes the focal length's mean error, its spurious zoom, and its signed initial error, all in percent."""
+    """Compares the clip's focal lengths with the true ones, and returns three errors in percent.
+
+    They are the mean absolute error, how much the error varies over the clip (a false zoom), and the signed error in
+    the first frame that has ground truth.
+    """
     if clip.cameras is None or not truth.intrinsics:
         return {}
     predicted = clip.cameras.intrinsics[list(truth.intrinsics), :2]
@@ -166,7 +170,10 @@ def _compare_flow(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
 
 
 def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
-    """Scores the motion masks against the true masks. In a static scene, it measures the falsely dynamic share."""
+    """Scores the clip's motion masks against the true masks, if there are any.
+
+    If the scene is known to be static, it also returns the share of the pixels that are wrongly marked as moving.
+    """
     if clip.motion is None:
         return {}
     errors = {"false_share": float(clip.motion.dynamic.mean())} if truth.static else {}
@@ -179,7 +186,7 @@ def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
 
 
 def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float) -> Errors:
-    """Computes the errors of scene flow, separately on truly moving and on static pixels.
+    """Computes the errors of the clip's valid scene flow, separately on truly moving and on static pixels.
 
     `scale` converts the clip's unit of length to that of the ground truth. The metric `kept` is the share of the moving
     pixels that have valid scene flow.

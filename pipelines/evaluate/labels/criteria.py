@@ -24,7 +24,10 @@ class Criterion(NamedTuple):
     """Another metric and its threshold. The criterion is also met if that metric is not above it."""
 
     def fails(self, errors: Mapping[str, float]) -> bool:
-        """Returns whether a clip's errors cross the threshold. A metric that was not measured never fails."""
+        """Returns whether a clip's errors against ground truth violate this accuracy requirement.
+
+        They do not if the metric was not measured, or if the second metric of `unless` is within its threshold.
+        """
         if self.metric not in errors:
             return False
         if self.unless:

@@ -81,7 +81,7 @@ class CameraRule(Config):
 
 
 class MaskRule(Config):
-    """DAVIS: region similarity J and boundary accuracy F, frame by frame."""
+    """How motion masks are scored: by the region similarity J and the boundary accuracy F of DAVIS, frame by frame."""
 
     skip_ends: bool = True
     """Leave out the first and last frame, as DAVIS-2016 does."""
@@ -128,9 +128,8 @@ _OMEGA_FRAMES = {
     "temple_2": (39, 45, 48, 34, 1, 40, 12, 26, 31, 20),
     "temple_3": (31, 25, 34, 3, 33, 19, 49, 7, 10, 41),
 }
-_MONST3R = DepthRule(
-    fit="adam_l1", below_max=70.0, clip_after=(None, 70.0), resize="cubic", weigh_by_pixels=True
-)  # for Sintel; for KITTI set depth.below_max=null and depth.clip_after=null
+_MONST3R = DepthRule(fit="adam_l1", below_max=70.0, clip_after=(None, 70.0), resize="cubic", weigh_by_pixels=True)
+"""MonST3R's rule for Sintel. For KITTI, set depth.below_max=null and depth.clip_after=null."""
 
 PROTOCOLS: dict[str, Protocol] = {
     "monst3r": Protocol(depth=_MONST3R, sequences=_SINTEL_14),
@@ -172,12 +171,11 @@ PROTOCOLS: dict[str, Protocol] = {
     ),
     "davis": Protocol(depth=None, cameras=None),
 }
-"""The protocols by name, with the depth ranges for Sintel. Those for other datasets are in the papers, and can be set
-as options."""
+"""The protocols by name, with Sintel's depth ranges. For other datasets, set the papers' ranges as options."""
 
 
 class DepthScore:
-    """Scores the depth of one sequence, which is added frame by frame."""
+    """Collects a video's predicted and true depth frame by frame, then aligns them and computes the depth metrics."""
 
     def __init__(self, rule: DepthRule) -> None:
         self._rule = rule
@@ -235,11 +233,13 @@ class DepthScore:
         return {**means, "pixels": float(pixels), "coverage": pixels / self._true_pixels}
 
     def _align_together(self) -> list[tuple[Values, Values]]:
+        """Aligns all frames with one scale and shift, and returns the aligned and true depths of each frame."""
         estimate, true = self._align(_concatenate(self._frames))
         lengths = [len(frame) for frame, _ in self._frames]
         return list(zip(estimate.split(lengths), true.split(lengths)))
 
     def _align(self, frame: tuple[Values, Values]) -> tuple[Values, Values]:
+        """Fits predicted values to the true depths as the protocol prescribes. Returns the aligned and true depths."""
         estimate, true = (values.double() for values in frame)
         in_disparity = self._rule.space == "disparity"
         scale, shift = _fit_scale_and_shift(self._rule.fit, estimate, 1 / (true + 1e-8) if in_disparity else true)

@@ -181,7 +181,8 @@ def _match_in_order(
 ) -> Iterator[tuple[AnnotatedClip, GroundTruth | None]]:
     """Pairs the n-th clip with the n-th ground truth, as a fallback when their names do not match.
 
-    A clip is paired with None if their frames differ. All clips are if the two sides differ in number.
+    A clip is paired with None if that ground truth has other frames. If there are more or fewer clips than ground
+    truths, every clip is paired with None.
     """
     in_order = [read for video_readers in readers.values() for read in video_readers]
     if sum(1 for _ in sources.annotated_rows(dataset_folder)) != len(in_order):
@@ -194,6 +195,7 @@ def _match_in_order(
 
 
 def _format_table(result: dict[str, Any], names: Mapping[str, str]) -> str:
+    """Formats a table of each clip's label errors and their means, and flags degenerate or nearly static cameras."""
     rows = []
     for clip in result["clips"].values():
         flags = (clip["degenerate"], "near_still" if clip.get("cameras.near_still") else None)
@@ -203,6 +205,7 @@ def _format_table(result: dict[str, Any], names: Mapping[str, str]) -> str:
 
 
 def _report_matching(result: dict[str, Any]) -> None:
+    """Tells the user if clips were matched with ground truth by order, or if some on either side have no match."""
     if result["matched_by"] == "order":
         messages.warning("No video is named like its ground truth, so the clips were compared in order.")
     if result["unmatched"]:

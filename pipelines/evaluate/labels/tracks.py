@@ -100,9 +100,10 @@ def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: GroundTruthTracks
 
 
 def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
-    """Estimates the factor that converts the clip's unit of length to meters, by comparison with ground truth.
+    """Estimates the factor that converts the clip's unit of length to that of the ground truth.
 
-    It uses the depth of the static scene, or else the extent of the camera path. Returns None if neither is available.
+    It is the median ratio of the depths, without the pixels that `truth.depth_moves` marks as moving. With too little
+    depth, it is the ratio of the sizes of the camera paths. Returns None if the cameras give no scale either.
     """
     assert clip.depth is not None
     assert clip.cameras is not None

@@ -33,6 +33,7 @@ class AMT(nn.Module):
     """The AMT-S frame interpolation network, which predicts the frame halfway between two images in 0..1."""
 
     def __init__(self) -> None:
+        """Builds the encoders and the four decoder levels of AMT-S, named as in the official checkpoint."""
         super().__init__()
         half, quarter, eighth, sixteenth = CHANNELS
         self.feat_encoder = MatchingEncoder()

@@ -24,8 +24,7 @@ from ...train.rooms import HELD_OUT
 BLURS_PX = (2.0, 2.0, 1.0, 1.0, 1.0)
 """The blur of the frames in each Gauss-Newton step. The first steps reach further."""
 OUTLIER_LEVELS = 6.0
-"""The color difference at which a pixel has a quarter of its weight. Objects and their shadows pass over the static
-scene."""
+"""The color difference at which a pixel has a quarter of its weight, so that passing objects count little."""
 MARGIN_PX = 3
 """The distance from an object within which the blur mixes it into the static scene."""
 
@@ -72,8 +71,7 @@ def _angle(pose: Float64[np.ndarray, "4 4"], other_pose: Float64[np.ndarray, "4 
 def locate_last_camera(video: UInt8[np.ndarray, "T H W 3"], true: AnnotatedClip) -> Float64[np.ndarray, "4 4"]:
     """Estimates the `world_from_cam` of a video's last frame by direct photometric alignment.
 
-    The static 3-D points of the first frame, known from the ground-truth clip `true`, are aligned with each frame in
-    turn.
+    The first frame's static 3-D points, known from the ground-truth clip `true`, are aligned with each frame in turn.
     """
     sparse = np.s_[1::3, 1::3]
     is_static = ndimage.maximum_filter(true.motion.dynamic[0], 2 * MARGIN_PX + 1)[sparse] == 0

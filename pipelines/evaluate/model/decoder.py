@@ -86,8 +86,8 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
     """Measures how much the VAE degrades one clip's depth and flow, by encoding and decoding them as a video.
 
     Returns the AbsRel of depth and the end-point error of flow in pixels, where depth is valid. The metrics that end in
-    `limit` skip the VAE, and show the error of clipping the value ranges alone. A clip without depth or flow gives
-    none.
+    `limit` skip the VAE, and show the error of clipping the value ranges alone. The result is empty for a clip without
+    depth or flow.
     """
     if not bool(batch.has_flow) or not batch.depth_valid[:, :-1].any():
         return {}
@@ -120,11 +120,11 @@ def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
 
     if bool(batch.has_cameras):
         world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[-2:])
-        true_from_predicted = (camera.invert(world_from_cam) @ batch.world_from_cam)[0, 1:].double()
+        predicted_from_true = (camera.invert(world_from_cam) @ batch.world_from_cam)[0, 1:].double()
         if valid.any():
             errors["points"] = float((predicted.points - batch.points).norm(dim=-1)[valid].mean())
-        errors["camera position"] = float(true_from_predicted[:, :3, 3].norm(dim=-1).mean())
-        errors["camera angle"] = float(metrics.angle_deg(true_from_predicted[:, :3, :3]).mean())
+        errors["camera position"] = float(predicted_from_true[:, :3, 3].norm(dim=-1).mean())
+        errors["camera angle"] = float(metrics.angle_deg(predicted_from_true[:, :3, :3]).mean())
 
     if bool(batch.has_motion):
         errors["mask IoU"] = metrics.mask(predicted.dynamic_logit > 0, batch.dynamic)["iou"]
@@ -133,7 +133,6 @@ def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
     regions = {"moving": has_flow & batch.dynamic, "static": has_flow & ~batch.dynamic, "all": has_flow}
     for name, region in regions.items():
         if region.any():
-            errors[f"scene flow {name}"] = metrics.scene_flow_error(
-                predicted.scene_flow[region], batch.scene_flow[region]
-            ).mean
+            error = metrics.scene_flow_error(predicted.scene_flow[region], batch.scene_flow[region])
+            errors[f"scene flow {name}"] = error.mean
     return errors

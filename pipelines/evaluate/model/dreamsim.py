@@ -28,6 +28,7 @@ class ViT(nn.Module):
     """The ViT-B/16 image encoder of DINO, CLIP or OpenCLIP. Both CLIPs have a pre-norm, and OpenAI's uses QuickGELU."""
 
     def __init__(self, kind: str = "dino") -> None:
+        """Builds a ViT-B/16 with the layers and the input normalization of `kind`: "dino", "clip" or "open_clip"."""
         super().__init__()
         is_dino = kind == "dino"
         eps = 1e-6 if is_dino else 1e-5

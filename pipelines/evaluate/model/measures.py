@@ -21,13 +21,11 @@ from ....train.models import outputs
 SIGNATURES = ("static_collapse", "geometric_inconsistency", "camera_scene_confusion")
 """Three known failures: nothing moves; the geometry contradicts the flow or itself; static pixels have scene flow."""
 MIN_OBJECT_AREA = 0.01
-"""The share of a frame that its dynamic pixels must cover to count as object motion. Smaller regions are mostly errors
-of flow."""
+"""The share of a frame that must be dynamic to count as object motion. Smaller regions are mostly errors of flow."""
 MIN_CAMERA_PATH = 0.02
 """Length of the camera's path, in median depths, below which the camera counts as static."""
 MAX_FLOW_GAP = 0.01
-"""The largest median distance between projected scene flow and optical flow in a consistent clip, in image
-diagonals."""
+"""The largest median gap between projected scene flow and optical flow in a consistent clip, in image diagonals."""
 MAX_DEPTH_GAP = 0.05
 """The largest median relative difference between two views' depths of a static point in a consistent clip."""
 MAX_STATIC_FLOW_RATIO = 0.2
@@ -174,8 +172,8 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
     """Compares a clip's generated depth and cameras with those in `reference`, which were estimated from its frames.
 
     Depth is scored after median scaling, and after fitting a scale and shift (`_fitted`), with δ in percent. Cameras
-    are scored after Sim(3) alignment, by ATE and by frame-to-frame RTE and RRE. Raises InputError if no depth can be
-    compared.
+    are scored by ATE and by frame-to-frame RTE and RRE, after Sim(3) alignment, or SE(3) for a nearly static camera.
+    Raises InputError if either clip lacks cameras, or if no depth can be compared.
     """
     if clip.depth is None or clip.cameras is None or reference.depth is None or reference.cameras is None:
         raise InputError(f"{clip.id}: the geometry metrics need depth and cameras, both stored and estimated")
@@ -220,7 +218,7 @@ def detect_failure_modes(clip: AnnotatedClip) -> dict[str, float]:
     scene flow. The values behind these decisions are returned with the prefix `own`: the flow gap is in image
     diagonals, the depth gap is relative, and the camera's path length is in median depths.
 
-    Raises InputError if a label is missing.
+    Raises InputError if a label is missing, or if no depth is valid.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None or clip.motion is None:
         raise InputError(f"{clip.id}: the geometric consistency metrics need depth, cameras, flow and motion")
@@ -283,7 +281,7 @@ def _measure_geometric_consistency(clip: AnnotatedClip) -> tuple[float, float]:
     """Measures how well a clip's depth, cameras, scene flow and optical flow agree between its latent frames.
 
     Returns the median distance between projected scene flow and optical flow, in image diagonals, and the median
-    relative depth difference of reprojected static points.
+    relative depth difference of reprojected static points. Either is infinite if no pixel can be compared.
     """
     assert clip.depth is not None
     assert clip.cameras is not None
@@ -294,11 +292,11 @@ def _measure_geometric_consistency(clip: AnnotatedClip) -> tuple[float, float]:
             "frame), which this clip lacks"
         )
 
-    keys = slice(None, None, KEY_STRIDE)
-    world_from_cam = torch.tensor(clip.cameras.world_from_cam[keys])
-    intrinsics = torch.tensor(clip.cameras.intrinsics[keys])
-    z = torch.tensor(clip.depth.z[keys]).double()
-    valid = torch.tensor(clip.depth.valid[keys])
+    latent_frames = slice(None, None, KEY_STRIDE)
+    world_from_cam = torch.tensor(clip.cameras.world_from_cam[latent_frames])
+    intrinsics = torch.tensor(clip.cameras.intrinsics[latent_frames])
+    z = torch.tensor(clip.depth.z[latent_frames]).double()
+    valid = torch.tensor(clip.depth.valid[latent_frames])
 
     # Move each point by its scene flow, and project it into the next latent frame.
     moved = camera.pointmap(z, world_from_cam, intrinsics)[:-1] + torch.tensor(clip.motion.key_scene_flow)
@@ -310,7 +308,7 @@ def _measure_geometric_consistency(clip: AnnotatedClip) -> tuple[float, float]:
     flow_gap = (uv - flow_uv).norm(dim=-1)[is_valid] / float(np.hypot(height, width))
 
     z_next = warp.sample(z[1:, ..., None], uv)[..., 0]
-    static = is_valid & ~torch.tensor(clip.motion.dynamic[keys])[:-1] & warp.in_bounds(uv, height, width)
+    static = is_valid & ~torch.tensor(clip.motion.dynamic[latent_frames])[:-1] & warp.in_bounds(uv, height, width)
     depth_gap = ((z_next - p_next[..., 2]).abs() / p_next[..., 2].clamp_min(1e-6))[static]
     return _median(flow_gap), _median(depth_gap)
 

@@ -2,8 +2,7 @@
 
 A backbone is a model folder of transformers (DINO, CLIP) or a TorchScript file; networks of Fréchet distances and
 interpolators are TorchScript files. A backbone or interpolator may also be a module that is loaded already. A
-TorchScript file contains code that will run: use only files that you trust. All networks run on the GPU if there is
-one.
+TorchScript file contains code that will run: use only files that you trust. The networks use a GPU if there is one.
 """
 
 import hashlib
@@ -80,10 +79,10 @@ def load_backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
 
 
 def _resize_and_crop(pixels: Float[Tensor, "T 3 H W"], side: int, view: View) -> Float[Tensor, "T 3 h w"]:
-    """Fits frames to a network's input size `side`, in the one of VBench's four ways that `view` names.
+    """Resizes and crops frames to an image encoder's input size `side`, as VBench does.
 
-    `squeezed` ignores the aspect ratio, `whole` resizes the shorter side, `middle` also crops the central square, and
-    `cropped` keeps 7/8 of that square's side.
+    `view` selects the method. `squeezed` ignores the aspect ratio, `whole` resizes the shorter side, `middle` also
+    crops the central square, and `cropped` keeps 7/8 of that square's side.
     """
     if view == "squeezed":
         return _resize(pixels, (side, side), "bicubic")
@@ -194,7 +193,8 @@ def _load_transformers_encoder(folder: Path) -> _Embedder:
     config = json.loads(config_file.read_text()) if config_file.is_file() else {}
     vision = getattr(network.config, "vision_config", network.config)
     side = int(getattr(vision, "image_size", SIDE))
-    mean, std = config.get("image_mean", IMAGENET_MEAN), config.get("image_std", IMAGENET_STD)
+    mean = config.get("image_mean", IMAGENET_MEAN)
+    std = config.get("image_std", IMAGENET_STD)
 
     if not hasattr(network, "get_image_features"):
         interpolates = "interpolate_pos_encoding" in inspect.signature(network.forward).parameters

@@ -64,7 +64,10 @@ def print_results(results: Results, references: Mapping[str, Results]) -> None:
 
 
 def _name_baselines(references: Mapping[str, Results]) -> Results:
-    """Names the table rows of the baselines: one row if all models share a result, otherwise one per model."""
+    """Names the table rows of the baselines, such as the repeated first frame, given their results for each model.
+
+    A baseline gets one row if its mean metrics are the same for all models, and otherwise one row per model.
+    """
     rows = {}
     for baseline in (baselines.REPEATED, baselines.TRUE):
         by_model = {}
@@ -111,6 +114,7 @@ def _print_counts(results: Results) -> None:
 
 
 def _report_missing_measures(results: Results) -> None:
+    """Prints each reason why some metrics could not be computed, with the number of clips that it affects."""
     clips = (clip for result in results.values() for clip in result["clips"].values())
     causes = Counter((kind, why.partition(": ")[2] or why) for clip in clips for kind, why in clip["refused"].items())
     for (kind, why), count in causes.most_common():
@@ -130,9 +134,8 @@ def print_setup(options: MetricNetworkPaths, recipe: AnnotateRecipe) -> None:
         f"The reference labels for these metrics were estimated from the clips' frames, with {annotators}.", *used
     )
 
-    if absent := [
-        candidate for option, candidate in vbench_weights.NETWORKS.items() if getattr(options, option) is None
-    ]:
+    absent = [network for option, network in vbench_weights.NETWORKS.items() if getattr(options, option) is None]
+    if absent:
         columns = (f"{network.columns}: {network.name}" for network in absent)
         messages.note(f"These metrics need networks that `{vbench_weights.FETCH}` downloads:", *columns)
     if missing := [name for name in ("fvd", "fid") if getattr(options, name) is None]:

@@ -42,13 +42,13 @@ _FILES = ("scores.json", "clips.png", "clips.webp")
 class RoomScores:
     """The metrics of a generated clip of a synthetic room, compared with the rendered ground truth.
 
-    The first four are the PSNR in dB of each half of the video, without the input frame.
+    `first_half` and `second_half` are the PSNR in dB of each half of the video, without the input frame. The `copied`
+    fields hold the same for a baseline that repeats the input frame.
     """
 
     first_half: float
     second_half: float
     copied_first_half: float
-    """The PSNR of a video that repeats the given frame."""
     copied_second_half: float
     edges: float
     """Mean difference between neighboring pixels, as a share of the true clip's: below 1 is softer."""
@@ -59,24 +59,19 @@ class RoomScores:
     depth_log_rmse: float
     """The error of depth after alignment by one scale per clip."""
     scene_flow: float
-    """As `scene_flow_of_all`, but only where the generated mask is dynamic too. It flatters a model that misses
-    objects."""
+    """As `scene_flow_of_all`, but only inside the generated motion mask, which flatters a model that misses objects."""
     scene_flow_of_all: float
-    """The error of scene flow over four frames at all pixels that truly move, relative to its length. No motion gives
-    1."""
+    """The relative error of scene flow over four frames, at all truly moving pixels. Predicting no motion gives 1."""
     camera_deg: float
     """Error of the last camera's rotation."""
     still_camera_deg: float
     """The rotation error of a camera that does not rotate, which is the mean of the training data."""
     obeys: float
-    """1 if a prompt with the opposite camera motion gives a video closer to the true one of that motion; NaN for a
-    fixed camera."""
+    """1 if reversing the camera's motion in the prompt reverses it in the video, by PSNR. NaN for a fixed camera."""
     object_obeys: float = float("nan")
-    """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it
-    does."""
+    """1 if reversing an object's direction in the prompt reverses it in the generated optical flow."""
     others_px: float = float("nan")
-    """How many pixels the other dynamic objects deviate over the clip when the caption reverses one. The ground truth
-    is 0."""
+    """How many pixels the other dynamic objects deviate over the clip when the caption reverses one. Ideally 0."""
     rest_px: float = float("nan")
     """How many pixels the static scene deviates over the clip when the caption reverses one object."""
 
@@ -91,7 +86,7 @@ def score(
     """
     half = len(true.rgb) // 2 + 1
     copied = np.broadcast_to(true.rgb[:1], true.rgb.shape)
-    keys = slice(None, None, KEY_STRIDE)
+    latent_frames = slice(None, None, KEY_STRIDE)
     has_depth = generated.depth.valid
     log_error = np.log(generated.depth.z[has_depth]) - np.log(true.depth.z[has_depth])
     scale = float(np.exp(-np.median(log_error)))
@@ -108,7 +103,7 @@ def score(
         copied_first_half=_psnr(copied[1:half], true.rgb[1:half]),
         copied_second_half=_psnr(copied[half:], true.rgb[half:]),
         edges=_measure_sharpness(generated.rgb[1:]) / _measure_sharpness(true.rgb[1:]),
-        mask_iou=_iou(generated.motion.dynamic[keys], true.motion.dynamic[keys]),
+        mask_iou=_iou(generated.motion.dynamic[latent_frames], true.motion.dynamic[latent_frames]),
         mask_iou_of_all=_iou(generated.motion.dynamic, true.motion.dynamic),
         depth_log_rmse=float(np.sqrt(np.mean((log_error - np.median(log_error)) ** 2))),
         scene_flow=_scene_flow_error(generated, true, scale, generated.motion.dynamic & true.motion.dynamic),
@@ -222,9 +217,10 @@ def _score_rooms(
         scores.append(replace(score(generated, true, opposite), **object_scores))
         if len(shown) < NUM_SHOWN:
             shown.append((generated, true))
-    return {
-        f.name: _nanmean([getattr(room_scores, f.name) for room_scores in scores]) for f in fields(RoomScores)
-    }, shown
+
+    names = [field.name for field in fields(RoomScores)]
+    means = {name: _nanmean([getattr(room_scores, name) for room_scores in scores]) for name in names}
+    return means, shown
 
 
 def _nanmean(values: list[float]) -> float:
@@ -268,14 +264,14 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
 
     It shows the input frame, four generated and four true frames, both first depth maps, and both last motion masks.
     """
-    keys = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
+    shown_frames = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
     nearest = true.depth.z[0].min()
     farthest = true.depth.z[0].max()
     scale = np.median(true.depth.z[generated.depth.valid] / generated.depth.z[generated.depth.valid])
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
     masks = [clip.motion.dynamic[-1] for clip in (generated, true)]
     maps = visualize.heat(np.array([*depths, *masks], np.float32), 1.0)
-    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *maps]
+    panels = [true.rgb[0], *generated.rgb[shown_frames], *true.rgb[shown_frames], *maps]
     return np.concatenate([np.pad(panel, ((0, 2), (0, 2), (0, 0)), constant_values=255) for panel in panels], 1)
 
 

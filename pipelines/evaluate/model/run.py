@@ -97,11 +97,11 @@ def evaluate_latents(dataset_folder: str, recipe: TrainRecipe, clips: int) -> di
 
 
 class _Evaluation:
-    """Measures folders of clips, each with its baselines. What several folders share is measured once."""
+    """Computes the metrics of folders of generated clips and of their baselines, and reuses results across folders."""
 
-    def __init__(self, judge: Judge, saved: "_MetricsCache", real: str | None, images: str | None) -> None:
+    def __init__(self, judge: Judge, cache: "_MetricsCache", real: str | None, images: str | None) -> None:
         self._judge = judge
-        self._saved = saved
+        self._saved = cache
         self._real = real
         self._images = images
         self._real_features: dict[str, _Features] = {}
@@ -150,9 +150,9 @@ class _Evaluation:
         """Returns a clip's metrics from the cache, or else computes them. Adds the PSNR if the real clip is given."""
         key = self._saved.key(clip, image)
         result = self._saved.clips.get(key) or self._saved.add(key, measure(clip, image))
-        return (
-            result if true is None else result | {"measures": result["measures"] | baselines.measure_psnr(clip, true)}
-        )
+        if true is None:
+            return result
+        return result | {"measures": result["measures"] | baselines.measure_psnr(clip, true)}
 
     def _measure_true(self, readers: Sequence[inputs.ClipReader]) -> Result:
         clips = _with_progress("the true clips", readers)
@@ -210,11 +210,11 @@ class _MetricsCache:
                 digest.update(value.tobytes() if isinstance(value, np.ndarray) else repr(value).encode())
         return digest.hexdigest()
 
-    def add(self, key: str, clip: dict[str, Any]) -> dict[str, Any]:
-        self.clips[key] = clip
+    def add(self, key: str, clip_result: dict[str, Any]) -> dict[str, Any]:
+        self.clips[key] = clip_result
         if self._json is not None:
             files.write_whole(self._partial, "\n".join(map(json.dumps, self.clips.items())).encode())
-        return clip
+        return clip_result
 
     def finish(self, results: dict[str, Any]) -> None:
         if self._json is not None:

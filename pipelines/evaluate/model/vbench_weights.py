@@ -20,7 +20,7 @@ _DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbas
 
 @dataclass(frozen=True, kw_only=True)
 class MetricNetwork:
-    """A network of VBench, and the files that it is downloaded as."""
+    """A pretrained network that a VBench metric needs, such as DINO, with the files to download for it."""
 
     name: str
     columns: str
@@ -63,9 +63,9 @@ class MetricNetwork:
 
 
 def _unpack(archive_path: Path, last: Path) -> None:
-    """Extracts a zip archive into its own folder, unless that has been done before.
+    """Extracts a zip archive into the folder that contains it, without replacing existing files.
 
-    The entry `last` is moved into place last, so its existence shows that the extraction is complete.
+    The file or folder `last` is moved into place last. If it exists, the extraction is complete and is skipped.
     """
     if last.exists():
         return
@@ -125,8 +125,7 @@ NETWORKS = {
         place="amt-s.pth",
     ),
 }
-"""The networks by their option of `evaluate model`. FID and FVD also need real clips, so the user provides their
-networks too."""
+"""VBench's networks, by their option of `evaluate model`. The user provides those of FID and FVD."""
 
 
 def load(option: str, path: str) -> str | nn.Module:

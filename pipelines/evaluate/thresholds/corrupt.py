@@ -33,7 +33,7 @@ class Corruption:
 
 
 def labels_differ(clip: AnnotatedClip, other: AnnotatedClip) -> bool:
-    """Whether any label differs by more than rounding."""
+    """Returns whether the depth, cameras, optical flow or motion of two clips differ by more than rounding."""
     return any(np.abs(a - b).max(initial=0) > 1e-9 for a, b in zip(_list_label_arrays(clip), _list_label_arrays(other)))
 
 
@@ -61,7 +61,7 @@ def _flicker_scale(clip: AnnotatedClip, strength: float, rng: np.random.Generato
 
 
 def _change_unit(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Rescales the depth but not the camera positions. With a static camera this is no error, so nothing changes."""
+    """Corrupts a clip by rescaling its depth but not its camera positions, unless the camera stays in one place."""
     if np.ptp(_poses(clip)[:, :3, 3], axis=0).max() < 1e-6 * _median_depth(clip):
         return clip
     return scale_depth(clip, (1 + strength) ** rng.choice((-1, 1)))
@@ -124,7 +124,7 @@ def _swap_poses(clip: AnnotatedClip, strength: float, rng: np.random.Generator) 
 
 
 def _freeze_camera(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Stops the camera for the last `strength` of the clip."""
+    """Holds the camera still for the last fraction `strength` of the clip."""
     last = int((1 - strength) * (clip.shape[0] - 1))
     return with_poses(clip, _poses(clip)[np.minimum(np.arange(clip.shape[0]), last)])
 

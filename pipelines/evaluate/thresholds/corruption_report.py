@@ -4,8 +4,7 @@ For every score that a check may reject by:
 
 * *Good* are the true labels and those with one mild corruption; *bad* are those with one harmful corruption that the
   score is there to notice.
-* The **precision** of a threshold is the share of bad clips among those that it rejects, if good and bad are equally
-  many.
+* The **precision** of a threshold is the share of bad clips among those that it rejects, with balanced classes.
 * The threshold for 95 % precision is the strictest that keeps it; the threshold for 95 % recall is the loosest that
   still rejects 95 % of the bad clips. Any threshold between the two will do.
 """
@@ -41,8 +40,7 @@ _THRESHOLD_HEAD = (
 )
 
 TARGET_SHARE = 0.95
-"""The precision and the recall that thresholds are given for; errors that are rejected less often count as not
-caught."""
+"""The precision and the recall that thresholds should reach. An error with a lower recall counts as not caught."""
 MIN_NAMED_SHARE = 0.5
 """A score is named beside an error if it rejects at least this share of the clips with it."""
 
@@ -194,20 +192,20 @@ def rate_thresholds(observations: CorruptionScores, checks: Checks) -> Iterator[
         )
         precision = recall / (recall + false_alarms) if recall + false_alarms else 1.0
         shares = precision, recall, 1 - true_rejected, 1 - mild_rejected
-        thresholds = map(
-            tables.number, (_find_strictest_threshold(good, bad, side), _find_loosest_threshold(bad, side))
-        )
+        strictest = _find_strictest_threshold(good, bad, side)
+        loosest = _find_loosest_threshold(bad, side)
+        thresholds = map(tables.number, (strictest, loosest))
         yield score, f"{side} {threshold:g}", ", ".join(targets[score]), *map(tables.percent, shares), *thresholds
 
 
 def find_weakest_rejected(observations: CorruptionScores, corruption: Corruption, checks: Checks) -> float | None:
-    """Finds the strength of a corruption from which on the checks reject at least `TARGET_SHARE` of the clips.
+    """Finds how strong an artificial label error must be for the checks to reject `TARGET_SHARE` of the clips.
 
-    Returns None if they reject fewer even at the highest strength.
+    All higher strengths must reach that share too, and the mild strength is not considered. Returns None if the checks
+    reject fewer clips even at the highest strength.
     """
-    by_strength = observations.between.get(corruption.name, {}) | {
-        corruption.harmful: observations.harmful.get(corruption.name, [])
-    }
+    harmful_scores = observations.harmful.get(corruption.name, [])
+    by_strength = observations.between.get(corruption.name, {}) | {corruption.harmful: harmful_scores}
     smallest = None
     for strength, rows in sorted(by_strength.items(), reverse=True):
         if not rows or rejected_share(rows, checks) < TARGET_SHARE:
@@ -227,6 +225,7 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 
 
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
+    """Returns the share of the clips that each score's thresholds reject, and under `any` the share that any does."""
     rejected = {"any": np.zeros(len(rows), bool)}
     for _, score, side, threshold in rejecting_thresholds(checks):
         beyond = is_beyond(derive(score, lambda stored: _collect_score(rows, stored)), side, threshold)

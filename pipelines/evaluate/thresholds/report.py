@@ -56,7 +56,10 @@ class ReferenceVerdicts:
 
     @classmethod
     def from_errors(cls, errors: Sequence[Mapping[str, float]], rule: Rule) -> "ReferenceVerdicts":
-        """Marks each clip as `keep`, or else by the first label whose error against ground truth violates `rule`."""
+        """Derives each clip's correct verdict, such as "keep" or "wrong depth", from its errors against ground truth.
+
+        A clip that violates the accuracy requirements of `rule` is marked with the first label that does.
+        """
         marks = []
         for clip_errors in errors:
             wrong_labels = [label for label, is_right in rule.labels(clip_errors).items() if not is_right]
@@ -110,8 +113,7 @@ def format_report(
         "## Each threshold",
         "Each row counts the clips that a threshold rejects, the wrong ones among them, "
         "and the right ones that only it rejects. "
-        "Further "
-        "columns are Spearman's rank correlations with each error, "
+        "Further columns are Spearman's rank correlations with each error, "
         "positive where a worse score goes with a larger error.",
         tables.markdown((*_THRESHOLDS, *(criterion.metric for criterion in criteria)), thresholds),
         "## The thresholds that would agree best",
@@ -273,9 +275,12 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
 
 
 def fit_thresholds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Threshold, float]:
-    """Greedily chooses the score thresholds that together classify the most clips correctly as good or bad."""
+    """Greedily chooses up to `MAX_THRESHOLDS` score thresholds that together best separate bad clips from good ones.
+
+    It stops early when a further threshold would correct the verdicts of too few clips.
+    """
     thresholds: dict[Threshold, float] = {}
-    least_gain = max(1, len(bad) // 100)  # a threshold that settles fewer clips is learned from noise
+    least_gain = max(1, len(bad) // 100)  # a gain of no more than this many clips may be noise
     while len(thresholds) < MAX_THRESHOLDS:
         rejected = is_rejected(scores, thresholds)
         trials: list[tuple[int, Threshold, float]] = []

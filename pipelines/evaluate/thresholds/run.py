@@ -42,9 +42,8 @@ def corrupt_and_measure(dataset_folder: str, recipe: CurateRecipe, to: str | Non
                 )
 
     observed = corruption_report.score_corruptions(shards.read_clips(dataset_folder))
-    return _print_page(
-        corruption_report.format_report(observed, recipe.checks, f"worldreel evaluate calibrate {dataset_folder}"), to
-    )
+    command = f"worldreel evaluate calibrate {dataset_folder}"
+    return _print_page(corruption_report.format_report(observed, recipe.checks, command), to)
 
 
 def compare_with_truth(dataset_folder: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
@@ -59,12 +58,8 @@ def compare_with_truth(dataset_folder: str, truth: str, recipe: CurateRecipe, to
     judged, ids = _judge(dataset_folder, result["clips"], recipe)
     errors = [{name: value for name, value in result["clips"][i].items() if isinstance(value, float)} for i in ids]
     reference = ReferenceVerdicts.from_errors(errors, criteria.EXACT)
-    return _print_page(
-        report.format_report(
-            judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --truth {truth}"
-        ),
-        to,
-    )
+    command = f"worldreel evaluate calibrate {dataset_folder} --truth {truth}"
+    return _print_page(report.format_report(judged, reference, recipe, command), to)
 
 
 def compare_with_real(
@@ -110,9 +105,8 @@ def compare_with_real(
     judged, ids = _judge(dataset_folder, errors, recipe)
     reference = ReferenceVerdicts.from_errors([errors[clip_id] for clip_id in ids], criteria.REAL)
     command = f"worldreel evaluate calibrate {dataset_folder} --filmed {folder}"
-    return _print_page(
-        report.format_report(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to
-    )
+    held_out_mask = np.array([is_held_out[clip_id] for clip_id in ids])
+    return _print_page(report.format_report(judged, reference, recipe, command, held_out_mask), to)
 
 
 def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
@@ -131,12 +125,8 @@ def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, t
         )
 
     reference = ReferenceVerdicts(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
-    return _print_page(
-        report.format_report(
-            judged, reference, recipe, f"worldreel evaluate calibrate {dataset_folder} --reviews {file}"
-        ),
-        to,
-    )
+    command = f"worldreel evaluate calibrate {dataset_folder} --reviews {file}"
+    return _print_page(report.format_report(judged, reference, recipe, command), to)
 
 
 def _judge(dataset_folder: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:

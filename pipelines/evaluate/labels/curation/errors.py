@@ -15,7 +15,7 @@ from ...ground_truth.truth import GroundTruth, stack
 from ..tracks import GroundTruthTracks, find_static_scale
 
 MAX_PIXELS = 200_000
-"""A label with more pixels in one clip is measured on a random sample of this size."""
+"""Dense ground truth with more pixels in one clip is compared at a random sample of this size."""
 
 Pixels = Int[np.ndarray, "3 N"]
 """The frame, the row and the column of some pixels of a clip."""
@@ -84,7 +84,11 @@ def measure_errors(clip: AnnotatedClip, ground_truth: GroundTruth) -> dict[str, 
 
 
 def _sample_pixels(mask: Bool[np.ndarray, "K H W"], times: list[int]) -> tuple[tuple[np.ndarray, ...], Pixels]:
-    """Samples the true pixels of a mask whose frames are `times`. Returns their indices in the mask and in the clip."""
+    """Chooses the pixels of a mask at which to measure errors: all of them, or a random `MAX_PIXELS` if it has more.
+
+    `times` are the clip's frame numbers of the mask's frames. Returns (frame, row, column) indices into the mask, and
+    the same pixels as indices into the clip.
+    """
     chosen = np.flatnonzero(mask)
     if len(chosen) > MAX_PIXELS:
         chosen = np.sort(np.random.default_rng(0).choice(chosen, MAX_PIXELS, replace=False))

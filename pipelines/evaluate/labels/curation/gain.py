@@ -100,13 +100,17 @@ class _SparsificationHistogram:
         self._error += np.bincount(bins, errors, _NUM_BINS) / len(errors)
 
     def error_of_best(self, shares: np.ndarray) -> np.ndarray:
-        """Returns the mean error of the pixels that rank first, for each share of all pixels."""
+        """Returns the mean error that remains if only the best-ranked pixels are kept, for each share to keep."""
         mass = shares * self._mass.sum()
         return np.interp(mass, np.r_[0, self._mass.cumsum()], np.r_[0, self._error.cumsum()]) / mass
 
 
 def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
-    """Computes the mean error before and after curation from each clip's mean error, weight and weighted error."""
+    """Computes a label's mean error over all pixels (`all`) and with the training weights of curation (`curated`).
+
+    Each row of `clips` holds a clip's mean error, mean weight and mean weighted error. The result also has the mean
+    weight (`share`), and the difference of the two errors (`change`).
+    """
     error, weight, weighted_error = clips.mean(0).tolist()
     figures = {"all": error, "share": weight}
     if weight:
@@ -116,7 +120,10 @@ def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
 
 
 def _bootstrap_intervals(clips: Float[np.ndarray, "C 3"]) -> dict[str, list[float]]:
-    """Returns a 95 % confidence interval for each statistic by resampling the clips, unless there are too few."""
+    """Bootstraps 95 % confidence intervals of the label errors before and after curation, by resampling the clips.
+
+    Returns no intervals if there are too few clips.
+    """
     if len(clips) < MIN_CLIPS_FOR_INTERVALS:
         return {}
     rng = np.random.default_rng(0)

@@ -56,7 +56,7 @@ class SelectionLookup:
         return Verdict(weight / self._full_weight, windows)
 
     def mark_behind_scene(self, clip: AnnotatedClip) -> AnnotatedClip:
-        """Marks the excluded pixels behind the static scene, as the trainer does before it cuts windows."""
+        """Marks the pixels that training excludes because their depth puts a moving object behind its background."""
         row, _ = self._rows[clip.id]
         return kept.mark_behind_scene(clip, row)
 
@@ -66,8 +66,7 @@ def weigh_pixels(
 ) -> dict[str, Float[np.ndarray, " N"]]:
     """Looks up the training loss weight at each pixel whose error was measured, by label.
 
-    `windows` holds frame ranges with the labels that curation excluded there. The clip's sampling weight is not
-    included.
+    `windows` holds frame ranges with the labels that curation excluded there. The clip's sampling weight is left out.
     """
     weights = {name: np.zeros(len(pixel_errors.errors)) for name, pixel_errors in measured.items()}
     for frames, exclusions in windows:
