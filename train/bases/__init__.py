@@ -1,4 +1,4 @@
-"""The published models that a WorldReel model can start from, one file each. Nothing else in `train` names them."""
+"""Adapts the published video models that a WorldReel model can start from to the trainer, in one file each."""
 
 from .base import Base
 from .cogvideox import CogVideoX

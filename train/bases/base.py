@@ -44,7 +44,7 @@ class Base(ABC):
     pipeline: ClassVar[str]
     """The name of the model's pipeline in diffusers; empty if there is none."""
     wide_pipeline: ClassVar[str]
-    """The name of the pipeline for two latents, in `train.bases.pipeline`."""
+    """The name of the pipeline in `train.bases.pipeline` that generates both RGB and geometry."""
     video_pipeline: ClassVar[str] = ""
     """The pipeline in `train.bases.pipeline` for a model without geometry; empty if that of diffusers suffices."""
     pipeline_options: ClassVar[Mapping[str, Any]] = {}
@@ -58,7 +58,7 @@ class Base(ABC):
     channels: ClassVar[int] = 16
     """Channels of one latent."""
     cell: ClassVar[int] = 8
-    """Side of a latent cell in pixels."""
+    """The VAE's spatial downsampling factor: the side of a latent cell in pixels."""
     image_channels: ClassVar[int] = 16
     """Number of input channels that show the first frame."""
     input_layer: ClassVar[str]
@@ -68,7 +68,7 @@ class Base(ABC):
     min_noise: ClassVar[float] = 0.0
     """The noise share (1 - alpha_bar) below which a timestep's loss is scaled down, by (1 - alpha_bar) / min_noise."""
     extra_parts: ClassVar[tuple[str, ...]] = ()
-    """Folders of further parts that the model needs, see `load_extra_parts`."""
+    """The subfolders of further components that the model needs, such as an image encoder."""
 
     @property
     def side(self) -> int:
@@ -99,8 +99,7 @@ class Base(ABC):
         if in_channels not in inputs_by_outputs.get(transformer.config.out_channels, ()):
             raise InputError(
                 f"the transformer has {in_channels} input and {transformer.config.out_channels} output channels, "
-                "expected "
-                f"{published} and {self.channels}: this variant is not supported. "
+                f"expected {published} and {self.channels}: this variant is not supported. "
                 "Use the original image-to-video model."
             )
 
@@ -109,7 +108,7 @@ class Base(ABC):
         return ""
 
     def sampling_method(self, transformer: Any) -> str:
-        """Names the sampler: "ddim" or "dpm" of `train.bases.diffusion`. Any other name selects the method `sample`."""
+        """Names the default sampler: "ddim" or "dpm" of `train.bases.diffusion`, or "scheduler" for `sample`."""
         return "ddim"
 
     def sample(
@@ -186,7 +185,7 @@ class Base(ABC):
         return x0
 
     def load_extra_parts(self, folder: str | Path) -> dict[str, Any]:
-        """Loads the `extra_parts`, by their folder."""
+        """Loads the model's further components, such as an image encoder, and returns them by subfolder."""
         return {}
 
     def context(
@@ -200,7 +199,7 @@ class Base(ABC):
         return torch.cat((noisy[:, :, : self.channels], image, noisy[:, :, self.channels :]), dim=2)
 
     def num_condition_channels(self, transformer: Any) -> int:
-        """Returns the number of channels of the argument `image` of `predict`."""
+        """Counts the channels of the first frame and other conditions, which `predict` takes as `image`."""
         return transformer.config.in_channels - transformer.config.out_channels
 
     def num_context_tokens(self, transformer: Any) -> int:
@@ -208,7 +207,10 @@ class Base(ABC):
         return transformer.config.max_text_seq_length
 
     def layer_weights(self, transformer: Any) -> float:
-        """Returns a block's weights per video token, divided by its width squared: 4 in attention, 8 in the MLP."""
+        """Counts the weights of a block that each video token passes through, in units of width², to estimate FLOPs.
+
+        A standard block has 4 in its attention, and 8 in its MLP.
+        """
         return 12.0
 
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
@@ -237,8 +239,8 @@ def check_schedule(transformer: Any, allowed: Mapping[str, tuple[Any, ...]]) -> 
 def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype | None = None) -> Any:
     """Loads a component of a diffusers model, such as its VAE or tokenizer, from a folder, a bucket or the hub.
 
-    `kind` is the component's class. Pass a `dtype` exactly if it is a network. On the device `meta`, weights are not
-    read. Raises InputError if the component does not exist.
+    `kind` is the component's class. Pass a `dtype` for a network, and none otherwise. If torch's default device is
+    `meta`, no weights are read. Raises InputError if the component does not exist, or if its weights do not fit it.
     """
     config_only = dtype is not None and torch.get_default_device().type == "meta"
     with _explain_missing(folder, subfolder):

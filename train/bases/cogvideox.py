@@ -49,6 +49,7 @@ class CogVideoX(Base):
     rows_by_channel = True
 
     def check(self, transformer: Any, vae: Any = None) -> None:
+        """Raises InputError unless the networks and the noise schedule are those of CogVideoX 1.0."""
         if transformer.config.patch_size_t or (vae and getattr(vae.config, "invert_scale_latents", False)):
             raise InputError("this is CogVideoX 1.5, but only version 1.0 is supported: use CogVideoX-5b-I2V")
         self._check_channels(transformer, self.channels)

@@ -38,7 +38,10 @@ def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
 
 
 class _UlyssesAttention:
-    """The attention processor of all blocks. It remembers the numbers of tokens of the current forward pass."""
+    """An attention processor for sequence parallelism, with the hooks that split the tokens and gather them again.
+
+    All blocks share one instance, which remembers the numbers of tokens in the current forward pass.
+    """
 
     def __init__(self, group: Any, ranks: int) -> None:
         self.group = group
@@ -95,7 +98,7 @@ class _UlyssesAttention:
         return output[:, num_text:], output[:, :num_text]
 
     def _all_tokens(self, local_tokens: Float[Tensor, "B H s d"], num_text: int) -> Float[Tensor, "B h S d"]:
-        """Exchanges this rank's tokens with all heads for all tokens, text first, with this rank's heads."""
+        """Reshards from a split by tokens to a split by heads. The result has the text tokens first, and no padding."""
         by_rank = local_tokens.unflatten(1, (self.ranks, -1)).movedim(1, 0)
         by_rank = _AllToAll.apply(by_rank, self.group).movedim(0, 2)  # pyright: ignore
         text = by_rank[..., :num_text, :].flatten(2, 3)
@@ -103,7 +106,7 @@ class _UlyssesAttention:
         return torch.cat((text[:, :, : self.num_text], video[:, :, : self.num_video]), dim=2)
 
     def _all_heads(self, tokens: Float[Tensor, "B h S d"]) -> Float[Tensor, "B H s d"]:
-        """Exchanges all tokens with this rank's heads for this rank's tokens with all heads."""
+        """Reshards from a split by heads back to a split by tokens, padded to a multiple of the ranks."""
         parts = tokens.split((self.num_text, self.num_video), dim=2)
         by_rank = torch.cat([_pad(part, self.ranks, axis=2).unflatten(2, (self.ranks, -1)) for part in parts], dim=3)
         return _AllToAll.apply(by_rank.movedim(2, 0), self.group).movedim(0, 1).flatten(1, 2)  # pyright: ignore

@@ -31,7 +31,7 @@ def find_file(base: str | Path, name: str) -> Path | None:
 
 
 def read_json(base: str | Path, name: str) -> dict[str, Any]:
-    """Reads an optional JSON file of a base model. Returns an empty dictionary if it is absent."""
+    """Reads an optional JSON file of a base model. Returns {} if it is absent or cannot be downloaded."""
     path = find_file(base, name)
     return tables.read_json(str(path)) if path else {}
 

@@ -4,8 +4,7 @@ It uses flow matching, whitened latents, a mask that marks the first frame, and 
 
 Wan has x = (1 - s) x_0 + s eps and v = eps - x_0. Divided by c = sqrt((1 - s)^2 + s^2), x is the noisy latent of
 `train.bases.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the
-trainer is the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and
-1.
+trainer is the same for both kinds of diffusion. The loss is that of flow matching times c^2, a factor from 1/2 to 1.
 """
 
 import html
@@ -87,7 +86,7 @@ class UMT5(text_encoders.T5):
 
 
 class Wan(Base):
-    """Wan2.1-I2V-14B, for 480p or 720p."""
+    """Adapts the pretrained image-to-video model Wan2.1-I2V-14B, for 480p or 720p, to the trainer."""
 
     transformer = WanTransformer3DModel
     vae = AutoencoderKLWan
@@ -170,6 +169,7 @@ class Wan(Base):
         return transformer.config.text_dim
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
+        """Runs the transformer, and converts its flow-matching output into the v-prediction that the trainer uses."""
         sigma = self._sigma(transformer, t)
         norm, share = (value.to(noisy.dtype)[:, None, None, None, None] for value in (_norm(sigma), 1 - 2 * sigma))
         flow = self._predict_flow(transformer, norm * noisy, image, text, NUM_TIMESTEPS * sigma.float())
@@ -210,7 +210,7 @@ class Wan(Base):
         return TEXT_TOKENS + (IMAGE_TOKENS if transformer.config.image_dim else 0)
 
     def layer_weights(self, transformer: Any) -> float:
-        """Weights per video token and squared width: 4 of self-attention, 2 of attention to the text, and the MLP's."""
+        """Counts a block's weights per video token in width²: 4 in self-attention, 2 in cross-attention, the MLP's."""
         config = transformer.config
         return 4 + 2 + 2 * config.ffn_dim / (config.num_attention_heads * config.attention_head_dim)
 
@@ -226,7 +226,7 @@ class Wan(Base):
     def context(
         self, text: Text, extra_parts: Mapping[str, Any], image: Float[Tensor, "B H W 3"]
     ) -> Float[Tensor, "B N D"]:
-        """Builds the cross-attention context by prepending the image's CLIP tokens to the text embeddings.
+        """Builds the cross-attention context: the image's CLIP tokens, if the model has CLIP, and then the text.
 
         The CLIP tokens are zero-padded to the width of the text. Depending on the model's image processor, CLIP sees
         the central square or the whole image resized to a square.
@@ -243,9 +243,8 @@ class Wan(Base):
             image = image[:, top : top + side, left : left + side]
         size = encoder.config.image_size
         pixels = F.interpolate((image.movedim(-1, 1) + 1) / 2, (size, size), mode="bicubic", antialias=True).clamp(0, 1)
-        mean, std = copy_to_device(torch.tensor([processor.image_mean, processor.image_std]), image.device)[
-            :, :, None, None
-        ]
+        statistics = torch.tensor([processor.image_mean, processor.image_std])
+        mean, std = copy_to_device(statistics, image.device)[:, :, None, None]
 
         with torch.no_grad():
             states = encoder(((pixels - mean) / std).to(encoder.dtype), output_hidden_states=True).hidden_states[-2]

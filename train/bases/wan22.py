@@ -37,7 +37,7 @@ class Wan22(Wan):
         return config["out_channels"] in (cls.channels, 2 * cls.channels)
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
-        """Predicts the velocity of the noisy latents. For the given first frame, it returns the exact velocity."""
+        """Predicts the velocity of the noisy latents. That of the given first frame's RGB latent is exact."""
         v = super().predict(transformer, noisy, image, text, t)
         signal = copy_to_device(self.alpha_bar(transformer), noisy.device)[t]
         exact_v = diffusion.velocity_of(noisy, self.with_image(noisy, image), signal)
@@ -46,6 +46,7 @@ class Wan22(Wan):
     def _predict_flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, " B *tokens"]
     ) -> Noisy:
+        """Runs the transformer with the image's clean latent as the first frame, whose tokens get the timestep 0."""
         unknown = 1 - image[:, :, 0, ::2, ::2].flatten(1)
         conditions = image[:, :, 1 + self.channels :]
         return super()._predict_flow(transformer, self.with_image(x, image), conditions, text, times[:, None] * unknown)

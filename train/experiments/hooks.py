@@ -65,9 +65,9 @@ def decode(
     config = models.config
     decoded, predicted = detail.decode(models, z0)
     if models.renderer is not None:
-        world, rendered = models.renderer(first[None], z0, decoded, predicted)
+        scene_geometry, rendered = models.renderer(first[None], z0, decoded, predicted)
         rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
-        clip = labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), world, rendered)
+        clip = labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), scene_geometry, rendered)
         return outputs.with_sky(clip, predicted.sky_logit[0])
 
     clip = sampling.unlabeled(models, detail.upscale_video(decoded, config.upscale)[0], prompt, sampler)

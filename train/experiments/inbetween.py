@@ -1,7 +1,6 @@
 """Interpolates an upscaled clip's masks and scene flow between latent frames that are too far apart to warp by flow.
 
-Each object is moved as a whole. Its mask in the next latent frame says where it arrives, and the flow says on which
-path.
+Each object is moved as a whole. Its mask in the next latent frame gives its destination, and the flow its path.
 """
 
 from dataclasses import dataclass
@@ -83,8 +82,8 @@ def find_components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
 def split_into_objects(dynamic: Bool[Tensor, "H W"], scene_flow: Float32[Tensor, "H W 3"]) -> list[Bool[Tensor, "H W"]]:
     """Splits a motion mask into one mask per object.
 
-    Each connected component is an object. It is split in two if its scene flow points in different directions, as when
-    two objects touch.
+    Each connected component is an object. It is split further if its scene flow points in different directions, as when
+    two objects touch. Specks are dropped.
     """
     object_masks = []
     directions = F.normalize(scene_flow, dim=-1)

@@ -58,8 +58,10 @@ _SMALL_MOTION = Decoding(
     scene_flow=SceneFlowTerm(weight=30.0),
     flow=BranchFlowTerm(weight=2.0),
 )
-"""With the paper's weights, depth and points take all of a short training, because few pixels move and cameras move
-little."""
+"""Loss weights that stress motion.
+
+It is small, so with the paper's weights a short run learns only depth and points.
+"""
 
 DECODER = TINY.changed(
     partial_clips=True,
@@ -125,8 +127,7 @@ _LABELS = Decoding(
     mask=MaskTerm(weight=3.0),
     scene_flow=SceneFlowTerm(foreground=9.0),
 )
-"""The shipped decoder's losses. Warping needs exact cameras and masks; with a narrow Huber loss small camera errors
-count."""
+"""The included decoder's losses. Warping needs exact cameras and masks, so the cameras' Huber loss is narrow."""
 _ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}
 """Options for a model that samples in one step from pure noise, since image and caption determine a room's clip.
 Warping sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""

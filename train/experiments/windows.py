@@ -1,10 +1,8 @@
-"""Experimental: clips longer than the model's window.
+"""Generates clips that are longer than the model's own, as overlapping windows of frames. This is experimental.
 
-Each window continues the frames that it shares with the one before.
-
-All windows are put into one world. A model that warps or renders shows there what earlier frames saw, so what left the
-view looks the same when it comes back; other models forget it. `Drift` measures how well each window continues the one
-before.
+Each window starts from the last frames of the one before, and is aligned to its world frame. If the model warps or
+renders its video, regions that come back into view are repainted from earlier frames. Other models invent them anew.
+`Drift` measures how well each window continues the one before.
 """
 
 import math
@@ -98,7 +96,7 @@ def generate_long(
 
         overlap_rgb = sample.normalize_rgb(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
         first_frame = overlap_rgb[0, 0]
-        # fewer frames fill no latent, and do not say what moves: the next window only begins with them
+        # A shorter overlap fills no latent frame that shows motion, so the next window gets only its first frame.
         if overlap > KEY_STRIDE * models.config.output_factor:
             overlap_latents = _encode_overlap(models, z0, overlap_rgb)
 
@@ -112,7 +110,10 @@ def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np
 
 
 def _worst_drift_scores(drifts: list[Drift]) -> dict[str, float]:
-    """Returns the largest drift of each kind between any two windows. The worst scale is the one furthest from 1."""
+    """Returns the worst mismatch of each kind between consecutive windows of a long video, as scores of the clip.
+
+    The worst scale is the factor farthest from 1.
+    """
     if not drifts:
         return {}
     worst = {name: max(vars(drift)[name] for drift in drifts) for name in ("color", "depth", "position", "angle_deg")}
@@ -158,8 +159,8 @@ def _restore_revisited_regions(before: AnnotatedClip, after: AnnotatedClip, over
     def warp_frame(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
         """Warps frame t into every frame of `after`. Returns colors, an in-view mask and a static mask."""
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
-        parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
-        points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
+        labels = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
+        points = camera.pointmap(*(torch.tensor(label[t : t + 1]).float() for label in labels))
         static = torch.tensor(clip.motion.static(t) & clip.depth.valid[t])
         layer = splatting.splat(points[None], static[None], *cameras)
         warped = warp.sample(
@@ -172,8 +173,8 @@ def _restore_revisited_regions(before: AnnotatedClip, after: AnnotatedClip, over
     _, in_view, _ = warp_frame(after, 0)
     rgb = torch.tensor(after.rgb)
     is_final = in_view | torch.tensor(after.motion.dynamic)
-    for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):
-        colors, _, is_static = warp_frame(before, key)
+    for frame in range(0, len(before.rgb) - overlap, KEY_STRIDE):
+        colors, _, is_static = warp_frame(before, frame)
         rgb = torch.where((is_static & ~is_final)[..., None], colors, rgb)
         is_final = is_final | is_static
     return replace(after, rgb=rgb.numpy())

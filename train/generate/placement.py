@@ -1,7 +1,7 @@
-"""Fits generation into the memory of a GPU. It counts before the work what each network needs.
+"""Fits generation into the memory of a GPU, by estimating beforehand what each network needs.
 
-If not everything fits, the transformer and the text encoder wait on the host while they are idle, which changes no
-result. If that is not enough, the VAE works in tiles, which changes the video slightly.
+If not everything fits, the transformer and the text encoder are offloaded to the CPU while they are idle, which changes
+no result. If that is not enough, the VAE works in tiles, which changes the video slightly.
 """
 
 from collections.abc import Sequence
@@ -37,7 +37,7 @@ class Plan:
 def place(models: Models, config: Parallel, sizes: Sequence[Size], device: torch.device) -> Models:
     """Freezes a model for generation and moves it to `device`, with CPU offloading and VAE tiling if memory is short.
 
-    The model keeps the precision of training. Raises InputError if the largest of `sizes` does not fit on the GPU.
+    The weights are cast to the precision of `config`. Raises InputError if the largest of `sizes` exceeds GPU memory.
     """
     for module in models.modules:
         parallel.freeze(module, config, device)

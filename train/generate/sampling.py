@@ -32,8 +32,10 @@ class Sampler:
     """The options for generating a clip. None stands for the model's default, which `resolve` fills in."""
 
     method: str | None = None
-    """The solver. ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which is stochastic. scheduler is
-    `Base.sample`."""
+    """The solver: `ddim` (deterministic), `dpm` (stochastic SDE-DPM-Solver++) or `scheduler` (the base model's own).
+
+    When a clip continues from fixed latent frames, `ddim` replaces `scheduler`.
+    """
     steps: int | None = None
     """The number of denoising steps."""
     guidance: float | None = None
@@ -98,7 +100,7 @@ def generate(
         options: The fields of `Sampler`, such as `steps`, `guidance` and `seed`.
 
     Raises:
-        InputError: If the model cannot generate this size.
+        InputError: If the model cannot generate this size, or if a sampling option is invalid.
     """
     models.check_size(frames, height, width)
     sampler = Sampler(**options)
@@ -206,7 +208,7 @@ def denoise(
 
 
 def texts(models: Models, prompt: str, sampler: Sampler) -> list[str]:
-    """Returns the texts to encode: the prompt with its frame rate, and with guidance also the negative prompt."""
+    """Returns the texts to encode: the prompt, with any unusual frame rate, and with guidance the negative prompt."""
     prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
     return [prompt] if sampler.guidance == 1 else [prompt, sampler.negative_prompt or ""]
 

@@ -47,6 +47,7 @@ class PatchVAE(ModelMixin, ConfigMixin):
         decoder_blocks: int = 3,
         scaling_factor: float = 1.0,
     ) -> None:
+        """Builds the VAE, with separate patch projections for the first frame and for groups of four later frames."""
         super().__init__()
         pixels = 3 * SIDE * SIDE
         self.first_in = nn.Linear(pixels, width)
@@ -131,7 +132,10 @@ class BatchRenorm(nn.BatchNorm3d):
 
 
 class Residual(nn.Module):
-    """Two convolutions with a residual connection, over `frames` latent frames. It starts as the identity."""
+    """A residual block of two 3-D convolutions that span `frames` latent frames.
+
+    The second starts with zero weights.
+    """
 
     def __init__(self, width: int, *, frames: int) -> None:
         super().__init__()

@@ -17,7 +17,7 @@ from torch import Tensor
 COLORS = 3
 SIGNALS = 4 * COLORS
 LATENT_GAIN = 2.0
-"""Factor of the latent, which gives it a deviation near 1 for usual images and depth."""
+"""The factor that gives the latents of usual images and depth maps a standard deviation near 1."""
 NORM_CONSTANT = 20.0
 """The value of the last norm's constant channels. Signals are at most 1, so its divisor varies by under 1 %."""
 LOG_VARIANCE = -6.0
@@ -132,6 +132,7 @@ def _set_to_signed_pairs(conv: Any, signals: int) -> None:
 
 
 def _set_to_pair_differences(conv: Any, signals: int, gain: float) -> None:
+    """Sets a convolution to output `gain` times the difference of each of the first `signals` pairs of channels."""
     _zero(conv)
     for signal in range(signals):
         _center(conv)[signal, 2 * signal] = gain

@@ -3,8 +3,7 @@
 It trains on a CPU; its weights ship in `train/weights/rooms`.
 
 The transformer is CogVideoX's, but narrow: too narrow to predict the noise in a velocity, so it predicts the clean
-latent. Its image channels show the latent of a video that repeats the first frame, so that it has to learn only the
-motion.
+latent. Its image channels show the latent of a video that repeats the first frame, so it need only learn the motion.
 """
 
 from collections.abc import Mapping
@@ -65,6 +64,7 @@ class Rooms(CogVideoX):
     min_noise = 1.0
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
+        """Builds a new transformer with a new or trained VAE, or loads both if `folder` is that of a saved model."""
         if folder != self.name:
             return super().networks(folder, config)
         vae = PatchVAE() if config.vae in ("", DCT) else pretrained(PatchVAE, config.vae, "vae", torch.float32)
@@ -82,6 +82,7 @@ class Rooms(CogVideoX):
         return text_encoders.T5(tokenizer, words.build_encoder(len(tokenizer), config.width), config.length)
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
+        """Runs the transformer, which predicts the clean latent, and converts its output into a velocity."""
         signal = copy_to_device(self.alpha_bar(transformer), noisy.device)[t]
         clean = super().predict(transformer, self._prepare(transformer, noisy, signal), image, text, t)
         return diffusion.velocity_of(noisy, clean, signal)

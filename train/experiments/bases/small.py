@@ -53,7 +53,7 @@ VAE_SCALING_FACTOR = 0.7
 
 
 class SmallCogVideoX(CogVideoX):
-    """A small model with random weights, which needs no file."""
+    """A small base model that needs no download: a random transformer, and a VAE that is set to average pooling."""
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
         vae = pooling.init_as_average_pooling(AutoencoderKLCogVideoX(scaling_factor=VAE_SCALING_FACTOR, **VAE_SHAPE))

@@ -16,7 +16,7 @@ HEADS = 4
 def tokenizer(words: str, skipped: Sequence[str] = ()) -> Any:
     """Builds a word-level tokenizer for the space-separated vocabulary `words`.
 
-    It ignores case, punctuation and the `skipped` words. Any other word becomes `<unk>`.
+    It ignores case, punctuation and the `skipped` words. A word outside the vocabulary becomes `<unk>`.
     """
     from tokenizers import Regex, Tokenizer, models, normalizers, pre_tokenizers
     from transformers import PreTrainedTokenizerFast

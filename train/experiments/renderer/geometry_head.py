@@ -1,7 +1,6 @@
 """Predicts the depth and the motion mask of the first frame, the trajectories of its objects, and the cameras.
 
-The temporal DPT reads only latents, so its edges are as coarse as their cells. The geometry head also sees the first
-frame.
+The temporal DPT reads only latents, so its edges are as coarse as their cells. This head also sees the first frame.
 """
 
 from dataclasses import dataclass
@@ -37,8 +36,7 @@ class Geometry:
     depth: Float[Tensor, "B H W"]
     dynamic_logit: Float[Tensor, "B H W"]
     center_offset: Float[Tensor, "B H W 2"]
-    """The offset from a pixel to the center of its object. All its pixels read their motion there, so that it keeps its
-    shape."""
+    """The offset from a pixel to its object's center. Motion is read there, so that the object keeps its shape."""
     background: Float[Tensor, "B H W 3"]
     """The first frame without dynamic objects and their shadows."""
     camera: Float[Tensor, "B T 9"]
@@ -55,10 +53,10 @@ class Geometry:
 
 
 class GeometryHead(nn.Module):
-    """Predicts a correction of the DPT's geometry from the first frame and the latents. Before training it is zero."""
+    """Refines the DPT's geometry for rendering, using the first frame and the latents. Its correction starts at 0."""
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
-        """A latent frame has `channels`, and each of its cells stands for `frames` frames of `cell` x `cell` pixels."""
+        """Builds the head for latents that are compressed `cell` times in space, and `frames` times in time."""
         super().__init__()
         self.patch = cell // 4
         self.frames = frames
@@ -100,11 +98,10 @@ class GeometryHead(nn.Module):
                 self._predict_cameras(coarse.float(), pair_features),
                 self._predict_motion(pair_features),
             )
+            dpt_estimates = _convert_dpt_output(predicted, corrections.motion)
             log_depth, logit, cameras, motion = (
-                value + weight * dpt_value
-                for value, weight, dpt_value in zip(
-                    corrections, self.dpt_weight, _convert_dpt_output(predicted, corrections.motion)
-                )
+                correction + weight * estimate
+                for correction, weight, estimate in zip(corrections, self.dpt_weight, dpt_estimates)
             )
 
             inpainted = F.interpolate(self.inpaint_out(fine), image.shape[1:3], mode="bilinear").movedim(1, -1)

@@ -114,9 +114,8 @@ def _scene_flow_loss(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     It complements the loss on 2-D tracks, which say little about motion along the line of sight.
     """
     uv = _grid(batch)
-    error = geometry.displacement(uv, slice(KEY_STRIDE, KEY_STRIDE + 1))[:, 0] - _sample_nearest(
-        batch.scene_flow[:, 0], uv
-    )
+    predicted = geometry.displacement(uv, slice(KEY_STRIDE, KEY_STRIDE + 1))[:, 0]
+    error = predicted - _sample_nearest(batch.scene_flow[:, 0], uv)
     across = _sample_nearest(batch.across_weight[:, 0] * batch.dynamic[:, 0], uv)
     rays = _sample_nearest(supervised.viewing_rays(batch)[:, 0], uv)
     error = supervised.weigh_by_ray(error, rays, across, _sample_nearest(batch.along_weight[:, 0], uv))

@@ -49,9 +49,9 @@ for _returned in (Rendered, Geometry):  # FSDP and DDP look for tensors inside t
 
 
 class Renderer(nn.Module):
-    """Renders a video from its first frame.
+    """A network that sharpens a generated video, by warping the first frame into the others with predicted geometry.
 
-    Untrained, it uses the DPT's geometry, and the VAE's video for unseen regions.
+    Before training, it warps with the DPT's geometry, and fills unseen regions from the VAE's video.
     """
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
@@ -81,11 +81,13 @@ class Renderer(nn.Module):
         groups = (
             frame_numbers[first : first + FRAMES_AT_ONCE] for first in range(0, len(frame_numbers), FRAMES_AT_ONCE)
         )
-        parts = [self._render(image, geometry, decoded, slice(group.start, group.stop, group.step)) for group in groups]
-        rendered = Rendered(**{name: torch.cat([vars(part)[name] for part in parts], 1) for name in vars(parts[0])})
+        chunks = [
+            self._render(image, geometry, decoded, slice(group.start, group.stop, group.step)) for group in groups
+        ]
+        rendered = Rendered(**{name: torch.cat([vars(chunk)[name] for chunk in chunks], 1) for name in vars(chunks[0])})
 
         # Outside the first frame's view, depth and masks are blended with those of the DPT.
-        log_z, logit = (outputs.between(keys)[:, frames] for keys in (predicted.depth.log(), predicted.dynamic_logit))
+        log_z, logit = (outputs.between(maps)[:, frames] for maps in (predicted.depth.log(), predicted.dynamic_logit))
         unseen = 1 - rendered.in_view
         dpt_weight = self.geometry_head.dpt_weight
         return geometry, replace(

@@ -60,7 +60,7 @@ def _generate_in_one_step(
 def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
     """Computes the squared error between the generated latents `z` and the VAE's encoding of the true clip.
 
-    The geometry channels count only if the clip has geometry labels.
+    If the model has a geometry latent, its error is added, with the loss weights of the clip's depth and flow labels.
     """
 
     def error(generated: Tensor, video: Tensor, weight: Tensor | float = 1.0) -> Tensor:

@@ -18,7 +18,7 @@ class UNet(nn.Module):
     """A U-Net whose output has `widths[0]` channels. Each level has half the resolution of the one before."""
 
     def __init__(self, channels: int, widths: Sequence[int], *, extra_channels: int = 0, blocks: int = 1) -> None:
-        """`extra_channels` are concatenated at the coarsest level."""
+        """Builds a U-Net with one level for each of `widths`. Its bottleneck takes `extra_channels` further inputs."""
         super().__init__()
         self.into = nn.Conv2d(channels, widths[0], 1)
         self.left = nn.ModuleList(_residual(width) for width in widths[:-1])
