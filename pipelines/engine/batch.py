@@ -1,7 +1,7 @@
-"""A batch in progress, and its artifacts: a list of clips for each cut video, and a file for each finished clip.
+"""Tracks a batch of videos while it is labeled, and names its temporary files, which are called artifacts.
 
-Artifacts are written atomically, and `annotate` resumes from them: a clip is finished if its artifact exists or its tar
-is committed.
+The main artifacts are a list of clips for each cut video, and a file for each labeled clip. They are written
+atomically, and `annotate` resumes from them: a clip is finished if its artifact exists or its tar is committed.
 
 The short videos of a batch fill one series of tars in their order, and each long video fills a series of its own. A tar
 is packed as soon as its clips are finished, and which clips these are does not depend on when they were finished.
@@ -75,7 +75,7 @@ def artifacts_folders(dataset_folder: str) -> list[str]:
 
 
 def find_waiting(dataset_folder: str, clip_id: str | None) -> str | None:
-    """Returns the URI of a labeled clip that is not yet in a shard: the one with this ID, or without an ID any."""
+    """Finds the file of a labeled clip that is not yet in a shard. If `clip_id` is None, any such clip will do."""
     folders = filter(files.exists, artifacts_folders(dataset_folder))
     waiting = (uri for folder in folders for uri in files.list_files(folder, (".clip",)))
     return next((uri for uri in waiting if clip_id is None or _file_name(uri) == f"{clip_id}.clip"), None)
@@ -108,12 +108,15 @@ class FirstClips(NamedTuple):
 class OpenBatch:
     """Tracks a batch of videos while they are cut, labeled and packed into shards, and creates the tasks for that.
 
-    Only `read_leftovers`, `find_first_clips` and `record_failures` use storage. They change no state, so other threads
-    may call and repeat them.
+    Only `read_leftovers`, `find_first_clips` and `record_failures` use storage. They do not change this object, so
+    other threads may call and repeat them.
     """
 
     def __init__(self, batch: VideoBatch, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
-        """Prepares a batch of videos. `clip_bytes` is the estimated memory for labeling one clip."""
+        """Sets up the bookkeeping of which videos and clips of a batch are cut, labeled, packed or failed.
+
+        `clip_bytes` is the estimated memory for labeling one clip.
+        """
         self.name = batch.name
         self._folders = folders
         self._fleet = fleet
@@ -149,14 +152,17 @@ class OpenBatch:
         self._spent: list[str] = []
         """The clips of the last committed tar. The worker that packs the next one deletes their artifacts."""
         self._earlier: dict[str, dict[str, ColumnValues]] = {}
-        """The existing index rows of the clips that are being relabeled, by video and clip."""
+        """The existing index rows of the labeled clips that are marked for replacement, by video and clip."""
         self._sizes: dict[str, int] = {}
         """Bytes of the artifacts, by file name."""
         self._failures: dict[str, list[Failure]] = {}
         """The failures from before `annotate` resumed, by key."""
 
     def read_leftovers(self, find_rows: FindRows) -> SavedBatchState:
-        """Reads the clip lists, labeled clips and failures that earlier commands saved for this batch of videos."""
+        """Reads the progress that earlier commands saved for this batch of videos, so that `annotate` can resume.
+
+        It also deletes half-written files, and the incomplete clip lists of videos that will be cut again.
+        """
         files.sweep(self.folder)
         sizes = files.sizes(self.folder)
         failures = self._read_failures()
@@ -219,9 +225,10 @@ class OpenBatch:
         for key in keys:
             uri = cut_uri(self.folder, key)
             num_known = self._num_clips[key]
-            if cut_list.has_started(uri, num_known, names) and (
-                clips := list(cut_list.read_unfinished(uri, num_known))
-            ):
+            if not cut_list.has_started(uri, num_known, names):
+                continue
+            clips = list(cut_list.read_unfinished(uri, num_known))
+            if clips:
                 new_clips.append(FirstClips(key, clips, _estimate_cut_fraction(self.entries[key], clips[-1])))
         return new_clips
 
@@ -259,7 +266,8 @@ class OpenBatch:
     def _add_clips(self, key: str, clips: list[cut_list.ListedClip]) -> list[PendingTask]:
         """Registers the new clips of the video `key`, and returns tasks for those that still need labeling.
 
-        A clip needs no task if it is unsuitable, or if its labels are already in a shard or a temporary file.
+        A clip gets no task if it is unsuitable, has failed too often, or already has valid labels in a shard or a
+        temporary file.
         """
         clips = [clip for clip in clips if clip.number >= self._num_clips[key]]
         self._num_clips[key] += len(clips)
@@ -357,10 +365,10 @@ class OpenBatch:
         return PendingTask(task=self._packing, uri=name)
 
     def finish_pack(self, damaged: list[str]) -> list[PendingTask]:
-        """Marks the clips of the shard that was just written as packed.
+        """Marks the clips of the shard that was just written as packed, or schedules damaged clips for relabeling.
 
-        If the temporary files of the clips `damaged` were unreadable, no shard was written. It then returns the tasks
-        that label those clips again.
+        `damaged` has the IDs of clips whose temporary files were unreadable. If there are any, no shard was written,
+        and the tasks that label them again are returned.
         """
         assert self._packing is not None
         task = self._packing
@@ -468,7 +476,7 @@ class OpenBatch:
 
 
 def _estimate_cut_fraction(entry: Entry, last: cut_list.ListedClip) -> float:
-    """Returns the fraction of a video's duration up to the clip `last`, or 1 if its frame rate is too uneven."""
+    """Estimates which fraction of a video or time range is cut, given its latest clip. It is 1 if implausible."""
     video = cut_list.read_span(last.uri, last.number).video
     reached = (last.row["last_frame"] + 1) / video.fps
     end = min(entry.end or math.inf, video.num_frames / video.fps)

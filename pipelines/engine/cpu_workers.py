@@ -54,7 +54,7 @@ class CpuWorkers:
         outputs: Sequence[Output] = (),
         max_inline_clips: int = 1,
     ) -> None:
-        """Describes the workers. None of them starts before there is a task for it.
+        """Configures a pool of CPU worker processes. None of them starts before there is a task for it.
 
         Args:
             factory: A class that each worker imports and instantiates once. The instance is called with each task.
@@ -62,8 +62,8 @@ class CpuWorkers:
             activity: The first word of the progress line, such as "Exporting".
             unit: What the progress line counts, if not clips.
             total_clips: The number of clips at which the progress bar is full, if it is known.
-            workers: The number of workers. The default is one per core. With 1 and no cluster, this process does the
-                work.
+            workers: The number of workers. The default is one per core, as far as memory allows. With 1 and no
+                cluster, this process does the work.
             address: The address of a Ray cluster. By default, the workers run on this machine.
             inputs: The files and folders that every machine of the cluster must be able to read.
             outputs: The folders to which the workers write.
@@ -94,7 +94,9 @@ class CpuWorkers:
         self._cleanup.close()
 
     def run(self, tasks: Iterable[Task]) -> Iterator[tuple[Task, Outcome]]:
-        """Yields each task with its outcome, as they finish. A task runs again if its worker crashes or is lost.
+        """Runs tasks in parallel, and yields each with its result or failure as soon as it finishes.
+
+        A task is retried if its worker crashes or is lost.
 
         Raises:
             InputError: If the workers cannot start, for example because their machine does not see a folder.
@@ -125,7 +127,11 @@ class CpuWorkers:
         self._bar.update(f"{self._activity}: {count} done", self._num_done, self._total_clips)
 
     def _choose_pool(self, first_tasks: Sequence[Task]) -> WorkerPool:
-        """Creates the worker pool. Without a cluster, a tiny job or a job with one worker runs in this process."""
+        """Creates the pool that runs the tasks: on a Ray cluster, in local subprocesses, or in this process.
+
+        This process is used if there is no cluster, and either one worker was requested, or no number was requested and
+        the job is tiny.
+        """
         # Clips that are already done count too: the last clip of a large job may be one that crashes its process.
         num_clips = self._num_done + sum(task.num_clips for task in first_tasks)
         is_tiny = max(num_clips, len(first_tasks)) <= self._max_inline_clips
@@ -151,7 +157,7 @@ class CpuWorkers:
         return self._pool
 
     def _use_one_thread(self) -> None:
-        """Gives torch one thread, as in a worker process, because its sums depend on the number of threads."""
+        """Limits torch to one thread until cleanup, so that floating-point sums match those of a worker process."""
         if torch := sys.modules.get("torch"):
             self._cleanup.callback(torch.set_num_threads, torch.get_num_threads())
             torch.set_num_threads(1)
@@ -166,9 +172,10 @@ class CpuWorkers:
             os.environ[name] = "1"
 
     def _prepare_required_paths(self) -> dict[str, str]:
-        """Returns the paths by which each machine of a cluster checks that it sees the same local inputs and outputs.
+        """Prepares a check that all machines of a cluster share the disks of the inputs and outputs.
 
-        An input maps to itself, and an output folder maps to a marker file that is written here.
+        Returns the path that each machine must find for each of them: an input itself, or a marker file that this
+        method writes into an output folder. Buckets are not checked.
         """
         required_paths = {path: path for path in map(files.absolute, self._inputs) if os.path.exists(path)}
         for target in self._outputs:

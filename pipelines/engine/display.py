@@ -15,9 +15,10 @@ _LONG_JOB_S = 30.0
 
 
 class Display:
-    """A progress bar, and the warnings that arise during the work."""
+    """Shows the progress bar of `annotate`, and prints each warning that arises during the work once."""
 
     def __init__(self, out: str) -> None:
+        """Prepares the progress bar for labeling videos into the dataset folder `out`."""
         self._out = out
         self._bar = messages.ProgressBar()
         self._started_at = time.monotonic()

@@ -1,6 +1,6 @@
 """The journal of a dataset folder has every event as a line of JSON, for people and dashboards.
 
-No label depends on the journal. Exports recognize a dataset that has moved by its first line.
+No label depends on the journal. Exports use its first line to recognize a dataset that has moved.
 
 Objects in a bucket, mounted or not, cannot be appended to, so there the journal is a folder with a new object every few
 seconds.
@@ -27,9 +27,9 @@ class Journal:
 
     def __init__(self, out: str) -> None:
         self._out = out
-        self._bucket = files.is_remote(out) or mounts.is_mounted(out)
+        self._is_in_bucket = files.is_remote(out) or mounts.is_mounted(out)
         self._lines: list[bytes] = []
-        self._sent = time.monotonic()
+        self._flushed_at = time.monotonic()
 
     def write(self, event: str, **facts: Any) -> None:
         line = {"time": round(time.time(), 3), "event": event, **facts}
@@ -37,7 +37,7 @@ class Journal:
             self._lines.append(json.dumps(line).encode() + b"\n")
 
     def flush_if_due(self) -> None:
-        if not self._bucket or time.monotonic() - self._sent > _BUCKET_FLUSH_S:
+        if not self._is_in_bucket or time.monotonic() - self._flushed_at > _BUCKET_FLUSH_S:
             self.flush()
 
     def flush(self) -> None:
@@ -47,10 +47,10 @@ class Journal:
         count = len(self._lines)  # another thread may add lines meanwhile
         text = b"".join(self._lines[:count])
         written = len(text)
-        self._sent = time.monotonic()
+        self._flushed_at = time.monotonic()
 
         try:
-            if self._bucket:
+            if self._is_in_bucket:
                 files.write_whole(files.join(self._out, "journal", f"{time.time_ns()}.jsonl"), text)
             else:
                 with open(os.path.join(self._out, "journal.jsonl"), "ab", buffering=0) as file:

@@ -50,7 +50,7 @@ class LabelingSetup:
     """Describes how a dataset is labeled: the source of its videos, the recipe, and the version of each stage."""
 
     name: str
-    """A hash of source, recipe and stage versions. Equal names mean equal bytes."""
+    """A hash of the source, the recipe and the stage versions. The names of batches and shards begin with it."""
     source: str
     recipe: dict[str, Any]
     """The options that labels depend on."""
@@ -160,9 +160,9 @@ class Manifest:
         return True
 
     def _take_new_videos(self, count: int) -> dict[int, Entry]:
-        """Takes up to `count` videos from the source that the manifest lacks, and returns them by their keys' hashes.
+        """Takes up to `count` videos from the source listing that the dataset does not have yet.
 
-        Of several videos with the same key, the first is taken.
+        The result maps a hash of each video's URI and time range to the video. Of repeated videos, the first counts.
         """
         new_videos: dict[int, Entry] = {}
         self._entries = self._entries or self._listing()
@@ -174,7 +174,7 @@ class Manifest:
         return new_videos
 
     def _register_videos(self, videos: list[tuple[int, Entry]]) -> None:
-        """Adds pairs of batch number and video to the known videos, the batch count and the unfinished bytes."""
+        """Remembers these (batch number, video) pairs as known, and updates the totals for the progress report."""
         batch_numbers = {batch for batch, _ in videos}
         self.num_batches += len(batch_numbers)
         self._next_batch = max(batch_numbers, default=self._next_batch - 1) + 1
@@ -222,9 +222,10 @@ def saved_recipe(dataset_folder: str) -> dict[str, Any]:
 
 
 def runs(dataset_folder: str) -> dict[str, LabelingSetup]:
-    """Reads the source, recipe and stage versions from each manifest of a dataset, by the manifest's file prefix.
+    """Reads how a dataset was labeled (source, recipe and stage versions) from the header of its video manifest.
 
-    There is usually one manifest. Earlier releases had two during a `--redo`.
+    The result is keyed by the prefix of the manifest's file names. It usually has one item, but earlier releases kept
+    two manifests during a `--redo`.
     """
     by_name: dict[str, LabelingSetup] = {}
     for uri in list_files(dataset_folder):

@@ -65,7 +65,7 @@ def _read_labeled_clip(folder: str, row: DraftRow) -> Item:
 
 
 def _update_metadata(clip: Item, metadata: DraftRow) -> Item:
-    """Writes a video's current caption, licence and other metadata into a clip's index row and JSON member."""
+    """Writes a video's current metadata, such as its caption and licence, into a clip's index row and JSON file."""
     clip_id, members, row = clip
 
     # The user's caption replaces one that a model wrote, unless the user's is empty.

@@ -17,7 +17,7 @@ from .workers.pool import WorkerPool
 def map_tasks(
     pool: WorkerPool, tasks: Iterator[Task], follow_ups: deque[Task] | None = None
 ) -> Iterator[tuple[Task, Outcome]]:
-    """Yields each task with its outcome, as they finish.
+    """Runs tasks on a pool of workers, and yields each with its result or failure as soon as it finishes.
 
     A task is tried again if its worker crashes, hangs or is lost. After a lack of memory, it gets a machine to itself.
     No worker starts unless there is a task for it. Tasks that the caller appends to `follow_ups` run before the others.
@@ -38,6 +38,7 @@ class _Dispatcher:
     """Keeps the workers of a pool busy, and retries failed tasks."""
 
     def __init__(self, pool: WorkerPool) -> None:
+        """Sets up the task queues and the bookkeeping of each worker's state. No worker is started yet."""
         self.waiting = deque[Task]()
         self._pool = pool
         self._unstarted = list(reversed(range(len(pool.workers))))
@@ -55,7 +56,7 @@ class _Dispatcher:
         """How often in a row each worker has failed to start. A lost machine fails many workers, but each only once."""
 
     def dispatch(self, tasks: Iterator[Task]) -> bool:
-        """Gives tasks to idle workers, and starts workers for the others. Returns whether any task is unfinished."""
+        """Gives tasks to idle workers, and starts more workers if tasks still wait. Returns whether work remains."""
         self.waiting.extend(islice(tasks, max(len(self._pool.workers) - len(self.waiting), 0)))
         reserved_machines = self._dispatch_alone()
         free_workers = [worker for worker in self._idle if self._machines[worker] not in reserved_machines]
@@ -161,7 +162,7 @@ class _Dispatcher:
         return True
 
     def _use_attempt(self, pending: PendingTask, failure: Failure) -> bool:
-        """Counts a failed attempt of a task, and returns whether another one is left."""
+        """Counts a failed attempt of a task, and returns whether to retry it. A Python exception is never retried."""
         if failure.kind == "exception":  # it would only recur
             return False
 

@@ -84,7 +84,7 @@ class Progress:
             self.add_reason("screened" if row["status"] == "screened" else "failed", row["source"], row["reason"])
 
     def add_reason(self, status: Literal["screened", "failed"], source: str, reason: str) -> None:
-        """Counts a clip or video that is not annotated."""
+        """Counts a skipped or failed clip or video under its reason, and keeps the first few messages as examples."""
         kind, message = split_reason(reason)
         (self.screened if status == "screened" else self.failed)[kind] += 1
         examples = self.examples.setdefault(kind, [])

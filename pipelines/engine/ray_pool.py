@@ -244,8 +244,8 @@ def forget_missing_folders() -> None:
 def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bool]:
     """Connects to the Ray cluster at `address`, or starts a local one if it is None.
 
-    Returns the `ray` module, and whether the caller must shut it down. With `shows_output`, this process prints what
-    its actors print.
+    An existing connection is reused, whatever its address. Returns the `ray` module, and whether the caller must shut
+    it down. With `shows_output`, this process prints what its actors print.
     """
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # otherwise Ray starts on this machine when a cluster is gone
@@ -316,8 +316,7 @@ def check_code() -> None:
     if sent and sent != _hash_code(_ROOT):
         raise InputError(
             f"{_ROOT} on {socket.gethostname()}: this copy of worldreel differs from the code of this command, "
-            "but the workers import "
-            "it. Update or remove that installation of worldreel."
+            "but the workers import it. Update or remove that installation of worldreel."
         )
 
 

@@ -17,8 +17,11 @@ from . import source_time
 from .progress import MAX_EXAMPLES, Progress
 
 Sums = dict[str, Any]
-"""Fields of `Progress`, those of `SourceTime` under `time`, those of `ClipFormats` under `formats`, and the hashes of
-the videos. Empty values are left out."""
+"""The statistics of one shard, without empty values.
+
+They are fields of `Progress`, those of `SourceTime` under `time`, those of `ClipFormats` under `formats`, and hashes of
+the videos' names.
+"""
 
 FACT = "sums"
 """The key under which a shard's statistics are stored in its `RecordEntry.facts`."""
@@ -77,10 +80,10 @@ def count_source_time(dataset_folder: str, results: Mapping[str, RecordEntry]) -
 
 
 def count_formats(dataset_folder: str, results: Mapping[str, RecordEntry]) -> tuple[ClipFormats, bool]:
-    """Counts the frame rates, lengths and sizes of a dataset's clips. Also returns whether it used only a sample.
+    """Counts the frame rates, lengths and sizes of a dataset's clips. Also returns whether it missed any shards.
 
     Earlier releases did not store these counts, which must then be read from each tar's index. If that concerns many
-    tars, only every n-th tar of the dataset is counted.
+    tars, only every n-th tar of the dataset is counted. Unreadable indexes are skipped.
     """
     tars = _current_tars(results)
     num_unknown = sum("formats" not in tar.facts.get(FACT, {}) for tar in tars)

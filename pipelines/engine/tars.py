@@ -21,8 +21,7 @@ During a `--redo`, the manifest still has the previous setup, whose clips reader
 REOPENED = RecordEntry(facts={"reopened": True})
 """The state of a finished batch of which some videos are labeled again."""
 NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
-"""Matches the name of a batch, and that of a tar. The number after the dot counts how often clips were taken out of the
-tar."""
+"""Matches the name of a batch or a tar. The number after the dot counts how often clips were taken out of the tar."""
 
 
 class Tars:
@@ -51,7 +50,7 @@ class Tars:
         return [*dict.fromkeys(manifest.batch_name(run.name, batch) for run in (self.run, self.current_run) if run)]
 
     def state(self, name: str) -> RecordEntry | None:
-        """Returns the stored state of a batch, or None if it was never finished."""
+        """Returns the stored state of a batch that is finished or `REOPENED`, and None for any other batch."""
         return self.target.results.get(batch_key(name))
 
     def is_finished(self, name: str) -> bool:

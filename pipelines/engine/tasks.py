@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 from .config import Fleet
 
 LOG_BYTES = 4000
-"""A failure keeps at most this much of the worker's last output."""
+"""A failure keeps this much of the worker's last output. A traceback may be four times as long."""
 
 TaskKind = Literal["pack", "annotate", "cut", "describe", "process"]
 TIME_LIMITS: dict[TaskKind, str] = {
@@ -40,8 +40,7 @@ class RetryRule:
     """The retry policy for one kind of task failure, such as a crash or a timeout."""
 
     blames: bool = False
-    """Whether the failure counts against the video or clip. Such an attempt is recorded, and still counts after
-    resuming."""
+    """Whether the failure counts against the video or clip. It is then stored, and still counts after resuming."""
     attempts: int | None = None
     """The number of such failures after which retries end.
 
@@ -120,8 +119,7 @@ class Failure:
     log: str = ""
     """The worker's last output, or the traceback."""
     is_fatal: bool = False
-    """Whether the process that reported the failure must be replaced, for example because CUDA no longer works in
-    it."""
+    """Whether the process that reported the failure must be replaced, for example because CUDA is broken in it."""
     starting: bool = False
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
     unloaded_stages: tuple[str, ...] = ()
@@ -136,9 +134,10 @@ Outcome = Done | Failure
 
 
 class StagesNotLoaded(Exception):
-    """A clip needs stages that its worker has skipped, because the source was expected to bring their labels.
+    """Raised if a clip needs labeling stages that its worker has not loaded.
 
-    The pool starts the worker again with them. A network that fails to load is then a failed start, not a failed clip.
+    A worker skips a stage, such as depth, if the videos are expected to come with that label. After this error, the
+    pool restarts the worker with the stage. A network that fails to load is then a failed start, not a failed clip.
     """
 
     def __init__(self, names: Collection[str]) -> None:
@@ -162,7 +161,7 @@ class PendingTask:
 
     task: Task
     uri: str
-    """The URI of the video."""
+    """The URI of the video, or the name of the shard to pack. It is empty outside of `annotate`."""
     failures: list[Failure] = field(default_factory=list)
     """The failures that count against the task, including those from before `annotate` resumed."""
     blameless_failures: Counter[FailureKind] = field(default_factory=Counter)

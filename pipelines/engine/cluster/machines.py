@@ -7,8 +7,7 @@ from .. import ray_pool
 
 _PATIENCE_S = 120.0
 _SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
-"""The environment that shows a machine's GPUs to a task that reserves none. Older versions of Ray hide them
-otherwise."""
+"""Shows a machine's GPUs to a task that reserves none. Older versions of Ray hide them otherwise."""
 
 
 class Answer(NamedTuple):
@@ -18,16 +17,17 @@ class Answer(NamedTuple):
 
 
 def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, Answer]:
-    """Runs `question(num_cpus, num_gpus, *arguments)` on every machine of a Ray cluster.
+    """Runs the diagnostic function `question(num_cpus, num_gpus, *arguments)` on every machine of a Ray cluster.
 
-    Returns each machine's lines of text by its name. If a machine fails or times out, its lines say so.
+    Returns, by machine name, its numbers of CPUs and GPUs and the lines of text that the function returned. If the call
+    fails or times out, the lines say so.
     """
     ray, must_shut_down = ray_pool.connect(address)
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
     try:
         calls = {}
-        sizes = {}
+        cpus_and_gpus = {}
         for node in filter(lambda node: node["Alive"], ray.nodes()):
             resources = node["Resources"]
             task = ray.remote(num_cpus=0, max_retries=0)(question).options(
@@ -35,11 +35,11 @@ def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> di
                 runtime_env={"env_vars": _SHOW_GPUS},
             )
             name = f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
-            sizes[name] = resources.get("CPU", 0), resources.get("GPU", 0)
-            calls[name] = task.remote(*sizes[name], *arguments)
+            cpus_and_gpus[name] = resources.get("CPU", 0), resources.get("GPU", 0)
+            calls[name] = task.remote(*cpus_and_gpus[name], *arguments)
 
         ray.wait(list(calls.values()), num_returns=len(calls), timeout=_PATIENCE_S)
-        return {name: Answer(*sizes[name], lines=_fetch_answer(ray, call)) for name, call in calls.items()}
+        return {name: Answer(*cpus_and_gpus[name], lines=_fetch_answer(ray, call)) for name, call in calls.items()}
     finally:
         if must_shut_down:
             ray.shutdown()

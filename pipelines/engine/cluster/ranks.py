@@ -29,7 +29,7 @@ _DIED = "a rank died ({}): run the same command again to resume"
 
 
 class _Rank:
-    """The Ray actor of one training rank."""
+    """A Ray actor that runs one process (rank) of a distributed training, and can be asked to save and stop."""
 
     def __init__(self) -> None:
         self._stop = threading.Event()
@@ -146,25 +146,31 @@ def _run_local_rank(rank: int, train: Callable[[], Any], environment: dict[str, 
     os._exit(has_failed)  # native threads of libraries sometimes abort a regular exit
 
 
-def _join(started: Any) -> None:
-    """Waits for the processes of all ranks. A signal makes them save and end; Ctrl-C after that kills them."""
+def _join(process_context: Any) -> None:
+    """Waits for the local processes of a distributed training, and kills any that remain after an error.
+
+    SIGTERM, SIGHUP or Ctrl-C asks them to save a checkpoint and end. A further Ctrl-C kills them.
+    """
 
     def stop() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        for process in started.processes:
+        for process in process_context.processes:
             process.terminate()
 
     try:
         with signals.asked_to_end(stop), signals.handled(signal.SIGINT, stop):
-            while not started.join(grace_period=_GRACE_S):
+            while not process_context.join(grace_period=_GRACE_S):
                 pass
     finally:
-        for process in started.processes:
+        for process in process_context.processes:
             process.kill()
 
 
 def count_default_ranks(address: str | None) -> int:
-    """Returns the number of ranks of a command without `--ranks`: the GPUs of its cluster, or torchrun's processes."""
+    """Returns the default number of training processes: one per GPU of the Ray cluster, but at least one.
+
+    Without a cluster `address`, it is torchrun's WORLD_SIZE, or 1.
+    """
     if address is None:
         return int(os.environ.get("WORLD_SIZE", 1))
     ray, must_shut_down = ray_pool.connect(address)
@@ -219,7 +225,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
 
 
 def _describe_ranks(addresses: list[tuple[str, int]]) -> list[dict[str, str]]:
-    """Returns the environment variables of each rank, given the host and a free port of each."""
+    """Builds the torch.distributed environment variables of each rank, given its host and a free port there."""
     first_host, first_port = addresses[0]
     ranks_per_host = Counter(host for host, _ in addresses)
     return [
@@ -252,9 +258,10 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
 
 
 def _wait_for_ranks(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
-    """Waits for all training ranks on Ray, and returns the first result. A signal asks them to save and stop.
+    """Waits for all training ranks on Ray, and returns the result of the one that finished first.
 
-    If one rank fails, its error is raised at once, because the others would wait for it forever.
+    A stop signal asks the ranks to save and end. If one rank fails, its error is raised at once, because the others
+    would wait for it forever.
     """
     signaled = threading.Event()
     stopping = False

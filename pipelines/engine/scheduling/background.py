@@ -26,9 +26,9 @@ class Background:
     """
 
     def __init__(self, patience_s: float, on_trouble: Callable[[str], None]) -> None:
-        """Sets for how many seconds storage errors are retried.
+        """Prepares to run storage I/O in background threads.
 
-        `on_trouble` is called with the message of each error.
+        A job is retried for `patience_s` seconds after storage errors, and `on_trouble` gets each error's message.
         """
         self._patience_s = patience_s
         self._on_trouble = on_trouble
@@ -69,7 +69,7 @@ class Background:
         future.add_done_callback(lambda done: self._callbacks.put(lambda: then(done.result())))
 
     def poll(self, timeout_s: float) -> None:
-        """Calls the callbacks that are due. It waits this long for the first."""
+        """Runs the callbacks of finished jobs and futures. If there are none, it waits up to `timeout_s` for one."""
         with contextlib.suppress(queue.Empty):
             self._callbacks.get(timeout=timeout_s)()
         for _ in range(self._callbacks.qsize()):
@@ -89,7 +89,7 @@ class Background:
             pause = min(2 * pause, MAX_WAIT_S)
 
     def close(self, timeout_s: float | None) -> None:
-        """Waits for the running jobs, so that none writes after the folder is unlocked."""
+        """Ends all retries, and waits up to `timeout_s` for running jobs, which must not outlast the folder's lock."""
         self._is_closed.set()
         began = time.monotonic()
         for thread in self._running:

@@ -20,7 +20,7 @@ class Backlog:
     """Queues the tasks that wait for a worker, by priority.
 
     Packing comes first, because it frees the disk. Then come the clips of short videos, cutting, and the clips of long
-    videos.
+    videos. If several long videos wait, their clips share the time with cutting.
     """
 
     def __init__(self, max_short: int) -> None:
@@ -43,9 +43,12 @@ class Backlog:
         """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""
         kind = pending.task.kind
         self._counts[kind] += 1
-        queue = self._packs if kind == "pack" else self._cuts
         if kind == "annotate":
             queue = self._long.get(pending.uri) or self._short.setdefault(pending.uri, deque())
+        elif kind == "pack":
+            queue = self._packs
+        else:
+            queue = self._cuts
         queue.insert(0 if pending.began else len(queue), pending)
 
         # A video counts as long once too many of its clips wait.
@@ -67,7 +70,11 @@ class Backlog:
         return self._counts[kind] > 0 and (kind != "cut" or self._counts["annotate"] < _MAX_CLIPS)
 
     def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> PendingTask | None:
-        """Removes and returns the most urgent waiting task that has one of these kinds and that `fits` accepts."""
+        """Removes and returns a task from the most urgent queue that a worker can serve, or returns None.
+
+        `kinds` are the kinds of task that the worker accepts, and `fits` says whether its machine has enough memory.
+        The task is picked at random from the first few of its queue.
+        """
         short_videos = list(islice(self._short.values(), _NUM_CANDIDATES))
         clips = random.choice(short_videos) if short_videos else min(self._long.values(), key=len, default=deque())
         cuts = self._cuts if self.has("cut") else deque()

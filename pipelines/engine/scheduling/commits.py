@@ -1,4 +1,4 @@
-"""Writes the scheduler's changes to the record. All that arrive during one write go into the next together."""
+"""Commits finished shards in the background. Changes that arrive during one write are combined into the next."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

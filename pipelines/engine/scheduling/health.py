@@ -2,8 +2,8 @@
 
 A failed task is retried elsewhere without using up an attempt. If it succeeds, each device on which it failed gets a
 strike, and several strikes in a row mark a device as faulty. After failures in two places, the next attempt goes to a
-worker that is known to work, and is "decisive": its failure counts against the task. With only one device, every
-attempt is decisive.
+worker that is known to work, and is "decisive": its failure counts against the task. With only one device and no others
+expected, the first attempt is already decisive.
 
 Other machines are tried before other GPUs of the same machine, because those may all fail together. A machine may cut
 videos well and fail at labeling, so each kind of task has its own `Health`.
@@ -68,11 +68,11 @@ class Health:
         return device in self._succeeded and not self._strikes[device]
 
     def may_retry(self, worker: int, device: Device, pending: PendingTask) -> bool:
-        """Returns whether this worker may retry a task that has failed.
+        """Returns whether this worker, which runs on the GPU or machine `device`, may retry a task that has failed.
 
-        While the hardware may be at fault, the task must go to another device, preferably on another machine. Once the
-        task itself is suspected, it goes to a worker that has succeeded since, or else to the device with the latest
-        success.
+        While the hardware may be at fault, the task must go to a device on which it has not failed, if there is one,
+        and preferably to another machine. Once the task itself is suspected, it goes to a worker that has succeeded
+        since, or else to the device with the latest success.
         """
         if not self._is_suspect(pending):
             if self._has_failed_everywhere(pending):
@@ -99,9 +99,10 @@ class Health:
         self.running[device] -= 1
 
     def count_success(self, worker: int, device: Device, pending: PendingTask) -> dict[Device, Failure]:
-        """Records a task's success, and gives a strike to each device that failed it and has not succeeded since.
+        """Records that a task succeeded on `device`, and blames the GPUs or machines on which it had failed before.
 
-        Returns the devices that failed the task and now count as faulty, each with its failure.
+        Each of them gets a strike, unless it has finished a task since. Returns those with enough strikes to count as
+        faulty, each with the task's failure there.
         """
         self._succeeded[worker] = self._succeeded[device] = time.monotonic()
         self._strikes[device] = 0

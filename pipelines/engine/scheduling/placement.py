@@ -42,6 +42,7 @@ class Placement:
     """Assigns waiting tasks to idle workers, given the machines' memory and the devices' earlier failures."""
 
     def __init__(self, fleet: Fleet, *, on_cluster: bool) -> None:
+        """Sets up empty task queues, and the bookkeeping of workers and machines for assigning those tasks."""
         self._fleet = fleet
         self._on_cluster = on_cluster
         self.workers: Sequence[Worker] = ()
@@ -56,7 +57,7 @@ class Placement:
         self._alone = deque[PendingTask]()
         """Tasks that need a machine to themselves."""
         self._largest: dict[TaskKind, Device] = {}
-        """The device for such tasks, by their kind."""
+        """For each kind of task, the device that runs the tasks of `_alone`."""
         self._retries = defaultdict[TaskKind, deque[PendingTask]](deque)
         """Tasks that may have failed by the fault of a device."""
         self._starting = defaultdict[TaskKind, OrderedDict[int, float]](OrderedDict)
@@ -91,7 +92,7 @@ class Placement:
         return any(self._starting.values())
 
     def expects_workers(self, kind: TaskKind) -> bool:
-        """Returns whether workers for this kind of task may soon join on other devices.
+        """Returns whether workers for this kind of task are still starting, and may add other machines or GPUs.
 
         A worker is no longer expected after the start timeout, because a full cluster may never start it.
         """
@@ -148,7 +149,10 @@ class Placement:
             machine.blocked.clear()
 
     def assign(self) -> Iterator[tuple[int, PendingTask]]:
-        """Yields idle workers, each with a task that it accepts and for which its machine has the memory."""
+        """Assigns waiting tasks to idle workers as far as memory allows.
+
+        Yields each pair, and marks its worker busy.
+        """
         for worker in self._candidates():
             machine = self.machine_of.get(worker)
             if machine is None or worker not in machine.idle:
@@ -176,8 +180,8 @@ class Placement:
     def _take_next_task(self, worker: int, machine: Machine) -> PendingTask | None:
         """Takes the most urgent waiting task that this worker can run now, or returns None.
 
-        A task that ran out of memory gets the largest machine to itself, once that machine labels no clip. Retries come
-        next, and new tasks last.
+        A task that ran out of memory comes first: it goes to the machine with the most memory, which labels no other
+        clip meanwhile. Retries come next, and new tasks last.
         """
         kinds = self.workers[worker].kinds
         if self.workers[worker].at_first and self.is_starting:
@@ -198,9 +202,9 @@ class Placement:
         return self.backlog.take(kinds, partial(self._fits, machine))
 
     def _is_on_largest(self, worker: int, kind: TaskKind) -> bool:
-        """Returns whether this worker is on the device that retries tasks of this kind after they ran out of memory.
+        """Returns whether this worker is on the GPU or machine that retries tasks after they ran out of memory.
 
-        That device is the one whose machine has the most memory, among those that are known to work, if any are.
+        The choice prefers hardware that is known to work for this kind of task, and then the machine with the most RAM.
         """
         if kind not in self.workers[worker].kinds:
             return False

@@ -55,8 +55,7 @@ _OPEN_VIDEOS_PER_WORKER = 4
 _RECENT_TASKS = 50
 """The number of recent tasks to which `fleet.max_failure_share` applies."""
 _MAX_REFUSED_VIDEOS = 1000
-"""`annotate` stops after this many refusals in a row. It is large, because a folder may hold many files that are not
-videos."""
+"""`annotate` stops after this many unusable videos in a row. A folder may hold many files that are not videos."""
 _ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "labeling", "pack": "packing"}
 
 
@@ -77,7 +76,7 @@ class Scheduler:
         find_rows: FindRows,
         on_cluster: bool,
     ) -> None:
-        """Prepares the scheduler without starting any worker.
+        """Prepares the scheduler that hands out cutting, labeling and packing tasks. No worker is started yet.
 
         Args:
             start_pool: Creates the worker pool, once there is work for it.
@@ -102,7 +101,7 @@ class Scheduler:
         """The batches that are not opened yet. It is None while the next one is fetched, and after the last."""
         self._open: dict[str, OpenBatch] = {}
         self._opening_videos = 0
-        """The number of videos in the open batches whose leftovers are still being read."""
+        """The number of videos in the open batches whose saved progress is still being read."""
         self._scratch_bytes = 0
         self._max_scratch_bytes = math.inf if files.is_remote(folders.artifacts) else fleet.scratch_gib * 2**30
 
@@ -110,7 +109,7 @@ class Scheduler:
         self._num_paused = 0
         """The number of tasks and starts that wait for their delayed retry."""
         self._set_aside: list[str] = []
-        """Why each task waits until the command is repeated: storage denies it, or it lost its machine every time."""
+        """Why each task waits until the command is repeated: storage denies it, or it keeps losing its worker."""
         self._doing: dict[int, str] = {}
         """A phrase for each busy worker."""
         self._cutting = set[PendingTask]()
@@ -126,7 +125,7 @@ class Scheduler:
         self._recent_failures: deque[str] = deque(maxlen=_RECENT_TASKS)
         """For each of the last tasks, the kind of its failure, or "" if it did not fail."""
         self._refused_videos = 0
-        self._looked = 0.0
+        self._searched_at = 0.0
         """The time of the last search for clips of videos that are still being cut."""
         self._report_due = 0.0
 
@@ -204,14 +203,17 @@ class Scheduler:
         self.background.run(lambda: next(batches, None), partial(self._open_batch, batches), retries=False)
 
     def _open_batch(self, remaining_batches: Iterator[VideoBatch], batch: VideoBatch | None) -> None:
-        """Starts work on a batch of videos: reads its saved progress in the background, then queues its tasks."""
+        """Starts work on a batch of videos: reads its saved progress in the background, then queues its tasks.
+
+        The first batch that has work left also starts the workers.
+        """
         if batch is None:
             return
         self._batches = remaining_batches
         opened = self._open[batch.name] = OpenBatch(batch, self._folders, self._fleet, self._clip_bytes, self._progress)
         self._opening_videos += len(batch.entries)
 
-        def read_saved_state() -> SavedBatchState:
+        def check_lock_and_read() -> SavedBatchState:
             self._tars.target.lock.check()
             return opened.read_leftovers(self._find_rows)
 
@@ -223,7 +225,7 @@ class Scheduler:
                 self._start_workers()
             self._add_tasks(opened, tasks)
 
-        self.background.run(read_saved_state, queue_tasks)
+        self.background.run(check_lock_and_read, queue_tasks)
 
     def _add_tasks(self, batch: OpenBatch, tasks: list[PendingTask]) -> None:
         """Queues tasks for a batch of videos, and packs its next shard or closes the batch if that is possible."""
@@ -259,17 +261,17 @@ class Scheduler:
         """
         now = time.monotonic()
         interval_s = _POLL_S if len(self._doing) < len(self._placement.machine_of) else _CLIP_SEARCH_S
-        if now - self._looked < interval_s:
+        if now - self._searched_at < interval_s:
             return
-        self._looked = now
+        self._searched_at = now
 
         videos_by_batch: dict[str, list[str]] = {}
         for pending in self._cutting:
             if now - pending.began > interval_s and pending.task.batch not in self._searched:
                 videos_by_batch.setdefault(pending.task.batch, []).append(pending.task.key)
-        for name in random.sample(
-            list(videos_by_batch), min(len(videos_by_batch), _MAX_SEARCHES - len(self._searched))
-        ):
+
+        num_searches = min(len(videos_by_batch), _MAX_SEARCHES - len(self._searched))
+        for name in random.sample(list(videos_by_batch), num_searches):
             self._searched.add(name)
             batch = self._open[name]
             self.background.run(
@@ -374,7 +376,8 @@ class Scheduler:
     def _retry_or_give_up(self, batch: OpenBatch, pending: PendingTask, first_clips: list[FirstClips]) -> None:
         """Queues a failed task again, or marks its video or clip as failed if it has no attempt left.
 
-        `first_clips` has the clips that a video gave before its cutting failed. They are still labeled.
+        `first_clips` has the clips that a video gave before its cutting failed. They are still labeled. Raises
+        InputError if too many recent tasks have failed.
         """
         task = pending.task
         failure = pending.failures[-1]
@@ -396,8 +399,7 @@ class Scheduler:
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
             raise InputError(
                 f"stopped because {self._refused_videos} videos in a row could not be read. "
-                "Run `worldreel status` on the "
-                "dataset folder to see why."
+                "Run `worldreel status` on the dataset folder to see why."
             )
 
     def _retry_lost(self, pending: PendingTask, failure: Failure) -> None:
@@ -445,7 +447,7 @@ class Scheduler:
             raise files.StorageError(RESUME.format(message))
 
     def _call_later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Calls `action` after a random delay of up to `seconds`, so that waiting tasks do not all retry at once."""
+        """Calls `action` after a random 50 to 100 % of `seconds`, so that waiting tasks do not all retry at once."""
 
         def resume() -> None:
             self._num_paused -= 1
@@ -486,8 +488,8 @@ class Scheduler:
     def _handle_start(self, worker: int, outcome: Outcome) -> None:
         """Makes a worker that has started available for tasks, or restarts one that failed to start.
 
-        After repeated failures, it excludes the worker if its machine or GPU may be faulty, and otherwise stops the
-        job.
+        Once the worker has no attempt left, it is excluded if its machine or GPU may be faulty. Otherwise, an error
+        stops the whole job.
         """
         if isinstance(outcome, Done):
             for kind in RULES:

@@ -19,8 +19,7 @@ from ....shared.process.clock import Clock
 from ..tasks import Call, Done
 
 KEPT_BYTES = 16 << 20
-"""The memory that a mailbox keeps between calls. Writing to fresh pages takes the network process three times as
-long."""
+"""The memory that a mailbox keeps between calls, because writing to fresh pages takes three times as long."""
 
 
 class Caller:
@@ -86,9 +85,9 @@ class CallerClock(Clock):
         self._call_seconds.clear()
 
     def lap(self, stage: str) -> None:
-        """Ends the timing of a stage.
+        """Ends the timing of a labeling stage whose neural networks may have run in another, shared process.
 
-        Adds the CPU time of its remote network calls, and subtracts their queuing time.
+        The CPU time of that process is added, and the time spent in its queue is subtracted from the wall time.
         """
         super().lap(stage)
         calls = self._call_seconds

@@ -57,8 +57,7 @@ class _Attempt:
     option: str
     """The option of `fleet` that sets the timeout."""
     worked_s: float = 0.0
-    """Seconds of work since the last progress. Waiting for storage or for a turn in the network process does not
-    count."""
+    """Seconds of work since the last progress, without the waits for storage and in the network process's queue."""
     num_calls: int = 0
     began: float = dataclasses.field(default_factory=time.monotonic)
 
@@ -160,7 +159,7 @@ class Guard:
         return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
 
     def _add_stages(self, names: tuple[str, ...]) -> None:
-        """Enables skipped labeling stages. Kills the worker and network processes that lack them, to force a reload."""
+        """Enables labeling stages that were skipped, and kills the processes that lack them so that they reload."""
         worker = self._worker.with_stages(names)
         if worker != self._worker:
             self._worker = worker
@@ -251,8 +250,8 @@ class Guard:
     def _send_and_wait(self, message: Worker | Task | Call, attempt: _Attempt) -> Outcome:
         """Sends a message to the worker process and waits for its answer, while enforcing the time and memory limits.
 
-        Returns a `Failure` if the process dies or exceeds a limit. Its calls to shared networks are forwarded
-        meanwhile.
+        Meanwhile, it forwards the worker's inference requests to the process with the shared networks. Returns a
+        `Failure` if the worker reports one, dies or exceeds a limit.
         """
         self._log_start = self._log.seek(0, os.SEEK_END)
         self._signs[heartbeat.WAITS] = 0
@@ -271,7 +270,7 @@ class Guard:
                 if self._signs[heartbeat.WAITS]:
                     waited_s += seconds
                 else:
-                    attempt.worked_s = attempt.worked_s + seconds
+                    attempt.worked_s += seconds
                     waited_s = 0.0
                 if self._signs[heartbeat.MOVES] != last_heartbeat:
                     attempt.worked_s = 0.0

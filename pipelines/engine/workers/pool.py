@@ -104,7 +104,8 @@ class LocalPool:
             self._gpus |= dict.fromkeys(numbers, ",".join(group_gpus))
 
             network_guard = Guard(networks, environment) if networks else None
-            self._network_guards += filter(None, [network_guard])
+            if network_guard is not None:
+                self._network_guards.append(network_guard)
             self._guards |= {number: Guard(workers[number], environment, network_guard) for number in numbers}
 
     def start(self, number: int) -> Future[Outcome]:
@@ -142,9 +143,8 @@ def groups(workers: Sequence[Worker]) -> list[list[int]]:
     """Groups the indices of workers that share one copy of the neural networks. Any other worker is its own group."""
     numbers_by_group: dict[tuple[str, int], list[int]] = {}
     for number, worker in enumerate(workers):
-        numbers_by_group.setdefault(("group", worker.group) if worker.networks else ("worker", number), []).append(
-            number
-        )
+        group_key = ("group", worker.group) if worker.networks else ("worker", number)
+        numbers_by_group.setdefault(group_key, []).append(number)
     return list(numbers_by_group.values())
 
 

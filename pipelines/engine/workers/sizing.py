@@ -16,8 +16,7 @@ _UNSHARED_WORKERS_PER_GPU = 2
 _WAITING_WORKERS = 2
 """A group has this many workers more than cores, because a worker that waits for the network process uses no core."""
 _MAX_CORES_PER_GROUP = 16
-"""A network process answers one call at a time. The workers of this many cores keep it busy, and more would only
-wait."""
+"""The workers of this many cores keep a network process busy, because it answers one call at a time."""
 _MAX_ASSISTANTS_PER_GPU = 4
 """The most processes for each GPU that cut and pack, which takes a small part of a clip's CPU time."""
 _MEAN_MEMORY = 0.5
@@ -34,7 +33,7 @@ def fit_workers(
     Args:
         annotator: The template of a worker that labels clips.
         assistant: The template of a worker that only cuts videos and packs shards. If labeling uses GPUs, such
-            workers get the remaining cores. Without them, the last local CPU worker begins in this role.
+            workers run on spare cores. If there are none, a local labeling worker may begin in this role.
         grows: Whether the cluster may add machines, so that `fleet.workers` may exceed what fits now.
 
     Raises:
@@ -97,10 +96,10 @@ def _count_unshared(machine: Machine, worker: Worker) -> int:
 
 
 def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
-    """Divides workers into groups that each share one copy of the networks, with one group per GPU or CPU machine.
+    """Divides workers into groups that each share one copy of the networks, usually one per GPU or CPU machine.
 
-    Returns the workers, the cores that they reserve, and whether all fit now. All groups have the size that the
-    smallest machine allows, so that Ray can place any of them on any machine.
+    Returns the workers, the cores that they reserve, and whether all fit now. Groups are sized for the smallest
+    machine, so that Ray can place any of them on any machine. `grows` says that the cluster may add machines.
     """
     networks = worker.networks
     assert networks is not None
@@ -151,8 +150,7 @@ def _check_fit(
     if num_fitting == 0:
         raise InputError(
             f"{needed}, but only these are available: {available}; "
-            "choose a smaller recipe, lower fleet.cpus, or give the "
-            "--address of a cluster"
+            "choose a smaller recipe, lower fleet.cpus, or give the --address of a cluster"
         )
     if fleet.workers and fleet.workers > num_fitting:
         advice = f"raise fleet.workers_per_gpu (now {per_gpu}) if the machine has enough memory, " if per_gpu else ""

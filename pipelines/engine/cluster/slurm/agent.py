@@ -27,7 +27,7 @@ _RAY_OUTPUT_LINES = 30
 
 
 class Agent:
-    """Owns the job's processes on this node. Each public method serves the request of the same name."""
+    """Starts and stops Ray and the user's command on one node of a Slurm job, as the job's first node requests."""
 
     def __init__(self) -> None:
         self._commands: list[subprocess.Popen[bytes]] = []

@@ -64,7 +64,7 @@ def find_other_host() -> str | None:
 
 
 def requeue_after_preemption() -> bool:
-    """Puts the job back into the queue if it may be requeued, and returns whether it is there now.
+    """Requeues this preempted Slurm job if the job and its partition allow it. Returns whether it is requeued.
 
     Before version 24.05, Slurm does not requeue a preempted job that ends by itself within the grace time.
     """

@@ -15,7 +15,9 @@ _CLUSTER_COMMANDS = ("annotate", "export", "publish", *_COMMAND_GROUPS)
 
 
 def main(launcher: str, arguments: list[str]) -> int:
-    """Runs the job, and returns its exit status, which is 0 only if the command has finished its work.
+    """Runs a worldreel command on the nodes of a Slurm job, prints the outcome, and returns the exit status.
+
+    The status is 0 only if the command has finished its work.
 
     Args:
         launcher: `ray` for `slurm.sh`, or `ranks` for `slurm_train.sh`.
@@ -36,7 +38,10 @@ def main(launcher: str, arguments: list[str]) -> int:
 
 
 def build_ray_command(arguments: list[str]) -> list[str]:
-    """Returns the command for the arguments of `slurm.sh`, which are a whole command or the arguments of `annotate`."""
+    """Builds the worldreel command line that a Slurm job runs, and drops any `--address` from it.
+
+    The arguments of `slurm.sh` are either a whole command (`worldreel export ...`), or only those of `annotate`.
+    """
     match arguments:
         case ["worldreel", name, *_] if name in _CLUSTER_COMMANDS or not os.path.exists("worldreel"):
             words = iter(arguments)
@@ -78,7 +83,7 @@ def _run(command: list[str], is_training: bool) -> tuple[int, str]:
 
 
 def _conclude_unfinished(step: Step, status: int, failure: str, is_training: bool) -> tuple[int, str]:
-    """Finds out whether an unfinished Slurm job failed or was stopped, and requeues it if it was preempted.
+    """Finds out whether an unfinished Slurm job failed or was stopped, and tries to requeue it after a preemption.
 
     Returns the job's exit status, and a phrase that tells the user what happened.
     """

@@ -47,8 +47,9 @@ def run_with_ray(step: Step, command: list[str]) -> int:
 
 
 def run_ranks(step: Step, command: list[str]) -> int:
-    """Runs the command once for each GPU, and returns the exit status of the first rank that failed, if any did.
+    """Runs a training command on a Slurm job's nodes: once per GPU, or once on a node without GPUs.
 
+    Returns the exit status of the first rank that failed. If none did, it is 0, or `STOPPED_STATUS` after a signal.
     torchrun is not used, because after a signal it prints a traceback and does not tell whether the ranks have saved.
     """
     ranks = describe_ranks(_wait_for_nodes(step))
@@ -71,7 +72,7 @@ def run_ranks(step: Step, command: list[str]) -> int:
 
 
 def describe_ranks(nodes: list[Node]) -> list[tuple[Node, dict[str, str]]]:
-    """Returns the node of each rank, and the variables that torchrun would set."""
+    """Assigns training ranks to Slurm nodes. Returns each rank's node and its torch.distributed environment."""
     ranks_per_node = _count_ranks(nodes)
     job_variables = {
         "MASTER_ADDR": nodes[0].address,
@@ -110,7 +111,7 @@ def _wait_for_nodes(step: Step) -> list[Node]:
 
 
 def _start_ray(step: Step, head: Node, workers: list[Node]) -> dict[str, str]:
-    """Starts a Ray cluster, and returns the environment variables with which a command can use it.
+    """Starts a Ray cluster on a Slurm job's nodes, and returns the environment variables for connecting to it.
 
     The cluster has its own ports and its own folder, so that it can share a node with another cluster.
     """

@@ -41,9 +41,10 @@ class Step:
     """
 
     def __init__(self, head_address: str, saving_time_s: float) -> None:
-        """Uses `srun` to start a process manager (`agent.py`) on every node of the Slurm job.
+        """Uses `srun` to start a process manager (`agent.py`) on every node, and takes over SIGTERM and SIGINT.
 
-        The user's commands will be asked to stop `saving_time_s` before the job's time limit.
+        Unless `saving_time_s` is 0, the user's commands are asked to stop that long before the Slurm job's time limit,
+        but not before half of the time has passed.
         """
         self.nodes: list[Node] = []
         self.ray_nodes: set[str] = set()
@@ -83,7 +84,10 @@ class Step:
             self._srun.stdin.flush()
 
     def wait_until(self, condition: Callable[[], bool], timeout_s: float = math.inf) -> None:
-        """Handles events until the condition holds, the time is up, or the step is about to be killed or has ended."""
+        """Handles events from the Slurm nodes until `condition` holds or the timeout passes.
+
+        It also returns if `srun` has ended, or if Slurm is about to kill the job.
+        """
         end = time.monotonic() + timeout_s
         while not condition() and time.monotonic() < min(end, self._deadline):
             with suppress(queue.Empty):
@@ -133,7 +137,11 @@ class Step:
                 self._deadline = 0.0
 
     def _handle_signal(self, has_reached_commands: bool) -> None:
-        """Reacts to a stop signal: sets a deadline if Slurm is killing the job, or else stops the commands."""
+        """Reacts to SIGTERM or SIGINT in a Slurm job.
+
+        If Slurm is killing the job, it sets a deadline for all waiting. Otherwise it asks the user's commands to stop,
+        unless they received the signal themselves (`has_reached_commands`).
+        """
         if self.is_stopping and has_reached_commands:
             return  # every node reports the same signal
         self.is_stopping = True
