@@ -27,6 +27,10 @@ class OpenBatches:
     def __init__(
         self, stored: DatasetContents, listing: sources.Listing, changed: SourceChanges, *, size: int, limit: int | None
     ) -> None:
+        """Reads the dataset's progress, and prepares to group the source's new videos into batches of `size`.
+
+        `limit` is the largest number of videos in the dataset.
+        """
         assert stored.run is not None
         self.run = stored.run
         self.stored = stored
@@ -60,7 +64,7 @@ class OpenBatches:
         self._manifest.report(self.progress)
 
     def _list_videos(self) -> Iterator[Entry]:
-        """Lists the videos of the source.
+        """Lists the videos of the source, except duplicates of labeled videos and those that the user has removed.
 
         A missing source is only a warning if all its videos were processed earlier.
         """

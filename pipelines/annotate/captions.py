@@ -211,7 +211,10 @@ def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *,
 
 
 def _create_tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
-    """Yields a task for each labeled clip that needs a caption or an embedding, and counts the others as skipped."""
+    """Yields a task for each labeled clip that lacks a caption or an embedding, and counts the others as skipped.
+
+    With `redo`, clips whose caption a model wrote get a task too.
+    """
     for table in shards.iter_index(dataset_folder, ["clip_id", "status", "shard", "parts", "caption_source", label]):
         has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
         for row, is_present in zip(table.drop_columns([label]).to_pylist(), has_label):

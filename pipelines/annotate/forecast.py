@@ -33,9 +33,9 @@ from .overview import size
 from .worker import TaskRunner, assumed_fps
 
 _SAMPLE_VIDEOS = 20
-_TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
-"""One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays
-quick."""
+_TRIAL_PIXELS = 49 * 240 * 368
+"""The clip that is labeled to measure the cost is shortened to this many pixels, so that a dry run stays quick."""
+_MIN_TRIAL_FRAMES = 17
 _TRIAL_SECONDS = 10.0
 """How many seconds of a video are searched for the trial clip."""
 _ADVICE = "For a better forecast, label a few videos with `--limit 20`, then repeat this dry run."
@@ -87,11 +87,10 @@ def estimate(
         if not usable_videos:
             raise InputError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
         num_clips = num_videos * len(all_clip_lengths) / len(sample)
-        cost = (
-            _average_earlier_cost(progress, dataset_folder)
-            if progress.timed_clips
-            else _measure_trial_cost(usable_videos, recipe, fmean(all_clip_lengths))
-        )
+        if progress.timed_clips:
+            cost = _average_earlier_cost(progress, dataset_folder)
+        else:
+            cost = _measure_trial_cost(usable_videos, recipe, fmean(all_clip_lengths))
         basis = (
             f"The number of clips is estimated from the length of {number(len(sample), 'video')}, ignoring scene cuts."
         )
@@ -176,8 +175,8 @@ def _average_earlier_cost(progress: Progress, dataset_folder: str) -> _ClipCost:
 def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _ClipCost:
     """Labels one trial clip to measure time and disk space, and scales both to a clip of `mean_frames` frames.
 
-    A dry run loads no published network and calls no server, so a recipe that has any is timed with the methods of the
-    recipe `embedded` instead.
+    A dry run loads no published network and calls no server, so the trial always uses the methods of the built-in
+    recipe `embedded`. If the user's recipe has other methods, the cost is marked as incomplete.
     """
     embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
     is_complete = _list_methods(recipe) == _list_methods(embedded)

@@ -11,7 +11,8 @@ from ..recipes import AnnotateRecipe
 def estimate_bytes(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> dict[str, int]:
     """Estimates the least GPU memory that a labeling recipe needs, in bytes by purpose.
 
-    It counts the weights of all networks of known size, and the working memory of the most demanding stage.
+    It counts the weights on the GPU whose size is known, and the working memory of the most demanding stage. Of a stage
+    with `low_memory`, only the largest network counts.
     """
     bytes_by_purpose: dict[str, int] = {}
     for stage in recipe.plan.without(skipped_stages).stages:

@@ -53,7 +53,7 @@ class MatchedLabels:
 
 
 class LabelImporter:
-    """Imports label files with the options `source.*` of a recipe."""
+    """Imports the camera poses, depth and masks that another tool, such as ViPE, has estimated for a video."""
 
     def __init__(self, source_options: object) -> None:
         self._options = source_options if isinstance(source_options, ImportOptions) else ImportOptions()
@@ -96,7 +96,7 @@ class LabelImporter:
         )
 
     def attach(self, clip: AnnotatedClip, entry: Entry, matched: MatchedLabels) -> AnnotatedClip:
-        """Returns the clip with the cameras, depth and masks that the label file has for its frames."""
+        """Returns the clip with the imported cameras, depth and masks of its frames, resampled to its pixels."""
         from ...annotate.datasets.importing import estimates  # not at the top: it imports torch
 
         assert clip.source_map is not None

@@ -33,7 +33,10 @@ class Labeler:
     """
 
     def __init__(self, recipe: AnnotateRecipe, threads: int, skipped_stages: Collection[str] = ()) -> None:
-        """Loads and self-tests the labeling stages, except `skipped_stages`, whose labels come with the videos."""
+        """Loads the labeling stages of a recipe, after checking licences and GPU memory and testing their networks.
+
+        `skipped_stages` are those whose labels come with the videos. They are left out, unless they are cheap to load.
+        """
         torch.set_num_threads(threads)
         # Loading a stage without a network costs less than restarting the worker for it later.
         self._skipped = [name for name in skipped_stages if not _needs_no_setup(getattr(recipe, name, None))]
@@ -51,7 +54,11 @@ class Labeler:
         self._runner = Runner(plan, self._skipped)
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
-        """Labels and scores a clip. Raises StagesNotLoaded if it lacks the label of a skipped stage."""
+        """Runs the labeling stages on a clip, and adds the quality scores that curation uses.
+
+        `earlier` reads the clip's stored labels for reuse. Raises StagesNotLoaded if the clip needs a stage that this
+        worker did not load.
+        """
         if self._skipped and (unloaded := self._runner.find_unloaded(clip)):
             raise StagesNotLoaded(unloaded)
         clip = self._runner(clip, clock, earlier)
@@ -70,9 +77,8 @@ class Labeler:
         """
         plan = self._recipe.plan.without(self._skipped)
         has_checkpoint_files = any(not network.is_pretrained for stage in plan.stages for network in stage.networks)
-        if not has_checkpoint_files and all(
-            map(_needs_no_setup, preflight.used_annotators(self._recipe, self._skipped))
-        ):
+        annotators = preflight.used_annotators(self._recipe, self._skipped)
+        if not has_checkpoint_files and all(map(_needs_no_setup, annotators)):
             return
         trial = Trial(self._recipe, plan)
         if trial.has_passed():
@@ -103,7 +109,10 @@ def _needs_no_setup(annotator: Annotator | None) -> bool:
 
 
 def _add_placeholder_labels(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
-    """Adds constant cameras, depth or masks to the smoke test's clip, in place of the output of skipped stages."""
+    """Gives the smoke test's clip constant stand-ins for the `labels` that real videos would come with.
+
+    Unless `labels` is empty, the clip always gets cameras. Depth and masks are added if they are named.
+    """
     if not labels:
         return clip
     clip = clip.with_(cameras=_make_static_cameras(clip), scores={IMPORTED: 1.0})

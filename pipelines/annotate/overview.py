@@ -49,7 +49,7 @@ def announce(
 
 
 def size(num_bytes: int | float) -> str:
-    """Formats a size, such as `0.4 MB`, `297 MB` or `6.2 GB`."""
+    """Formats a number of bytes, such as `0.4 MB`, `297 MB` or `6.2 GB`."""
     if num_bytes >= 1e12:
         scale, unit = 1e12, "TB"
     elif num_bytes >= 1e9:

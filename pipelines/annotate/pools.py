@@ -82,9 +82,9 @@ def make_pool_factory(
 
 
 def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
-    """Chooses the labeling workers for the machines of a cluster, or for this machine if `cluster` is None.
+    """Chooses the workers that cut, label and pack clips on a cluster, or on this machine if `cluster` is None.
 
-    `arguments` are passed on to each worker. Raises InputError if the workers do not fit.
+    `arguments` are passed on to each worker. Without a cluster, raises InputError if the workers do not fit.
     """
     needs_gpus = any(annotator.gpus for annotator in recipe.annotators)
     machines = [this_machine(with_gpus=needs_gpus)] if cluster is None else cluster
@@ -97,8 +97,12 @@ def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments
 def _fit_to_machines(
     recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any
 ) -> list[Worker]:
-    """Returns the specifications of as many workers for the recipe as fit on these machines."""
-    annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
+    """Returns the specifications of a recipe's workers: as many as it asks for, or else as fit on these machines.
+
+    `grows` says that the cluster may add machines later.
+    """
+    annotator = worker(recipe, annotates=True, **arguments)
+    assistant = worker(recipe, annotates=False, **arguments)
 
     # A skipped stage keeps its share of a GPU, because a clip may still need it. But it alone does not require a GPU.
     plan = recipe.plan

@@ -36,7 +36,10 @@ def check_annotators(recipe: "AnnotateRecipe", skipped_stages: Collection[str]) 
 
 
 def check_device(recipe: "AnnotateRecipe", skipped_stages: Collection[str] = (), *, on_cluster: bool = False) -> None:
-    """Warns about GPUs that the recipe does not use. Raises InputError if it needs a GPU that torch cannot use."""
+    """Checks before labeling that the recipe suits the hardware, and warns if it leaves the GPUs idle.
+
+    Raises InputError if the recipe needs a local GPU that is present, but that torch cannot use.
+    """
     if any(stage.gpus for stage in recipe.plan.without(skipped_stages).stages):
         if not on_cluster and (device.cards() or device.default().type == "cuda"):
             device.announce(is_large=True)
@@ -54,16 +57,17 @@ def _warn_of_idle_gpu(recipe: "AnnotateRecipe", gpu: str) -> None:
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:
-    """Raises InputError if the disk has no room for a few finished clips per worker."""
+    """Creates a local scratch folder, and raises InputError if it has no room for a few labeled clips per worker."""
     if files.is_remote(folder):
         return
     with files.explain_errors(folder, "write"):
         os.makedirs(folder, exist_ok=True)
-    free = shutil.disk_usage(folder).free / 2**30
-    needed = max(_MIN_FREE_GIB, 4 * workers * clip_bytes / 2**30 / 10)
-    if free < needed:
+    free_gib = shutil.disk_usage(folder).free / 2**30
+    needed_gib = max(_MIN_FREE_GIB, 4 * workers * clip_bytes / 2**30 / 10)
+    if free_gib < needed_gib:
         raise InputError(
-            f"{folder}: {free:.1f} GiB are free, expected at least {needed:.1f}; set fleet.scratch to a larger disk"
+            f"{folder}: {free_gib:.1f} GiB are free, expected at least {needed_gib:.1f}; "
+            "set fleet.scratch to a larger disk"
         )
 
 

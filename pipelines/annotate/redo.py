@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
 
 def find_conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
-    """Finds the options in which a recipe differs from a dataset's saved one, so that labeling cannot resume.
+    """Finds the differences between a recipe and a dataset's saved one that prevent labeling from resuming.
 
-    Returns the saved and the new value of each option. Tuning options and the share of a GPU may differ.
+    Returns the saved and the new value of each such option. Tuning options and the share of a GPU may differ.
     """
     annotators = {key: section for key, section in recipe if isinstance(section, Annotator)}
     tuning_options = {f"{key}.{name}" for key, section in annotators.items() for name in section.defaults_of(RECORDED)}
@@ -38,9 +38,10 @@ def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:
 
 
 def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") -> str:
-    """Hashes everything that a clip's stored labels depend on.
+    """Hashes the clip ID, the video's checksum and the recipe's options on which a clip's stored labels depend.
 
-    The video's checksum is included, because an uncompressed video keeps its clip IDs if it is replaced.
+    The checksum is needed because an uncompressed video keeps its clip IDs if it is replaced. Imported label files are
+    not covered; the caller appends their hash.
     """
     inputs = [clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")]
     if recipe.cut.keeps_shots_whole:
@@ -58,8 +59,8 @@ def reuse(
         keys: The cache keys of the existing labels, if they were stored.
 
     Returns:
-        The clip with any still valid caption or embedding that no stage recorded, and a function that reads its
-        stored labels. That function is None if the shard's codec is lossier than the recipe's.
+        The clip, with any still valid caption or embedding that was added after labeling, and a function that reads
+        its stored labels. That function is None if the shard's codec is lossier than the recipe's.
     """
     index = shards.read_index(tar)
     (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
@@ -67,11 +68,8 @@ def reuse(
     read_stored_labels = None if is_too_lossy else functools.partial(shards.read_clip, shards.folder_of(tar), row)
 
     # No stage has recorded a caption or embedding that `worldreel tools` or an early release added.
-    stage_labels = (
-        [name for stage in read_stored_labels(()).provenance.values() for name in stage["labels"]]
-        if read_stored_labels
-        else []
-    )
+    provenance = read_stored_labels(()).provenance if read_stored_labels else {}
+    stage_labels = [name for stage in provenance.values() for name in stage["labels"]]
     new_keys = label_keys(recipe)
     unchanged = [
         name for name in ("caption", "embedding") if name not in stage_labels and keys.get(name) == new_keys.get(name)

@@ -145,8 +145,8 @@ def annotate(
 
         source_time = shard_statistics.count_source_time(out, target.results)
         formats, is_sample = shard_statistics.count_formats(out, target.results)
-        for place in (out, folders.shards, target.uri("manifest")):
-            files.sweep(place)  # partial files of killed workers and schedulers
+        for written_folder in (out, folders.shards, target.uri("manifest")):
+            files.sweep(written_folder)  # partial files of killed workers and schedulers
     _refuse_no_clips(progress, source)
     _report_unreplaced(progress, replacement_problems + source_changes.describe_outdated(source), out)
     return Summary(
@@ -198,8 +198,8 @@ def _choose_setup(
 ) -> tuple[LabelingSetup, LabelingSetup | None]:
     """Decides whether labeling resumes under the dataset's existing recipe and stage versions, or starts anew.
 
-    Returns the setup to use, and the setup whose labels it replaces, if any. Warns if a resumed dataset was labeled
-    with other versions of the stages.
+    Returns the configuration to label with, and that of the existing labels if they will be replaced (else None). Warns
+    if a resumed dataset was labeled with other versions of the stages.
     """
     tars = Tars(target)
     options = label_options(recipe)
@@ -331,7 +331,10 @@ def _refuse_no_clips(progress: Progress, source: str) -> None:
 
 
 def _report_unreplaced(progress: Progress, problems: list[str], dataset_folder: str) -> None:
-    """Reports why existing clips could not be relabeled. The last problem raises InputError, and the others warn."""
+    """Reports why existing clips could not be relabeled or updated.
+
+    The last problem is raised as an InputError, and the others are printed as warnings.
+    """
     if progress.outdated:
         failed = f"{number(progress.outdated, 'finished clip')} could not be labeled again"
         advice = f"Run {messages.command('status', dataset_folder)} to see why. {RETRY_ADVICE}"

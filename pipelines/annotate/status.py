@@ -119,7 +119,7 @@ def _describe_state(progress: Progress, is_running: bool) -> str:
 
 
 def _format_counts(progress: Progress) -> list[tuple[str, str]]:
-    """Returns table rows with the numbers of videos and clips in each state, and the reasons for skipping clips."""
+    """Returns table rows with the numbers of videos and clips in each state, and the main reasons for skipping."""
     at_least = "" if progress.is_listed else "at least "
     videos = f"{at_least}{progress.videos} found, {progress.videos_cut} cut into clips, {progress.videos_failed} failed"
     failed_clips = progress.failed.total() - progress.videos_failed
@@ -146,7 +146,10 @@ def _percent(share: float) -> str:
 
 
 def describe_speed(progress: Progress) -> Iterator[str]:
-    """Yields lines that give the time per clip, the bottleneck (networks or CPUs), and the slowest stages there."""
+    """Yields lines for `worldreel status` with the labeling time per clip and the slowest stages.
+
+    If the workers share their networks, the lines also say whether more GPUs or more CPUs would help.
+    """
     stages = Counter(progress.stage_seconds)
     networks = Counter(progress.network_seconds)
     if not (progress.timed_clips and stages.total()):

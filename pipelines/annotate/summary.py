@@ -87,7 +87,7 @@ class Summary:
         messages.next_step(f"{look}, then {messages.command('curate', self.out)}")
 
     def _has_long_video(self) -> bool:
-        """Returns whether any video gave several clips. The index is read only if the counts leave that open."""
+        """Returns whether a video is known to have given several clips, from the counts or else the first shards."""
         if self.annotated > self.videos:
             return True
         if self.annotated < 2:
@@ -99,7 +99,7 @@ class Summary:
 
 
 def find_long_videos(dataset_folder: str) -> dict[str, str]:
-    """Maps videos that gave several clips to the ID of one of them. To stay quick, it reads only the first shards."""
+    """Maps each video that gave several clips to one of its clip IDs. To stay quick, it reads only the first shards."""
     seen_sources = set()
     long_videos = {}
     tables = shards.iter_index(dataset_folder, ["clip_id", "source", "status"])

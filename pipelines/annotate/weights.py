@@ -74,7 +74,10 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
 
 
 def run_self_tests(recipe: AnnotateRecipe) -> None:
-    """Runs the self-test of each network anew, and prints its result. Raises InputError for the first that fails."""
+    """Tests a recipe's networks on a synthetic scene, even if they have passed before, and prints each result.
+
+    A network is skipped if it needs a GPU and this machine has none. Raises InputError for the first that fails.
+    """
     if verdicts.is_switched_off():
         return
     for subject in verdicts.list_testable_networks(recipe.plan, recipe.motion):

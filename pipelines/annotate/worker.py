@@ -61,6 +61,7 @@ class VideoClips:
     """The `source` name that marks a label as ground truth. It is empty, because videos have no ground truth."""
 
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
+        """Prepares to cut videos. They are not cropped or undistorted if their dataset's labels cover whole frames."""
         self._recipe = recipe
         self._footage = footage
         self._importer = LabelImporter(recipe.source)
@@ -190,14 +191,14 @@ class TaskRunner:
             recipe: The recipe, as a dictionary that can be sent to another machine.
             annotates: Whether to load the annotators. Without them, the worker only cuts videos and packs shards.
             threads: The number of CPU threads that the worker may use.
-            source: The folder or bucket of the videos.
+            source: The file or folder that the videos come from, in order to notice if its disk is unmounted.
             previous_cache_keys: With `--redo`, the cache keys of the existing labels, by the name of their setup.
             required_paths: The paths that every machine of the cluster must be able to read.
             revisions: The hub revision of each network, so that all machines load the same weights.
             skipped_stages: The stages that are not loaded, because the videos bring their labels.
 
         Raises:
-            InputError: If one of the `required_paths` paths does not exist on this machine.
+            InputError: If one of the `required_paths` does not exist on this machine.
         """
         from ..recipes import AnnotateRecipe
 
@@ -226,7 +227,10 @@ class TaskRunner:
         return labeler
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        """Runs a task. Warnings about unread input are returned under `notes`, so that the scheduler can print them."""
+        """Runs a cutting, labeling or packing task, and retries it once if a file is not found.
+
+        Warnings about ignored input are returned under `notes`, so that the scheduler can print them.
+        """
         with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
             try:
                 result = self._run(task)
@@ -242,7 +246,7 @@ class TaskRunner:
         return result | ({"notes": sorted(notes)} if notes else {})
 
     def _run(self, task: Task) -> dict[str, Any]:
-        """Dispatches a task by its kind. If it fails while the whole source is missing, raises StorageError instead."""
+        """Runs the function for a task's kind. A ValueError becomes a StorageError if the whole source has vanished."""
         run = {"cut": self._cut, "annotate": self._annotate, "pack": packing.pack}[task.kind]
         try:
             return run(**task.arguments)
@@ -253,7 +257,11 @@ class TaskRunner:
             raise
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
-        """Cuts a video and writes its list of clips to `to`, omitting those removed from the dataset `out`."""
+        """Cuts a video into clips, writes their list to the URI `to`, and saves the video's SHA-256 beside it.
+
+        Clips that the user removed from the dataset `out` are omitted. Returns the clips, and a description of any
+        footage that could not be used.
+        """
         video_entry = Entry(**entry)
         if (name := files.printable(video_entry.uri)) != video_entry.uri:
             raise InputError(f"{name}: its name is not UTF-8, so it cannot be stored in the dataset; rename the file")
