@@ -20,7 +20,7 @@ CAMERA_FILES = (
 )
 """Endings of file names that indicate a capture, including captures in layouts that are not read."""
 _LEVELS = 2
-"""The images of a capture are at most so many folders below it: `images/left`."""
+"""The images of a capture are at most this many folders below it, as in `images/left`."""
 _SAMPLES = 3
 _MAX_LABELS = 64
 _MAX_PALETTE = 256

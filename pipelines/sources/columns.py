@@ -136,8 +136,7 @@ def read_camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
         if values.get(name, math.inf) < _MIN_FOCAL_PX:
             raise InputError(
                 f"{row.where}: {name} is {values[name]:g}, expected a value in pixels of the video's frames. "
-                "Convert a focal "
-                "length in millimeters to pixels, or give `fov` instead."
+                "Convert a focal length in millimeters to pixels, or give `fov` instead."
             )
 
     if coefficients or model == "fisheye":

@@ -53,7 +53,7 @@ Source = Annotated[
     | VideosWithPoses,
     Kinds("datasets"),
 ]
-"""The options of one dataset. To add a dataset, write its class in annotate/datasets and name it here."""
+"""The options of one dataset. To add a dataset, write its class in annotate/datasets/readers and name it here."""
 
 NamedSource = Dataset | Footage | LabelFolder
 """The options of a source that is written as `KIND:FOLDER`."""

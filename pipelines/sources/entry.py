@@ -22,7 +22,7 @@ _HASHED_FILES = 64
 
 @dataclass(frozen=True, kw_only=True)
 class Entry:
-    """One video or scene to annotate. It has not been opened yet."""
+    """Describes one input of `annotate`, with its metadata: a video, a time range of a video, or a dataset's scene."""
 
     uri: str
     caption: str = ""
@@ -50,7 +50,7 @@ class Entry:
     camera: Mapping[str, Any] = field(default_factory=dict)
     """The fields of `annotate.ingest.video_options.KnownCamera`; empty if the camera is not known."""
     stamp: str = field(default="", compare=False)
-    """The file's size and time when it was last listed (`shared.files.stamps`). Only `followed` entries have one."""
+    """The file's size and change time when it was last listed. It is empty for a scene without files of its own."""
     signed: str = field(default="", repr=False)
     """The address with its secrets, if it has any. It is stored in the manifest and nowhere else."""
     label_file: str = ""
@@ -95,10 +95,10 @@ class Entry:
         return digest([hashes, self.poses_start, self.poses_step], size=8)
 
     def hash_content(self) -> str | None:
-        """Returns a SHA-256 that identifies the content of the video or dataset scene.
+        """Returns a SHA-256 that identifies the content of the video, COLMAP or nerfstudio capture, or dataset scene.
 
-        A scene is hashed by its total size and a sample of its files. The result is None for a scene without files of
-        its own. Raises InputError if a file is unusable, and StorageError if access to it is denied.
+        A dataset scene is hashed by its total size and a sample of its files, and gives None if it has no files of its
+        own. Raises InputError if a file is unusable, and StorageError if access to it is denied.
         """
         if self.dataset == "capture":
             return capture.hash_content(self.uri)

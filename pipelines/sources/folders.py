@@ -40,12 +40,13 @@ _NO_TARGET = "a link without a target; mount its disk or finish its download"
 
 
 def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOut) -> Iterator[WithSidecars]:
-    """Yields the video files in a folder's listing, and then its captures and its folders of numbered frames.
+    """Finds the footage below a folder, and yields each item with its caption and metadata files.
 
-    A broken link counts as a video unless it is named like a text or an image, so that it fails with its reason.
+    Video files come first, and then COLMAP or nerfstudio captures and folders of numbered frames. A broken link counts
+    as a video, so that it fails with its reason, unless it is named like an image, a sidecar file or a camera file.
 
     Args:
-        listing: The URI and the stamp (size and modification time) of each file, sorted by URI.
+        listing: The URI and the stamp (size and change time) of each file, sorted by URI.
         root: The source folder.
         left_out: Receives each file that is not used, with the reason.
     """
@@ -61,9 +62,8 @@ def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOu
             folder, _, name = uri.rpartition("/")
             if name.lower().endswith(frame_folder.SUFFIXES):
                 sequence = folder, frame_names.prefix(name)
-                has_frames[folder] = has_frames.get(folder) or (
-                    sequence == previous_sequence and sequence[1] is not None
-                )
+                continues_sequence = sequence == previous_sequence and sequence[1] is not None
+                has_frames[folder] = has_frames.get(folder) or continues_sequence
                 previous_sequence = sequence
                 if frame_names.template(name).count("*") > 1:
                     with_several_numbers.add(folder)
@@ -173,7 +173,7 @@ def _classify_image_folder(
 def _pair_with_sidecars(listing: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[WithSidecars]:
     """Pairs each video with its caption and metadata files, such as `walk.mp4` with `walk.txt`.
 
-    `listing` holds the URI and the stamp (size and modification time) of both kinds of file, sorted by URI. Sidecar
+    `listing` holds the URI and the stamp (size and change time) of both kinds of file, sorted by URI. Sidecar
     files without a video are reported to `left_out`.
     """
 

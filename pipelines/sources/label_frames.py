@@ -50,7 +50,7 @@ def shows_labels(uri: str, original_uri: str | None) -> bool:
 
 
 def _read_thumbnails(uri: str) -> list[Thumbnail]:
-    """Reads some frames from the first seconds of a video. An unreadable video gives none."""
+    """Decodes small RGB thumbnails of some frames at the start of a video. An unreadable video gives none."""
     import av
     import cv2
 
@@ -113,7 +113,7 @@ def _is_gray(colors: Float32[np.ndarray, "... 3"]) -> bool:
 
 
 def _is_vivid(colors: Float32[np.ndarray, "N 3"]) -> bool:
-    """Checks whether most colors are saturated or at full brightness. Optical flow is drawn in such pale colors."""
+    """Checks whether most colors are saturated or at full brightness, as even the pale colors of a flow image are."""
     brightness = colors.max(-1)
     is_saturated = np.ptp(colors, axis=-1) > 0.4 * brightness + _ENCODING_NOISE
     return bool(np.mean(is_saturated | (brightness > 255 - _ENCODING_NOISE)) > 0.6)

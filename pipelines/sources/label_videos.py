@@ -42,7 +42,7 @@ _REASON = "by its name and its frames, this video shows depth, flow or masks; if
 
 
 class _ParsedName(NamedTuple):
-    """The label words in a video's path, and a hash of the other words, which say what the video shows."""
+    """A video's path, split into words that suggest labels (`depth`) and a hash of those that name its subject."""
 
     label_words: tuple[str, ...]
     subject: int
@@ -95,8 +95,8 @@ def keep_footage(entries: Iterable[Entry], root: str, left_out: LeftOut, is_reco
         log.warning(
             terminal.plain(
                 f"{terminal.number(len(uncertain), 'video')} may show labels such as depth or masks, "
-                "but will be used as "
-                f"footage (for example {examples}). To take a video out of the dataset, use `worldreel remove`."
+                f"but will be used as footage (for example {examples}). "
+                "To take a video out of the dataset, use `worldreel remove`."
             )
         )
 

@@ -12,7 +12,7 @@ from ...shared import files
 from ...shared.process.terminal import number
 
 FILE_NAME = "left_out.csv"
-"""The table in the dataset folder that names every path that is left out, with the columns `path` and `reason`."""
+"""The table of skipped paths in the dataset folder, with the columns `path` and `reason`."""
 _NAMED = 3
 """A message names at most this many paths for each reason."""
 _BAD_ROW = "the row failed: "

@@ -1,6 +1,6 @@
 """Lists the videos of a source: a file, a folder, a glob, a list, tars or a dataset, local or remote.
 
-Entries are never all in memory. Their order is fixed, because the manifest divides them into shards.
+Videos are yielded lazily. Their order is fixed, because the manifest divides them into batches.
 """
 
 import array
@@ -64,7 +64,7 @@ def entries(
 
     Args:
         source: A video, a folder, a glob, a list of videos, tars, or a dataset as `KIND:FOLDER`. If a list names a
-            video twice, the first row counts.
+            video twice, it is yielded twice.
         config: The dataset's options, or None for its defaults.
         left_out: Receives the paths that are skipped. They are reported after the last entry.
         is_recorded: Tells whether a video is already in the dataset folder.
@@ -146,7 +146,7 @@ def _warn_about_left_out(source: str, left_out: LeftOut) -> None:
 def _list_footage(
     source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded, import_labels: bool
 ) -> Iterator[Entry]:
-    """Yields the videos of a source that is not a named dataset.
+    """Yields the videos of a file, folder, glob or list, as opposed to the scenes of a published dataset.
 
     The rows of `video_list` come first. If the source is a folder, the videos that the list does not name follow,
     unless the list is `videos.txt`. Tars are read only if there are no other videos.
@@ -199,9 +199,10 @@ def _list_footage(
 
 
 def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, import_labels: bool) -> Iterator[Entry]:
-    """Returns the videos that a list names.
+    """Reads the videos, with their metadata, from a table or text file that lists them.
 
-    If the list is a folder's metadata table, sidecar files such as `walk.txt` fill in the values that a row lacks.
+    If the list was found in the folder `source`, sidecar files such as `walk.txt` fill in the values that a row lacks.
+    For a JSON list, such a text file also overrides the caption of a whole video.
     """
     listed = video_list.read(left_out, import_labels=import_labels)
     if video_list.uri == source:
@@ -338,7 +339,8 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     """Validates the source before annotation starts, and logs how many of its videos have captions and label files.
 
     A list of videos is read to its end, so that malformed rows, duplicates and unread columns are reported at once.
-    Otherwise only the first videos are checked. Raises InputError if the source holds no videos.
+    Otherwise only the first videos are checked, and the scenes of a published dataset are not counted. Raises
+    InputError if the source holds no videos.
     """
     source = listing.source
     listed_entries = iter(listing)

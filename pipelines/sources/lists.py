@@ -45,7 +45,7 @@ AnyRow = tables.Row | tables.BadRow
 
 
 class VideoList:
-    """A list of videos. Its relative paths start at `video_folder`, or else at the list's own folder."""
+    """Reads a table or text file that lists videos. Relative paths start at `video_folder`, or beside the list."""
 
     def __init__(self, uri: str, video_folder: str | None, is_recorded: IsRecorded) -> None:
         """Prepares to read the table or text file at `uri`, which lists videos with their captions and metadata.
@@ -66,10 +66,10 @@ class VideoList:
         self._pose_columns = PoseColumns(uri, copy.deepcopy(self._table).with_bad_rows, locate_label_file)
 
     def read(self, left_out: LeftOut, *, import_labels: bool = True) -> Iterator[Entry]:
-        """Yields a video entry for each time range of the list's usable rows.
+        """Yields the videos that the list names, with their metadata. A row gives one entry for each time range.
 
-        Malformed rows, missing videos and unused columns are reported to `left_out`. Without `import_labels`, the
-        column `poses` is not read.
+        Malformed rows, missing videos and unused columns are reported to `left_out`. A missing video is still yielded
+        if the dataset already has it. Without `import_labels`, camera pose files are ignored, with a warning.
         """
         left_out.list_uri = self.uri
         num_absent = 0
@@ -192,7 +192,7 @@ class VideoList:
     def _read_row(self, row: tables.Row, video: str, left_out: LeftOut) -> list[Entry]:
         """Converts a row of a video list to one entry for each of its time ranges, and reports errors to `left_out`.
 
-        If the video was already annotated without these ranges, its existing entry is returned instead, with a warning.
+        If the video was already annotated without these ranges, they are ignored, with a warning.
         """
         parts = []
         entries = []
@@ -222,9 +222,10 @@ class VideoList:
         return entries
 
     def _find_labeled_without_range(self, row: tables.Row, video: str, parts: list[Entry]) -> Entry | None:
-        """Returns the video's existing entry if it was already annotated without the row's time ranges, or else None.
+        """Checks whether the dataset already has this video without the time ranges (`parts`) that its row selects.
 
-        Earlier releases ignored most range columns. Annotating the ranges (`parts`) now would label their frames twice.
+        If so, returns the row as the earlier releases read it that ignored most range columns, and otherwise None.
+        Annotating the ranges too would label their frames twice.
         """
         if not self._is_recorded(video.rpartition("/")[2]) or any(self._is_recorded(part.key) for part in parts):
             return None
@@ -266,7 +267,7 @@ def find_video_list(
 
 
 def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Adds a stamp (size and modification time) to each video or scene that lacks one, to detect changes."""
+    """Adds the file size and change time (`stamp`) to each video or scene that lacks them, to detect changes."""
     entries = iter(entries)
     reader = stamps.Reader()
     while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):

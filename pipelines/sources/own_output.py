@@ -12,8 +12,8 @@ def choose_footage(
 ) -> Collection[str]:
     """Filters worldreel's own output out of a folder's listing, so that previews and exports are not taken for input.
 
-    An output folder is skipped entirely, unless the user passed it as the `source`. In a dataset folder, only
-    worldreel's files are skipped, because the user's videos may lie beside them.
+    In a dataset folder, only worldreel's files are skipped, because the user's videos may lie beside them. Other
+    output, such as an export, is skipped entirely, unless the user passed that folder as the `source`.
     """
     present_names = {name.rstrip("/") for name in names}
     marks = (mark for kind in (*kinds.ALL, kinds.CURATION) for mark in kind.marks)

@@ -62,7 +62,7 @@ def _is_absent_from_disk(path: str) -> bool:
 
 
 def _list_names(folder: str) -> set[str] | None:
-    """Returns the names in a folder, or None if the bucket does not allow listing it."""
+    """Returns the names in a bucket folder (an empty set if it does not exist), or None if the listing fails."""
     try:
         return {name.rstrip("/") for name in files.list_folder(folder)}
     except files.NotFound:

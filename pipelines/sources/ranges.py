@@ -98,7 +98,7 @@ def _is_pair(pair: Any) -> bool:
 def read_range(row: tables.Row) -> Range:
     """Reads the start and end of a video segment from a table row, in seconds or in frames.
 
-    Raises InputError if the range is malformed or empty.
+    A row without them selects the whole video. Raises InputError if the range is malformed or has no length.
     """
     columns = find_columns(row)
     in_frames = ["frame" in meaning for meaning in columns]
@@ -124,8 +124,7 @@ def read_range(row: tables.Row) -> Range:
         description = f"starts at {describe(start)}" + ("" if end is None else f" and ends at {describe(end)}")
         raise InputError(
             f"{row.where}: the time range {description}, expected 0 <= start < end. "
-            "Leave the end empty to use the video "
-            "up to its end."
+            "Leave the end empty to use the video up to its end."
         )
     if any(in_frames):
         return Range(start_frame=int(start), end_frame=None if end is None else int(end))

@@ -63,8 +63,9 @@ def metadata_to_row(where: str, metadata: Mapping[str, Any]) -> tables.Row:
 def read_text(origin: str, row: tables.Row, meaning: str) -> str:
     """Reads a text field of a table row by its standard name (`meaning`), such as `caption`, or "" if it is absent.
 
-    If the cell holds a list, licences are joined with AND, and otherwise the first text is used. Each warning is
-    printed only once for the file `origin`.
+    If the cell holds a list, licences are joined with AND, and otherwise the first text is used. A value that is no
+    text raises InputError in a path or among licences. Elsewhere it counts as empty, with one warning per column of the
+    file `origin`.
     """
     column = columns.columns_of(row).get(meaning)
     if column is None:
@@ -95,7 +96,8 @@ def read_text(origin: str, row: tables.Row, meaning: str) -> str:
 def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
     """Extracts the strings from a table cell, which may hold nested lists and objects such as `{"text": "A door."}`.
 
-    `meaning` is the column's standard name, such as `caption`. A value that is not text, such as `True`, gives None.
+    `meaning` is the column's standard name, such as `caption`. An unusable value, such as `True` or a number as a
+    caption, gives None.
     """
     value = _parse_literal(cell) if isinstance(cell, str) else cell
     if not tables.has_value(value):

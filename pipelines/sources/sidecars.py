@@ -63,8 +63,8 @@ def apply(
 
     Args:
         videos: The entries, each with the files beside its video.
-        root: The folder of the source. In a bucket, nothing outside it is read, because access may end there.
-        left_out: It is told which files in folders of captions are used, and which files cannot be read.
+        root: The folder of the source. In a bucket, no caption folder outside it is read, because access may end there.
+        left_out: Records which files in folders of captions are used, and which files cannot be read.
         prefers_text_files: Whether a text file beside a whole video replaces the caption that the entry has.
     """
     index_caption_folders = functools.lru_cache(maxsize=16)(_index_caption_folders)
@@ -112,7 +112,7 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
 
 
 def _read_sidecar(uri: str, video: str) -> Entry | None:
-    """Reads a video's caption file or JSON metadata file into an entry.
+    """Reads a video's caption, camera pose or JSON metadata file, and returns an `Entry` with only those values.
 
     After a warning, an invalid file gives None, and a file with unrelated content gives an entry without metadata.
     """

@@ -38,8 +38,8 @@ class StillImageDetector:
         self._beside: dict[str, list[str]] = {}
         """For each folder, itself and its subfolders, as far as they hold videos."""
         for folder in folders_with_videos:
-            for place in (folder, folder.rpartition("/")[0]):
-                self._beside.setdefault(place, []).append(folder)
+            for enclosing_folder in (folder, folder.rpartition("/")[0]):
+                self._beside.setdefault(enclosing_folder, []).append(folder)
         self._video_stems = functools.lru_cache(maxsize=1024)(_list_video_stems)
 
     def find_skip_reason(self, folder: str, images: list[str], names: list[str]) -> str:

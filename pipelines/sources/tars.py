@@ -73,7 +73,10 @@ def _choose_video(videos: dict[str, Member], is_recorded: IsRecorded) -> str:
 
 
 def _read_entry(uri: str, key: str, video_uri: str, video_name: str, members: list[Member]) -> Entry:
-    """Builds the entry of a video in the WebDataset tar `uri`, with the caption, metadata and poses of its sample."""
+    """Reads the caption and metadata of a video from the other files (`members`) of its sample in a WebDataset tar.
+
+    A `.txt` file with RealEstate10K poses becomes the video's label file instead of its caption.
+    """
     by_suffix = {f".{member['name'].lower()}": member for member in members}
     stem = f".{video_name.lower()}".rpartition(".")[0]
 

@@ -22,7 +22,7 @@ _normalize = functools.lru_cache(maxsize=1024)(tables.column_name)
 
 
 class PoseColumns:
-    """The columns `poses`, `pose_file`, `poses_start` and `poses_step` of one list.
+    """Reads the camera pose columns of a table of videos: `poses` or `pose_file`, `poses_start` and `poses_step`.
 
     Lists also use the name `poses` for other things, such as the skeletons of people. A column is therefore read only
     if one of its first cells may name a file with camera poses. It is then read in every row.

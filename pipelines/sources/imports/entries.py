@@ -19,10 +19,10 @@ _FILES_EXAMINED = 8
 
 
 def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
-    """Adds metadata to the entries of videos that come with a file of cameras or depth from another tool.
+    """Yields all videos, and adds metadata to those that come with a file of cameras or depth from another tool.
 
-    Each gets the files' stamps (hashes of size and modification time) and the signed URL, if there is one. Files from
-    `worldreel export` also supply the caption, licence and split that they were exported with.
+    Such a video gets fingerprints of those files, for detecting changes, and any signed URL. Files from `worldreel
+    export` also fill in a missing caption, licence and split. An `.npz` video brings its own labels.
     """
     stamper = LabelStamper()
     records = ExportRecords()

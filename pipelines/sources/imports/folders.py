@@ -35,7 +35,11 @@ def list_videos(options: LabelFolder, root: str, left_out: LeftOut) -> Iterator[
 
 
 def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[sidecars.WithSidecars]:
-    """Pairs ViPE's pose files with their videos and captions. It lists two folders, and opens no file."""
+    """Yields the video of each pose file in ViPE's output folder `root`, with its caption and metadata files.
+
+    The first missing videos are yielded too, so that they fail visibly. Further missing videos, and videos without
+    poses, are reported to `left_out`. No file is opened.
+    """
     pose_folder = files.join(root, "pose")
     has_video_folder = files.is_folder(video_folder)
     if not files.is_folder(pose_folder):
@@ -71,9 +75,10 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
 
 
 def _list_npz(root: str, left_out: LeftOut) -> Iterator[Entry]:
-    """Yields an entry for each npz file below `root` that holds video frames together with their cameras and depth.
+    """Lists the npz results of MegaSaM, Depth Anything 3 or `worldreel export` below `root`, each as one video.
 
-    An intermediate result of MegaSaM or Depth Anything 3 is skipped if the complete result exists too.
+    An intermediate result is skipped if the complete result exists too. A damaged file is listed, so that it later
+    fails with its cause.
     """
     stamp_by_uri = dict(files.list_stamped(root, (".npz",), _without_record, left_out.add))
     superseded = [uri for uri in stamp_by_uri if any(better in stamp_by_uri for better in _superseding_uris(uri))]
@@ -112,7 +117,7 @@ def _superseding_uris(uri: str) -> list[str]:
 
 
 def _inspect_npz(uri: str) -> tuple[str, str]:
-    """Checks whether an npz file can be imported, and returns `(caption, reason to skip it)`. Both may be empty."""
+    """Identifies the format of an npz file, and returns `(caption, reason to skip it)`. Both may be empty."""
     try:
         file_format = label_files.npz_format(uri)
         if file_format == "worldreel":

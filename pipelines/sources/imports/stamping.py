@@ -24,7 +24,7 @@ _NOT_READABLE = (stamps.ABSENT, stamps.UNREACHABLE)
 
 
 class _FolderStamps:
-    """A compact lookup from the file names in a folder to a hash of each file's size and modification time."""
+    """A compact lookup from the file names in a folder to a hash of each file's size and change time."""
 
     def __init__(self, stamps_by_name: dict[str, str]) -> None:
         name_hashes = np.fromiter(map(hash, stamps_by_name), np.int64)
@@ -40,7 +40,7 @@ class _FolderStamps:
 
 
 class LabelStamper:
-    """Fingerprints imported label files by size and modification time, to detect changes without reading the files.
+    """Fingerprints imported label files by size and change time, to detect changes without reading the files.
 
     It caches the listings of bucket folders, so use a new instance to see later changes.
     """
@@ -49,7 +49,7 @@ class LabelStamper:
         self._list = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_folder)
 
     def read(self, entries: Sequence[Entry]) -> list[list[str]]:
-        """Returns, for each video, a hash of the size and modification time of each of its label files.
+        """Returns, for each video, a hash of the size and change time of each of its label files.
 
         A missing or unreachable file gets `stamps.ABSENT` or `stamps.UNREACHABLE` instead.
         """
@@ -83,7 +83,7 @@ def find_lost_file(uris: Sequence[str], earlier_stamps: Sequence[str], current_s
 
 
 def _list_folder(folder: str) -> _FolderStamps | None:
-    """Lists the sizes and modification times of a folder's files, or returns None if the bucket refuses the listing."""
+    """Fingerprints the files of a bucket folder by size and change time. Returns None if it cannot be listed."""
     try:
         return _FolderStamps(files.list_stamps(folder))
     except files.NotFound:
