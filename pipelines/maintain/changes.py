@@ -1,6 +1,6 @@
 """Compares a dataset with its source videos, and brings it up to date.
 
-A video is read only if its path or its stamp (size and modification time) is new.
+A video with the same path and stamp (size and change time) counts as unchanged, without being read.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its new path and metadata.
 * A video with other bytes or label files is labeled again. Its old clips stay until that succeeds (`replacement`).
@@ -40,14 +40,14 @@ _MAX_PAIRS = 100
 
 @dataclass(kw_only=True)
 class SourceChanges:
-    """The videos that were added, changed, moved or lost since the last `annotate`. Lists of strings hold URIs."""
+    """The videos that were added, changed, moved or lost since the last `annotate`, mostly as lists of URIs."""
 
     num_new: int = 0
     changed: list[str] = field(default_factory=list)
     replacing: dict[str, Entry] = field(default_factory=dict)
     """The new entries of changed videos that have clips, by key. The manifest gets them after the relabeling."""
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """How many videos were moved from one place to another."""
+    """The number of moved videos for each pair of old and new location."""
     missing: list[str] = field(default_factory=list)
     to_remove: list[str] = field(default_factory=list)
     """The arguments for `worldreel remove`: the URIs of missing videos, and the clip IDs of unlisted time ranges."""
@@ -83,8 +83,8 @@ class SourceChanges:
         if self.with_bad_rows:
             sentences.append(
                 f"{source}: {_describe_videos(self.with_bad_rows, 'could not be updated')} "
-                "because of an error in a row. The "
-                "clips keep their earlier captions and licences. Correct the row, and repeat the command."
+                "because of an error in a row. The clips keep their earlier captions and licences. "
+                "Correct the row, and repeat the command."
             )
         if self.with_unread_metadata:
             sentences.append(_describe_unread_metadata(self.with_unread_metadata))
@@ -133,7 +133,8 @@ class SourceChanges:
         if self.num_new:
             messages.note(f"{source}: {number(self.num_new, 'new video')}")
 
-        duplicates, removed = ([entry.uri for entry in entries] for entries in (self.duplicates, self.removed))
+        duplicates = [entry.uri for entry in self.duplicates]
+        removed = [entry.uri for entry in self.removed]
         for uris, what, effect in (
             (self.changed, "changed since labeling", "The old clips stay until the new clips are finished."),
             (self.withdrawn, "deleted before labeling", "No clips are affected."),
@@ -184,7 +185,7 @@ def sync_with_source(listing: Listing, target: Output) -> SourceChanges:
 class _SourceComparison:
     """Compares the videos in a dataset's manifest with a fresh listing of the source, and updates the dataset.
 
-    To save memory, it holds only two hashes for each video, and full entries only for those that differ.
+    To save memory, it holds only hashes and the size of each video, and full entries only for those that differ.
     """
 
     def __init__(self, stored: DatasetContents, listing: Listing) -> None:
@@ -216,7 +217,7 @@ class _SourceComparison:
         gone = [video for video in differing if self._is_gone(video)]
         self._refuse_lost_ranges(gone)
 
-        # A new modification time or caption does not mean that the content has changed.
+        # A new change time or caption does not mean that the content has changed.
         present = [video for video in differing if not self._is_gone(video)]
         with ThreadPoolExecutor(READERS) as readers:
             verdicts = list(readers.map(self._has_same_bytes, present))
@@ -228,20 +229,20 @@ class _SourceComparison:
         moved = self._find_moved_videos(
             [*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced
         )
-        has_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
+        keys_with_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
         moved = {
             video: new_entry
             for video, new_entry in moved.items()
-            if new_entry.key not in has_clips or self._stored.clips(video)
+            if new_entry.key not in keys_with_clips or self._stored.clips(video)
         }
 
         # A shard that has lost a file can be labeled again only if all of its videos are available.
         located = {video: self._listed[video.entry.key] for video in same} | moved
-        complete = {
+        readable_keys = {
             video.entry.key for video, new_entry in located.items() if not self._find_lost_labels(video, new_entry)
         }
-        waiting = incomplete.schedule_relabeling(self._stored, self._edit, complete)
-        self._sync_imported_labels({video: located[video] for video in same if video.batch not in waiting})
+        blocked_batches = incomplete.schedule_relabeling(self._stored, self._edit, readable_keys)
+        self._sync_imported_labels({video: located[video] for video in same if video.batch not in blocked_batches})
         for video in unreachable:
             new_entry = self._listed[video.entry.key]
             self._changes.unreachable.append(new_entry.uri)
@@ -281,7 +282,8 @@ class _SourceComparison:
     def _find_differences(self, entries: Iterator[Entry]) -> list[StoredVideo]:
         """Returns the dataset's videos that are absent from the source listing, or whose file or metadata differ.
 
-        It also counts the new files, and remembers those that may be moved, duplicated or removed videos.
+        For the later steps, it remembers the current state of those videos, counts the new files, and collects the new
+        files that may be moved, duplicated or removed videos.
         """
         fingerprints: dict[int, int] = {}
         batches: set[int] = set()
@@ -348,7 +350,7 @@ class _SourceComparison:
         return new_entry is None or new_entry.stamp == stamps.ABSENT
 
     def _add_moves_by_name(self, gone: list[StoredVideo]) -> None:
-        """Finds the new folder of missing videos for which the dataset stored no size or modification time.
+        """Finds the new folder of missing videos for which the dataset stored no size or change time.
 
         They are matched by file name. If stored clips confirm the move, the videos count as present at their new paths.
         """
@@ -375,7 +377,8 @@ class _SourceComparison:
     def _has_same_bytes(self, video: StoredVideo) -> bool | None:
         """Checks whether a source video's content is unchanged since it was labeled. None means it is unreadable.
 
-        The file is read only if its size and modification time do not decide.
+        The file is read only if its size and change time do not decide. A video on which no stored clip depends may
+        count as unchanged without any check.
         """
         old_entry = video.entry
         new_entry = self._listed[video.entry.key]
@@ -408,7 +411,7 @@ class _SourceComparison:
         return upgrade.start_time(self._stored.out)
 
     def _find_moved_videos(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Maps videos that are gone from their paths to new files with the same content, cheapest test first."""
+        """Finds the new file of each video that is gone from its path, by file metadata, hash, clip IDs or name."""
         moved: dict[StoredVideo, Entry] = {}
         for match_videos in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
             matched_keys = {entry.key for entry in moved.values()}
@@ -481,7 +484,11 @@ class _SourceComparison:
         return [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
 
     def _count_new(self, replaced: list[StoredVideo], moved: dict[StoredVideo, Entry], matched_keys: set[str]) -> None:
-        """Sorts the files that are neither moved nor removed videos into duplicates and new videos."""
+        """Finds the duplicates among the new files, and corrects the count of new videos for the report.
+
+        `matched_keys` identifies the files that proved to be moved or removed videos. The hashes of duplicates and
+        removed videos are saved, so that the next command need not read them again.
+        """
         changes = self._changes
         changes.duplicates = self._find_duplicates([entry for entry in self._unknown if entry.key not in matched_keys])
         changes.num_new -= len(changes.duplicates) + sum(entry.key in matched_keys for entry in self._unknown)
@@ -491,10 +498,10 @@ class _SourceComparison:
         self._hashes.save([*changes.duplicates, *changes.removed])
 
     def _find_duplicates(self, entries: list[Entry]) -> list[Entry]:
-        """Returns the new files that are byte-identical to a video in the dataset, and are read in the same way.
+        """Returns the new files that repeat a video of the dataset: the same bytes, time range and reading options.
 
-        While annotation is unfinished, no new duplicates are detected, because an uninterrupted run would have labeled
-        them.
+        While annotation is unfinished, only known duplicates are returned, because an uninterrupted run would have
+        labeled the others.
         """
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
         sizes = {_size_and_range(entry) for entry in entries if stamps.size(entry.stamp)}
@@ -517,9 +524,10 @@ class _SourceComparison:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
     def _sync_imported_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
-        """Marks unchanged videos for relabeling if their imported pose or depth files have changed.
+        """Marks videos with unchanged content for relabeling if their imported pose or depth files have changed.
 
-        All other videos keep their clips, and so do those whose label files are merely missing.
+        The other videos keep their clips, and get their current path and metadata. That includes videos whose label
+        files are merely missing, and moved videos, which a second comparison marks.
         """
         imported = {
             video: new_entry
@@ -578,7 +586,7 @@ class _SourceComparison:
     def _mark_for_relabeling(self, video: StoredVideo, *, is_taken: bool) -> None:
         """Marks a video whose file or imported labels have changed, so that its clips are replaced.
 
-        The video is dropped from the manifest instead if it has no clips to preserve, or if its path now holds another
+        The video and its clips are dropped instead if none of the clips is committed, or if its path now holds another
         labeled or removed video (`is_taken`).
         """
         self._changes.changed.append(video.entry.uri)
@@ -639,13 +647,14 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
     others = f" and {number(len(other_files), 'other file')}" if other_files else ""
     return (
         f"{first_file}{others}: cannot be read, "
-        f"so {_describe_videos(list(file_by_video), 'could not be updated')}. The clips "
-        "keep their earlier captions, licences and splits. Correct or delete each such file, and repeat the command."
+        f"so {_describe_videos(list(file_by_video), 'could not be updated')}. "
+        "The clips keep their earlier captions, licences and splits. "
+        "Correct or delete each such file, and repeat the command."
     )
 
 
 def _fingerprint(entry: Entry) -> int:
-    """Hashes a video's size, modification time and metadata, to find the videos that need a closer look."""
+    """Hashes a video's size, change time and metadata, to find the videos that need a closer look."""
     return hash((_version(entry), entry.signed, entry.signed_label_file, repr(entry.stated), _read_options(entry)))
 
 
@@ -668,7 +677,7 @@ def _size_and_range(entry: Entry) -> tuple[int | None, str]:
 
 
 def _pair_by_stamp(new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-    """Matches moved videos to their new files by name, size and modification time, without reading them.
+    """Matches moved videos to their new files by name, size and change time, without reading them.
 
     All three survive the renaming of a parent folder. Remote files, and times in whole seconds, are not matched.
     """

@@ -53,9 +53,10 @@ class DatasetEdit:
         """The new video path and hash of each clip that is not yet in a shard, by the URI of its file."""
 
     def update(self, video: StoredVideo, new_entry: Entry) -> None:
-        """Updates a video's path, modification time and metadata in the manifest and in its clips' index rows.
+        """Updates a video's path and metadata in the dataset's list of videos and in its clips' index rows.
 
-        The clips and their labels are kept.
+        The labeled clips are kept. If the video was moved or may have changed, its temporary list of clips and its
+        failure logs are discarded.
         """
         old_entry = video.entry
         stored = self._stored
@@ -102,7 +103,7 @@ class DatasetEdit:
                 self._dropped[row["tar"]].add(row["clip_id"])
 
     def mark(self, rows: Iterable[ColumnValues], *, is_replaced: bool) -> None:
-        """Sets or clears the flag that these clips are to be replaced. They stay readable until that is committed."""
+        """Flags clips in shards as waiting for a replacement, or clears that flag. Flagged clips stay readable."""
         by_tar: dict[str | None, set[str]] = defaultdict(set)
         for row in rows:
             by_tar[row.get("tar")].add(row["clip_id"])
@@ -166,7 +167,8 @@ class DatasetEdit:
     def apply(self) -> None:
         """Rewrites the affected shards and manifest files, and commits all collected changes atomically.
 
-        Raises InputError, and changes nothing, if an affected shard has lost its tar or its index.
+        Raises InputError, and commits nothing, if a shard in the batch of an edited video has lost its tar or its
+        index, and is not scheduled to be rebuilt.
         """
         self._check_complete()
         self._update_intermediate_files()

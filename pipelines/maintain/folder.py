@@ -42,7 +42,7 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
 
 
 def _check_manifest(target: Output) -> None:
-    """Raises InputError if the dataset has shards, but has lost files of its manifest (its list of videos).
+    """Raises InputError if the dataset has shards, but the numbered files that list its videos are gone or have a gap.
 
     Without them, new videos would get the batch numbers of finished shards.
     """

@@ -1,4 +1,4 @@
-"""Hashes the videos that may be copies of others, each only once as long as its stamp stays the same."""
+"""Hashes source videos, to recognize changed, moved and duplicate ones, and caches the hashes."""
 
 import contextlib
 import json
@@ -14,7 +14,7 @@ READERS = 8
 
 
 class VideoHashCache:
-    """Caches the SHA-256 of source videos for as long as their size and modification time stay the same.
+    """Caches the SHA-256 of source videos for as long as their size and change time stay the same.
 
     The hashes of skipped videos (duplicates and removed ones) are saved in the dataset folder, because no shard index
     holds them.
@@ -27,9 +27,9 @@ class VideoHashCache:
         self._cache = dict(self._saved)
 
     def read(self, entry: Entry) -> str | None:
-        """Returns a video's SHA-256, from the cache if the file's size and modification time are unchanged.
+        """Returns a video's SHA-256, from the cache if the file's size and change time are unchanged.
 
-        The result is None for a missing file, and for a dataset scene without files of its own.
+        The result is None for a missing or unusable file, and for a dataset scene without files of its own.
         """
         stamp, sha256 = self._cache.get(entry.uri, (None, None))
         if stamp == entry.stamp:

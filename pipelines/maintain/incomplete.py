@@ -46,7 +46,8 @@ def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
 def schedule_relabeling(stored: DatasetContents, edit: DatasetEdit, located: Collection[str]) -> list[int]:
     """Schedules the videos of shards that have lost their tar or index to be labeled again.
 
-    This needs all videos of the shard's batch. `located` has the keys of those that were found under a new path.
+    This needs all videos of the shard's batch. `located` has the keys of videos that are known to be available even if
+    their stored paths are unreadable, for example because they were moved.
 
     Returns:
         The numbers of the batches that are left as they are, because one of their videos is missing.
@@ -76,16 +77,16 @@ def schedule_relabeling(stored: DatasetContents, edit: DatasetEdit, located: Col
 
 def is_blocked_by(stored: DatasetContents, videos: Collection[StoredVideo]) -> bool:
     """Checks whether there are incomplete shards, and only the absence of these videos prevents rebuilding them."""
-    places = {video.entry.uri for video in videos}
+    video_uris = {video.entry.uri for video in videos}
     blockers = [{video.entry.uri for video in unreadable} for unreadable in find_unreadable(stored).values()]
-    return bool(blockers) and all(uris and uris <= places for uris in blockers)
+    return bool(blockers) and all(uris and uris <= video_uris for uris in blockers)
 
 
 def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[StoredVideo]) -> list[IndexRow]:
     """Drops these videos' clips from the shards that have lost their tar or index, and returns the dropped rows.
 
-    The rows of other videos stay until `annotate` has labeled them again. Raises InputError if a tar without an index
-    has clips of other videos, because rewriting the tar would lose what only the index knows about them.
+    The shards' other videos are scheduled for relabeling, and keep their rows until then. Raises InputError if a tar
+    without an index has both clips to drop and others, because rewriting it would lose what only the index knows.
     """
     sources = {files.printable(video.entry.uri) for video in videos}
     dropped = []
@@ -98,10 +99,10 @@ def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[S
             if files.exists(tar) and 0 < len(rows_to_drop) < len(rows):
                 raise InputError(
                     f"{index}: is missing, "
-                    f"and its tar also holds {number(len(rows) - len(rows_to_drop), 'clip')} of other "
-                    "videos, so nothing was removed. Restore this index. "
-                    "If it is lost for good, move the tar out of the "
-                    "folder and repeat this command; `worldreel annotate` then labels the other videos again."
+                    f"and its tar also holds {number(len(rows) - len(rows_to_drop), 'clip')} of other videos, "
+                    "so nothing was removed. Restore this index. "
+                    "If it is lost for good, move the tar out of the folder and repeat this command; "
+                    "`worldreel annotate` then labels the other videos again."
                 )
 
             edit.results[key] = with_replaced(result, [EVERY_ROW]) if rows else None

@@ -15,16 +15,15 @@ HASH_SEPARATOR = "-"
 def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entry) -> bool:
     """Checks whether a video's imported pose and depth files, and their options, are unchanged since labeling.
 
-    The files are hashed only if their path, size or modification time differs.
+    The files are hashed only if their path, size or change time differs.
     """
     old_entry = video.entry
     if not old_entry.label_file or not new_entry.label_file:
         return old_entry.label_file == new_entry.label_file
-    if (old_entry.poses_start, old_entry.poses_step, old_entry.camera) != (
-        new_entry.poses_start,
-        new_entry.poses_step,
-        new_entry.camera,
-    ):
+
+    old_options = (old_entry.poses_start, old_entry.poses_step, old_entry.camera)
+    new_options = (new_entry.poses_start, new_entry.poses_step, new_entry.camera)
+    if old_options != new_options:
         return False
     if not old_entry.label_uris and not new_entry.label_uris:  # the labels are in the video's own file
         return True

@@ -1,6 +1,6 @@
 """Recognizes videos, and scenes of datasets, that were moved to another folder, if the dataset has no hash of them.
 
-That holds for datasets, and for videos that earlier releases labeled. The IDs of their clips confirm a match.
+That holds for scenes without files of their own, and for what earlier releases labeled. Clip IDs confirm a match.
 """
 
 import itertools
@@ -45,8 +45,8 @@ def detect_folder_move(
 ) -> FolderMove | None:
     """Detects whether missing videos were moved to another folder, by matching their names with those of new files.
 
-    Returns the most common pair of old and new folder, or None if no names match or the old file still exists. The move
-    is verified against the stored clips of a few videos.
+    Returns the most common pair of old and new folder, with a flag for whether the stored clips of a few videos confirm
+    the move. Returns None if no names match, or if the first of those videos still exists in the old folder.
     """
     by_name = _index_by_name(new_uris)
     depth = next(iter(by_name)).count("/")
@@ -56,9 +56,8 @@ def detect_folder_move(
     if not same_name:
         return None
 
-    (before, now), _ = Counter(strip_common_suffix(missing.entry.uri, uri) for missing, uri in same_name).most_common(
-        1
-    )[0]
+    folder_pairs = Counter(strip_common_suffix(missing.entry.uri, uri) for missing, uri in same_name)
+    (before, now), _ = folder_pairs.most_common(1)[0]
     moved = [
         (missing, uri) for missing, uri in same_name if strip_common_suffix(missing.entry.uri, uri) == (before, now)
     ]

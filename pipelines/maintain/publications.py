@@ -10,7 +10,10 @@ def conversions_folder(publication_folder: str) -> str:
 
 
 def clear_hub_copies(dataset_folder: str, removed_ids: set[str]) -> None:
-    """Empties each local copy of a Hugging Face upload that holds a removed clip. `publish` writes it again."""
+    """Empties each local copy of a Hugging Face upload that holds a removed clip. `publish` writes it again.
+
+    Converted clips that still wait for their shard are deleted from all copies.
+    """
     copies_folder = files.join(dataset_folder, "published")
     if not files.exists(copies_folder):
         return

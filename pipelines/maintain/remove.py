@@ -173,9 +173,9 @@ def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
 
 
 def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches) -> None:
-    """Adds the deletion of the matched videos and clips to `edit`, and lists them in `removed.jsonl`.
+    """Adds the deletion of the matched videos and clips to the transaction `edit`, and puts them on the blocklist.
 
-    That file is written before the edit is committed, so that a removed clip is never labeled again.
+    The blocklist, `removed.jsonl`, is written before the commit, so that a removed clip is never labeled again.
     """
     hashes = VideoHashCache(stored.out)
     removals = list[Removal]()

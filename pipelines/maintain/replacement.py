@@ -30,7 +30,8 @@ log = logging.getLogger(__name__)
 def begin_retry(target: Output, retry: str) -> None:
     """Prepares `annotate --retry`: marks the failed clips for relabeling, and resets their attempt counts.
 
-    Only `retry="failed"` also includes videos that were rejected as invalid input, or were only partly readable.
+    `retry="quarantined"` covers errors, crashes, timeouts and lack of memory. `retry="failed"` also covers invalid
+    input and partly readable videos. A video that has clips but can no longer be read is skipped, with a warning.
     """
     stored = DatasetContents(target)
     edit = DatasetEdit(stored)
@@ -114,15 +115,16 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             old_rows = [row for row in rows if row["is_replaced"]]
             new_rows = [row for row in rows if not row["is_replaced"]]
             staged += (row for row in new_rows if not row["is_current"])
-            if video_key(video.entry) in stored.changed and (
-                problem := _find_reason_to_keep_old_clips(old_rows, new_rows)
-            ):
+
+            has_changed = video_key(video.entry) in stored.changed
+            if has_changed and (problem := _find_reason_to_keep_old_clips(old_rows, new_rows)):
                 edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
-                edit.correct(_annotated(old_rows) if stored.is_redo else (), {"reason": f"refused: {problem}"})
+                if stored.is_redo:
+                    edit.correct(_annotated(old_rows), {"reason": f"refused: {problem}"})
                 advice = "so its old clips are kept; restore the earlier file, or give the new file another name"
                 errors.append(f"{video.entry.uri}: has changed and cannot be labeled ({problem}), {advice}")
                 continue
-            if video_key(video.entry) in stored.changed:
+            if has_changed:
                 edit.end_change(video, changed[video.entry.key])
             _replace_rows(edit, old_rows, new_rows)
 
@@ -194,7 +196,10 @@ def _overlap(clip: StoredRow, other: StoredRow) -> bool:
 
 
 def _find_unreadable_input(stored: DatasetContents, videos: Iterable[StoredVideo]) -> str | None:
-    """Returns the URI of the first source video or label file that has clips in the dataset but is now unreadable."""
+    """Returns the URI of a video or imported label file that gave clips but can no longer be read, or None.
+
+    The scenes of published datasets and of COLMAP or nerfstudio captures are not checked.
+    """
     videos = (video for video in videos if video.entry.dataset == "video")
     reader = stamps.Reader()
     label_stamper = stamping.LabelStamper()

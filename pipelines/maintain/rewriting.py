@@ -53,6 +53,7 @@ class ShardRewriter:
     """Writes updated copies of shards, for a later atomic commit. The current files are never changed."""
 
     def __init__(self, target: Output, *, is_resumable: bool) -> None:
+        """Prepares to rewrite a dataset's shards. With `is_resumable`, finished tars survive an interruption."""
         self.staged_indexes: dict[str, str] = {}
         """The contents to commit for the shards whose tar stays."""
         self._target = target
@@ -62,10 +63,10 @@ class ShardRewriter:
         self._is_stopping = threading.Event()
 
     def rewrite(self, changes: Sequence[ShardChange]) -> dict[str, RecordEntry | None]:
-        """Writes updated copies of the shards in parallel, without committing them.
+        """Writes updated copies of the shards in parallel, which readers do not see until the caller commits them.
 
-        Returns the entry to commit for each shard, or None for a shard that has become empty. Raises InputError if a
-        clip that should stay is truncated, but only after all other shards are written.
+        Returns the description of each new shard for that commit, or None for a shard that has become empty. Raises
+        InputError if a clip that should stay is unreadable, but only after all other shards are written.
         """
         if len(changes) < 2:
             return {change.key: self._rewrite_shard(change) for change in changes}
@@ -100,9 +101,9 @@ class ShardRewriter:
         return max(1, min(_MAX_THREADS, usable_bytes // largest_tar_bytes))
 
     def _rewrite_shard(self, change: ShardChange) -> RecordEntry | None:
-        """Drops clips from one shard and updates its index. The tar is copied only if it loses data.
+        """Writes a copy of one shard's index with the requested changes, and of its tar if that loses clips.
 
-        Returns the entry to commit for the shard, or None if the shard has become empty.
+        Returns the description of the new shard for the later commit, or None if the shard has become empty.
         """
         name = current.name_of(change.result) or ""
         index_file, tar_file = change.result.files

@@ -34,7 +34,7 @@ _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
 class StoredRow(IndexRow):
     """The main index columns of a clip, together with where the clip is stored and whether it is being replaced.
 
-    A clip that still waits to be packed has only the key `artifact`. A clip in a shard has the other four.
+    Of the keys below, `artifact` applies to a clip that waits to be packed, and the others to a clip in a shard.
     """
 
     artifact: str
@@ -87,7 +87,7 @@ class DatasetContents(Tars):
                 yield from (StoredVideo(batch, entry, places) for entry in entries)
 
     def is_committed(self, batch: int) -> bool:
-        """Whether the batch with this number was ever finished."""
+        """Whether the batch with this number is finished, or is reopened only to replace some of its clips."""
         return any(map(self.state, self.names(batch)))
 
     @staticmethod
@@ -95,7 +95,7 @@ class DatasetContents(Tars):
         return row.get("is_current", False)
 
     def is_untouched(self, video: StoredVideo) -> bool:
-        """Whether the dataset holds no row of a video yet, and its batch was never finished."""
+        """Whether the dataset holds no row of a video yet, and its batch is not committed."""
         return not self.is_committed(video.batch) and not self.rows(video)
 
     def find_incomplete(self, batch: int) -> list[str]:
@@ -157,7 +157,7 @@ class DatasetContents(Tars):
     def sha256(self, video: StoredVideo) -> str | None:
         """Returns the SHA-256 that a source video had when it was cut into clips.
 
-        It is None if the video has not been cut yet, or if an earlier release stored no hash.
+        It is None if no hash is stored, for example because the video is not cut yet, or an earlier release cut it.
         """
         rows = [row for row in self.rows(video) if self.is_current(row) or video_key(video.entry) not in self.changed]
         # A clip whose relabeling failed comes last, because it may stem from an earlier version of the file.
@@ -180,9 +180,9 @@ class DatasetContents(Tars):
         return None
 
     def count(self) -> Progress:
-        """Computes the annotation progress, such as the numbers of videos and clips, from the finished shards.
+        """Computes the annotation progress, such as the numbers of videos and clips, from the finished batches.
 
-        Clips that are about to be replaced do not count.
+        Clips that are about to be replaced do not count. Shard statistics that are missing are computed and saved.
         """
         progress = Progress()
         prefix = batch_key(f"{self.run.name}-" if self.run else "")
@@ -196,11 +196,8 @@ class DatasetContents(Tars):
         for batch in sorted(finished):
             results = [self.target.results[key] for key in self.by_batch.get(batch, ())]
             if any(result.facts.get("replaced") for result in results):
-                statistics = [
-                    shard_statistics.summarize_rows(
-                        [row for row in self._read_shard_rows(batch) if not row["is_replaced"]]
-                    )
-                ]
+                kept_rows = [row for row in self._read_shard_rows(batch) if not row["is_replaced"]]
+                statistics = [shard_statistics.summarize_rows(kept_rows)]
             else:
                 statistics = [
                     result.facts[shard_statistics.FACT]
@@ -215,13 +212,13 @@ class DatasetContents(Tars):
         return progress
 
     def _add_missing_statistics(self) -> None:
-        """Computes and saves the summary statistics of every shard that has none yet."""
+        """Computes and saves the statistics of each shard that has none, unless the shard is about to be rebuilt."""
         keys = [key for batch_keys in self.by_batch.values() for key in batch_keys]
         results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
         lacking = {key: result for key, result in results.items() if shard_statistics.FACT not in result.facts}
-        for (key, result), statistics in zip(
-            lacking.items(), shard_statistics.load_for_tars(self.out, list(lacking.values()))
-        ):
+
+        all_statistics = shard_statistics.load_for_tars(self.out, list(lacking.values()))
+        for (key, result), statistics in zip(lacking.items(), all_statistics):
             lacking[key] = replace(result, facts={**result.facts, shard_statistics.FACT: statistics})
         self.target.commit(lacking)
 
@@ -235,7 +232,7 @@ class DatasetContents(Tars):
         return progress
 
     def _read_shard_rows(self, batch: int) -> list[StoredRow]:
-        """Reads the index rows of all intact shards of a batch of videos, those that readers see first.
+        """Reads the index rows of all intact shards of a batch of videos. Rows of uncommitted replacements come last.
 
         Each row also gets the key of its shard, and flags that say whether the clip is being replaced.
         """
@@ -251,12 +248,8 @@ class DatasetContents(Tars):
             for row in table.to_pylist():
                 is_replaced = is_outdated or row["clip_id"] in marked
                 is_valid = not (is_outdated or row["reason"])
-                rows.append(
-                    with_columns(
-                        row,
-                        {"tar": key, "is_current": result.is_current, "is_replaced": is_replaced, "is_valid": is_valid},
-                    )
-                )
+                state = {"tar": key, "is_current": result.is_current, "is_replaced": is_replaced, "is_valid": is_valid}
+                rows.append(with_columns(row, state))
         return sorted(rows, key=lambda row: not row["is_current"])
 
     def _read_rows(self, batch: int, with_waiting: bool) -> dict[tuple[str, str], list[StoredRow]]:

@@ -36,9 +36,10 @@ def upgrade_dataset(target: Output) -> None:
 
 
 def _register_legacy_shards(target: Output) -> None:
-    """Registers the shards and finished batches of a dataset from an earlier release in the folder's record.
+    """Adds the shards and finished batches that an earlier release wrote to the folder's log of committed files.
 
-    Those releases kept two manifests during a `--redo`, and two entries for a changed video. One of each is kept.
+    Those releases kept two manifests during a `--redo`, and two entries for a changed video. One of each is kept, and
+    the files that only those releases needed are deleted.
     """
     dataset_folder = target.folder
     folder = target.uri("shards")
@@ -52,15 +53,18 @@ def _register_legacy_shards(target: Output) -> None:
         if name != "plan.json" and files.exists(files.join(edited, f"{name.partition('.')[0]}.parquet")):
             files.move(files.join(edited, name), files.join(folder, name))  # a tar before its index
 
-    started = [event["run"] for event in journal.read(dataset_folder, "run") if event.get("run") in runs] or [*runs]
-    first, last = started[0], next((name for name in runs if name not in started), started[-1])
+    started_runs = [event["run"] for event in journal.read(dataset_folder, "run") if event.get("run") in runs] or [
+        *runs
+    ]
+    first_run = started_runs[0]
+    last_run = next((name for name in runs if name not in started_runs), started_runs[-1])
     names = [name for name in files.sizes(folder) if tars.NAME.fullmatch(name.rpartition(".")[0])]
     stems = [name.removesuffix(".parquet") for name in names if name.endswith(".parquet")]
     indexed = set(map(tars.tar_key, stems))
     stems += [
         name.removesuffix(".tar") for name in names if name.endswith(".tar") and tars.tar_key(name) not in indexed
     ]
-    unused = [
+    unused_files = [
         f"shards/{name}" for name in set(names) - {f"{stem}.{end}" for stem in stems for end in ("tar", "parquet")}
     ]
 
@@ -68,26 +72,28 @@ def _register_legacy_shards(target: Output) -> None:
     results = {tars.batch_key(name): RecordEntry() for name in finished_batches(names)}
     for stem in stems:
         result = target.results.get(tars.tar_key(stem), result_of(stem, ""))
-        results[tars.tar_key(stem)] = replace(result, is_current=len(runs) == 1 or stem.startswith(first))
+        results[tars.tar_key(stem)] = replace(result, is_current=len(runs) == 1 or stem.startswith(first_run))
 
     # Keep the manifest that has the most files.
-    kept = max(runs, key=lambda name: (len(manifest.list_files(dataset_folder, name)), name == last))
+    kept_run = max(runs, key=lambda name: (len(manifest.list_files(dataset_folder, name)), name == last_run))
     contents = {}
-    outdated = set[str]()
+    outdated_keys = set[str]()
     for uri in manifest.list_files(dataset_folder):
         name = uri.removeprefix(f"{dataset_folder}/")
-        if not name.startswith(f"manifest/{kept}"):
-            unused.append(name)
+        if not name.startswith(f"manifest/{kept_run}"):
+            unused_files.append(name)
             continue
         videos = list(manifest.read(uri))
-        outdated |= {entry.key for _, entry in videos if entry.stamp.endswith(" outdated")}
-        if kept != first:
-            contents[name] = manifest.encode(runs[first], videos)
+        outdated_keys |= {entry.key for _, entry in videos if entry.stamp.endswith(" outdated")}
+        if kept_run != first_run:
+            contents[name] = manifest.encode(runs[first_run], videos)
 
-    target.commit({**results, _UNUSED: RecordEntry(files=unused), tars.RUN: tars.run_result(runs[last])}, contents)
+    target.commit(
+        {**results, _UNUSED: RecordEntry(files=unused_files), tars.RUN: tars.run_result(runs[last_run])}, contents
+    )
     target.commit({_UNUSED: None})
-    if outdated:
-        _drop_successors(target, outdated)
+    if outdated_keys:
+        _drop_successors(target, outdated_keys)
 
 
 def _drop_successors(target: Output, keys: set[str]) -> None:
