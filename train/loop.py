@@ -4,7 +4,7 @@ A run is a sequence of phases. The paper has three: one trains the video generat
 decoder (the DPT), and one trains both jointly. `step/stages.py` defines what each of them minimizes.
 
 The number of a step determines its samples, their noise and its learning rate. A resumed run therefore does exactly
-what an uninterrupted run would have done, on any number of ranks.
+what an uninterrupted run would have done. On another number of ranks, it still gets the same samples and noise.
 
 `run/start.py` prepares a run. Logging, validation, previews, checkpoints and the handling of faults are callbacks,
 which are in `run/callbacks/`.
@@ -49,7 +49,7 @@ def train(
 
 
 def train_phases(trainer: Trainer) -> Outcome:
-    """Trains the phases that remain, and then exports the model."""
+    """Trains the phases that remain, and then exports the model unless the run was stopped early."""
     trainer.callbacks.on_run_start()
     for phase in trainer.state.remaining_phases():
         train_phase(trainer, phase)
@@ -57,7 +57,7 @@ def train_phases(trainer: Trainer) -> Outcome:
 
 
 def train_phase(trainer: Trainer, phase: ScheduledPhase) -> None:
-    """Takes optimizer steps until the phase ends, or until the run is asked to stop."""
+    """Trains one phase: precomputes its VAE latents if that pays, and steps until it ends or the run must stop."""
     state = trainer.state
     callbacks = trainer.callbacks
     optimizer = trainer.prepare_phase(phase)  # unfreezes the networks that this phase trains

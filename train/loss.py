@@ -49,9 +49,9 @@ class LabelReader(Config):
         return () if name in type(self).model_fields else getattr(self, name)
 
     def needed_parts(self) -> frozenset[str]:
-        """Returns the shard members that the loader must read for this object, even if the latents are cached.
+        """Names the stored arrays of a clip, such as `depth.z`, that this loss, condition or augmentation needs.
 
-        Raises InputError if `labels` has an unknown name.
+        The data loader reads them even if the clip's latents are cached. Raises InputError for an unknown label.
         """
         labels = self.declared("labels")
         if not _PARTS_OF_LABEL.keys() >= set(labels):

@@ -18,11 +18,11 @@ class _Switches(Config):
 
     @property
     def active(self) -> dict[str, Any]:
-        """The enabled entries, sorted by name, so that their order does not depend on what else is installed."""
+        """The enabled conditions or augmentations by name. Sorting keeps their order independent of plug-ins."""
         return {name: value for name, value in sorted(self) if value is not None}
 
     def needed_parts(self) -> frozenset[str]:
-        """Returns the names of the tar members that must be read from a clip for the enabled entries."""
+        """Names the stored arrays of a clip, such as `depth.z`, that the enabled conditions or augmentations need."""
         return frozenset[str]().union(*(entry.needed_parts() for entry in self.active.values()))
 
     @model_validator(mode="before")

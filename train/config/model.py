@@ -260,9 +260,9 @@ class ModelConfig(Config):
 
     @property
     def postprocessing(self) -> list[str]:
-        """The experimental options that change a generated clip after the VAE and the DPT, each with its value."""
-        unchanged = {"warp": False, "upscale": 1, "object_paths": "straight", "renderer": False, "detail": 1}
-        return [f"{name}={value}".lower() for name, value in self if value != unchanged.get(name, value)]
+        """The enabled experimental options that upsample or sharpen generated clips, such as `["warp=true"]`."""
+        defaults = {"warp": False, "upscale": 1, "object_paths": "straight", "renderer": False, "detail": 1}
+        return [f"{name}={value}".lower() for name, value in self if value != defaults.get(name, value)]
 
     @property
     def decoder_config(self) -> DecoderConfig:

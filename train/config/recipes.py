@@ -26,8 +26,7 @@ def _sizes(height: int, width: int, *, frames: tuple[int, ...]) -> tuple[Size, .
 
 
 _WAN_LEARNING_RATE = 1e-5
-"""The rate at which DiffSynth-Studio trains all weights of both Wan models (its
-examples/wanvideo/model_training/full)."""
+"""The rate of full fine-tuning in DiffSynth-Studio (its examples/wanvideo/model_training/full)."""
 
 WAN_2_1 = PAPER.changed(
     model=PAPER_MODEL.changed(

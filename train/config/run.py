@@ -57,7 +57,7 @@ class ScheduledPhase:
         return self.options.stage
 
     def num_micro_batches(self, num_shares: int) -> int:
-        """Returns each rank's number of gradient accumulation steps, if the batch is divided into `num_shares`."""
+        """Returns each rank's number of gradient accumulation steps. `num_shares` is the data-parallel size."""
         return self.batch // num_shares // self.micro_batch
 
     def num_samples_before(self, step: int) -> int:

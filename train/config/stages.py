@@ -10,15 +10,14 @@ from .losses import Decoding, Regularizing, SelfSupervision
 from .model import ModelConfig, Share
 
 LABELS = LATENT | MOTION
-"""The parts of a clip that are encoded into latents or serve as labels of the decoder."""
+"""The names of a clip's stored arrays that are encoded into latents, or serve as labels of the decoder."""
 
 
 class _Stage(Config):
     """The base class of training stages. It derives from a stage's losses which labels the data loader must read."""
 
     own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"diffusion_geometry": GEOMETRY}
-    """The labels that each loss needs, for the losses that are not in `terms`. A loss that is not listed needs no
-    label."""
+    """The labels that each loss outside `terms` needs. A loss that is not listed needs none."""
 
     @property
     def terms(self) -> dict[str, Term]:
@@ -44,7 +43,7 @@ class _Stage(Config):
 
     @property
     def parts_beside_latents(self) -> frozenset[str]:
-        """The parts of a clip that are read even if its latents are cached, because the decoder's losses need them."""
+        """The names of a clip's stored arrays that the stage's losses need even if the VAE latents are cached."""
         return frozenset[str]().union(*(term.needed_parts() for term in self.terms.values()))
 
     @property

@@ -58,9 +58,10 @@ def find(folder: str) -> str:
 
 
 def check_current(dataset_folder: str) -> frozenset[str]:
-    """Raises InputError if the selection of a dataset folder is outdated, and returns its absent shards.
+    """Raises InputError if a dataset was never curated, or if its shards have changed since.
 
-    A Parquet file that is named directly is not checked.
+    Returns the shards that are missing because the folder is a partial copy. A Parquet file that is named directly only
+    has to exist.
     """
     return frozenset() if find(dataset_folder) == dataset_folder else selections.check_current(dataset_folder)
 
@@ -152,7 +153,8 @@ class Selection:
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         """Yields all rows of the clip table as Arrow batches, with `columns` and the columns for sampling weights.
 
-        Columns that the table lacks are left out. Clips in missing shards get the sampling weight 0.
+        Columns that the table lacks are left out. Clips in missing shards get the sampling weight 0. A shard path
+        outside the dataset folder raises InputError, unless `shards_elsewhere` allows it.
         """
         required_columns = (*WEIGHTING, "shard") if self._absent else WEIGHTING
         columns = [name for name in dict.fromkeys((*columns, *required_columns)) if name in self._schema.names]
@@ -167,7 +169,7 @@ class Selection:
             yield _without_weight(batch, selections.in_shards(batch, self._absent)) if self._absent else batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
-        """Returns whether any clip that training can sample has a non-empty value in `column`."""
+        """Returns whether any clip with a sampling weight, in any split, has a non-empty value in `column`."""
         return column in self._schema.names and any(
             any(batch[column].filter(sampling_weights(batch, partial_clips) > 0).to_pylist())
             for batch in self.batches([column])
@@ -193,7 +195,7 @@ class Selection:
         return file.read_row_group(group, self._schema.names).slice(number, 1).cast(self._schema).to_pylist()[0]
 
     def _parquet(self) -> pq.ParquetFile:
-        """Opens the Parquet file on first use. Raises InputError if it has changed since training began."""
+        """Opens the Parquet file once per process. Raises InputError if it has changed since it was first opened."""
         if self._file is None:
             if files.identity(self.uri) != self._identity:
                 raise InputError(f"{self.uri} has changed during training: run the same command again")
@@ -231,8 +233,7 @@ class Clips:
     shapes: tuple[tuple[int, int, int], ...]
     """Frames, height and width. The frames are those of a clip's longest usable frame range; 0 if it has none."""
     digest: bytes
-    """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into
-    batches."""
+    """A hash of the clips, their weights and their labels. It does not depend on the selection's row groups."""
     num_partial: int
     """The number of clips that only `partial_clips` uses, whether it is set or not."""
     partial_ids: tuple[str, ...]
@@ -268,13 +269,13 @@ def load_clips(
     lacks_labels = False
 
     for batch in selection.batches():
-        weight, whole_weight = (
-            sampling_weights(batch, with_partial, min_frames) for with_partial in (partial_clips, False)
-        )
+        weight = sampling_weights(batch, partial_clips, min_frames)
+        weight_without_partial = sampling_weights(batch, False, min_frames)
         in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
-        in_splits, keep = (column.to_numpy(zero_copy_only=False) for column in (in_splits, batch["keep"]))
+        in_splits = in_splits.to_numpy(zero_copy_only=False)
+        keep = batch["keep"].to_numpy(zero_copy_only=False)
 
-        partial_rows = np.flatnonzero((sampling_weights(batch, True) > 0) & (whole_weight == 0) & in_splits)
+        partial_rows = np.flatnonzero((sampling_weights(batch, True) > 0) & (weight_without_partial == 0) & in_splits)
         num_partial += len(partial_rows)
         partial_ids += batch["clip_id"].take(partial_rows[: NAMED_CLIPS - len(partial_ids)]).to_pylist()
 
@@ -295,8 +296,8 @@ def load_clips(
         dataset = codes[names.indices.to_numpy()]
         fps = clips["fps"].to_numpy(zero_copy_only=False).astype(np.float32)
         columns.append((rows, dataset, shape_codes[shape_indices], weight[chosen_rows], fps))
-        num_rows = num_rows + len(batch)
-        num_kept = num_kept + int((keep & (weight > 0)).sum())
+        num_rows += len(batch)
+        num_kept += int((keep & (weight > 0)).sum())
 
     if not any(len(rows) for rows, *_ in columns):
         problem = f"{num_kept} of {num_rows} clips are kept, and none of them is in the split {' or '.join(splits)}."

@@ -16,13 +16,14 @@ from .clips import SUMMARY, Selection
 
 
 class CombinedSelection(Selection):
-    """Concatenates the selections of several folders. A folder that `mixture` names counts as one dataset of that name.
+    """Presents the tables of curated clips of several dataset folders as one table, to train on all of them.
 
-    Raises InputError if the dataset folders filter pixels differently, or if a mixture gives one of them no share.
+    `mixture` has the names that the recipe gives a sampling share. A folder among them counts as one dataset of that
+    name. Raises InputError if the folders filter pixels differently, or if a mixture gives one of them no share.
     """
 
     def __init__(self, selections: Mapping[str, Selection], mixture: Collection[str]) -> None:
-        # sorted by name, so that neither their order in the command nor their place changes a sample
+        # Sort by name, so that the samples depend neither on the folders' order nor on their parent folders.
         folders = sorted(selections, key=lambda folder: (Path(folder).name, folder))
         self._parts = [selections[folder] for folder in folders]
         self._roots = [files.absolute(folder) for folder in folders]
@@ -36,19 +37,19 @@ class CombinedSelection(Selection):
             if self._mixture_names.count(self._mixture_names[index]) > 1 and output.kind_of(folder) is kinds.ROOMS:
                 self._mixture_names[index] = None
 
-        self._first_rows = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
-        self.uri = ", ".join(part.uri for part in self._parts)
+        self._first_rows = [0, *itertools.accumulate(selection.num_rows for selection in self._parts)]
+        self.uri = ", ".join(selection.uri for selection in self._parts)
         self.metadata = self._parts[0].metadata
 
-        for folder, part, name in zip(folders, self._parts, self._mixture_names):
-            if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
+        for folder, selection, name in zip(folders, self._parts, self._mixture_names):
+            if PixelFilter.of(selection.metadata) != PixelFilter.of(self.metadata):
                 raise InputError(
                     f"{folder}: was curated with other `pixels` options than {folders[0]}, but a run can have only one "
                     "pixel filter. Run `worldreel curate` on both with the same `pixels` options."
                 )
 
             datasets = (
-                dataset for batch in part.batches(["dataset"]) for dataset in batch["dataset"].unique().to_pylist()
+                dataset for batch in selection.batches(["dataset"]) for dataset in batch["dataset"].unique().to_pylist()
             )
             if mixture and name is None and not any(dataset in mixture for dataset in datasets):
                 raise InputError(
@@ -58,14 +59,14 @@ class CombinedSelection(Selection):
                 )
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
-        for part, name in zip(self._parts, self._mixture_names):
-            for batch in part.batches(columns):
+        for selection, name in zip(self._parts, self._mixture_names):
+            for batch in selection.batches(columns):
                 if name and "dataset" in columns:
                     batch = batch.drop_columns("dataset").append_column("dataset", pa.repeat(name, len(batch)))
                 yield batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
-        return any(part.has(column, partial_clips) for part in self._parts)
+        return any(selection.has(column, partial_clips) for selection in self._parts)
 
     def row(self, number: int) -> SelectionRow:
         """Returns a clip's row, with the absolute URI of its shard."""

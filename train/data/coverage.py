@@ -1,7 +1,6 @@
 """Measures how many training samples get each condition and augmentation, and warns about surprising shares.
 
-The samples come from the trainer's own stream. At most `MAX_SAMPLES` are inspected, so the time does not grow with the
-dataset.
+The samples come from the trainer's own stream. At most `MAX_SAMPLES` are inspected, however large the dataset is.
 """
 
 import statistics
@@ -98,7 +97,10 @@ def _choose_samples(stream: Stream, model: ModelConfig, phases: Sequence[Phase],
 
 
 def _find_available(stream: Stream, dataset_folder: str | None, model: ModelConfig, sampled: SampledWindow) -> set[str]:
-    """Returns the names of the conditions whose labels a sample has."""
+    """Returns the names of the conditioning inputs, such as "camera", for which a training sample has the labels.
+
+    The sample is read from its shard. Without a `dataset_folder`, only the results of curation are consulted.
+    """
     conditions = model.conditions.active.items()
     if dataset_folder is None:
         return {name for name, condition in conditions if sampled.unusable_labels.isdisjoint(condition.labels)}
@@ -148,6 +150,7 @@ def _dropout_of(condition: Condition, stream: Stream, sample: _Sample) -> float:
 
 
 def _add_unused_condition(coverage: Coverage, name: str, *, is_new: bool) -> None:
+    """Reports that no training phase uses a conditioning input, and warns if the base has not learned it either."""
     coverage.rows[f"Condition {name}"] = "not used, because no phase trains the transformer"
     if is_new:
         coverage.warnings[f"condition_{name}"] = (
@@ -172,5 +175,5 @@ def _add_augmentation(coverage: Coverage, name: str, samples: list[SampledWindow
 
 
 def _describe_share(share: float, causes: dict[str, float]) -> str:
-    reasons = ", ".join(f"{part:.0%} {cause}" for cause, part in causes.items() if part)
+    reasons = ", ".join(f"{cause_share:.0%} {cause}" for cause, cause_share in causes.items() if cause_share)
     return f"{share:.0%} of the samples" + (f" ({reasons})" if reasons else "")

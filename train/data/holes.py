@@ -18,8 +18,8 @@ def fill(
 ) -> Float32[np.ndarray, "T H W"]:
     """Fills the holes in a clip's depth maps with the depth of the nearest valid pixel. The sky is not filled.
 
-    Holes on moving objects get the closest depth around them. A frame without any depth takes it from the nearest frame
-    that has some. If no frame has any, the result is 0.
+    A hole on a moving object gets about the smallest depth around it, so that it stays in front of the background. A
+    frame without any depth takes it from the nearest frame that has some. If no frame has any, the result is 0.
     """
     filled = z * valid
     holes = ~(valid | sky)

@@ -68,7 +68,8 @@ class LatentCache:
     def name(self, record: Mapping[str, bytes], window: Window) -> str:
         """Computes a sample's cache key from its clip, frame range, size, excluded labels and augmentations.
 
-        `record` holds the tar members that identify the clip. Its row number would differ between selections.
+        The clip is identified by its content, because its row number may change with each curation. `record` holds the
+        files that stand for that content, usually the clip's metadata with its checksums.
         """
         digest = hashlib.blake2b(f"{self.identity}/{window.start}/{window.size}".encode(), digest_size=16)
         for suffix, data in sorted(record.items()):
@@ -79,7 +80,7 @@ class LatentCache:
         return digest.hexdigest()
 
     def has(self, name: str) -> bool:
-        """Checks whether a window has a file, without reading it. The file may still be damaged."""
+        """Checks whether a sample has a file in the cache, without reading it. The file may still be damaged."""
         return files.exists(self._path(name))
 
     def read(self, name: str) -> CachedWindow | None:
@@ -92,7 +93,7 @@ class LatentCache:
             return None
 
     def write(self, name: str, clip_id: str, window: CachedWindow) -> int:
-        """Writes a window, and returns its size in bytes."""
+        """Stores a sample's latents and first frame under the key `name`, and returns their serialized size."""
         others = {"first": window.first_frame, "has_depth": window.has_depth, "has_flow": window.has_flow}
         data = save({key: tensor.contiguous() for key, tensor in (window.encoded.tensors() | others).items()})
         shards.write_artifact(self._path(name), clip_id, {_MEMBER: data}, {})
@@ -107,7 +108,7 @@ class LatentCache:
 
 
 class LatentWriter:
-    """Writes the latents that one rank encodes, from threads of its own.
+    """Writes the VAE latents that one rank encodes to the latent cache, in background threads.
 
     It stops when the cache reaches its limit, when the disk is nearly full, or when a write fails. It deletes nothing:
     every epoch has another order, so the oldest file is as likely to be needed next as any other.
@@ -116,7 +117,7 @@ class LatentWriter:
     def __init__(
         self, cache: LatentCache, max_gb: float | None, *, reserved_bytes: float = 0.0, num_writers: int = 1
     ) -> None:
-        """Prepares a rank to write.
+        """Sets up the background writer of VAE latents, and computes how many bytes this rank may add to the cache.
 
         Args:
             cache: The cache to write to.
@@ -135,14 +136,14 @@ class LatentWriter:
         self._pending: list[Future[None]] = []
 
     def room_bytes(self) -> float:
-        """Returns how much all writers together may still add."""
+        """Estimates how many bytes all ranks together may still add, within the size limit and the disk space."""
         below_limit = max(0.0, self._allowed_bytes * self._num_writers)
         return min(below_limit, free_bytes(self.cache.folder, self._reserved_bytes))
 
     def put(self, batch: Batch, encoded: Encoded) -> None:
         """Queues a batch's latents to be written to the cache, and blocks only if too many writes are pending.
 
-        Samples without a name in `batch.cache_names` are skipped.
+        Samples without a key in `batch.cache_names` are skipped. Once the cache is full, the call does nothing.
         """
         if self.is_full or not any(batch.cache_names):
             return

@@ -15,8 +15,7 @@ SHARED_MEMORY = Path("/dev/shm")
 _MAX_TMPDIR_BYTES = 64
 """The longest usable path of TMPDIR, in bytes.
 
-A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python's names take up to
-36.
+A worker sends batches through a socket below TMPDIR. Its path may have 103 bytes, of which Python adds up to 36.
 """
 _STARTED = b"started"
 """The first report of each decoding worker."""
@@ -63,6 +62,7 @@ def initialize(report: Connection, _worker: int) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
+    # Batches are sent through a socket in the temporary folder, and the path of a socket must be short.
     if len(os.fsencode(tempfile.gettempdir())) > _MAX_TMPDIR_BYTES:
         writable = (folder for folder in ("/tmp", "/var/tmp", str(SHARED_MEMORY)) if os.access(folder, os.W_OK))
         tempfile.tempdir = next(writable, None)

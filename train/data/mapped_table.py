@@ -26,9 +26,10 @@ class MappedTable:
     """
 
     def __init__(self, key: str, schema: pa.Schema, read_batches: Callable[[], Iterable[pa.RecordBatch]]) -> None:
-        """Maps the machine's file for `key`. The first process to ask writes it, while the others wait.
+        """Memory-maps the temporary Arrow file that `key` identifies, and first writes it if it does not exist.
 
-        `key` must change whenever the content does. Raises OSError or StorageError if the file cannot be written.
+        The first process of a machine writes it from `read_batches`, while the others wait. `key` must change whenever
+        the content does. Raises OSError or StorageError if the file cannot be written.
         """
         # Machines may share their temporary folder, but on NFS an open file is lost when another machine deletes it.
         machine_key = os.fsencode(f"{socket.gethostname()}/{key}")

@@ -38,15 +38,15 @@ class Schedule:
 
     def __getitem__(self, turn: int) -> tuple[str, int]:
         """Returns the name at this turn, and how many turns that name had before."""
-        periods, place = divmod(turn, PERIOD)
-        index = int(self.slot[place])
-        return self.names[index], int(periods * self.count[index] + self.before[place, index])
+        periods, offset = divmod(turn, PERIOD)
+        index = int(self.slot[offset])
+        return self.names[index], int(periods * self.count[index] + self.before[offset, index])
 
     def at_turns(self, turns: Int64[np.ndarray, " n"]) -> tuple[Int64[np.ndarray, " n"], Int64[np.ndarray, " n"]]:
         """Returns, for many turns at once, the index in `names` and how many turns that name had before."""
-        periods, places = np.divmod(turns, PERIOD)
-        indices = self.slot[places]
-        return indices, periods * self.count[indices] + self.before[places, indices]
+        periods, offsets = np.divmod(turns, PERIOD)
+        indices = self.slot[offsets]
+        return indices, periods * self.count[indices] + self.before[offsets, indices]
 
     def turn(self, name: str, number: int) -> int:
         """Returns the turn at which `name` has had `number` turns before. This is the inverse of indexing."""
@@ -57,20 +57,20 @@ class Schedule:
 
 @lru_cache(maxsize=16)
 def _assign_turns(shares: tuple[float, ...]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Computes one period of a weighted round-robin, giving each turn to the entry that is furthest behind its share.
+    """Computes one period of a weighted round-robin. Each turn goes to the item that is furthest behind its share.
 
     Returns:
-        The entry of each turn, how many turns each entry had before each turn, and each entry's total of turns.
+        The item's index for each turn, how many turns each item had before each turn, and each item's total of turns.
     """
     share = np.array(shares)
     count = np.zeros(len(shares), np.int64)
-    entry_of_turn = np.empty(PERIOD, np.int64)
+    item_of_turn = np.empty(PERIOD, np.int64)
     count_before = np.empty((PERIOD, len(shares)), np.int64)
     for turn in range(PERIOD):
         count_before[turn] = count
-        entry_of_turn[turn] = np.argmax(share * (turn + 1) - count)
-        count[entry_of_turn[turn]] += 1
-    return entry_of_turn, count_before, count
+        item_of_turn[turn] = np.argmax(share * (turn + 1) - count)
+        count[item_of_turn[turn]] += 1
+    return item_of_turn, count_before, count
 
 
 def derive_seed(*parts: object) -> int:

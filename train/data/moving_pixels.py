@@ -78,7 +78,7 @@ def fingerprint(row: SelectionRow, pixels: PixelFilter) -> str:
 def count(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> ClipCounts:
     """Reads a clip, and counts how many of its moving pixels are supervised by each loss.
 
-    There is one count for each object in each latent frame that has a next one.
+    There is one count for each moving object in each latent frame (every fourth frame) except the last.
     """
     clip = shards.read_clip(
         dataset_folder, row, {*weights.PARTS, *pixels.parts, "motion.key_scene_flow_valid", "motion.instances"}
@@ -96,31 +96,36 @@ def count(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> ClipCo
         filtered = target.weigh(with_filter) >= MIN_WEIGHT if pixels.parts else weighted
         remaining = target.weigh(with_occlusion) >= MIN_WEIGHT if excludes_behind_scene(row) else filtered
 
-        for key, frame in enumerate(range(0, len(clip.rgb) - KEY_STRIDE, KEY_STRIDE)):
+        for latent_frame, frame in enumerate(range(0, len(clip.rgb) - KEY_STRIDE, KEY_STRIDE)):
             moving = motion.dynamic[frame]
             ids = np.zeros(moving.sum(), int) if motion.instances is None else motion.instances[frame][moving]
             instances, index = np.unique(ids, return_inverse=True)
-            masks = (moving, weighted[key], filtered[key], filtered[key] & ~remaining[key])
+            masks = (
+                moving,
+                weighted[latent_frame],
+                filtered[latent_frame],
+                filtered[latent_frame] & ~remaining[latent_frame],
+            )
             sums = (np.bincount(index, mask[moving]).astype(int).tolist() for mask in masks)
             counts[name] += [Count(frame, *numbers) for numbers in zip(instances.tolist(), *sums)]
     return counts
 
 
 def count_outcomes(name: str, counts: ClipCounts, row: SelectionRow, windows: list[Frames]) -> Counter[str]:
-    """Counts the moving pixels of a clip that supervise the target `name`, and the others by why they are left out.
+    """Counts how many moving pixels of a clip supervise a training target, and why the others do not.
 
-    `windows` are the frame ranges in which the target is trained. The keys of the result are `REACHED`, and the reasons
-    in words.
+    `name` is the target, such as "depth". `counts` has the clip's moving pixels by frame and object, and `windows` are
+    the frame ranges in which the target is trained. The result has the supervised pixels under the key `REACHED`, and
+    the others under their reason in words.
     """
     exclusions = kept_exclusions(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
-    unsampled_reason = (
-        "their frames are not sampled, or lack a label"
-        if row["keep"]
-        else f"their clips were rejected by the check {check}"
-    )
-    if row["keep"] and TARGETS[name].loss == "scene_flow" and exclusions.of_all_objects:
+    if not row["keep"]:
+        unsampled_reason = f"their clips were rejected by the check {check}"
+    elif TARGETS[name].loss == "scene_flow" and exclusions.of_all_objects:
         unsampled_reason = "curate excluded the motion of their objects"
+    else:
+        unsampled_reason = "their frames are not sampled, or lack a label"
 
     outcomes = Counter[str]()
     for pixels in counts[name]:

@@ -24,7 +24,7 @@ Fits = Callable[[str], bool]
 
 
 def plain(row: SelectionRow) -> str:
-    """Returns the prompt of a row of the selection, without motion words."""
+    """Returns a clip's prompt without the description of its motion: its caption, and any unusual frame rate."""
     return prompt(row["caption"] or "", row["fps"])
 
 
@@ -57,14 +57,17 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
 
 
 def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
-    """Yields every prompt that training or validation can sample with this recipe, once for each clip that has it."""
+    """Yields all prompts that a recipe can give the usable clips of any split, once for each clip.
+
+    These are the captions, their versions with a description of the motion, and their rewordings by augmentations.
+    """
     columns = ("caption", "fps", "camera_motion", "object_motion")
     augmentations = recipe.augmentations.active.values()
     for batch in selection.batches(columns):
         for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
             texts = [plain(row)]
-            if recipe.motion_words and (longer := with_motion(row)):
-                texts.append(longer)
+            if recipe.motion_words and (motion_prompt := with_motion(row)):
+                texts.append(motion_prompt)
             for augmentation in augmentations:
                 accepted = list(filter(augmentation.applies_to, texts))
                 texts += [augmentation.reword(text, n) for text in accepted for n in range(augmentation.variants)]
@@ -74,8 +77,7 @@ def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
 def shorten(text: str, fits: Fits) -> str:
     """Truncates a prompt's caption to fit the text encoder, keeping the motion description and frame rate after it.
 
-    A prompt is left for the tokenizer to truncate if nothing is appended to it, or if that leaves no room for the
-    caption.
+    Truncation is left to the tokenizer if the prompt has neither, or if they leave no room for the caption.
     """
     match = _APPENDED.search(text)
     if match is None or not match[0] or fits(text):

@@ -48,7 +48,7 @@ KeptSamples = dict[Window, Sample]
 _MIN_SAMPLES_PER_WORKER = 4
 """Starting a worker takes about as long as decoding this many large samples."""
 DATA_ERRORS = (InputError, OSError)
-"""The exceptions that bad data raises. Any other is a bug, and stops training."""
+"""The exceptions that a damaged clip raises. Any other, such as an outage of the storage, stops training."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,7 +110,10 @@ class Fetcher:
         self.cache = ShardCache(Path(config.cache), int(config.cache_gb * 2**30)) if config.cache else None
 
     def __call__(self, sampled: SampledWindow, row: SelectionRow, use_latents: bool = True) -> SampleBytes:
-        """Reads a sample's tar members and, with `use_latents`, its cached latents. Read errors are returned too."""
+        """Reads the undecoded files of a training sample and, with `use_latents`, its cached VAE latents.
+
+        If the clip is damaged, the result holds the error instead of raising it.
+        """
         try:
             if self.latents is None:
                 return SampleBytes(members=self._read(row, self.parts))
@@ -128,10 +131,10 @@ class Fetcher:
             return SampleBytes(error=error)
 
     def read_record(self, row: SelectionRow) -> Members:
-        """Reads the members that identify a clip in the latent cache.
+        """Reads the files of a clip from which its key in the VAE latent cache is computed.
 
-        In a shard, these are the overlay and `json`, which has the checksums of all members. In other tars, it is
-        everything.
+        For a labeled clip, these are the overlay mask and the JSON metadata, which has the checksums of the other
+        files. A plain WebDataset tar has no checksums, so the video and its caption are read.
         """
         return self._read(row, frozenset())
 
@@ -278,7 +281,11 @@ class ListedSamples(Samples):
         config: Reading,
         latents: LatentCache,
     ) -> None:
-        """Each row of `places` has a stream's index and a position in it. The streams must share their selection."""
+        """Prepares to load the training samples that `places` lists, with fewer workers if the list is short.
+
+        Each row of `places` has an index into `streams`, and the sample's position in that stream. All streams must
+        sample from the same table of clips.
+        """
         config = config.changed(workers=min(config.workers or 0, len(places) // _MIN_SAMPLES_PER_WORKER))
         stream = streams[0].with_batch(1)
         super().__init__(
@@ -313,10 +320,12 @@ def read(
 
 
 def read_for_conditions(stream: Stream, dataset_folder: str, sampled: SampledWindow) -> Batch:
-    """Reads only as much of a sample as the conditions need. A sample that cannot be read has no labels."""
-    fetched = Fetcher(dataset_folder, Reading(), stream.input_parts | stream.pixel_filter.parts)(
-        sampled, stream.row(sampled)
-    )
+    """Loads a sample as a batch of one, with the labels for conditioning inputs such as the camera path.
+
+    The video is decoded only if a condition or an augmentation needs it. An unreadable sample has no labels.
+    """
+    fetcher = Fetcher(dataset_folder, Reading(), stream.input_parts | stream.pixel_filter.parts)
+    fetched = fetcher(sampled, stream.row(sampled))
     fetched = replace(fetched, first_frame=_blank_first_frame(sampled, stream.input_parts))
     return _collate([sampled], [_decode_or_substitute(stream, sampled, fetched)]).batch
 
@@ -360,7 +369,8 @@ def _decode_batch(
 ) -> LoadedBatch:
     """Decodes the fetched bytes of several samples into a batch, and attaches their cached latents if all have them.
 
-    Otherwise, if there is a latent cache, the batch gets the names under which the trainer should store its latents.
+    If only some have them, the samples are fetched again with their videos. If there is a latent cache, a batch without
+    latents gets the keys under which the trainer should store them.
     """
     cached = [sample_bytes.cached for sample_bytes in fetched if sample_bytes.cached is not None]
     if 0 < len(cached) < len(fetched):
@@ -452,9 +462,10 @@ def _cut_sample(
 def _decode_clip(
     stream: Stream, sampled: SampledWindow, fetched: SampleBytes, frames: range | None = None
 ) -> AnnotatedClip:
-    """Decodes the fetched tar members into a clip, or raises the error that occurred while they were read.
+    """Decodes a training sample's fetched files into a clip, or raises the error that occurred in reading them.
 
-    `frames` are the frames that are needed; None means all.
+    `frames` are the frames that are needed; None means all. A labeled clip gets the caption of the curated table and,
+    if curation asks for it, loses confidence in moving pixels that lie behind the static scene.
     """
     if fetched.error is not None:
         raise fetched.error

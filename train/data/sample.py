@@ -57,20 +57,22 @@ class Encoded:
         return [self.map_tensors(lambda value, row=row: value[row : row + 1]) for row in range(len(self.depth_min))]
 
     @classmethod
-    def cat(cls, parts: Sequence["Encoded"]) -> "Encoded":
-        if len(parts) == 1:
-            return parts[0]
-        names = set[str].intersection(*(set(part.tensors()) for part in parts))
-        return cls(**{name: torch.cat([getattr(part, name) for part in parts]) for name in names})
+    def cat(cls, batches: Sequence["Encoded"]) -> "Encoded":
+        if len(batches) == 1:
+            return batches[0]
+        names = set[str].intersection(*(set(batch.tensors()) for batch in batches))
+        return cls(**{name: torch.cat([getattr(batch, name) for batch in batches]) for name in names})
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Tensors:
     """The tensors of a `Sample` (without the axis B) and of a `Batch`.
 
-    Every target has a weight from `shared.labels.weights`. A label that is missing or rejected is zero, with the weight
-    0, and its `has_` flag is False. If the window's latents come from the cache, the inputs of the two videos are not
-    read: they have one frame (T = 1, P = 0), and only its `rgb` is filled in.
+    T counts the frames, and K the latent frames (every fourth frame). P = T - 1 and Q = K - 1 count their pairs.
+
+    Every target has a weight from `shared.labels.weights`. A label that is missing or excluded has the weight 0, and
+    its `has_` flag is False. If the sample's latents come from the cache, the VAE's inputs are not needed: they have
+    one frame (T = 1, P = 0), of which only `rgb` is meaningful.
     """
 
     rgb: UInt8[Tensor, "*B T H W 3"]
@@ -115,10 +117,9 @@ class _Tensors:
     instances: Int32[Tensor, "*B K H W"]
     """The instance ID of each pixel, 0 for none. It is read only if a loss names `motion.instances` in its `parts`."""
     overlay: Bool[Tensor, "*B K H W"]
-    """Pixels that do not show the scene in some frame of the latent frame. They are gray in `rgb`, and must get no
-    loss."""
+    """Pixels that a logo or the like covers in any frame of the latent frame. They must get no loss."""
     scale: Float32[Tensor, "*B"]
-    """The length of the sample's unit in the clip's unit."""
+    """The length by which the 3-D targets were divided, in the clip's unit."""
     weight: Float32[Tensor, "*B"]
     """Weight of the sample in every loss; 0 for a placeholder."""
     has_depth: Bool[Tensor, "*B"]
@@ -221,8 +222,7 @@ class Batch(_Tensors):
     cache_names: tuple[str, ...] = ()
     """For each sample the name under which the cache should store its latents; an empty name: do not store them."""
     windows: tuple[Window, ...] = ()
-    """The key of each sample if the reader keeps them all in memory, and so returns them again unchanged; otherwise
-    empty."""
+    """The key of each sample if the reader keeps all of them in memory; otherwise empty."""
     unusable_in_step: tuple[frozenset[str], ...] = ()
     """The labels that each sample of the whole step lacks, on all ranks; empty if this batch stands alone."""
 

@@ -9,9 +9,9 @@ from ...shared.errors import InputError
 
 
 class ShardCache:
-    """An LRU cache on a local disk for the tar members that were read from shards, with one file for each clip.
+    """An LRU cache on a local disk for the clip data that training reads from shards, to save repeated downloads.
 
-    The least recently used files are deleted when all files together exceed `max_bytes`.
+    It may exceed `max_bytes` a little, because a process evicts files only after it has written a sixteenth of that.
     """
 
     def __init__(self, folder: Path, max_bytes: int) -> None:

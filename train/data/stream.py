@@ -171,7 +171,10 @@ class Stream:
         return self._by_needs[needs]
 
     def _filter_by_labels(self, needs: Needs) -> "Stream | None":
-        """Returns a copy of the stream that samples only frames with the needed labels, or None if there are none."""
+        """Returns a copy of this sampler that picks only frames with one of the label sets in `needs`.
+
+        Returns None if no sampled dataset has enough such frames in a row for a training sample.
+        """
         clips = load_clips(self._selection, self.splits, self._partial_clips, self._min_frames, needs)
         try:
             sources = _bucket_clips(clips, list(self._sizes.values()))
@@ -211,9 +214,9 @@ class Stream:
             raise InputError(f"position {position}: a position in the stream of samples cannot be negative")
 
         # Choose the size, the dataset and the clip.
-        step, place = divmod(position, self.batch)
+        step, index_in_batch = divmod(position, self.batch)
         size, earlier_steps = self._size_schedule[step]
-        dataset, number = self._dataset_schedules[size][earlier_steps * self.batch + place]
+        dataset, number = self._dataset_schedules[size][earlier_steps * self.batch + index_in_batch]
         rows = self._rows[dataset, size]
         epoch, turn = divmod(number, len(rows))
         row_number = int(rows[permute(turn, len(rows), self._epoch_seed(dataset, size, epoch))])
@@ -249,11 +252,11 @@ class Stream:
         It is a vectorized `self[position].row`, and does not read the clip table.
         """
         rows = np.empty_like(positions)
-        steps, places = np.divmod(positions, self.batch)
+        steps, indices_in_batch = np.divmod(positions, self.batch)
         size_indices, earlier_steps = self._size_schedule.at_turns(steps)
         for size_index, size in enumerate(self._size_schedule.names):
             schedule = self._dataset_schedules[size]
-            dataset_indices, numbers = schedule.at_turns(earlier_steps * self.batch + places)
+            dataset_indices, numbers = schedule.at_turns(earlier_steps * self.batch + indices_in_batch)
             for dataset_index, dataset in enumerate(schedule.names):
                 is_of_source = (size_indices == size_index) & (dataset_indices == dataset_index)
                 rows[is_of_source] = self._rows_of_source(dataset, size, numbers[is_of_source])
@@ -271,10 +274,10 @@ class Stream:
         return derive_seed("epoch", self.seed, dataset, size, epoch)
 
     def _choose_variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
-        """Yields the augmentations that are due for a clip in an epoch, each with the number of its variant.
+        """Yields the augmentations to apply to a clip in an epoch, each with the fixed variant of it to use.
 
-        The variants take turns, from a random start. With independent draws, the latent cache would lack some of them
-        for many epochs.
+        The choice cycles from a random start. For example, `probability=0.5` mirrors a clip in every second epoch. With
+        independent draws, the latent cache would lack some variants for many epochs.
         """
         for name, augmentation in self.augmentations.items():
             clip_generator = generator(self.seed, 0, f"{name} of {clip_id}")
@@ -296,10 +299,13 @@ class Stream:
         ]
 
     def _excluded_labels(self, row: SelectionRow, window: Frames) -> frozenset[str]:
-        """Returns the names of the labels that are missing or that `curate` excluded in a frame range of a clip."""
+        """Returns the names of the labels that are missing or that `curate` excluded in a frame range of a clip.
+
+        The set is part of the latent cache's key, so it also has a marker for each of two exclusions that change only
+        loss weights: "unsure_depth" and "behind_scene".
+        """
         exclusions = exclusions_in(row, window)
 
-        # The set is part of the latent cache's key, so it also gets a marker for all else that changes the weights.
         names = exclusions.labels
         if exclusions.unsure_depth and not self.pixel_filter.soft_weights:
             names |= {"unsure_depth"}
@@ -313,11 +319,10 @@ class Stream:
     def windows_of(self, row: SelectionRow) -> list[Frames]:
         """Returns the frame ranges that can be sampled from a clip, or none if it is too short for every size."""
         ranges = usable_ranges(row, self._needs, self._min_frames, partial_clips=self._partial_clips)
+        num_usable_frames = max((frames.length for frames in ranges), default=0)
         sizes = list(self._sizes.values())
-        number = _choose_size_index(
-            max((frames.length for frames in ranges), default=0), row["height"], row["width"], sizes
-        )
-        return [] if number < 0 else self._windows(row, sizes[number])
+        size_index = _choose_size_index(num_usable_frames, row["height"], row["width"], sizes)
+        return [] if size_index < 0 else self._windows(row, sizes[size_index])
 
     def unusable_in_step(self, step: int) -> tuple[frozenset[str], ...]:
         """Returns the labels that each sample of a step lacks. Every rank knows them without asking the others."""
@@ -383,8 +388,8 @@ class Stream:
 
     def position_of(self, dataset: str, size: Size, number: int) -> int:
         """Returns the position at which a dataset is sampled for the `number`-th time (from 0) at this size."""
-        nth_step, place = divmod(self._dataset_schedules[str(size)].turn(dataset, number), self.batch)
-        return self._size_schedule.turn(str(size), nth_step) * self.batch + place
+        nth_step, index_in_batch = divmod(self._dataset_schedules[str(size)].turn(dataset, number), self.batch)
+        return self._size_schedule.turn(str(size), nth_step) * self.batch + index_in_batch
 
 
 def _keep_applicable_variants(
@@ -460,7 +465,8 @@ def _most_sampled_fps(
 def _choose_size_index(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int:
     """Returns the index of the training size that suits a clip best, or -1 if the clip is too short for all of them.
 
-    The nearest aspect ratio wins. Ties go to the size with the most frames, and then to the nearest area.
+    Of the sizes for which the clip has enough frames, the nearest aspect ratio wins. Ties go to the size with the most
+    frames, and then to the nearest area.
     """
 
     def distance(number: int) -> tuple[float, int, float]:
@@ -495,7 +501,8 @@ def _rows_of_epoch(clips: Clips, indices: Int64[np.ndarray, " N"]) -> Int32[Tens
 def _count_repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
     """Converts sampling weights into the whole number of times that each clip appears in an epoch.
 
-    The counts keep the ratios of the weights within 2 %, or else in sixteenths. Equal weights give 1 for all.
+    For example, the weights 1 and 1.5 give 2 and 3. The lightest clip gets the smallest count, up to 16, with which all
+    ratios are kept within 2 %.
     """
     ratio = weights / weights.min()
     for multiplier in range(1, 17):

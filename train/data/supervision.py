@@ -32,9 +32,10 @@ LOW_SHARE = 0.1
 def count_pixels(
     recipe: TrainRecipe, dataset_folder: str, selection: Selection, earlier: Mapping[str, ClipCounts] | None = None
 ) -> dict[str, ClipCounts]:
-    """Counts the moving pixels that each loss supervises, in a random subset of the training clips.
+    """Counts the moving pixels that each loss can supervise, in a random subset of the training splits' clips.
 
-    The result is keyed by a hash of each clip. Pass a previous result as `earlier` to avoid reading clips again.
+    The subset may include clips that curation rejected, and unreadable clips are skipped. The result is keyed by a hash
+    of each clip. Pass a previous result as `earlier` to avoid reading clips again.
     """
     pixels = PixelFilter.of(selection.metadata)
     if recipe.unlabeled:
@@ -45,15 +46,16 @@ def count_pixels(
         key = moving_pixels.fingerprint(row, pixels)
         if key in counts:
             continue
-        with suppress(InputError, OSError):  # the report and the trainer name damaged clips
-            counts[key] = (
-                earlier[key] if earlier and key in earlier else moving_pixels.count(dataset_folder, row, pixels)
-            )
+        if earlier and key in earlier:
+            counts[key] = earlier[key]
+        else:
+            with suppress(InputError, OSError):  # damaged clips are reported elsewhere
+                counts[key] = moving_pixels.count(dataset_folder, row, pixels)
     return counts
 
 
 def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> list[str]:
-    """Returns a table with a line for each loss. `counts` are those of `count_pixels`, or empty."""
+    """Tabulates how much of the data supervises each loss. `counts` comes from `count_pixels`, or is empty."""
     return _tabulate(recipe, selection, stream, counts)[1]
 
 
@@ -108,8 +110,11 @@ def _tabulate(
 
 
 def _describe_least_supervised_loss(pixels: Mapping[str, Counter[str]]) -> str:
-    """Returns a sentence on which loss uses the fewest moving pixels, and why. It is empty if no loss misses any."""
-    losses = [name for name, fates in pixels.items() if name != ALONG and _largest_cause(fates)]
+    """Returns a sentence on which loss uses the fewest moving pixels, and why, or "" if all use nearly all of them.
+
+    `pixels` counts, for each loss, the moving pixels that it uses and those that it misses for each reason.
+    """
+    losses = [name for name, outcomes in pixels.items() if name != ALONG and _largest_cause(outcomes)]
     if not losses:
         return ""
     loss = min(reversed(losses), key=lambda name: pixels[name][REACHED])
@@ -137,8 +142,8 @@ def _classify_sample(needed: Sequence[str], unusable_labels: Sequence[str] | fro
     return next((f"the label {label} is missing or excluded" for label in needed if label in unusable_labels), REACHED)
 
 
-def _format_share(counts: Counter[str], fate: str = REACHED) -> str:
-    return f"{100 * counts[fate] / counts.total():.0f}%" if counts.total() else "–"
+def _format_share(counts: Counter[str], outcome: str = REACHED) -> str:
+    return f"{100 * counts[outcome] / counts.total():.0f}%" if counts.total() else "–"
 
 
 def _largest_cause(counts: Counter[str]) -> str:

@@ -75,9 +75,9 @@ def from_clip(
         rgb=_resize_frames_without_overlay(clip, crop) if first_frame is None else first_frame[None],
         overlay=_pool_overlay(clip, crop),
         **_build_geometry_inputs(weights, crop, 1 if is_cached else frames),
-        geometry_weight=_pool_geometry_weight(weights, crop)
-        if has_geometry
-        else _zeros(num_keys(frames), height, width),
+        geometry_weight=(
+            _pool_geometry_weight(weights, crop) if has_geometry else _zeros(num_keys(frames), height, width)
+        ),
         **scene,
         **_build_motion_targets(weights, crop, scene["scale"]),
         weight=torch.ones(()),
@@ -90,9 +90,9 @@ def from_clip(
 def placeholder(
     frames: int, height: int, width: int, *, id: str, first_frame: UInt8[Tensor, "H W 3"] | None = None
 ) -> Sample:
-    """Builds a black sample with the loss weight 0, to stand in for one that could not be read.
+    """Builds a sample without labels and with the loss weight 0, to stand in for one that could not be read.
 
-    Later samples thus keep their positions. All its numbers are finite.
+    Later samples thus keep their positions. Its video is black or just `first_frame`, and all its numbers are finite.
     """
     empty = AnnotatedClip(
         id=id,
@@ -150,7 +150,8 @@ def _build_geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int)
 def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]:
     """Marks the pixels whose optical flow is best computed from depth and pinhole cameras, instead of estimated.
 
-    These are the pixels that are confirmed to be static, and those under an overlay such as a logo.
+    These are the confirmed static pixels that have depth or show the sky, and those under an overlay such as a logo. A
+    clip without depth or pinhole cameras has none.
     """
     clip = weights.clip
     if clip.cameras is None or clip.depth is None or clip.points is not None:
@@ -169,7 +170,8 @@ def _pool_geometry_weight(weights: LabelWeights, crop: Resize) -> Float32[Tensor
 def _build_scene_targets(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
     """Builds the targets and loss weights for depth, points, cameras and the sky, as fields of `Sample`.
 
-    Lengths are divided by the field `scale`, the mean distance of the scene's points from the first camera.
+    Lengths are divided by the field `scale`, the mean distance of the scene's points from the first camera. Without
+    cameras, the scale is the mean depth, and without depth it is 1.
     """
     clip = weights.clip
     counts_for_scale = _resize(weights.has_own_depth[_KEYS], crop)
@@ -329,7 +331,7 @@ def _average_valid(frames: Iterable[Float32[Tensor, "H W"]], valid: Bool[Tensor,
 
 
 def _resize(maps: np.ndarray, crop: Resize) -> Tensor:
-    """Resizes maps to the training size. Constant ones, such as the weights of exact labels, take no memory."""
+    """Resizes maps to the training size by nearest neighbor. Constant maps are broadcast, and take no memory."""
     resized = crop.nearest_frames(maps)
     if resized.size and all((frame == resized.flat[0]).all() for frame in resized):
         return torch.from_numpy(np.array(resized.flat[0])).expand(resized.shape)

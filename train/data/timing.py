@@ -57,7 +57,7 @@ def measure(stream: Stream, dataset_folder: str, stage: Stage, *, is_cached: boo
 def _measure_sample(stream: Stream, dataset_folder: str, stage: Stage, step: int, is_cached: bool) -> SampleCost | None:
     """Measures the CPU time and bytes needed to load a step's first sample. Returns None if it is unreadable."""
     started = time.process_time()
-    stream.unusable_in_step(step)
+    stream.unusable_in_step(step)  # a worker computes this for each micro-batch, so it is timed too
     loaded, read_bytes = reader.read_as_in_step(
         stream, dataset_folder, stage, stream[step * stream.batch], is_cached=is_cached
     )

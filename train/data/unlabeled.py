@@ -104,9 +104,9 @@ def _parse_caption(clip_id: str, members: dict[str, bytes]) -> str:
 
 
 def _read_caption(uri: str, clip_id: str, parts: list[dict[str, Any]]) -> str | None:
-    """Reads a video's caption from its tar.
+    """Reads a video's caption from the tar `uri`. `parts` lists the sample's files with their byte ranges.
 
-    Returns None for a damaged caption, which training reports when it samples the video.
+    Returns "" if there is no caption, and None for a damaged one, which training reports when it samples the video.
     """
     texts = (part for part in parts if part["name"] in CAPTIONS)
     members = {

@@ -32,7 +32,7 @@ class StreamRange:
 
 @dataclass(frozen=True)
 class FirstUse:
-    """The first sample that has a certain window."""
+    """The first training sample with a given frame range and augmentation, and the range of steps that has it."""
 
     range_index: int
     sample: SampledWindow

@@ -1,4 +1,4 @@
-"""Defines the key that identifies a training sample in every cache."""
+"""Defines the key that identifies a training sample in the caches of samples and of latents."""
 
 from dataclasses import dataclass
 
@@ -16,6 +16,6 @@ class Window:
     """The first frame: a latent frame, chosen among those of `shared.shards.kept.windows`."""
     size: Size
     unusable_labels: frozenset[str] = frozenset()
-    """The labels that must not be trained on."""
+    """The labels that must not be trained on, and markers for other exclusions (see `Stream._excluded_labels`)."""
     variants: tuple[Variant, ...] = ()
     """How the clip is augmented."""

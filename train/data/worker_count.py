@@ -58,23 +58,27 @@ class WorkerCount:
 def choose(reading: Reading, sizes: Sequence[Size], micro_batch: int, machine: Machine) -> WorkerCount:
     """Chooses the number of data loader workers of each rank: `reading.workers`, or else as many as fit the machine.
 
-    Raises InputError if `reading.workers` needs more shared memory than there is.
+    There are none if `reading.keep` holds the samples on the training device. Raises InputError if `reading.workers`
+    needs more shared memory than there is.
     """
     if reading.keep:
         return WorkerCount(0)
     batch_bytes = micro_batch * _largest_sample_bytes(sizes)
-    most = _most_workers(reading, batch_bytes, machine)
+    limit = _most_workers(reading, batch_bytes, machine)
     if reading.workers is None:
-        return most
+        return limit
 
     _check_shared_memory(reading.workers * machine.num_ranks, reading.prefetch * batch_bytes, machine)
-    if reading.workers < most.count:
-        return WorkerCount(reading.workers, f"Start more loader workers with `--set reading.workers={most.count}`.")
-    return WorkerCount(reading.workers, most.remedy)
+    if reading.workers < limit.count:
+        return WorkerCount(reading.workers, f"Start more loader workers with `--set reading.workers={limit.count}`.")
+    return WorkerCount(reading.workers, limit.remedy)
 
 
 def _most_workers(reading: Reading, batch_bytes: float, machine: Machine) -> WorkerCount:
-    """Returns the most data loader workers per rank that the machine's cores, RAM and shared memory allow."""
+    """Returns the most data loader workers per rank that the machine's cores, RAM and shared memory allow.
+
+    The count is at most `MAX_WORKERS`. Below that, it comes with advice on the resource that limits it.
+    """
     by_cores = max(1, int(CORE_SHARE * machine.num_cores / machine.num_ranks))
 
     worker_bytes = _IDLE_WORKER_BYTES + reading.memory_gb * 2**30

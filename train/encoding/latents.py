@@ -1,8 +1,7 @@
-"""The latents of videos and of geometry.
+"""Encodes RGB videos and geometry videos with the video VAE, and applies its scaling factor.
 
-Only this module knows the scaling of the video VAE.
-
-Latents are `B F C h w` (diffusers' order for the transformer), F = (T - 1) / 4 + 1 latent frames of H/8 x W/8 cells.
+Latents are `B F C h w` (diffusers' order for the transformer), with F = (T - 1) / 4 + 1 latent frames. A latent cell
+covers `Base.cell` pixels along each side, usually 8.
 """
 
 from collections.abc import Callable
@@ -114,9 +113,9 @@ def _encode_unscaled(
     vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False
 ) -> tuple[Tensor, Tensor]:
     """Encodes videos, and returns the posterior's mean and standard deviation, unscaled and in the VAE's precision."""
-    parts = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
+    chunks = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
     with _without_autocast(vae):
-        posteriors = [vae.encode(part.to(vae.dtype)).latent_dist for part in parts]
+        posteriors = [vae.encode(chunk.to(vae.dtype)).latent_dist for chunk in chunks]
     mean = torch.cat([posterior.mean for posterior in posteriors])
     std = torch.cat([posterior.std for posterior in posteriors])
     return mean.transpose(1, 2).contiguous(), std.transpose(1, 2).contiguous()

@@ -47,7 +47,7 @@ class T5:
         return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
 
     def unknown_words(self, text: str) -> list[str]:
-        """Returns the words of a text that contain an unknown token, without the punctuation around them."""
+        """Returns the distinct words and symbols of a text for which the tokenizer gives the unknown token."""
         if self.tokenizer.unk_token_id not in self.tokenizer(text, verbose=False).input_ids:
             return []
         words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
@@ -111,7 +111,7 @@ def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
 
 
 def is_same_embedding(left: Tensor, right: Tensor) -> bool:
-    """Whether two text embeddings differ only by rounding, as those of two devices do."""
+    """Checks that two text embeddings agree within 10 %, which allows for the rounding of different devices."""
     return left.shape == right.shape and bool((left - right).float().norm() <= 0.1 * right.float().norm())
 
 

@@ -95,9 +95,9 @@ _PLAIN_PUNCTUATION = str.maketrans("_\u2019\u2013\u2014", " '--")
 
 
 def can_swap(prompt: str) -> bool:
-    """Checks whether swapping "left" and "right" in a prompt is sure to describe the horizontally flipped video.
+    """Checks whether a prompt with "left" and "right" swapped can be trusted to describe the flipped video.
 
-    That holds for an empty prompt, and for an English one that quotes no writing and refers to sides only in known
+    This heuristic accepts an empty prompt, and an English one that quotes no writing and refers to sides only in known
     phrases, such as "pans left".
     """
     text = _FRAME_RATE.sub("", " ".join(prompt.lower().translate(_PLAIN_PUNCTUATION).split()))

@@ -18,9 +18,10 @@ SQUARED_WEIGHT = 4.0
 
 
 def reconstruction(stage: Autoencoder, models: Models, batch: Batch, noise: Noise) -> Float[Tensor, " B"]:
-    """Computes the VAE's reconstruction loss of each sample: the mean of |x - x̂| + 4 (x - x̂)², outside overlays.
+    """Computes the VAE's reconstruction loss of each sample: the mean of |x - x̂| + 4 (x - x̂)².
 
-    x is chosen at random to be the sample's RGB video, or its video of depth and flow.
+    x is the sample's RGB video or, at random if it has these labels, its video of depth and flow. Pixels under
+    overlays, such as logos, do not count.
     """
     geometry, _ = geometry_video(batch, models.config.latent)
     is_geometry = (noise.uniform("which", geometry) < stage.geometry_share) & batch.has(GEOMETRY)

@@ -59,7 +59,8 @@ def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     """Computes a self-supervised loss that makes the predicted depth, points, cameras and scene flow consistent.
 
     Its four terms ask that the pointmap equals the unprojected depth, that static pixels have no scene flow, that the
-    scene's mean distance is 1, and that the first camera's pose is the identity.
+    scene's mean distance is 1, and that the first camera's pose is the identity. It is 0 for a sample without optical
+    flow between its latent frames.
     """
     _, world_from_cam, intrinsics = _pairs_and_cameras(predicted, batch)
     height, width = predicted.depth.shape[-2:]

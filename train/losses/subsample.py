@@ -1,4 +1,4 @@
-"""Halves a batch's resolution, which quarters the cost of the losses. They cost more than a small network."""
+"""Halves a batch's resolution for training the motion branch, whose losses would cost more than the branch itself."""
 
 from dataclasses import replace
 
@@ -13,8 +13,7 @@ from ..models import pose
 def halve(batch: Batch, noise: Noise) -> Batch:
     """Downsamples a batch to half its height and width, and adapts its optical flow and intrinsics.
 
-    It keeps one pixel of every 2 x 2. Which one is random, so that all labels are used and no edge is shifted on
-    average.
+    It keeps every second row and column, from a random offset, so that on average no edge shifts and all labels count.
     """
     row, column = divmod(int(4 * noise.uniform("kept_pixel", torch.empty(0))[0]), 2)
     size = batch.key_depth.shape[2:]

@@ -38,15 +38,18 @@ def diffusion(
 ) -> Float[Tensor, " B"]:
     """Computes the diffusion loss of each sample, as the weighted mean squared error of the v-prediction.
 
-    Latent pixels that touch an overlay, such as a logo, are ignored. The loss equals the published form, mean (ẑ0 -
-    z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
+    Latent pixels that touch an overlay, such as a logo, are ignored. The loss equals the published form,
+    mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
     """
     weight = weight * (1 - _pool_mask(overlay, target_v))
     return weighted_mean((predicted_v - target_v).square(), weight.expand_as(target_v))
 
 
 def dynamic_cells(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
-    """Marks the latent cells that move in their own or the previous latent frame, since they show the time between."""
+    """Returns 1 for the latent pixels that show a moving object, and 0 for the others.
+
+    A latent frame encodes the time since the previous one, so the motion masks of both count.
+    """
     cells = _pool_mask(batch.dynamic & ~batch.unknown, latent)
     return torch.maximum(cells, torch.cat((cells[:, :1], cells[:, :-1]), dim=1))
 

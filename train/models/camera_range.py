@@ -77,7 +77,10 @@ def measure_path(values: Float[Tensor, "T 20"]) -> Extent:
 
 
 def measure_batch(conditions: Conditions, batch: Batch) -> list[Extent]:
-    """Measures how far the camera moves and turns in each sample of a batch that can be conditioned on its cameras."""
+    """Measures how far the camera moves and turns in each sample of a batch that has a usable camera path.
+
+    The result is empty if the model is not conditioned on cameras.
+    """
     condition = conditions.active.get("camera")
     if not isinstance(condition, Camera):
         return []
@@ -110,7 +113,7 @@ def _has_unrecorded_range(model: str) -> bool:
 
 
 def read(model: str | Path) -> Extent | None:
-    """Reads the range of a saved model. Returns None if the model does not record one."""
+    """Reads how far a saved model's training cameras moved and turned, or returns None if it does not record that."""
     try:
         return CameraRange.model_validate(snapshot.read_json(model, TRAINING).get("camera_range") or {}).extent
     except ValidationError:

@@ -2,8 +2,8 @@
 
 Its input channels are [ noisy rgb | first frame | conditions | noisy geometry ]; the paper has no conditions, and most
 bases have 16 channels of each of the others. Its output channels are [ rgb | geometry ]. Only the first convolution and
-the last linear layer change. Their new weights start at zero, so at step 0 the RGB half equals the base model bit for
-bit, and all new weights still receive gradients.
+the last linear layer change. The new input weights start at zero, so at step 0 the RGB half equals the base model bit
+for bit, and all new weights still receive gradients.
 """
 
 import copy
@@ -29,7 +29,7 @@ def widen(
     *,
     rows: Literal["zero", "copy"] = "zero",
 ) -> Transformer:
-    """Returns the model with `extra_in` more input channels and `extra_out` more output channels.
+    """Adds input and output channels to a video transformer, so that it can also denoise a geometry latent.
 
     New input weights are zero; `rows` makes new output weights zero, or copies of the RGB ones. Exactly three tensors
     change. The other layers are shared with the given model, because memory would not hold 5 billion weights twice.

@@ -57,9 +57,10 @@ class TemporalDPT(nn.Module):
             self.motion_blend = PredictionBlend()
 
     def forward(self, latent: Float[Tensor, "B K C h w"], *, only_branch: bool = False) -> Predicted:
-        """Predicts the geometry and motion of each latent frame.
+        """Predicts depth, pointmaps, cameras, masks and scene flow for each frame of a video latent.
 
-        With `only_branch`, only the lightweight motion branch runs, and the maps have half the height and width.
+        If the decoder has a motion branch, a small second network, the two predictions are blended. With `only_branch`,
+        only that branch runs, and the maps have half the height and width.
         """
         size = latent.shape[-2] * self.cell, latent.shape[-1] * self.cell
         if only_branch:
@@ -294,23 +295,23 @@ class Heads(nn.Module):
 
     def __init__(self, config: DecoderConfig) -> None:
         super().__init__()
-        half = config.features // 2
-        last = config.head_features
-        self.shared = nn.Conv2d(config.features, half, 3, padding=1)
+        shared_channels = config.features // 2
+        hidden_channels = config.head_features
+        self.shared = nn.Conv2d(config.features, shared_channels, 3, padding=1)
         self.tasks = nn.ModuleDict(
             {
-                "depth": DenseHead(half, last, 1),
-                "points": DenseHead(half, last, 3),
-                "scene_flow": SceneFlowHead(half, last),
-                "dynamic": DenseHead(half, last, 1),
+                "depth": DenseHead(shared_channels, hidden_channels, 1),
+                "points": DenseHead(shared_channels, hidden_channels, 3),
+                "scene_flow": SceneFlowHead(shared_channels, hidden_channels),
+                "dynamic": DenseHead(shared_channels, hidden_channels, 1),
             }
         )
 
         self.camera = nn.Sequential(nn.Linear(config.width, config.width), nn.GELU(), nn.Linear(config.width, 9))
         self.camera_linear = nn.Linear(config.width, 9)
-        for last in (self.camera[-1], self.camera_linear):
-            nn.init.normal_(last.get_parameter("weight"), std=1e-2)
-            nn.init.zeros_(last.get_parameter("bias"))
+        for output_layer in (self.camera[-1], self.camera_linear):
+            nn.init.normal_(output_layer.get_parameter("weight"), std=1e-2)
+            nn.init.zeros_(output_layer.get_parameter("bias"))
 
         self.tasks["sky"] = build_sky_head(config)
 
@@ -360,7 +361,7 @@ class Heads(nn.Module):
         return {name: task(shared) for name, task in self.tasks.items()}
 
     def _camera(self, token: Float[Tensor, "B K D"]) -> Float[Tensor, "B K 9"]:
-        """Predicts each camera's pose encoding, as an offset from that of a camera at rest."""
+        """Predicts each camera's 9-D pose encoding, by adding a learned offset to that of the identity pose."""
         offset = self.camera(token) + self.camera_linear(token)
         return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 

@@ -53,16 +53,16 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
     a warning. So do changed weights if `training.json` is not marked `strict`, because release 27e8fa2 wrote checksums
     but did not enforce them.
     """
-    record = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
-    for pattern in itertools.chain(record.get("files", ()), _list_required_files(model)):
+    metadata = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
+    for pattern in itertools.chain(metadata.get("files", ()), _list_required_files(model)):
         if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
             raise InputError(f"{model / pattern}: is missing, so the model is incomplete; {_ADVICE}")
 
     for entry in entries:
         for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
             if path.is_file():
-                checksum = record.get("checksums", {}).get(path.relative_to(model).as_posix())
-                _check_file(path, checksum, is_strict=record.get("strict", False))
+                checksum = metadata.get("checksums", {}).get(path.relative_to(model).as_posix())
+                _check_file(path, checksum, is_strict=metadata.get("strict", False))
 
 
 def check_base(model: ModelConfig) -> None:

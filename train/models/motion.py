@@ -36,9 +36,9 @@ EDGE_WINDOW = 7
 MAX_EDGE = 0.3
 """Stronger edges are clipped, so that the one against the sky does not decide alone."""
 STEP_UNIT = 0.05
-"""A usual step, in radians and in units of the scene."""
+"""A typical camera motion between two latent frames, in radians and in units of the scene."""
 INLIER_FLOW = 0.1
-"""Flow that a step misses by this share of the mean flow has half its weight in the next fit."""
+"""A flow vector that the first camera fit misses by this share of the mean flow has half its weight in the second."""
 DAMPING = (1e-5, 1e-5, 1e-5, 3e-4, 3e-4, 3e-4)
 """The damping of rotation and translation. It is stronger on translation, which a flat or far scene does not show."""
 MIN_Z = 0.2
@@ -48,9 +48,9 @@ RARE_LOGIT = -2.0
 
 
 class _CameraFit(NamedTuple):
-    """The relative camera poses that were fitted to optical flow, with the terms of the residual flow.
+    """The relative camera poses that were fitted to optical flow, and where they would move each static point.
 
-    Each 3-D point is divided by its depth in the earlier frame.
+    `residual` is the flow that these poses do not explain. Each 3-D point is divided by its depth in the earlier frame.
     """
 
     steps: Float[Tensor, "B Q 6"]
@@ -132,8 +132,9 @@ class MotionBranch(nn.Module):
             camera=pose.encode(world_from_cam, intrinsics, *size),
             dynamic_logit=dynamic_logit,
             sky_logit=_upsample(2 * scene[..., 1:] + RARE_LOGIT, size)[..., 0],
-            scene_flow=_with_last_frame(_upsample(motion, size))
-            * (depth.detach() * dynamic_logit.sigmoid())[..., None],
+            scene_flow=(
+                _with_last_frame(_upsample(motion, size)) * (depth.detach() * dynamic_logit.sigmoid())[..., None]
+            ),
             key_flow=_upsample(flow * to_pixels, size),
         )
 
@@ -299,9 +300,10 @@ def _object_motion_cues(
 
 
 def _object_motion(fit: _CameraFit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tensor, "B Q a b 3"]:
-    """Computes scene flow divided by depth, along the axes of the next camera.
+    """Lifts the optical flow that camera motion does not explain to 3-D scene flow.
 
-    The optical flow gives the ray on which a point ends, and the network's output `learned` its distance along it.
+    The flow gives the ray on which a point ends. `learned`, the network's output, gives its distance along that ray and
+    small corrections. The result is in the axes of the next camera, and is divided by the point's depth.
     """
     gain, keeps_distance, offset = learned.split((1, 1, 3), dim=-1)
     growth = torch.lerp(fit.static[..., 2:], torch.ones_like(gain), keeps_distance) + STEP_UNIT * offset[..., 2:]
@@ -342,7 +344,7 @@ def _moments(features: Float[Tensor, "B K h w D"]) -> Float[Tensor, "B K M"]:
 
 
 def _with_last_frame(steps: Float[Tensor, "B Q a b C"]) -> Float[Tensor, "B K a b C"]:
-    """Adds zeros for the last latent frame, at which no step begins."""
+    """Pads values between consecutive latent frames with zeros for the last one, which has no next frame."""
     return torch.cat((steps, torch.zeros_like(steps[:, :1])), dim=1)
 
 

@@ -30,9 +30,9 @@ def find(base: str) -> tuple[Path, ModelConfig] | None:
 
 
 def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = None) -> TrainRecipe:
-    """Fills the model options that a fine-tuning recipe leaves unset with the values of its base model.
+    """Completes a fine-tuning recipe with its base model's options for the architecture, the inputs and sampling.
 
-    The recipe is returned unchanged unless worldreel trained that base.
+    Only options that the recipe leaves unset are filled, and only if worldreel trained that base.
 
     Args:
         recipe: The training recipe.
@@ -53,18 +53,18 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
     has_decoder = (folder / "decoder").is_dir() and base.geometry_latent == model.geometry_latent
     can_warp = model.geometry_latent and not model.renderer
 
-    # A built-in recipe keeps what it exists for, such as a renderer. Only the shapes of trained weights come first.
-    names = {"text", "latent", "decoder"} if has_decoder else {"text", "latent"}
+    # A built-in recipe keeps its non-default values, such as a renderer, unless the trained weights depend on them.
+    inherited_names = {"text", "latent", "decoder"} if has_decoder else {"text", "latent"}
     inheritable_names = [*INHERITED, *SAMPLING]
     if can_warp:
         inheritable_names += WARPING
     for name in inheritable_names:
         if getattr(model, name) == getattr(ModelConfig(), name):
-            names.add(name)
+            inherited_names.add(name)
     if resumed is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
-        names.discard("decoder")
+        inherited_names.discard("decoder")
 
-    values = {name: getattr(resumed or base, name) for name in names}
+    values = {name: getattr(resumed or base, name) for name in inherited_names}
     conditions = resumed.conditions if resumed else with_dropout(base.conditions)
     values["conditions"] = {
         name: condition for name, condition in conditions.active.items() if name not in model.conditions.active
@@ -115,7 +115,7 @@ def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
 
 
 def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:
-    """Returns whether a model starts with its base's decoder. A model with a renderer does so whatever its size."""
+    """Returns whether a model starts with its base's trained decoder. With a renderer, their sizes need not match."""
     base_folder, base_config = base
     is_same = model.decoder_config == base_config.decoder_config
     return (base_folder / "decoder").is_dir() and (model.renderer or is_same or adds_motion_branch(model, base_config))

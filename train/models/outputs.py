@@ -94,7 +94,11 @@ def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabel
 def annotate(
     clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
 ) -> AnnotatedClip:
-    """Labels every frame of a generated clip with depth, cameras, flow and motion. The scale is not metric."""
+    """Adds depth, cameras, flow and motion to a generated clip, from the predictions `keys` at its latent frames.
+
+    The scale is not metric. Without `geometry`, the generated video of depth and flow, the frames in between get only
+    cameras and motion masks.
+    """
     clip = with_scene(clip, keys, geometry, min_flow_diagonals)
     dynamic = _propagate_masks(keys.dynamic, clip.flow)
     return with_motion(clip, dynamic, keys.scene_flow, keys.key_flow())
@@ -191,8 +195,7 @@ def scene_flow_leak(scene_flow: Float[Tensor, "Q H W 3"], dynamic: Bool[Tensor, 
     """Returns the mean scene flow magnitude of static pixels divided by that of dynamic pixels, capped at 1.
 
     Static pixels should not move. A high value means that camera motion was taken for scene motion, or that the edges
-    of moving objects are blurred. The divisor is at least `MIN_SPEED * unit`, so that an almost static world has no
-    leak.
+    of moving objects are blurred. The divisor is at least `MIN_SPEED * unit`, so that a static scene scores low.
     """
     speed = scene_flow.norm(dim=-1)
     static_speed = float(speed[~dynamic].mean()) if (~dynamic).any() else 0.0
@@ -243,11 +246,11 @@ def _fill_depth(
         if offset == 0:
             continue
         share = offset / stride
-        view = poses[t], intrinsics[t]
+        target_camera = poses[t], intrinsics[t]
 
         # Objects move along their scene flow. The static scene is rendered from both latent frames.
-        objects = _render_log_depth(points[k] + share * scene_flow[k], keys.dynamic[k], *view)
-        earlier, later = (_render_log_depth(points[key], ~keys.dynamic[key], *view) for key in (k, k + 1))
+        objects = _render_log_depth(points[k] + share * scene_flow[k], keys.dynamic[k], *target_camera)
+        earlier, later = (_render_log_depth(points[key], ~keys.dynamic[key], *target_camera) for key in (k, k + 1))
         agree = (earlier - later).abs() < SAME_SURFACE_LOG_Z
         static = torch.where(agree, torch.lerp(earlier, later, share), torch.minimum(earlier, later))
         rendered_z = torch.minimum(static, objects).exp()
@@ -333,7 +336,7 @@ def _denormalize_flow(
         along = (key_flow[is_moving] * displacements).sum(-1) / length
         return max(align.lad_scale(length, along), min_scale)
 
-    # Key flow follows a point, whose trajectory depends on the scale. The first fit assumes a constant velocity.
+    # Chained flow depends on the scale, so the fit is iterated. The first fit assumes a constant velocity.
     scale = fit_scale(intervals[:, 0][is_moving] * intervals.shape[1])
     for _ in range(NUM_SCALE_FITS):
         moved = [tracking.follow(steps * scale, uv) - uv for steps, uv in zip(intervals, starts)]
@@ -355,7 +358,7 @@ def _track(flow: Flow, start: int, end: int) -> tuple[Float32[Tensor, "H W 2"], 
 
 
 def _propagate_masks(masks: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "T H W"]:
-    """Propagates masks from the latent frames to all frames along the optical flow.
+    """Propagates masks from the latent frames (every fourth frame) to all frames along the optical flow.
 
     Each pixel is tracked to the two latent frames around it, which vote with weights for their nearness in time and for
     visibility. Without flow, a frame gets the mask of the nearest latent frame.
@@ -368,9 +371,9 @@ def _propagate_masks(masks: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Te
             continue
 
         votes = torch.zeros(masks.shape[1:])
-        for key, weight in (before, KEY_STRIDE - offset), (before + 1, offset):
-            uv, is_visible = _track(flow, t, key * KEY_STRIDE)
-            vote = warp.sample(masks[key, ..., None].float(), uv)[..., 0] - 0.5
+        for latent_frame, weight in (before, KEY_STRIDE - offset), (before + 1, offset):
+            uv, is_visible = _track(flow, t, latent_frame * KEY_STRIDE)
+            vote = warp.sample(masks[latent_frame, ..., None].float(), uv)[..., 0] - 0.5
             votes += weight * torch.where(is_visible, 1.0, HIDDEN_WEIGHT) * vote
         frame_masks[t] = votes > 0
     return frame_masks

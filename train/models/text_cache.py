@@ -15,7 +15,7 @@ _ENCODER = "encoder.yaml"
 
 
 class Encoder(configs.Config):
-    """The encoder that wrote a cache."""
+    """Identifies the text encoder that wrote a cache of prompt embeddings, by its base model and its options."""
 
     base: str
     text: TextConfig

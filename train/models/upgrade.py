@@ -13,7 +13,7 @@ from .dpt import TemporalDPT, build_sky_head
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 SKY_HEAD = "heads.tasks.sky."
 PLAIN_SCENE_FLOW_HEAD = {"heads.tasks.scene_flow.leak": 0.0, "heads.tasks.scene_flow.unit": 1.0}
-"""The numbers with which `SceneFlowTask` is the head of the releases up to 0aa322a."""
+"""The buffer values with which `SceneFlowHead` equals the plain head of the releases up to 0aa322a."""
 _RENDERER_NAMES = {
     "join.": "blend.",
     "surveyor.picture.": "geometry_head.image_encoder.",
@@ -68,6 +68,6 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
 
 
 def has_old_layout(folder: Path) -> bool:
-    """Returns whether b531e8c exported a model, or it lacks its text encoder. Loading and saving it upgrades it."""
+    """Checks whether a saved model is from release b531e8c or lacks its text encoder, and so must be saved anew."""
     options = (folder / "model.yaml").read_text()
     return "learned_positions" in options or "kind: cached" in options

@@ -39,7 +39,10 @@ WEIGHTS = "diffusion_pytorch_model.safetensors"
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Models:
-    """All parts of a model. Usually only the transformer and the decoder are trained."""
+    """The networks of a 4-D video model: its VAE, text encoder, diffusion transformer and geometry decoder.
+
+    Usually only the transformer (`dit`) and the decoder (`dpt`) are trained.
+    """
 
     config: ModelConfig
     base: Base
@@ -64,13 +67,18 @@ class Models:
     clean_latents: dict[Window, Tensor] | None = None
     """The decoder's input for the samples that the reader keeps in memory, by `Batch.windows`; None: it keeps none."""
     encodes_whole_batches: bool = False
-    """Whether the VAE gets whole micro-batches if there is no cache. Only runs that an earlier release started do that,
-    because the rounding of a sample's latents then depends on its batch."""
+    """Whether the VAE gets whole micro-batches if there is no cache.
+
+    Only runs that an earlier release started do that, because a sample's rounding then depends on its batch.
+    """
     swaps_on: torch.device | None = None
     """The GPU on which the transformer and the text encoder take turns to save memory; None if they need not."""
 
     def activate(self, network: nn.Module | None) -> None:
-        """Moves `network` to the GPU and offloads the other large networks to the CPU, if `swaps_on` enables that."""
+        """Moves `network` to the GPU and offloads the other large networks to the CPU, to save GPU memory.
+
+        With None, all of them are offloaded. It does nothing unless `swaps_on` names a GPU.
+        """
         if self.swaps_on is None:
             return
         for module in self.swapped:
@@ -151,7 +159,7 @@ class Models:
         return [self.vae, *self.swapped, self.dpt, *renderer, *self.extra_networks]
 
     def frozen(self, trained: Collection[str]) -> list[nn.Module]:
-        """Returns the model's networks whose names are not in `trained`."""
+        """Returns those of the VAE, the transformer, the decoder and the renderer that `trained` does not name."""
         names = (name for name in ("vae", "dit", "dpt", "renderer") if name not in trained)
         return [network for name in names if (network := getattr(self, name)) is not None]
 
@@ -187,8 +195,9 @@ class Models:
     def save(self, folder: str | Path) -> None:
         """Saves the model in the layout of diffusers, with one subfolder for each network.
 
-        LoRA adapters are merged into the transformer's weights, so that diffusers alone can load it, and are also saved
-        separately in `adapters`. A model that was trained on cached text embeddings gets its text encoder.
+        LoRA adapters are merged into the transformer's weights, so that diffusers alone can load it. If the base has a
+        diffusers pipeline, they are also saved in `adapters`. A model that was trained on cached text embeddings gets
+        the base's text encoder, if that wrote them.
         """
         self.with_text_encoder()._write(Path(folder))
 
@@ -232,7 +241,10 @@ class Models:
         scheduler.save_pretrained(folder)
 
     def _save_index(self, folder: Path) -> None:
-        """Writes `model_index.json`, which tells diffusers the classes of the pipeline and of its components."""
+        """Writes `model_index.json`, which tells diffusers the classes of the pipeline and of its components.
+
+        If the model needs a custom pipeline, its `pipeline.py` is copied into the folder too.
+        """
         text = self.text if isinstance(self.text, text_encoders.T5) else None
         diffusers_parts = {"vae": self.vae, "transformer": self.dit, "scheduler": self.base.scheduler(self.dit)}
         transformers_parts = {
@@ -260,7 +272,7 @@ RENDERER = Slot[Callable[[ModelConfig, int, int, Path], nn.Module]]("the rendere
 
 
 def build(config: ModelConfig) -> Models:
-    """Builds the model with which training starts. Of a base that worldreel trained, it loads every part."""
+    """Builds the model with which training starts: loads the base model's networks, and initializes the others."""
     return _build(config, snapshot.without_address(config.base), origin.find(config.base))
 
 
@@ -279,9 +291,8 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         torch.manual_seed(config.seed)
         vae, transformer = base.networks(source, uncached)
         if config.text.kind == "cached" and has_new_text:
-            _build_text_encoder(
-                uncached, base, folder
-            )  # the random weights that follow must be those of a run without the cache
+            # Consume the same random numbers as a run without the cache, so that the later weights are equal.
+            _build_text_encoder(uncached, base, folder)
         text = _build_text_encoder(config, base, folder)
 
         transformer, condition_weights = dit.remove_conditions(
@@ -348,7 +359,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
 
 
 def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
-    """Builds only the text encoder of a model, with the same weights as `build`.
+    """Builds a model's text encoder with the weights that training would use, to precompute prompt embeddings.
 
     Raises InputError if the config says that captions are cached already.
     """

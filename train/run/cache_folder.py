@@ -22,7 +22,10 @@ _MARGIN_SHARE = 0.01
 
 
 def locate(latent_cache: str, run_folder: AnyPath) -> AnyPath | None:
-    """Returns the folder that the option `latent_cache` names. A relative path starts at the run folder."""
+    """Resolves the option `latent_cache` to the folder for cached VAE latents, or to None if it is empty.
+
+    A relative path starts at the run folder, even if that is in a bucket.
+    """
     if not latent_cache:
         return None
     if files.is_remote(latent_cache) or Path(latent_cache).is_absolute():
@@ -84,7 +87,10 @@ def find_sharing_ranks(folder: AnyPath, world: World) -> list[int]:
 
 
 def reserved_bytes(folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, models: Models) -> float:
-    """Returns the space that the cache must leave free on its disk, mainly for the checkpoints and the model."""
+    """Returns the bytes that the latent cache in `folder` must leave free on its disk, or 0 in a bucket.
+
+    That is a small margin, plus room for the checkpoints and the model if they are written to the same disk.
+    """
     if not isinstance(folder, Path):
         return 0.0
     cache_disk = existing_parent(folder)

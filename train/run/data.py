@@ -43,7 +43,7 @@ class Data:
         return tuple(dict.fromkeys(size for _, size in self.stream.sources()))
 
     def stream_of(self, phase: ScheduledPhase, stream: Stream | None = None) -> Stream:
-        """Narrows a stream, by default the training stream, to the samples that have the labels that a phase needs."""
+        """Adapts a stream, by default the training stream, to a phase's batch size and to the labels it needs."""
         return (stream or self.stream).with_labels(phase.stage.needs(self.model)).with_batch(phase.batch)
 
     def open_validation_stream(self, sizes: Sequence[Size]) -> Stream | None:
@@ -92,13 +92,13 @@ class Loader:
             yield from (self._next_batch(phase, loaded) for _ in steps)
 
     def peek(self, phase: ScheduledPhase, steps: range) -> Iterator[Iterator[MicroBatch]]:
-        """Yields the batches of `steps` without workers or prefetching, for callers that may need only the first."""
+        """Yields the batches of `steps` without workers and with little read-ahead, for callers that may stop early."""
         samples = self._build_dataset(phase, steps, self.data.reading.changed(ahead=1))
         loaded = map(samples.__getitem__, range(len(samples)))
         return (self._next_batch(phase, loaded) for _ in steps)
 
     def open_cache(self, vae: torch.nn.Module) -> None:
-        """Opens the latent cache that matches the VAE's current weights and precision, unless it is already open."""
+        """Opens the latent cache for the VAE's current weights and precision, unless it is disabled or open."""
         if self.cache_folder is not None and self.latents is None:
             options = self.data.model.latent.model_dump_json()
             identity = latent_cache.identity(vae, options, repr(self.data.stream.pixel_filter))
@@ -132,7 +132,10 @@ class Loader:
         )
 
     def _next_batch(self, phase: ScheduledPhase, source: Iterator[reader.LoadedBatch]) -> Iterator[MicroBatch]:
-        """Yields this rank's micro-batches of one optimizer step from `source`, moved to the training device."""
+        """Yields this rank's micro-batches of one optimizer step from `source`, moved to the training device.
+
+        Clips that were unreadable in an earlier step get the loss weight 0. Every rank must take every micro-batch.
+        """
         world = self.world
         for num_left in reversed(range(phase.num_micro_batches(world.data_size))):
             started = time.perf_counter()
@@ -141,7 +144,7 @@ class Loader:
 
             samples = loaded.batch
             is_intact = torch.tensor([clip not in self.damaged for clip in samples.ids])
-            if not is_intact.all():  # a damaged clip gets no weight, even if a cache or another stage can still read it
+            if not is_intact.all():  # a cache or another stage may still be able to read a damaged clip
                 samples = replace(samples, weight=samples.weight * is_intact.to(samples.weight.device))
 
             yield MicroBatch(

@@ -23,8 +23,8 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
     """Builds the fine-tuning recipe from the recipe with which the base model was trained.
 
     The base is the `model.base` among the `--set` options in `overrides`, or else the included model. The new recipe
-    keeps its options and sizes, and has a short phase for each of its stages, but leaves the VAE frozen. Raises
-    InputError if worldreel has not trained the base.
+    keeps its architecture, optimizer and video sizes. It has a short phase for each of its stages, but leaves the VAE
+    frozen. Raises InputError if worldreel has not trained the base, or only its VAE.
     """
     base_overrides = [option.removeprefix("model.") for option in overrides if option.startswith("model.base=")]
     base = config.load(ModelConfig, ModelConfig(base=str(SHIPPED / "model")), base_overrides).base
@@ -55,7 +55,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         adam=base_recipe.adam,
         # A model that was too small for loader workers still is. Otherwise, their number depends on this machine.
         reading=Reading(workers=0 if base_recipe.reading.workers == 0 else None),
-        # these suited the machine on which the base was trained
+        # Reset the options that were chosen for the machine on which the base was trained.
         parallel=base_recipe.parallel.changed(
             precision="auto", compile=False, sequence_parallel=1, micro_batch=micro_batch
         ),
@@ -65,9 +65,9 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
 
 
 def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
-    """Rounds the batch up and the micro-batch down, so that all ranks get equal work.
+    """Rounds a recipe's batch size up and its micro-batch size down, so that all ranks get equal work.
 
-    Options that the user set stay.
+    A size that the user has set is not changed.
     """
     num_shares = max(1, num_ranks // recipe.parallel.sequence_parallel)
     is_micro_batch_set = "parallel.micro_batch" in precedence.chosen(recipe)
@@ -83,7 +83,10 @@ def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
 
 
 def _adapt_for_finetuning(phase: Phase) -> Phase:
-    """Turns a phase of the base model's training into a fine-tuning phase, with capped steps and learning rate."""
+    """Turns a phase of the base model's training into a fine-tuning phase, with capped steps and learning rate.
+
+    It gets the recipe's batch size and the default form of the scene flow loss. A decoder phase trains all its layers.
+    """
     stage = phase.stage
     if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):
         # a fixed weight of dynamic pixels may have suited the base's objects, but fails on smaller ones

@@ -67,10 +67,10 @@ class PreEncoder:
     writer: latent_cache.LatentWriter
 
     def run(self, phases: Sequence[ScheduledPhase]) -> None:
-        """Encodes the uncached clip windows that the remaining steps of these phases need, if that saves time.
+        """Precomputes the VAE latents that the remaining steps of these phases need, if that saves time.
 
-        It first reports how much the latent cache will grow. If the cache has no room, or if most windows are sampled
-        only once, the encoding is left to the training steps.
+        It reports how much the latent cache will grow. If not all latents fit, or if few samples are repeated or
+        already cached, the encoding is left to the training steps.
         """
         ranges = [
             StreamRange(self.data.stream_of(phase), range(max(self.state.step, phase.steps.start), phase.steps.stop))
@@ -104,7 +104,7 @@ class PreEncoder:
         self.state.log.event("encoded", windows=num_encoded)
 
     def _find_missing(self, ranges: Sequence[StreamRange]) -> np.ndarray | None:
-        """Lists the clip windows that these steps will sample, and whose latents are not cached yet.
+        """Lists the distinct training samples of these ranges of steps whose VAE latents are not cached yet.
 
         The ranks share the search, and all get the same array. Returns None if the run was asked to stop.
         """
@@ -129,7 +129,7 @@ class PreEncoder:
         return np.sort(missing[first_of_each_name], order=["num_bytes", "range_index", "position"])
 
     def _look_up_clips(self, used: UsedWindows, indices: range) -> np.ndarray:
-        """Returns the windows of the clips at `indices` that are not in the latent cache, using a pool of threads."""
+        """Lists the training samples of the clips at `indices` whose VAE latents are not cached, using threads."""
         fetcher = reader.Fetcher(self.data.folders[0], Reading(), frozenset())
         pool = ThreadPoolExecutor(_LOOKUP_THREADS, thread_name_prefix="lookup")
         try:
@@ -144,19 +144,19 @@ class PreEncoder:
     def _look_up_clip(
         self, fetcher: reader.Fetcher, row: SelectionRow, uses: Sequence[FirstUse]
     ) -> list[tuple[int, int, int, str]]:
-        """Returns the sampled windows of one clip that are not in the latent cache.
+        """Lists those of one clip's training samples, `uses`, whose VAE latents are not cached.
 
-        Each is a tuple of its size in bytes, the index of its range of steps, its position in the stream, and its name
-        in the cache.
+        Each is a tuple of its estimated bytes in the cache, the index of its range of steps, its position in the
+        stream, and its cache key. An unreadable clip has none.
         """
         try:
-            record = fetcher.read_record(row)
+            identifying_files = fetcher.read_record(row)
         except reader.DATA_ERRORS:
             return []  # the step that samples this clip will report it
 
         missing = []
         for use in uses:
-            name = self.writer.cache.name(record, use.sample.window)
+            name = self.writer.cache.name(identifying_files, use.sample.window)
             if not self.writer.cache.has(name):
                 num_bytes = encoders.cache_entry_bytes(self.models.base, use.sample.size, self._latent_dtype)
                 missing.append((num_bytes, use.range_index, use.sample.position, name))
@@ -167,9 +167,9 @@ class PreEncoder:
         return parallel.computes_in(self.networks.config, self.state.world.device)
 
     def _encode(self, ranges: Sequence[StreamRange], missing: np.ndarray) -> int:
-        """Encodes the missing clip windows into the latent cache, one window on each rank at a time.
+        """Runs the VAE on the `missing` training samples and caches their latents, one sample per rank at a time.
 
-        It ends early if the cache is full or the run must stop. Returns the number of windows that all ranks together
+        It ends early if the cache is full or the run must stop. Returns the number of samples that all ranks together
         have processed.
         """
         world = self.state.world

@@ -48,7 +48,7 @@ class Command(BaseModel):
     """The values of `--set`."""
     back_to: int | None = None
     launch: list[str] = Field(default=[], exclude=True)
-    """The words of `--ranks` and `--address`. Advised commands repeat them, but they do not make another request."""
+    """The words of `--ranks` and `--address`. Suggested commands include them, but comparisons ignore them."""
 
     @classmethod
     def typed(
@@ -140,7 +140,7 @@ class Request:
         )
 
     def remember(self) -> None:
-        """Records a command with `--back-to`, once the run has gone back to that step."""
+        """Saves a command with `--back-to` in the run folder, so that repeating it does not rewind the run again."""
         if self.back_to is not None:
             files.write_whole(self.run / WENT_BACK, self.command.model_dump_json(indent=1).encode())
 
@@ -220,7 +220,7 @@ class Request:
         )
 
     def advise_going_back(self, step: int, phase: ScheduledPhase) -> str:
-        """Advises the command that returns to the checkpoint of `step`, and lowers the learning rate of a phase."""
+        """Returns advice for a diverged run: the command that rewinds to `step` with a tenth of the learning rate."""
         options = [f"phases.{phase.index}.learning_rate={phase.options.learning_rate / 10:g}"]
         with suppress(InputError):  # step 0 has no checkpoint
             if self._changes_data(record.of_checkpoint(self.run / "checkpoints" / f"{step:08d}")):
@@ -305,14 +305,17 @@ class Request:
         return any(_get_change_policy(option) is Change.DATA for option in self._find_changes(history))
 
     def _find_changes(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
-        """Returns the saved and the requested value of each changed option, and of the selection if it changed."""
+        """Compares the requested options with a checkpoint's, and returns the old and new value of each change.
+
+        A change of the training data appears under the key "the selection".
+        """
         changes = config.differences(_recipe_to_dict(history.recipe), _recipe_to_dict(self._resolve_recipe(history)))
         if history.selection not in (None, self.selection):
             changes["the selection"] = (history.selection[:8], self.selection[:8])
         return changes
 
     def _find_amendments(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
-        """Returns the changes that affect what the model learns."""
+        """Returns the old and new value of each changed option that affects what the resumed run learns."""
         return {
             option: pair
             for option, pair in self._find_changes(history).items()
@@ -322,17 +325,18 @@ class Request:
     def _find_conflicts(self, history: TrainingHistory) -> Iterator[tuple[str, str]]:
         """Yields each changed option that cannot be applied to the resumed run, together with the reason.
 
-        A change is refused if it would alter the meaning of a step that is done, or if it would apply to no step.
+        A change is refused if it would alter the meaning of a step that is done, if it would apply to no step, or if it
+        changes the data without `allow_other_selection`.
         """
-        current = history.recipe.phase_at(history.step - 1)
+        current_phase = history.recipe.phase_at(history.step - 1)
         for option in self._find_amendments(history):
-            change = _get_change_policy(option)
+            policy = _get_change_policy(option)
             if option.startswith("phases."):
                 index = int(option.split(".")[1])
-                steps_done = history.step - current.steps.start
-                if index > current.index:
+                steps_done = history.step - current_phase.steps.start
+                if index > current_phase.index:
                     continue
-                if index < current.index or index >= len(self.recipe.phases):
+                if index < current_phase.index or index >= len(self.recipe.phases):
                     yield option, f"the run is at step {history.step}, past that phase"
                     continue
 
@@ -340,7 +344,7 @@ class Request:
                 old_phase = history.recipe.phases[index]
                 new_phase = self.recipe.phases[index]
                 if (
-                    change is Change.FIXED
+                    policy is Change.FIXED
                     or old_phase.stage.kind != new_phase.stage.kind
                     or new_phase.steps < steps_done
                 ):
@@ -349,11 +353,11 @@ class Request:
                     yield option, "it would change the learning rate cooldown of steps that are already done"
                 elif new_phase.steps == steps_done and not option.endswith(".steps"):
                     yield option, "no step of that phase remains"
-            elif change is Change.FIXED:
+            elif policy is Change.FIXED:
                 yield option, "that option is fixed once a run has started"
             elif self.recipe.num_steps <= history.step:
                 yield option, "no step remains"
-            elif change is Change.DATA and not self.recipe.allow_other_selection:
+            elif policy is Change.DATA and not self.recipe.allow_other_selection:
                 yield option, "a run keeps its data unless you set allow_other_selection=true"
 
     def _check_compatible(self, history: TrainingHistory) -> None:
@@ -442,9 +446,9 @@ class Request:
         # An unfinished run must first export a checkpoint as a model.
         if not paths.of(model).exists():
             model = _find_unused_path(f"{self.run}-model")
-            healthy_steps = (
-                checkpoints.list_kept_steps(self.run / "checkpoints")[-1:] if history.health.num_diverged else []
-            )
+            healthy_steps = []
+            if history.health.num_diverged:
+                healthy_steps = checkpoints.list_kept_steps(self.run / "checkpoints")[-1:]
             words = "publish", str(self.run), model, *(f"--step={number}" for number in healthy_steps)
             export_advice = f"`{terminal.command('worldreel', *words)}`, then "
 
@@ -527,7 +531,7 @@ def _recipe_to_dict(recipe: TrainRecipe) -> dict[str, Any]:
 
 
 def _describe_changes(changes: dict[str, tuple[Any, Any]]) -> str:
-    """Describes changed options for the log, as in "batch was 8, is 16; phases.3 is new"."""
+    """Describes changed options for the log, as in "logging.every was 10, is 50; phases.3 is new"."""
     descriptions = []
     for option, (old, new) in changes.items():
         is_whole_phase = option.startswith("phases.") and option.count(".") == 1

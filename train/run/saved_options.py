@@ -30,7 +30,10 @@ def read_recipe(run_folder: str | AnyPath) -> TrainRecipe | None:
 
 
 def fill(recipe: TrainRecipe, run_folder: str) -> TrainRecipe:
-    """Returns the recipe with an existing run's saved values for all options that the recipe does not set."""
+    """Completes a recipe with an existing run's saved values for the options that the user did not set.
+
+    `allow_other_selection` is not carried over. The first rank logs a note about the values that were kept.
+    """
     saved = read_recipe(run_folder)
     if saved is None:
         return recipe

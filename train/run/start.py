@@ -138,7 +138,8 @@ def _build_trainer(
     validation_stream = data.open_validation_stream(recipe.sizes)
     held_out = None if "validation" in recipe.splits else validation_stream
     check_folders = partial(checks.check_folders, data.folders, str(state.folder), unlabeled=recipe.unlabeled)
-    # The order matters. A step is saved only if it has not diverged, and before validation and previews take minutes.
+
+    # The order matters. A step is checked for divergence, then saved, and only then come slow validation and previews.
     trainer.callbacks = Callbacks(
         images.TargetsImage(state, data),
         divergence.LossLevel(state, trainer.measure_losses),

@@ -110,8 +110,8 @@ class RunState:
     def _prepare_folder(self) -> int:
         """Prepares the run folder for training: rewinds it if `--back-to` asks for that, and saves the recipe.
 
-        Returns the newest step that was ever saved and not discarded. If that is after the current step, its checkpoint
-        is missing or damaged.
+        The first rank returns the newest step that was ever saved and not discarded, and the others return 0. If that
+        step is after the current one, its checkpoint is missing or damaged.
         """
         goes_back = self.start.goes_back
         if self.world.is_first:
@@ -125,9 +125,8 @@ class RunState:
         metrics = self.folder / "metrics.jsonl"
         metrics_backup = self.folder / f"metrics-to-{newest_step}.jsonl"
         if newest_step > self.step and metrics.exists() and not metrics_backup.exists():
-            files.write_whole(
-                metrics_backup, metrics.read_bytes()
-            )  # the log drops the metrics of a checkpoint that is missing
+            # The log is about to drop the metrics of the steps whose checkpoint is missing.
+            files.write_whole(metrics_backup, metrics.read_bytes())
 
         if self.world.is_first:
             pins.commit(self.folder, self.record.pins)

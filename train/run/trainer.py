@@ -57,7 +57,10 @@ class Trainer:
         return Optimizer(self._prepare_models(phase), self.networks, phase, self.adam)
 
     def fill_cache(self, phase: ScheduledPhase) -> None:
-        """Precomputes the VAE latents for this phase and the later ones, if that saves time."""
+        """Precomputes the VAE latents for this phase and the later ones with the same VAE, if that saves time.
+
+        It does nothing unless all ranks share one latent cache.
+        """
         loader = self.loader
         is_shared = loader.num_cache_writers == self.state.world.size
         if loader.latents is None or not is_shared or phase.index <= self._last_cached_phase:

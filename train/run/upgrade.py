@@ -1,4 +1,4 @@
-"""Reads checkpoints of earlier releases in today's form: those of b531e8c, and states without a record."""
+"""Converts checkpoints of earlier releases: the format of b531e8c, and metadata without a training history."""
 
 import json
 import pickle
@@ -57,7 +57,7 @@ def may_be_missing(name: str) -> bool:
 
 
 def fill_missing(name: str, tensor: Tensor) -> None:
-    """Gives a tensor that a checkpoint lacks the value that its release implied. Any other tensor stays as it is."""
+    """Sets a scene flow head's buffer that an old checkpoint lacks to its implied value. Other tensors stay."""
     value = PLAIN_SCENE_FLOW_HEAD.get(name.removeprefix("statistics/dpt."))
     if value is not None:
         tensor.fill_(value)
@@ -96,15 +96,17 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
     state["selection"] = None  # that release hashed selections differently
 
     reader = _SafeCheckpointReader(path)
-    entries = {
+    stored_tensors = {
         name: torch.empty(entry.size, dtype=entry.properties.dtype)
         for name, entry in reader.read_metadata().state_dict_metadata.items()
         if isinstance(entry, TensorStorageMetadata)
     }
     with warnings.catch_warnings(action="ignore"):  # torch warns that there is only one process
-        dcp.load(entries, storage_reader=reader, no_dist=True)
+        dcp.load(stored_tensors, storage_reader=reader, no_dist=True)
 
-    tensors = {_rename_old_tensor(name): value if value.ndim else value.view(1) for name, value in entries.items()}
+    tensors = {
+        _rename_old_tensor(name): value if value.ndim else value.view(1) for name, value in stored_tensors.items()
+    }
     _upgrade_decoder_in(tensors, load(TrainRecipe, state["recipe"]).model.decoder_config)
     return tensors, state
 
@@ -112,8 +114,8 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
 def _rename_old_tensor(old: str) -> str:
     """Converts a legacy name such as `optimizer.state.dpt.bias.exp_avg` to `optimizer/dpt.bias/exp_avg`."""
     if old.startswith("optimizer.state."):
-        parameter, _, part = old.removeprefix("optimizer.state.").rpartition(".")
-        return f"optimizer/{parameter}/{part}"
+        parameter, _, state_name = old.removeprefix("optimizer.state.").rpartition(".")
+        return f"optimizer/{parameter}/{state_name}"
     return old.replace(".", "/", 1)
 
 
@@ -124,11 +126,11 @@ def _upgrade_decoder_in(tensors: dict[str, Tensor], config: DecoderConfig) -> No
         if weights:
             tensors.update({group + name: value for name, value in upgrade_decoder(weights, config).items()})
 
-    # The camera head now predicts in another unit, which rescales its gradients and so their moments.
+    # The converted camera head predicts in another unit, which rescales its gradients and so their moments.
     unit = torch.tensor(pose.SPREAD)
-    for part, factor in ("exp_avg", unit), ("exp_avg_sq", unit**2):
+    for state_name, factor in ("exp_avg", unit), ("exp_avg_sq", unit**2):
         for name, shape in (f"{CAMERA_OUTPUT_LAYER}weight", (-1, 1)), (f"{CAMERA_OUTPUT_LAYER}bias", (-1,)):
-            if (moment := tensors.get(f"optimizer/dpt.{name}/{part}")) is not None:
+            if (moment := tensors.get(f"optimizer/dpt.{name}/{state_name}")) is not None:
                 moment *= factor.view(shape)
 
 

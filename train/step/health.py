@@ -57,9 +57,10 @@ class Health(BaseModel):
         return bool(self.num_diverged) or max(self.ratios[-EXPLOSION_STEPS:], default=0) > EXPLOSION_FACTOR
 
     def for_other_loss(self, old_stage: str, new_stage: str) -> "Health":
-        """Returns fresh statistics for use after a change of training stage, loss weights or data.
+        """Returns fresh statistics for detecting divergence, after a change of training stage, loss weights or data.
 
-        A run that may be diverging keeps its statistics within a stage, so that its high loss is not taken as normal.
+        Each stage's baseline loss is remembered. A run that may be diverging keeps all its statistics within a stage,
+        so that its high loss is not taken as normal.
         """
         if self.is_suspect and old_stage == new_stage:
             return self
@@ -67,9 +68,9 @@ class Health(BaseModel):
         return Health(stage_levels=levels, inherited=levels.get(new_stage))
 
     def set_level(self, losses: Sequence[float]) -> None:
-        """Sets the baseline loss against which divergence is detected.
+        """Sets the baseline loss against which divergence is detected, from the first `losses` of a stage or dataset.
 
-        `losses` are measured before any optimizer step with the current stage and data.
+        Losses of 0, which come from batches without labels, are ignored.
         """
         losses = [loss for loss in losses if loss > 0]
         if not losses:
@@ -86,7 +87,10 @@ class Health(BaseModel):
             self.level = mean
 
     def is_spike(self, norm: float, factor: float | None) -> bool:
-        """Returns whether a gradient norm exceeds `factor` times the recent median. Call it once for each step."""
+        """Returns whether a gradient norm exceeds `factor` times the recent median. Call it once for each step.
+
+        After `MAX_SPIKES` spikes in a row, the median is measured anew, unless the run has diverged.
+        """
         is_spike = factor is not None and len(self.norms) >= WINDOW and norm > factor * median_low(self.norms)
         self.num_spikes = self.num_spikes + 1 if is_spike else 0
         if self.num_spikes >= MAX_SPIKES and not self.num_diverged:

@@ -1,7 +1,6 @@
 """The Muon optimizer (Jordan et al., 2024), which updates each weight matrix by its orthogonalized momentum.
 
-`torch.optim.Muon` takes neither convolution kernels nor biases, and always iterates in bfloat16, which most CPUs only
-emulate.
+`torch.optim.Muon` takes neither convolution kernels nor biases, and always iterates in bfloat16, which most CPUs lack.
 """
 
 import math
@@ -41,7 +40,7 @@ class Muon(torch.optim.AdamW):
 
     @torch.no_grad()
     def step(self, closure: None = None) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
-        """Updates the hidden matrices with Muon, and then the remaining weights with AdamW."""
+        """Updates the hidden matrices with Muon and clears their gradients, then updates the rest with AdamW."""
         for group in self.param_groups:
             for weight in group["params"]:
                 if weight.grad is not None and id(weight) in self._hidden:
@@ -59,9 +58,9 @@ class Muon(torch.optim.AdamW):
         nesterov = gradient.lerp(state["momentum"].lerp_(gradient, 1 - beta), beta)
 
         # Orthogonalization needs the whole matrix, so a sharded one is gathered.
-        whole = nesterov.full_tensor() if isinstance(nesterov, DTensor) else nesterov
-        matrix = whole.flatten(1)
-        update = (orthogonalize(matrix, self._dtype) * ADAM_RMS * math.sqrt(max(matrix.shape))).reshape(whole.shape)
+        unsharded = nesterov.full_tensor() if isinstance(nesterov, DTensor) else nesterov
+        matrix = unsharded.flatten(1)
+        update = (orthogonalize(matrix, self._dtype) * ADAM_RMS * math.sqrt(max(matrix.shape))).reshape(unsharded.shape)
         if isinstance(weight, DTensor):
             update = distribute_tensor(update, weight.device_mesh, weight.placements, src_data_rank=None)
         weight.mul_(1 - group["lr"] * group["weight_decay"]).sub_(update, alpha=group["lr"])
@@ -83,7 +82,7 @@ def orthogonalize(matrix: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
 
 
 def _is_hidden_matrix(name: str, weight: Tensor) -> bool:
-    """Returns whether a weight is a matrix of a numbered layer, which Muon updates.
+    """Decides whether Muon updates a weight: a matrix or kernel, not too narrow, in a layer such as `blocks.3`.
 
     Input and output layers are left to AdamW, because they need large updates of low rank.
     """

@@ -13,10 +13,13 @@ from . import parallel, stages
 
 
 class Networks:
-    """A model whose trained networks are sharded over the ranks, and whose other networks are frozen."""
+    """Holds a model's networks on the training devices. Trained ones are sharded or replicated, the others frozen."""
 
     def __init__(self, models: Models, trained: Collection[str], config: Parallel, world: parallel.World) -> None:
-        """Moves all networks to the device. `trained` has the names in `Models` of those that some phase trains."""
+        """Distributes the networks that `trained` names, such as "dit", over the ranks, and freezes the others.
+
+        Every rank must call it, and gets the weights of the first rank.
+        """
         self.models = models
         self.config = config
         self.world = world

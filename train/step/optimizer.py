@@ -14,7 +14,10 @@ from .networks import Networks
 
 
 class Optimizer:
-    """Updates the parameters that one phase trains. Steps are counted from the start of the run."""
+    """Wraps the torch optimizer of one training phase with gradient clipping, a learning rate schedule and the EMA.
+
+    Its methods take steps that are counted from the start of the run.
+    """
 
     def __init__(self, parameters: list[nn.Parameter], networks: Networks, phase: ScheduledPhase, config: Adam) -> None:
         self.parameters = parameters

@@ -2,7 +2,7 @@
 
 There is always a process group, even for a single rank, so that training, saving and tests take the same path. Sharding
 is FSDP2; replicas are its hybrid form with shards of one rank. Weights, gradients and their reduction are float32. On
-GPUs the arithmetic is bfloat16.
+GPUs the arithmetic is bfloat16 by default.
 """
 
 import math
@@ -101,7 +101,7 @@ class World:
         return summed.tolist()
 
     def gather(self, value: Any) -> list[Any]:
-        """Gathers one value from every rank, in rank order. It pickles them, so use it only for rare events."""
+        """Gathers one value from every rank, in rank order. It pickles them, so it is slower than `sum`."""
         values: list[Any] = [None] * self.size
         dist.all_gather_object(values, value, group=self._current_group)
         return values
@@ -252,7 +252,7 @@ def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
 
 
 def precision(config: Parallel, device: torch.device) -> torch.autocast:
-    """Runs matrix products in the configured precision; norms, losses and rotary tables stay float32."""
+    """Returns the autocast context for the configured precision. With float32, autocast is off."""
     dtype = computes_in(config, device)
     return torch.autocast(device.type, dtype=dtype, enabled=dtype != torch.float32)
 
@@ -366,10 +366,10 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     offload = CPUOffloadPolicy(pin_memory=world.device.type == "cuda") if config.offload else OffloadPolicy()
     shard = partial(fully_shard, mesh=mesh, offload_policy=offload, reshard_after_forward=True)
 
-    for name, part in module.named_modules():
+    for name, submodule in module.named_modules():
         if name.rpartition(".")[2] in FLOAT32_PARTS:
-            receive(part, world)
-            shard(part)
+            receive(submodule, world)
+            shard(submodule)
     for block in [*blocks(module), module]:
         receive(block, world)
         shard(block, mp_policy=policy)
@@ -391,10 +391,10 @@ def _initialize_sharding(module: Any) -> None:
     try:
         module._get_fsdp_state()._lazy_init()
     except (AttributeError, TypeError):
-        for part in module.modules():
-            if isinstance(part, FSDPModule):
-                part.unshard()
-                part.reshard()
+        for submodule in module.modules():
+            if isinstance(submodule, FSDPModule):
+                submodule.unshard()
+                submodule.reshard()
 
 
 def _register_vae_methods(vae: Any) -> None:
@@ -424,9 +424,9 @@ def copy_unsharded(network: Any, device: torch.device) -> Any:
 def recover(modules: Iterable[nn.Module]) -> None:
     """Reshards networks after an exception, which can leave their weights gathered in the middle of a forward pass."""
     for module in modules:
-        for part in module.modules():
-            if isinstance(part, FSDPModule):
-                part.reshard()
+        for submodule in module.modules():
+            if isinstance(submodule, FSDPModule):
+                submodule.reshard()
         if hasattr(module, "reset_iter_state"):  # older versions of torch lack it
             module.reset_iter_state()  # pyright: ignore[reportCallIssue]
 
@@ -438,8 +438,8 @@ def receive(module: nn.Module, world: World) -> None:
     are left alone.
     """
     owners_by_tensor: dict[Tensor, list[tuple[dict[str, Any], str]]] = {}  # a tied weight has several
-    for part in module.modules():
-        for tensors in (part._parameters, part._buffers):
+    for submodule in module.modules():
+        for tensors in (submodule._parameters, submodule._buffers):
             for name, tensor in tensors.items():
                 if tensor is not None and not isinstance(tensor, DTensor):
                     owners_by_tensor.setdefault(tensor, []).append((tensors, name))
@@ -500,7 +500,7 @@ def blocks(module: nn.Module) -> Iterator[nn.Module]:
     """
     for name, child in module.named_children():
         if isinstance(child, nn.ModuleList):
-            yield from (part for part in child if any(True for _ in part.parameters()))
+            yield from (submodule for submodule in child if any(True for _ in submodule.parameters()))
         elif name not in FLOAT32_PARTS:
             yield from blocks(child)
 
@@ -509,7 +509,8 @@ def checkpoint_activations(module: nn.Module, mode: str) -> None:
     """Enables activation checkpointing for a network, in place.
 
     `mode` says what is recomputed: "none", whole blocks ("full"), or only cheap operators ("selective"). The diffusion
-    transformer's blocks are wrapped here, while other networks have their own switch.
+    transformer's blocks are wrapped here, while other networks have their own switch. That of the geometry decoder
+    treats "selective" like "full".
     """
     if mode == "none":
         return
@@ -526,9 +527,9 @@ def checkpoint_activations(module: nn.Module, mode: str) -> None:
     elif hasattr(module, "enable_gradient_checkpointing"):
         module.enable_gradient_checkpointing(run_checkpointed)  # pyright: ignore[reportCallIssue]
     else:
-        for part in module.modules():
-            if hasattr(part, "gradient_checkpointing"):
-                part.gradient_checkpointing = True  # pyright: ignore[reportArgumentType]
+        for submodule in module.modules():
+            if hasattr(submodule, "gradient_checkpointing"):
+                submodule.gradient_checkpointing = True  # pyright: ignore[reportArgumentType]
 
 
 def _selective_contexts() -> tuple[Any, Any]:
@@ -585,5 +586,5 @@ def whole(tensor: Tensor) -> Tensor:
 
 
 def local(tensor: Tensor) -> Tensor:
-    """This rank's shard of a tensor."""
+    """Returns this rank's shard of a sharded tensor, and any other tensor unchanged."""
     return tensor.to_local() if isinstance(tensor, DTensor) else tensor

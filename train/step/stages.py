@@ -112,7 +112,8 @@ def _rescale_to_labeled(losses: Losses, stage: Stage, models: Models, batch: Bat
 def _labeled_sample_weights(labels: tuple[str, ...], batch: Batch) -> Float[Tensor, " B"]:
     """Returns per-sample factors that turn a mean over all samples into a mean over those that have these labels.
 
-    A factor is 0 if the sample lacks a label, and otherwise the step's number of samples over that of labeled ones.
+    A sample that lacks a label gets 0. If 2 of a step's 8 samples have the labels, for example, each of them gets 4.
+    Samples are counted over all ranks and micro-batches if the batch belongs to a step.
     """
     has_labels = batch.has(labels).float()
     if not batch.unusable_in_step:
@@ -124,8 +125,8 @@ def _labeled_sample_weights(labels: tuple[str, ...], batch: Batch) -> Float[Tens
 def _joint_losses(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:
     """Computes the losses for training the diffusion transformer and the geometry decoder together.
 
-    The decoder reads the predicted clean latent. Returns the per-sample losses by name, and their total L_diff + ᾱ_t
-    (λ_dpt L_dpt + λ_reg L_reg). The factor ᾱ_t applies only with `weigh_by_signal`.
+    The decoder reads the predicted clean latent. Returns the per-sample losses by name, and their total. That total is
+    L_diff + ᾱ_t (λ_dpt L_dpt + λ_reg L_reg), where the factor ᾱ_t applies only with `weigh_by_signal`.
     """
     denoised = denoise(stage, models, batch, noise)
     predicted = models.dpt(models.decoder_input(denoised.x0))
@@ -239,9 +240,9 @@ def _encode_decoder_input(models: Models, batch: Batch) -> Float[Tensor, "B F C 
 
 def _decoder_video(models: Models, batch: Batch) -> Float[Tensor, "B T H W 3"]:
     """Returns the video whose latent is the decoder's input: either RGB, or the video of depth and optical flow."""
-    return (
-        normalize_rgb(batch.rgb) if models.dpt.config.reads == "rgb" else geometry_video(batch, models.config.latent)[0]
-    )
+    if models.dpt.config.reads == "rgb":
+        return normalize_rgb(batch.rgb)
+    return geometry_video(batch, models.config.latent)[0]
 
 
 def _sum(losses: Losses) -> Float[Tensor, " B"]:

@@ -62,7 +62,7 @@ class Step:
     def sum_over_ranks(self, world: World, asks_to_stop: bool = False) -> None:
         """Combines the step's loss, sample weight, read failures and stop requests across all ranks.
 
-        Every rank must call it after its last micro-batch.
+        A step without any readable sample is marked as skipped. Every rank must call it after its last micro-batch.
         """
         loss = sum(float(losses["total"]) for losses, _ in self.micro_batches) * self.phase.batch / world.data_size
         weight, loss, num_failures, num_stops = world.sum([self.weight, loss, len(self.failures), asks_to_stop])

@@ -98,7 +98,8 @@ def _convert_to_pixels(
     """Converts a camera file's intrinsics to pixels, and returns them with the height and width of their images.
 
     A file does not say whether its intrinsics are normalized. The principal point reveals that, because it lies near
-    the image's center.
+    the image's center. The image size is `depth_size`, or else is inferred. Intrinsics that seem to be for another
+    resolution are rescaled with a warning, and a principal point outside the image raises InputError.
     """
     image_geometry.check_positive(uri, intrinsics)
     fx, fy, cx, cy = intrinsics[0].tolist()
@@ -153,8 +154,8 @@ def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.nd
         notes.append(f"the camera path's {num_poses} poses are resampled to {frames} frames")
     if crop.resized != crop.size:
         notes.append(f"the camera's field of view is cropped to the clip's shape, {height}x{width}")
-    if unit := _scene_distance(path, first_from_cam, intrinsics, crop):
-        first_from_cam[:, :3, 3] /= unit
+    if scene_distance := _scene_distance(path, first_from_cam, intrinsics, crop):
+        first_from_cam[:, :3, 3] /= scene_distance
     elif first_from_cam[:, :3, 3].round(6).any():
         notes.append(
             "the camera path has no depth maps to give it a scale, "
@@ -171,7 +172,7 @@ def fit(path: CameraPath, frames: int, height: int, width: int) -> Float64[np.nd
 
 
 def scale_translations(values: Float64[np.ndarray, "T 20"], factor: float) -> Float64[np.ndarray, "T 20"]:
-    """Returns the values of a path whose camera moves `factor` times as far, and turns as before."""
+    """Returns a copy of a packed camera path whose camera moves `factor` times as far, and turns as before."""
     scaled = torch.tensor(values)
     world_from_cam, _ = rays.unpack(scaled)  # a view
     world_from_cam[:, :3, 3] *= factor

@@ -15,8 +15,8 @@ def pack(
     world_from_cam: Float[Tensor, "*batch 4 4"], intrinsics: Float[Tensor, "*batch 4"], height: int, width: int
 ) -> Float[Tensor, "*batch 20"]:
     """Packs each camera into 20 numbers: its 4x4 pose, and its intrinsics divided by the image's size."""
-    shares = [intrinsics[..., index] / side for index, side in enumerate((width, height, width, height))]
-    return torch.cat((world_from_cam.flatten(-2), torch.stack(shares, dim=-1)), dim=-1)
+    normalized = [intrinsics[..., index] / side for index, side in enumerate((width, height, width, height))]
+    return torch.cat((world_from_cam.flatten(-2), torch.stack(normalized, dim=-1)), dim=-1)
 
 
 def unpack(values: Float[Tensor, "*batch 20"]) -> tuple[Float[Tensor, "*batch 4 4"], Float[Tensor, "*batch 4"]]:

@@ -38,7 +38,7 @@ class Callback:
         """Called when the loss and the gradient norm of the whole batch are known. It may set `step.is_skipped`."""
 
     def on_step_end(self, step: Step) -> None:
-        """Called when the weights are updated, and `state.step` includes this step."""
+        """Called after the weight update, even a skipped one. `state.step` already includes this step."""
 
     def on_run_end(self) -> None:
         """Called after the last step of the last phase, before the model is exported."""

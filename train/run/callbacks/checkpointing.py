@@ -42,7 +42,8 @@ class Checkpointing(Callback):
     def on_error(self, error: Exception) -> None:
         """Logs the error that ends the run, and tries to save a last checkpoint.
 
-        Nothing new is saved if the run has diverged, or if any rank failed in the middle of a weight update.
+        It is saved only if all ranks failed at the same step, none in the middle of a weight update, and if the run has
+        not diverged.
         """
         state = self.state
         state.log.event("failed", step=state.step, reason=str(error), diverged=isinstance(error, Diverged))

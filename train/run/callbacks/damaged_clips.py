@@ -13,14 +13,14 @@ NUM_TOLERATED = 8
 
 @dataclass
 class DamagedClips(Callback):
-    """Warns once about each clip that cannot be read, and has it skipped from then on. Too many of them end the run."""
+    """Warns once about each unreadable clip, which gets the loss weight 0 from then on. Too many end the run."""
 
     data: Data
     check_folders: Callable[[], None]
     """Raises a more helpful error if the cause is that a dataset folder has changed during the run."""
 
     def on_step_end(self, step: Step) -> None:
-        """Marks the clips that could not be read in this step as damaged, and warns once about each."""
+        """Marks this step's unreadable clips as damaged, and warns once about each. Too many raise InputError."""
         damaged = self.state.record.damaged
         for failure in step.failures:
             if failure.clip_id in damaged:
@@ -37,12 +37,15 @@ class DamagedClips(Callback):
             self._check_count(len(damaged), failure.reason)
 
     def _check_count(self, num_damaged: int, last_reason: str) -> None:
-        """Raises InputError if the share of unreadable clips exceeds `reading.max_corrupt`, unless they are few."""
+        """Raises InputError if the share of unreadable clips exceeds `reading.max_corrupt`, unless they are few.
+
+        So many probably have a common cause. Their list is therefore cleared, and a resumed run tries them again.
+        """
         num_clips = self.data.stream.num_clips
         num_read = min(sum(phase.num_samples_before(self.state.step) for phase in self.state.schedule), num_clips)
         max_corrupt = self.data.reading.max_corrupt
         if num_damaged > max(min(NUM_TOLERATED, num_clips // 2), max_corrupt * num_read):
-            self.state.record.damaged.clear()  # so many have a common cause; once that is repaired, they are read again
+            self.state.record.damaged.clear()
             self.check_folders()
             raise InputError(
                 f"{num_damaged} of {num_read} clips could not be read, more than reading.max_corrupt={max_corrupt} "

@@ -25,16 +25,21 @@ class LossLevel(Callback):
     measure_losses: MeasureLosses
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
-        """Updates the statistics for detecting divergence to a new phase, and measures a reference loss if needed."""
-        record = self.state.record
+        """Resets the statistics for detecting divergence if the loss changes, and measures a reference loss.
+
+        The measurement is skipped if there already is a reference, or if the training phase is short.
+        """
+        history = self.state.record
         if self.state.is_at_end_of_phase:
             previous = self.state.phase_of_last_step.stage
             if previous != phase.stage:
-                record.health = record.health.for_other_loss(previous.kind, phase.stage.kind)
-            record.health.norms = []  # another batch size gives other norms
+                history.health = history.health.for_other_loss(previous.kind, phase.stage.kind)
+            history.health.norms = []  # another batch size gives other norms
 
-        if record.health.level is None and len(phase.steps) >= 2 * health.WINDOW:  # a short phase is not worth the time
-            record.health.set_level(list(self.measure_losses(phase, health.WINDOW)))
+        if (
+            history.health.level is None and len(phase.steps) >= 2 * health.WINDOW
+        ):  # a short phase is not worth the time
+            history.health.set_level(list(self.measure_losses(phase, health.WINDOW)))
 
 
 @dataclass
@@ -65,6 +70,7 @@ class Divergence(Callback):
             self._confirm_healthy()
 
     def on_step_end(self, step: Step) -> None:
+        """Warns when training diverges, and ends the run if it has not recovered in time or by the phase's end."""
         if self.state.record.health.num_diverged == 1:
             self._warn_diverged()
         if self.state.is_at_end_of_phase:
@@ -77,14 +83,14 @@ class Divergence(Callback):
 
         No training step has used these weights yet, so their loss is measured on a few extra batches.
         """
-        record = self.state.record
-        if record.healthy_step == record.step:
+        history = self.state.record
+        if history.healthy_step == history.step:
             return
         # A copy, so that a phase that is lengthened later continues as if it had never ended.
-        trial = record.health.model_copy(deep=True)
+        trial = history.health.model_copy(deep=True)
         losses = self.measure_losses(self.state.phase_of_last_step, health.WINDOW)
         if any(trial.add(loss, 0.0, self.threshold) for loss in losses):
-            record.health.num_diverged = 0
+            history.health.num_diverged = 0
             self._confirm_healthy()
         elif trial.num_diverged:
             self._stop_diverged()
@@ -94,7 +100,7 @@ class Divergence(Callback):
         self.state.checkpoints.confirm(self.state.step)
 
     def _warn_diverged(self) -> None:
-        """Warns that training has diverged, and names the healthy checkpoint that is kept for going back."""
+        """Warns that training has diverged, and protects the last healthy checkpoint so that the user can go back."""
         folder = self.state.checkpoints.folder
         sentence = (
             f"{self._describe_divergence()} Training continues for up to {health.PATIENCE} steps, in case it recovers."
@@ -110,7 +116,7 @@ class Divergence(Callback):
         raise Diverged(f"{self._describe_divergence()} To continue anyway, raise the option `divergence`.")
 
     def _stop_not_finite(self, step: Step) -> NoReturn:
-        """Ends the run. After healthy steps, a damaged label is as likely a cause as a divergence."""
+        """Raises the error for a NaN or infinite gradient. After healthy steps, a damaged label may be the cause."""
         problem = f"At step {step.number}, {self._report_not_finite(step)}."
         advice = self._advise_going_back(step.phase)
         if self.state.record.health.is_suspect:

@@ -23,7 +23,7 @@ NUM_CANDIDATES = 32
 
 @dataclass
 class TargetsImage(Callback):
-    """Draws the targets and the loss weights of the first samples of a new run."""
+    """A callback that saves an image of the targets and loss weights of a new run's first training samples."""
 
     data: Data
 
@@ -38,7 +38,7 @@ class TargetsImage(Callback):
 
 @dataclass
 class PredictionsImage(Callback):
-    """Draws labels and predictions at the end of a run that trains only the decoder, and so has no video to show."""
+    """A callback that saves an image of labels and predictions at the end of a run that trains only the decoder."""
 
     networks: Networks
     data: Data

@@ -35,6 +35,7 @@ class Metrics(Callback):
     every: int
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
+        """Resets the running means of the losses and the measurement of throughput for a new training phase."""
         world = self.state.world
         self._sums = WeightedMeans()
         self._recent_lines = deque[Record](maxlen=NUM_TIMED_STEPS)
@@ -45,6 +46,7 @@ class Metrics(Callback):
         )
 
     def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
+        """Adds a micro-batch's losses, and the time spent waiting for it, to the next line of metrics."""
         stage = step.phase.stage
         summed = {name: loss * micro.loss_divisor for name, loss in losses.items()}
         self._sums.add(summed, stages.divisors(losses, stage, self.models, micro.samples))

@@ -93,7 +93,8 @@ class Previews(Callback):
     def _generate(self, example: PreviewInput) -> AnnotatedClip:
         """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError."""
         models = self.networks.models
-        clip, reason = None, ""
+        clip = None
+        reason = ""
         try:
             with self.networks.autocast():
                 clip = generate(

@@ -67,7 +67,7 @@ class Validation(Callback):
         return baseline.relative_errors(sums.take_means(self.state.world))
 
     def _add_errors(self, sums: WeightedMeans, stage: Stage, batch: Batch) -> None:
-        """Decodes the clean latent, and adds the errors of the outputs that the stage supervises."""
+        """Runs the decoder on the noise-free latent, and adds its errors and those of trivial baselines to `sums`."""
         with self.networks.autocast():
             predicted = self.networks.models.dpt(stages.clean(self.networks.models, batch))
         for name, errors in baseline.measure(predicted, batch, stage.terms).items():

@@ -2,7 +2,7 @@
 
 run/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and
 `state.json`, which is the run's `TrainingHistory`. Each file has a checksum beside it, in the format of `sha256sum -c`.
-That of `state.json` is written last, and marks the checkpoint as complete. Nothing is ever unpickled.
+That of `state.json` is written last, and marks the checkpoint as complete. The format uses no pickle.
 
 A checkpoint is deleted only if newer ones replace it, or if the user goes back. Any other that is in the way is
 renamed. A checkpoint with a file named `keep` is deleted only by going back. Other files in its folder are the user's,
@@ -57,7 +57,10 @@ class AllDamaged(InputError):
 
 
 class Checkpoints:
-    """The checkpoints of one run, in a bucket or in a folder that all ranks share. Every rank must make every call."""
+    """Saves, prunes and restores the checkpoints of one run, in a bucket or in a folder that all ranks share.
+
+    Every rank must make every call, except `release` and `restore`.
+    """
 
     def __init__(
         self,
@@ -96,7 +99,7 @@ class Checkpoints:
         self.unsent = _unsent_folder(folder)
         """The folder of this machine in which checkpoints wait for their upload; None for a run on a disk."""
         self.is_cut_off = False
-        """Whether this rank has waited for the bucket in vain."""
+        """Whether this rank has given up on reaching the bucket."""
         self._is_kept = False
         """Whether this rank's part of the pending checkpoint has been written to `unsent`."""
         self._last_step: int | None = None
@@ -122,10 +125,10 @@ class Checkpoints:
                 elif is_later and goes_back:
                     _remove(path)
                 elif path in abandoned:
-                    place = _set_aside(path, "aside")
+                    new_path = _set_aside(path, "aside")
                     log.warning(
                         f"{path}: this checkpoint belongs to steps that the run has since discarded or repeated. "
-                        f"It was moved to {place}."
+                        f"It was moved to {new_path}."
                     )
         self.world.wait()
 
@@ -160,8 +163,7 @@ class Checkpoints:
     ) -> None:
         """Saves a checkpoint: copies weights, EMA and optimizer state to the CPU, and writes them in the background.
 
-        `state` is stored as JSON, and its "step" names the checkpoint. With `wait`, the call blocks until all is
-        written.
+        `state` is stored as JSON, and its "step" names the checkpoint. With `wait`, it blocks until all is written.
         """
         self.finish()
         partial = self.folder / f"{state['step']:08d}"
@@ -199,9 +201,10 @@ class Checkpoints:
 
     @contextmanager
     def _noting_outage(self) -> Iterator[None]:
-        """Catches an outage of the bucket, warns about it and sets `is_cut_off`.
+        """Turns an outage of the checkpoints' bucket into a warning, and sets `is_cut_off` so that training stops.
 
-        The error is not raised, because all ranks must stop at the same step to save a local checkpoint.
+        The error is not raised, because all ranks must stop at the same step to save a local checkpoint. For a run on a
+        disk, it is raised.
         """
         try:
             yield
@@ -215,7 +218,10 @@ class Checkpoints:
             self.is_cut_off = True
 
     def finish(self) -> None:
-        """Waits until every rank has written the pending checkpoint. Raises StorageError if one could not."""
+        """Waits until every rank has written the checkpoint that is being saved, and then finalizes it.
+
+        Raises StorageError if a rank could not write, and InputError if the first rank cannot see the others' files.
+        """
         if self._pending is None:
             return
         partial, state, written = self._pending
@@ -269,8 +275,8 @@ class Checkpoints:
     ) -> None:
         """Loads a checkpoint in place into the networks, the EMA weights and, if one is given, the optimizer.
 
-        A network that the checkpoint lacks stays as it is, and missing EMA weights start from the saved weights. Raises
-        InputError if the checkpoint lacks anything else.
+        A network that the checkpoint lacks stays as it is, and missing EMA weights start from the saved weights. A
+        missing weight of a saved network raises InputError, unless earlier releases did not have it.
         """
         with ExitStack() as open_files, torch.no_grad():
             shards: TensorShards = defaultdict(list)
@@ -287,11 +293,10 @@ class Checkpoints:
             saved_networks = {_network_name(name) for name in shards}
             for name, tensor in _named_tensors(trained, optimizer, ema):
                 stored_name = name if name in shards else re.sub("^ema/", "model/", name)
-                if stored_name in shards or (
-                    _network_name(name) in saved_networks and not upgrade.may_be_missing(name)
-                ):
+                is_network_saved = _network_name(name) in saved_networks
+                if stored_name in shards or (is_network_saved and not upgrade.may_be_missing(name)):
                     _read_rows(tensor, stored_name, shards, path)
-                elif _network_name(name) in saved_networks:
+                elif is_network_saved:
                     upgrade.fill_missing(name, tensor)
 
     def _commit(self) -> None:
@@ -348,8 +353,7 @@ class Checkpoints:
 def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPath:
     """Returns the checkpoint of `step`, or without a step the newest intact one, after verifying its checksums.
 
-    With a `world`, the ranks share the verification, and all must call it. Raises InputError if there is no such
-    checkpoint.
+    With a `world`, the ranks share the verification, and all must call it. Raises InputError if none is found.
     """
     paths = list_committed(folder)
     damage = list[str]()
@@ -385,9 +389,9 @@ def checksum(path: AnyPath) -> str:
 
 def list_committed(folder: AnyPath) -> list[AnyPath]:
     """Lists the checkpoints that were written completely and not abandoned, oldest first."""
-    sealed = _list_sealed(folder)
-    abandoned = history.find_abandoned(folder.parent, STATE, sealed)
-    return [path for path in sealed if path not in abandoned]
+    complete = _list_sealed(folder)
+    abandoned = history.find_abandoned(folder.parent, STATE, complete)
+    return [path for path in complete if path not in abandoned]
 
 
 def list_kept_steps(folder: AnyPath) -> list[int]:
@@ -452,7 +456,7 @@ def upload_leftovers(folder: AnyPath, world: World) -> None:
 
 
 def upgrade_all(folder: AnyPath) -> None:
-    """Converts all legacy checkpoints in a folder to the current format, in place."""
+    """Converts a folder's legacy checkpoints to the current format, in place. One in a bucket raises InputError."""
     for path in _list_folders(folder):
         if _checksum_file(path / STATE).exists():
             continue
@@ -482,8 +486,8 @@ def _named_tensors(
     for name, parameter in nn.ModuleDict(dict(trained)).named_parameters():
         yield f"model/{name}", parameter
         if optimizer is not None:
-            for part, value in optimizer.state.get(parameter, {}).items():
-                yield f"optimizer/{name}/{part}", value
+            for state_name, value in optimizer.state.get(parameter, {}).items():
+                yield f"optimizer/{name}/{state_name}", value
     for name, buffer in nn.ModuleDict(dict(trained)).named_buffers():
         yield f"statistics/{name}", buffer
     for name, average in ema.items():
@@ -534,7 +538,8 @@ def _read_rows(tensor: Tensor, name: str, shards: TensorShards, path: AnyPath) -
     scale = None
     for shard_first, file, stored_name in shards.get(name, ()):
         shard = file.get_slice(stored_name)
-        start, stop = max(first, shard_first), min(first + len(rows), shard_first + shard.get_shape()[0])
+        start = max(first, shard_first)
+        stop = min(first + len(rows), shard_first + shard.get_shape()[0])
         if start < stop:
             rows[start - first : stop - first].copy_(shard[start - shard_first : stop - shard_first])
             num_missing -= stop - start
@@ -612,8 +617,8 @@ def _find_damage(path: AnyPath, rank: int = 0, num_ranks: int = 1) -> str:
     if not _matches_checksum(path / STATE):
         return f"{path / STATE} is damaged"
     ranks = json.loads((path / STATE).read_text())["ranks"]
-    share = (path / _rank_file_name(part) for part in range(rank, ranks, num_ranks))
-    return next((f"{file} is damaged" for file in share if not _matches_checksum(file)), "")
+    rank_files = (path / _rank_file_name(file_rank) for file_rank in range(rank, ranks, num_ranks))
+    return next((f"{file} is damaged" for file in rank_files if not _matches_checksum(file)), "")
 
 
 def _matches_checksum(path: AnyPath) -> bool:
@@ -624,9 +629,9 @@ def _matches_checksum(path: AnyPath) -> bool:
 
 
 def _remove(path: AnyPath) -> None:
-    for file in reversed(
-        _list_checkpoint_files(path)
-    ):  # in this order, a half-removed folder never counts as a checkpoint
+    """Deletes a checkpoint, but leaves any files that the user has put into its folder."""
+    # In this order, a half-removed folder never counts as a checkpoint.
+    for file in reversed(_list_checkpoint_files(path)):
         files.remove(file)
     files.sweep(path)
     files.remove_folder_if_empty(path)
@@ -642,7 +647,8 @@ def _move(path: AnyPath, to: AnyPath) -> None:
 def _prepare_folder(folder: AnyPath, registered_steps: set[int]) -> None:
     """Creates the checkpoint folder, and deletes the checkpoints that a killed process left half written.
 
-    In a bucket, those of `registered_steps` are spared, because they may once have been complete.
+    In a bucket, those of `registered_steps` are spared, because they may once have been complete. The bucket also gets
+    a new random ID for this start, so that outdated local checkpoints are never uploaded.
     """
     if isinstance(folder, Path):
         folder.mkdir(parents=True, exist_ok=True)
@@ -657,6 +663,6 @@ def _prepare_folder(folder: AnyPath, registered_steps: set[int]) -> None:
 
 def _set_aside(path: AnyPath, suffix: str) -> AnyPath:
     """Moves a checkpoint to STEP.SUFFIX, or to the next free name, which it returns."""
-    place = aside.free_name(path, suffix)
-    _move(path, place)
-    return place
+    new_path = aside.free_name(path, suffix)
+    _move(path, new_path)
+    return new_path

@@ -1,8 +1,7 @@
 """Writes the trained model as run/model, and those of checkpoints as run/model-STEP, in the folder layout of diffusers.
 
-In a bucket, run/model is a result of the folder's record, and the models of checkpoints stay on the machine that asks
-for them. Before a model is replaced or deleted, the files that the user has added or edited move to
-run/from-model-STEP.
+In a bucket, run/model is committed through `shared.output`, and the models of checkpoints stay on the machine that asks
+for them. Before a model is replaced or deleted, the user's added or edited files move to run/from-model-STEP.
 """
 
 import functools
@@ -61,7 +60,8 @@ def folder(run_folder: AnyPath, step: int | None = None) -> Path:
 def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     """Exports the checkpoint of `step`, by default the newest, as the model folder `model-STEP`, and returns it.
 
-    An existing export of the same checkpoint is reused.
+    An existing export of the same checkpoint is reused. Without a `step`, it raises InputError if training had diverged
+    at the newest checkpoint.
     """
     checkpoints.upgrade_all(run_folder / "checkpoints")
     checkpoint = checkpoints.find(run_folder / "checkpoints", step)
@@ -100,9 +100,10 @@ def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
 
 
 def abandon_after(run_folder: AnyPath, step: int, target: Output | None) -> None:
-    """Deletes the exported models of the steps after `step`, when a run is rewound.
+    """Deletes the models in the run folder that were exported after `step`, when a run is rewound.
 
-    Files that the user has added or edited are preserved. `target` is the locked run folder.
+    Files that the user has added or edited are preserved. `target` is the locked run folder, whose metadata marks the
+    final model as discarded, in case a backup restores it.
     """
     if target is not None:
         history.abandon_after(target, TRAINING, step, [run_folder / "model"])
@@ -114,7 +115,7 @@ def abandon_after(run_folder: AnyPath, step: int, target: Output | None) -> None
                 _delete(_discard(model))
     elif target is not None and int(target.results.get("model", RecordEntry()).fingerprint or 0) > step:
         _back_up_user_files_in_bucket(run_folder / "model", ())
-        files.remove(run_folder / "model" / TRAINING)  # first, so that a half-deleted model is never taken for whole
+        files.remove(run_folder / "model" / TRAINING)  # first, so that a half-deleted model is never used
         target.commit({"model": None})
 
 
@@ -128,16 +129,18 @@ def set_aside_abandoned(run_folder: AnyPath, target: Output | None) -> None:
     if not record.is_abandoned(model):
         return
 
-    place = aside.free_name(model)
+    new_path = aside.free_name(model)
     if isinstance(model, Path):
-        model.rename(place)
+        model.rename(new_path)
     else:
         assert target is not None
         names = [uri.removeprefix(f"{model}/") for uri in files.list_files(model)]
         for name in sorted(names, key=lambda name: name == TRAINING):  # after a kill, the next start moves the rest
-            files.move(model / name, place / name)
+            files.move(model / name, new_path / name)
         target.commit({"model": None})
-    log.warning(f"{model}: comes from training steps that this run has discarded or replaced. It was moved to {place}.")
+    log.warning(
+        f"{model}: comes from training steps that this run has discarded or replaced. It was moved to {new_path}."
+    )
 
 
 def recover_interrupted_upload(run_folder: AnyPath) -> None:
@@ -240,14 +243,14 @@ def _read_metadata(model: AnyPath) -> dict[str, Any]:
 
 
 def _discard(path: Path) -> Path:
-    """Renames a model that is to be deleted, so that a half-deleted one is never taken for whole."""
+    """Renames a model before its deletion, so that a half-deleted one is never used. Returns the new path."""
     old = path.with_name(f"{path.name}.abandoned")
     _delete(old)
     return path.rename(old) if path.exists() else old
 
 
 def _delete(old: Path) -> None:
-    """Deletes a discarded model, except for the user's files."""
+    """Deletes a model folder, after moving the files that the user added or edited to `from-model-STEP`."""
     metadata = _read_metadata(old)
     if metadata:
         for name in _find_users_files(old, metadata):
@@ -297,5 +300,5 @@ def _back_up_user_files_in_bucket(model: BucketPath, new_names: Collection[str])
 
 
 def _find_backup_path(model: AnyPath, metadata: dict[str, Any], name: str) -> AnyPath:
-    places = (model.parent / f"from-model-{metadata['step']}{'+' * number}" / name for number in count())
-    return next(place for place in places if not place.exists())
+    candidates = (model.parent / f"from-model-{metadata['step']}{'+' * number}" / name for number in count())
+    return next(path for path in candidates if not path.exists())

@@ -20,10 +20,11 @@ from ....shared.output import Output, RecordEntry, checksums
 
 
 def register(locked_folder: Output, json_name: str, content: bytes, trained_steps: range = range(0)) -> None:
-    """Registers a new checkpoint or model as part of the run, by the name and content of its JSON file.
+    """Notes in the run folder's metadata that a new checkpoint or model belongs to the run.
 
-    Call it before writing that file. `trained_steps` are the steps since the previous checkpoint. Existing entries for
-    them come from an earlier attempt, and are marked as abandoned.
+    It is identified by the name and the content of its JSON file. Call this before writing that file.
+    `trained_steps` are the steps since the previous checkpoint. Checkpoints that were registered for these steps come
+    from an earlier attempt, and are marked as abandoned.
     """
     entries = _read_entries(locked_folder, json_name)
     superseded = {

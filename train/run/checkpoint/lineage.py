@@ -85,11 +85,11 @@ def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancest
             licences.append(None)  # any clip there may have been in the selection
 
     # Selections of one dataset folder have most of their clips in common, so take the largest count, not the sum.
-    most: dict[tuple[str, Terms], LicensedClips] = {}
+    largest_groups: dict[tuple[str, Terms], LicensedClips] = {}
     for group in sorted(filter(None, licences), key=lambda group: group.count):
-        most[group.out, _terms(group)] = group
+        largest_groups[group.out, _terms(group)] = group
     unknown = [None] if None in licences or not licences else []
-    return _update_ancestry(ancestry, clip_table), [*most.values(), *unknown]
+    return _update_ancestry(ancestry, clip_table), [*largest_groups.values(), *unknown]
 
 
 def _stamp_folders(clip_table: pa.Table) -> dict[str, str]:
@@ -98,16 +98,16 @@ def _stamp_folders(clip_table: pa.Table) -> dict[str, str]:
 
 
 def _update_ancestry(ancestry: Ancestry, clip_table: pa.Table) -> Ancestry:
-    """Adds the licences that the clips of the earlier runs have now to those that were recorded."""
+    """Updates the licence counts of the runs that produced a base model with what their datasets state today."""
     runs = []
     for run_index, earlier in enumerate(ancestry.runs):
-        present = _count_licences(clip_table.filter(trained_on.where(run_index)))
-        runs.append(earlier.model_copy(update={"clips": _merge_counts(earlier.clips, present)}))
+        current_counts = _count_licences(clip_table.filter(trained_on.where(run_index)))
+        runs.append(earlier.model_copy(update={"clips": _merge_counts(earlier.clips, current_counts)}))
     return ancestry.model_copy(update={"runs": runs})
 
 
 def _list_selection_hashes(history: TrainingHistory, logged_hashes: Collection[str | None]) -> list[str | None]:
-    """Lists the hashes of the selections that a run trained on. For early releases, every logged start counts."""
+    """Lists the hash of each version of the data that a run trained on. For early releases, its log gives them."""
     hashes = [span.selection for span in history.spans]
     if None in hashes and logged_hashes:
         hashes = [*filter(None, hashes), *logged_hashes]
@@ -192,17 +192,17 @@ def _stated_licence(base: str) -> str | None:
 
 
 def _count_selection(history: TrainingHistory, clips: pa.Table, selection: str | None) -> LicenceCounts:
-    present = _count_licences(clips)
+    current_counts = _count_licences(clips)
     recorded = history.licences.get(selection or "")
-    return _merge_counts(recorded, present) if recorded else present or [None]
+    return _merge_counts(recorded, current_counts) if recorded else current_counts or [None]
 
 
-def _merge_counts(recorded: Sequence[LicensedClips | None], present: LicenceCounts) -> LicenceCounts:
+def _merge_counts(recorded: Sequence[LicensedClips | None], current_counts: LicenceCounts) -> LicenceCounts:
     """Merges two counts of the same clips, by taking the larger count for each licence."""
     before = _total(recorded)
-    grown = {terms for terms, count in _total(present).items() if count > before[terms]}
+    grown = {terms for terms, count in _total(current_counts).items() if count > before[terms]}
     kept_groups = [group for group in recorded if group is None or _terms(group) not in grown]
-    return kept_groups + [group for group in present if group and _terms(group) in grown]
+    return kept_groups + [group for group in current_counts if group and _terms(group) in grown]
 
 
 def _total(clips: Iterable[LicensedClips | None]) -> Counter[Terms]:
@@ -222,11 +222,11 @@ def _count_licences(clips: pa.Table) -> LicenceCounts:
     A None in the result means that some clips were not found, so that their licences are unknown.
     """
     licences: LicenceCounts = []
-    for place in clips.group_by(["out", "shards"]).aggregate([("clip_id", "distinct")]).to_pylist():
-        clip_ids = set(place["clip_id_distinct"])
-        counts = Counter(terms for clip_id, terms in _read_licences(place["shards"]) if clip_id in clip_ids)
+    for dataset in clips.group_by(["out", "shards"]).aggregate([("clip_id", "distinct")]).to_pylist():
+        clip_ids = set(dataset["clip_id_distinct"])
+        counts = Counter(terms for clip_id, terms in _read_licences(dataset["shards"]) if clip_id in clip_ids)
         licences += [
-            LicensedClips(out=config.digest(place["out"]), licence=licence, annotators=annotators, count=count)
+            LicensedClips(out=config.digest(dataset["out"]), licence=licence, annotators=annotators, count=count)
             for (licence, annotators), count in sorted(counts.items())
         ]
         if counts.total() < len(clip_ids):

@@ -40,12 +40,12 @@ _PATTERNS = {"base": (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, "adapters/*"
 
 
 def read(run_folder: AnyPath) -> Pins:
-    """Reads the pins of the run's last start. Runs of releases up to 2dfab80 have none until they resume."""
+    """Reads the versions of the pretrained weights at the run's last start. Releases up to 2dfab80 saved none."""
     return json.loads((run_folder / _PINS).read_text()) if (run_folder / _PINS).exists() else {}
 
 
 def locate(recipe: TrainRecipe, run_folder: AnyPath, pins: Pins) -> TrainRecipe:
-    """Returns the recipe with its base model replaced by the run's pinned copy or hub revision, if there is one."""
+    """Returns the recipe with its pretrained base or VAE replaced by the run's pinned copy or hub revision, if any."""
     return recipe.model_copy(update={"model": _locate_model(recipe.model, run_folder, pins)})
 
 
@@ -63,8 +63,9 @@ def _locate_model(model: ModelConfig, run_folder: AnyPath, pins: Pins) -> ModelC
 def secure(model: ModelConfig, run_folder: AnyPath, saved_pins: Pins) -> Pins:
     """Pins the versions of the pretrained weights and text embeddings, so that a resumed run uses the same ones.
 
-    Versions that are already in `saved_pins` are verified instead, and InputError is raised if one has changed.
-    Returns all pins. One process calls it.
+    Weights that are not on the hub are copied into the run folder. Versions that are already in `saved_pins` stay, and
+    InputError is raised if such a copy cannot be restored or the text encoder differs. Returns the version for each
+    name in the model's options. One process calls it.
     """
     pins: Pins = {}
     for option, name in sources(model).items():
@@ -130,13 +131,13 @@ def _check_text_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
 
 
 def commit(run_folder: AnyPath, pins: Pins) -> None:
-    """Records the pins of a start."""
+    """Saves the versions of the run's pretrained weights in the run folder, if they have changed."""
     if pins != read(run_folder):
         files.write_whole(run_folder / _PINS, json.dumps(pins, indent=1).encode())
 
 
 def delete_others(run_folder: AnyPath, pins: Pins) -> None:
-    """Deletes the copies that these pins do not name."""
+    """Deletes the run's copies of pretrained models, except for the versions in `pins`."""
     for copy in (run_folder / FOLDER).glob("[0-9a-f]" * 32):
         if copy.name not in pins.values():
             files.remove_folder(copy)

@@ -87,8 +87,10 @@ class TrainingHistory(BaseModel):
     used_sizes: list[Size] = []
     """The sizes of the recipe for which the data has had clips. It is empty if an earlier release started the run."""
     camera_range: CameraRange | None = None
-    """How far the cameras of the training samples moved and turned. It is None for a model without the camera
-    condition, and if an earlier release started the run."""
+    """How far the training cameras moved and turned.
+
+    It is None without the camera condition, and if an earlier release did not record it for the run or its base model.
+    """
     spans: list[Span] = []
     damaged: dict[str, int] = {}
     """The clips that are left out, each with the step at which it could not be read."""
@@ -110,13 +112,12 @@ class TrainingHistory(BaseModel):
     back_to: int | None = None
     """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
     base_replaces_defaults: bool = True
-    """True for a run that a release up to 27e8fa2 started. There, the base model replaced options that were set to
-    their default."""
+    """True for a run of a release up to 27e8fa2, whose base model replaced options that were set to their default."""
     encodes_whole_batches: bool = True
     """True for a run that a release up to ff3c33cd started; see `Models.encodes_whole_batches`."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
-        """Begins a span at this step. `data` and `changes` are those of `Span`."""
+        """Starts a new range of steps in the history. `data` and `changes` describe its datasets and new options."""
         facts = {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "selection": self.selection}
         self.spans.append(Span(first=self.step, data=data, changes=changes, **facts))
 
@@ -156,6 +157,6 @@ def is_abandoned(model: AnyPath) -> bool:
 
 def _parse(state: dict[str, Any], run_folder: AnyPath) -> TrainingHistory:
     state["recipe"] = config.load(TrainRecipe, state["recipe"])
-    return TrainingHistory.model_validate(
-        state if "spans" in state else upgrade.add_training_history(state, run_folder)
-    )
+    if "spans" not in state:
+        state = upgrade.add_training_history(state, run_folder)
+    return TrainingHistory.model_validate(state)

@@ -76,7 +76,7 @@ class _BucketTensor:
         return self._entry["shape"]
 
     def __getitem__(self, rows: slice) -> Tensor:
-        """Downloads these rows, and lets safetensors decode them as a file of their own."""
+        """Downloads a range of the tensor's rows, and decodes them by wrapping them in a small safetensors file."""
         num_rows, *row_shape = self.get_shape()
         start, stop, _ = rows.indices(num_rows)
         begin, end = self._entry["data_offsets"]

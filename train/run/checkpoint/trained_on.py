@@ -31,7 +31,10 @@ SCHEMA = pa.schema([("run", pa.int32()), *((name, pa.string()) for name in _TEXT
 
 
 def read(run_folder: AnyPath) -> pa.Table:
-    """Reads the table of the clips that a run has trained on. It is empty for releases up to 0aa322a."""
+    """Reads the table of the clips that a run, and the runs that trained its base model, could sample.
+
+    It is empty if the file is missing, as for releases up to 0aa322a. Raises InputError if the file is damaged.
+    """
     path = run_folder / FILE_NAME
     if not path.exists():
         return SCHEMA.empty_table()
@@ -79,7 +82,7 @@ def list_sampled(
 
 
 def find_dataset_folders(run_folder: AnyPath) -> dict[str | None, list[str]]:
-    """Reads from a run's event log in which dataset folders each selection was last. Early releases logged one."""
+    """Maps each data hash in a run's event log to its latest dataset folders. Early releases logged only one."""
     events: list[Any] = log.read(run_folder / "events.jsonl")
     starts = (event for event in events if event["event"] == "start")
     return {event["selection"]: event.get("outs") or [event.get("data") or ""] for event in starts}

@@ -1,1 +1,1 @@
-"""Watches a run: its log, validation losses and previews."""
+"""Shows how a run is doing: its log, its errors against trivial baselines, and images of samples and previews."""

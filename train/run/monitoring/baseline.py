@@ -46,7 +46,8 @@ def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dic
 def relative_errors(means: Mapping[str, float]) -> dict[str, float]:
     """Divides the mean error of each decoder output by that of a trivial baseline, such as a constant depth.
 
-    A ratio below 1 beats the baseline. Outputs for which the baseline is already exact are left out.
+    A ratio below 1 beats the baseline. Outputs for which the baseline is already exact are left out, except for the
+    cameras, whose divisor is at least `MIN_CAMERA_MOTION`.
     """
     errors = {}
     for name in TRIVIAL:
@@ -123,9 +124,8 @@ def _scene_flow_errors(predicted: Predicted, batch: Batch) -> Tensor:
 
     errors = []
     for sample, moving in enumerate(batch.moving):
-        errors.append(
-            metrics.scene_flow_error(predicted_flow[sample][moving], true_flow[sample][moving]).mean
-            if moving.any()
-            else 0.0
-        )
+        if moving.any():
+            errors.append(metrics.scene_flow_error(predicted_flow[sample][moving], true_flow[sample][moving]).mean)
+        else:
+            errors.append(0.0)
     return true_flow.new_tensor(errors)

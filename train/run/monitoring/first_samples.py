@@ -20,7 +20,7 @@ FILE_NAME = "targets.png"
 
 
 class _Target(NamedTuple):
-    """One frame of a target in colors, and its weight."""
+    """A color visualization of one frame of a training target, such as depth, with its per-pixel loss weights."""
 
     name: str
     image: np.ndarray

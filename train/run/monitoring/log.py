@@ -45,10 +45,10 @@ def check(config: Logging) -> None:
 
 
 class Log:
-    """Writes the run's log files. Only the first rank writes (`writes`); on the others every call does nothing.
+    """Logs a run's metrics and events to files, to the progress bar, and optionally to TensorBoard and W&B.
 
-    A bucket cannot append, so its logs are written to their local copy and uploaded. `check_lock` is called before each
-    upload.
+    Only the first rank writes (`writes`); the others may log too, without effect. A bucket cannot append, so its logs
+    are written to their local copy and uploaded. `check_lock` is called before each upload.
     """
 
     def __init__(
@@ -61,6 +61,7 @@ class Log:
         writes: bool,
         check_lock: Callable[[], None] = lambda: None,
     ) -> None:
+        """Opens a run's log files and trackers, and drops the metrics after `first_step`, where training resumes."""
         self.run = run
         self._check_lock = check_lock
         self._uploader = ThreadPoolExecutor(1, thread_name_prefix="log")
@@ -131,7 +132,7 @@ class Log:
             messages.note(text)
 
     def event(self, kind: str, **facts: Any) -> None:
-        """Writes an event that a person may look for later: a corrupt sample, a checkpoint, a skipped step."""
+        """Appends an event, such as an unreadable clip or a skipped step, to events.jsonl."""
         if not self.writes:
             return
         self._events.write(json.dumps({"time": round(time.time(), 3), "event": kind, **facts}) + "\n")
@@ -184,9 +185,9 @@ def read(path: AnyPath) -> list[Record]:
 
 
 def plot(metrics: Path, png: Path) -> None:
-    """Plots the loss curves of a metrics.jsonl file as a PNG image, with one panel for each training phase.
+    """Plots the loss curves of a metrics.jsonl file as a PNG image, with one panel for each kind of training stage.
 
-    Thin lines are the logged values, and thick ones are smoothed. A phase with a single logged step has no panel.
+    Thin lines are the logged values, and thick ones are smoothed. A stage with a single logged step has no panel.
     """
     phases = {
         phase: curves
@@ -227,9 +228,10 @@ def plot(metrics: Path, png: Path) -> None:
 
 
 def _group_loss_curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]]]]:
-    """Groups the logged losses into lists of (step, value), by phase and then by the name of the loss.
+    """Groups the logged losses into lists of (step, value), by training stage and then by the name of the loss.
 
-    The losses by noise level are left out, because there are too many of them for one plot.
+    Only positive values are kept, for a log axis. The losses by noise level are left out, because there are too many of
+    them for one plot.
     """
     phases: dict[str, dict[str, list[tuple[int, float]]]] = {}
     for record in records:

@@ -31,7 +31,7 @@ class MotionErrors:
     shift: float
     true_shift: float
     scene_flow: metrics.SceneFlowError
-    """The error over the truly moving pixels. As in generated clips, the prediction is 0 outside its motion mask."""
+    """The error over the truly moving pixels. The prediction counts as 0 outside the predicted motion mask."""
     static_motion: float
     """The mean predicted motion of static pixels, before the mask sets it to 0."""
 
@@ -79,7 +79,10 @@ def measure_motion(predictions: Iterable[Predicted], windows: Sequence[Batch]) -
 
 
 def median_errors(clips: Iterable[MotionErrors]) -> dict[str, float]:
-    """Returns the median of each relative error over the clips that have it. Predicting no motion scores 1."""
+    """Returns the median of each relative motion error over the clips that have it.
+
+    Predicting no motion scores 1, except in `static_motion`, where it scores 0.
+    """
     errors: dict[str, list[float]] = {}
     for clip in clips:
         for name, error in clip.relative().items():

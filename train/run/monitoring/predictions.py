@@ -21,20 +21,20 @@ def draw(batch: Batch, predicted: Predicted, config: LatentConfig) -> list[np.nd
 
     Returns one image column each for the inputs, depth, points, motion mask and scene flow.
     """
-    key = batch.key_depth.shape[1] // 2
+    middle = batch.key_depth.shape[1] // 2
 
     def pair(label: torch.Tensor, prediction: torch.Tensor) -> np.ndarray:
-        return torch.stack((label[0, key], prediction[0, key])).numpy()
+        return torch.stack((label[0, middle], prediction[0, middle])).numpy()
 
-    rgb = batch.rgb[0, key * KEY_STRIDE].numpy()
-    geometry = pixels(geometry_video(batch, config)[0][0, key * KEY_STRIDE])
+    rgb = batch.rgb[0, middle * KEY_STRIDE].numpy()
+    geometry = pixels(geometry_video(batch, config)[0][0, middle * KEY_STRIDE])
     has_depth = pair(batch.key_depth > 0, predicted.sky_logit < 0)
     dynamic = pair(batch.dynamic, predicted.dynamic_logit > 0)
-    fastest = batch.scene_flow[0, key].abs().max().clamp_min(MIN_SPEED)
+    fastest = batch.scene_flow[0, middle].abs().max().clamp_min(MIN_SPEED)
     return [
         sheet.column("video, geometry video", rgb, geometry),
         sheet.column("depth", *visualize.depth(pair(batch.key_depth, predicted.depth), has_depth)),
         sheet.column("points", *visualize.points(pair(batch.points, predicted.points), has_depth)),
         sheet.column("dynamic", *visualize.marked(np.stack((rgb, rgb)), dynamic)),
-        sheet.column("scene flow", *(pixels(source.scene_flow[0, key] / fastest) for source in (batch, predicted))),
+        sheet.column("scene flow", *(pixels(source.scene_flow[0, middle] / fastest) for source in (batch, predicted))),
     ]

@@ -55,7 +55,7 @@ def abandon_after(folder: AnyPath, step: int) -> None:
 
 
 def _remove_page(folder: AnyPath) -> None:
-    """Deletes the page of a clip and its record. Other files in its folder are the user's."""
+    """Deletes a preview's 3-D page and its folder's metadata. Other files in the folder are the user's, and stay."""
     files.remove(folder / "index.html")
     files.remove_folder(folder / record.FOLDER)
     files.remove_folder_if_empty(folder)
@@ -68,7 +68,8 @@ def write(clip: AnnotatedClip, path: AnyPath) -> None:
     sheet = np.vstack([np.hstack(list(video[frame_indices])) for video in videos])
     files.write_whole(f"{path}.png", cv2.imencode(".png", sheet[..., ::-1])[1].tobytes())
 
-    left, right = np.concatenate(videos[0::2], axis=1), np.concatenate(videos[1::2], axis=1)
+    left = np.concatenate(videos[0::2], axis=1)
+    right = np.concatenate(videos[1::2], axis=1)
     files.write_whole(f"{path}.mp4", codecs.encode_rgb(np.concatenate((left, right), axis=2), clip.fps))
 
 

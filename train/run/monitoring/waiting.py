@@ -15,7 +15,7 @@ MIN_LINES = 3
 
 
 def describe(metrics: Sequence[Record], recipe: TrainRecipe) -> str:
-    """Says how long the devices waited in the latest steps. The result is empty unless that was most of the time."""
+    """Returns a warning if the latest training steps spent most of their time waiting for data, and otherwise ""."""
     share = _recent_waiting_share(metrics, recipe)
     if share is None or share <= MAX_WAITING_SHARE:
         return ""

@@ -66,7 +66,7 @@ def plan_cache(recipe: TrainRecipe, run_folder: AnyPath, data: Data, models: Mod
 
 
 def _count_own_bytes(folder: AnyPath, run_folder: AnyPath) -> int:
-    """Returns the disk space that the run's windows already take. A cache elsewhere may hold those of other runs."""
+    """Returns the size of a local latent cache inside the run folder. Any other may be shared, and counts as 0."""
     if not isinstance(folder, Path) or not isinstance(run_folder, Path):
         return 0
     if not folder.resolve().is_relative_to(run_folder.resolve()):
@@ -107,9 +107,10 @@ def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, e
 
 
 def _count_new_windows(ranges: Sequence[StreamRange]) -> list[Counter[Size]]:
-    """Counts, for each range of steps, the clip windows of each size that no earlier range has sampled.
+    """Counts, for each range of steps and each video size, the distinct samples that no earlier range has used.
 
-    For a large dataset, the counts are extrapolated from a random sample of its clips.
+    Each of them needs one file in the latent cache. For a large dataset, the counts are extrapolated from a random
+    subset of its clips.
     """
     used = UsedWindows(ranges)
     counted_clips = np.random.default_rng(0).permutation(len(used))[:MAX_COUNTED_CLIPS].tolist()

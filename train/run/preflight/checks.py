@@ -1,7 +1,7 @@
-"""Checks before a long run begins, so that it does not fail in its third hour.
+"""Opens a run's data, and checks the run before it begins, so that it does not fail in its third hour.
 
-They read a sample of every source, compare the memory needed with the device's, run a step of every phase, and write
-and read a checkpoint.
+The checks read a sample of every dataset, compare the needed memory and disk space with what there is, compute a
+gradient for every phase, and write and read a checkpoint.
 """
 
 import io
@@ -74,7 +74,10 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
 
 
 def check_folders(dataset_folders: Sequence[str], run_folder: str, *, unlabeled: bool) -> None:
-    """Raises InputError if the run folder holds other output, or if a dataset has changed since it was curated."""
+    """Raises InputError if training cannot use the run folder or a dataset folder.
+
+    For example, the run folder may hold other output, or a labeled dataset may not be curated or have changed since.
+    """
     output.check(run_folder, kinds.TRAINING, inputs=dataset_folders)
     if (
         files.is_remote(run_folder)
@@ -97,11 +100,9 @@ def open_selection(
     """Opens the table of training clips: the curated clips of all datasets, or the videos in unlabeled tars."""
     if not recipe.unlabeled:
         selections = [_open_curated(folder, recipe, world) for folder in dataset_folders]
-        return (
-            selections[0]
-            if len(dataset_folders) == 1
-            else CombinedSelection(dict(zip(dataset_folders, selections)), recipe.mixture or {})
-        )
+        if len(dataset_folders) == 1:
+            return selections[0]
+        return CombinedSelection(dict(zip(dataset_folders, selections)), recipe.mixture or {})
 
     if len(dataset_folders) > 1:
         raise InputError(
@@ -123,7 +124,7 @@ def open_selection(
 
 
 def _open_curated(dataset_folder: str, recipe: TrainRecipe, world: World | None) -> Selection:
-    """Opens the selection of a dataset folder. Only the first rank compares it with the folder's shards."""
+    """Opens a dataset's table of curated clips, after the first rank has checked that it matches the shards."""
     if world is None:
         absent_shards = check_current(dataset_folder)
     else:
@@ -210,13 +211,13 @@ def disk_gib(
     """
     if isinstance(run_folder, BucketPath):
         needed_bytes = _upload_bytes(recipe, models, world)
-        on_disk = local_copy.cache_folder()
+        local_folder = local_copy.cache_folder()
     else:
         needed_bytes = memory.on_disk(recipe, models)
-        on_disk = next(
+        local_folder = next(
             path for path in (run_folder / "checkpoints", run_folder, *run_folder.absolute().parents) if path.exists()
         )
-    return needed_bytes / 2**30, shutil.disk_usage(on_disk).free / 2**30
+    return needed_bytes / 2**30, shutil.disk_usage(local_folder).free / 2**30
 
 
 def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> float:
@@ -231,7 +232,10 @@ def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> f
 
 
 def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> None:
-    """Reads one sample of every dataset at every size. Raises InputError for a source without a readable clip."""
+    """Checks that each dataset can be read at each of its video sizes. The ranks divide the work.
+
+    Raises InputError if the first `MAX_READ_ATTEMPTS` samples of a dataset at one size are all unreadable.
+    """
     parts = frozenset[str]().union(*(phase.stage.parts for phase in schedule))
     for dataset, size in data.stream.sources()[world.rank :: world.size]:
         for number in range(MAX_READ_ATTEMPTS):
@@ -246,7 +250,10 @@ def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> 
 
 
 def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
-    """Raises InputError if a training step is estimated to need more GPU memory or host memory than there is."""
+    """Raises InputError if a training step is estimated to need more GPU memory than there is.
+
+    With CPU offloading, host memory is checked too. Training on a CPU is not checked.
+    """
     if world.device.type != "cuda":
         return
 
@@ -271,9 +278,9 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
 
 
 def check_gradients(recipe: TrainRecipe, data: Data, networks: Networks) -> None:
-    """Takes a trial step of every phase.
+    """Runs a trial forward and backward pass for every training phase, without an optimizer step.
 
-    Raises InputError if it runs out of memory, or if its gradient is not finite.
+    Raises InputError if a pass runs out of GPU memory, or if its gradient is not finite.
     """
     world = networks.world
     for phase in recipe.schedule:
@@ -328,7 +335,10 @@ def _trial_positions(phase: ScheduledPhase, stream: Stream, world: World) -> Seq
 
 
 def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
-    """Saves a checkpoint in a temporary folder and restores it. Raises InputError if a weight has changed."""
+    """Tests checkpointing by saving, zeroing and restoring the weights. Raises InputError if a weight has changed.
+
+    `folder` receives the test checkpoint, and is deleted if the test passes. Every rank must call it.
+    """
     world = networks.world
     trained = networks.trained
     parameters = networks.parameters()

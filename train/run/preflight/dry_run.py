@@ -1,6 +1,6 @@
 """`worldreel train --dry-run`: the data, memory and time that a run would need.
 
-It loads no weights and writes nothing.
+It builds the networks on the device `meta`, and writes nothing to the run folder.
 """
 
 import math
@@ -55,9 +55,9 @@ def report(
     table: pa.Table | None = None,
     typed: Command | None = None,
 ) -> Forecast:
-    """Forecasts the data, memory, disk space and time of a run, without loading weights or writing files.
+    """Forecasts the data, memory, disk space and time of a run, without starting it.
 
-    Raises InputError for anything that the run itself would refuse.
+    Raises InputError for options and data that the run would refuse. Memory and disk needs are only reported.
 
     Args:
         root: The dataset folder or folders.
@@ -139,7 +139,7 @@ def report(
 
 
 def _resolve_recipe(request: Request) -> TrainRecipe:
-    """Returns the recipe that the run would use, with its inherited options and the place of its base model."""
+    """Returns the recipe that the run would use, with its inherited options and its pinned base model."""
     recipe = request.recipe if request.is_done() else request.start().record.recipe
     pinned = pins.read(request.run)
     if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
@@ -197,7 +197,7 @@ def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]
     phases = [forecaster.time_phase(phase) for phase in forecaster.recipe.schedule]
     pre_encoding = forecaster.time_pre_encoding()
     durations = [pre_encoding, *phases] if pre_encoding else phases
-    total_seconds = sum(part.seconds for part in durations)
+    total_seconds = sum(estimate.seconds for estimate in durations)
     if total_seconds < 60:
         yield "Time", "too short to estimate"
         return
@@ -207,10 +207,12 @@ def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]
     yield "Loader", f"{workers} for each GPU, assuming that a machine has {hardware}"
     assumption = ", starting with an empty cache" if forecaster.cache_plan.num_windows else ""
     yield "Time", f"about {messages.duration(total_seconds)} on {number(forecaster.num_gpus, 'H200 GPU')}{assumption}"
-    for part in durations:
-        time = messages.duration(part.seconds) if part.seconds >= 60 else "under a minute"
-        yield "", f"{part.name}: {time}, limited by {part.bottleneck}"
-    if forecaster.data.how_to_add_workers and any(part.bottleneck.startswith(duration.DECODING) for part in durations):
+    for estimate in durations:
+        time = messages.duration(estimate.seconds) if estimate.seconds >= 60 else "under a minute"
+        yield "", f"{estimate.name}: {time}, limited by {estimate.bottleneck}"
+    if forecaster.data.how_to_add_workers and any(
+        estimate.bottleneck.startswith(duration.DECODING) for estimate in durations
+    ):
         yield "", forecaster.data.how_to_add_workers
 
     if forecaster.num_gpus > machine.num_ranks:

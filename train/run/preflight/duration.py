@@ -65,7 +65,7 @@ def training_machine(num_gpus: int) -> Machine:
 
 @dataclass(kw_only=True)
 class Forecaster:
-    """Computes the durations of a run. Its methods work with the seconds that one rank needs for one sample."""
+    """Estimates how long a run takes on H200 GPUs, from the networks' FLOPs and the measured speed of data loading."""
 
     recipe: TrainRecipe
     data: Data
@@ -107,7 +107,7 @@ class Forecaster:
         return Duration(phase.stage.kind, seconds * num_samples / self._num_shares, bottleneck)
 
     def exchanged_bytes(self, phase: ScheduledPhase) -> float:
-        """Returns the bytes of weights and gradients that each machine receives from the others during a phase."""
+        """Estimates the bytes of weights and gradients that each machine receives from the others during a phase."""
         trainable = stages.trainable(phase.stage, self.models).values()
         gradient_bytes = torch.float32.itemsize * sum(map(_count_parameters, trainable))
         if self.recipe.parallel.mode == "ddp":

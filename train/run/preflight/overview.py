@@ -39,18 +39,18 @@ def describe(recipe: TrainRecipe, data: Data, models: Models, *, has_shards: boo
     `has_shards` is false in a dry run on synthetic clips that have not been rendered yet.
     """
     stream = data.stream
-    root = data.folders[0] if has_shards else None
-    inputs = coverage.measure(stream, root, recipe.model, recipe.phases, models.new_conditions)
+    dataset_folder = data.folders[0] if has_shards else None
+    input_coverage = coverage.measure(stream, dataset_folder, recipe.model, recipe.phases, models.new_conditions)
     rows = [("Data", f"{number(stream.num_clips, 'clip')}, sampled as {' or '.join(map(describe_size, data.sizes))}")]
     stored_formats = StoredFormats(recipe, data)
     if has_shards:
         rows += messages.titled_rows("Clips", stored_formats.describe())
     if recipe.mixture or len({dataset for dataset, _ in stream.sources()}) > 1:
         rows.append(("Mixture", stream.describe_shares()))
-    rows += inputs.rows.items()
+    rows += input_coverage.rows.items()
     rows.append(("Steps", ", ".join(f"{phase.steps:,} {phase.stage.kind}" for phase in recipe.phases)))
 
-    findings = [*itertools.starmap(Finding, inputs.warnings.items()), *_inspect_clips(recipe, data)]
+    findings = [*itertools.starmap(Finding, input_coverage.warnings.items()), *_inspect_clips(recipe, data)]
     findings.append(Finding("shortened_clips", stored_formats.describe_shortened(), is_warning=False))
     findings.append(Finding("mixed_rates", stored_formats.describe_mixed_rates(), is_warning=False))
     if has_shards and "dit" in stages.networks(recipe.phases, models):
@@ -64,7 +64,10 @@ def describe_size(size: Size) -> str:
 
 
 def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
-    """Yields warnings and notes about the training data, such as unused or upscaled clips and missing labels."""
+    """Yields warnings and notes about the training data, such as unused or upscaled clips and missing labels.
+
+    A finding that does not apply may be yielded with an empty text.
+    """
     stream = data.stream
     if recipe.reading.workers is None and not data.reading.workers and data.how_to_add_workers:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
@@ -104,11 +107,9 @@ def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterato
 
     if isinstance(models.text, text_encoders.T5):  # `worldreel tools cache-text` has checked the prompts of a cache
         first_prompts = list(itertools.islice(prompts.of_selection(selection, recipe), MAX_COUNTED_PROMPTS))
-        caveat = (
-            f" Only the first {len(first_prompts):,} prompts were checked."
-            if len(first_prompts) == MAX_COUNTED_PROMPTS
-            else ""
-        )
+        caveat = ""
+        if len(first_prompts) == MAX_COUNTED_PROMPTS:
+            caveat = f" Only the first {len(first_prompts):,} prompts were checked."
         if text := prompts.describe_long(set(first_prompts), models.text.fits):
             yield Finding("long_prompts", text + caveat, is_warning=False)
         if text := prompts.describe_unknown(set(first_prompts), models.text.unknown_words):

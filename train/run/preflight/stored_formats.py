@@ -18,6 +18,7 @@ class StoredFormats:
     """The frame rates, lengths and sizes of the clips that a run trains on. Only their usable frames count."""
 
     def __init__(self, recipe: TrainRecipe, data: Data) -> None:
+        """Counts the training clips by frame rate and shape, and those that are longer than their samples."""
         self._is_annotated = not recipe.unlabeled
         self._formats = ClipFormats()
         self._shortened = Counter[tuple[int, int]]()
@@ -40,7 +41,7 @@ class StoredFormats:
         return lines
 
     def describe_mixed_rates(self) -> str:
-        """Says how to train at a single frame rate. Returns an empty text if the clips have only one."""
+        """Returns advice on training at one frame rate, or "" if the clips have only one or are unlabeled."""
         rates = self._formats.rates
         if len(rates) < 2 or not self._is_annotated:
             return ""
@@ -53,7 +54,7 @@ class StoredFormats:
         )
 
     def describe_shortened(self) -> str:
-        """Says how many clips are longer than their samples. Returns an empty text if none is."""
+        """Returns a note on how many clips are longer than the training samples cut from them, or "" if none is."""
         if not self._shortened:
             return ""
 

@@ -102,7 +102,7 @@ def _measure_training_pass(models: Models, workload: Workload, num_layers: int) 
 
 
 def of_denoising(models: Models, size: Size) -> float:
-    """Returns the transformer's peak bytes in one step of generation, for a prompt and a negative prompt."""
+    """Measures the transformer's peak activation bytes in one denoising step with classifier-free guidance."""
     config = Parallel(precision="float32" if models.dit.dtype == torch.float32 else "bfloat16")
     cpu = torch.device("cpu")
     with _without_data(), torch.no_grad(), parallel.precision(config, cpu):
@@ -121,7 +121,7 @@ def _build_transformer(models: Models, num_layers: int) -> Any:
 
 
 def _predict(models: Models, transformer: Any, size: Size, num_samples: int) -> Tensor:
-    """Runs a transformer on blank inputs for videos of this size."""
+    """Runs the video diffusion transformer on all-zero inputs for videos of this size, to measure its memory."""
     base = models.base
     detail = models.config.detail  # a renderer enlarges the transformer's video by this factor
     num_frames = num_keys((size.frames - 1) // detail + 1)
@@ -134,7 +134,7 @@ def _predict(models: Models, transformer: Any, size: Size, num_samples: int) -> 
 
 
 def of_decoder(models: Models, stage: Decoder | Joint | SelfSupervised, workload: Workload) -> float:
-    """Returns the peak bytes of the forward and backward pass through the decoder and the stage's built-in losses."""
+    """Measures the peak activation bytes of a forward and backward pass through the decoder and its losses."""
     shapes = empty_batch(workload.size, workload.micro_batch)
     with workload.counting():
         batch = shapes.map_tensors(lambda tensor: torch.ones(tensor.shape, dtype=tensor.dtype))
@@ -191,7 +191,7 @@ def of_vae_encoder(models: Models, size: Size, dtype: torch.dtype) -> float:
 
 
 def of_vae_decoder(models: Models, size: Size, dtype: torch.dtype, *, tiles: bool = False) -> float:
-    """Returns the VAE's peak bytes for decoding one video, whole or in tiles."""
+    """Measures the VAE's peak activation bytes for decoding one video, whole or in tiles."""
     cells = size.height // models.base.cell, size.width // models.base.cell
     with _empty_vae(models, dtype) as vae, Peak() as peak:
         if tiles:

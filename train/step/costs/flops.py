@@ -99,7 +99,10 @@ def decoder_forward(config: DecoderConfig, size: Size, channels: int = 16, cell:
 
 
 def per_sample(models: Models, trained: set[str], size: Size) -> float:
-    """Returns the FLOPs of a training step on one sample, counting the transformer and the decoder if trained."""
+    """Counts the FLOPs of a forward and backward pass on one sample, without recomputation.
+
+    Only the transformer ("dit") and the geometry decoder ("dpt") count, each if `trained` names it.
+    """
     total = 0.0
     if "dit" in trained:
         shape = transformer(models)

@@ -72,7 +72,7 @@ def _working_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, w
 
 
 def _gathered_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World) -> float:
-    """Returns the bytes of the unsharded weights and gradients that FSDP holds during the backward pass."""
+    """Estimates the bytes of the unsharded weights and gradients that FSDP holds during the backward pass."""
     if not parallel.uses_fsdp(recipe.parallel, world):
         return 0.0
     itemsize = parallel.computes_in(recipe.parallel, world.device).itemsize
@@ -108,7 +108,7 @@ def _device_share(recipe: TrainRecipe, world: World) -> float:
 
 
 def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
-    """Estimates the bytes that a device needs to generate a video between two steps, when it holds no gradient."""
+    """Estimates a device's peak bytes during a preview: the weights, the optimizer state and VAE decoding."""
     state = state_bytes(recipe, models) - 4.0 * _max_trained_weights(recipe, models)
     dtype = parallel.computes_in(recipe.parallel, world.device)
     decoding = activations.of_vae_decoder(models, largest_size(recipe.sizes), dtype)
@@ -116,7 +116,7 @@ def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
 
 
 def of_host(recipe: TrainRecipe, models: Models) -> float:
-    """Bytes that all ranks together keep in the memory of their hosts."""
+    """Returns the bytes of training state that all ranks together offload to host memory; 0 without offloading."""
     return state_bytes(recipe, models) if recipe.parallel.offload else 0.0
 
 
@@ -131,7 +131,7 @@ def checkpoint_bytes(recipe: TrainRecipe, models: Models) -> float:
 
 
 def model_bytes(models: Models) -> float:
-    """Returns the size of the exported model."""
+    """Returns the bytes of all weights. The exported model has about this size, or less if it is saved in float16."""
     return float(sum(parameter.nbytes for module in models.modules for parameter in module.parameters()))
 
 
