@@ -43,7 +43,7 @@ KINDS = ("lateral", "orbit", "dolly", "handheld", "follow", "many_moving", "stat
 BLIND = {"static": {"focal length", "inverted poses", "OpenGL axes"}}
 """Errors that leave no trace in the frames of this kind of scene."""
 NEEDS = {"depth scale": "depth", "flow length": "flow", "motion mask": "motion"}
-"""Labels without which there is no such error."""
+"""The label that a clip must have for each error to be injected."""
 FILMED_FRAMES = 17
 MINIATURES = {
     "pointodyssey": (paper_sets.point_odyssey, 30.0),
@@ -60,12 +60,13 @@ MINIATURES = {
 
 @dataclass(frozen=True)
 class Walk(world.World):
-    """The miniatures' world, seen along a random trajectory."""
+    """The synthetic scene of the miniature test datasets, seen from a camera with a random constant motion."""
 
     seed: int = 0
 
     @cached_property
     def world_from_cam(self) -> np.ndarray:
+        """The camera pose of each frame. The seed sets the translation, yaw and pitch per frame."""
         rng = np.random.default_rng(self.seed)
         step = rng.uniform((0.03, -0.03, -0.01), (0.07, 0.06, 0.01)) * (rng.choice((-1, 1)), 1, 1)
         yaw, pitch = rng.uniform(-0.8, 0.8, 2)
@@ -79,52 +80,68 @@ class Walk(world.World):
 
 
 def main() -> None:
+    """Audits each scene with correct and with corrupted labels, and prints how many errors were detected."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--scenes", type=int, default=200)
     parser.add_argument("--first", type=int, default=1000)
     parser.add_argument("--filmed", type=Path)
-    asked = parser.parse_args()
+    args = parser.parse_args()
+
     torch.set_num_threads(1)
     cv2.setNumThreads(1)
-    if asked.filmed:
-        _audit_filmed(asked.filmed)
+    if args.filmed:
+        _audit_filmed(args.filmed)
         return
+
     tried = Counter[str]()
-    found = Counter[str]()
-    named = Counter[str]()
+    detected = Counter[str]()
+    diagnosed = Counter[str]()
     verdicts = Counter[str]()
-    off: dict[str, list[float]] = {cause: [] for cause in ERRORS}
-    for number in range(asked.scenes):
+    repair_errors: dict[str, list[float]] = {cause: [] for cause in ERRORS}
+    for number in range(args.scenes):
         if number % 4 == 3:
             kind = list(MINIATURES)[number // 4 % len(MINIATURES)]
-            clip = _miniature(asked.first + number, kind)
+            clip = _miniature(args.first + number, kind)
         else:
             kind = KINDS[number % len(KINDS)]
-            clip = _scene(asked.first + number, kind)
-        sound = examine(clip)
-        verdicts[sound.verdict] += 1
-        if sound.verdict != "sound":
+            clip = _scene(args.first + number, kind)
+
+        # Correct labels must raise no alarm.
+        clean_audit = examine(clip)
+        verdicts[clean_audit.verdict] += 1
+        if clean_audit.verdict != "sound":
             print(
-                f"{kind} {asked.first + number}, true labels: {sound.verdict} {[one.cause for one in sound.findings]}"
+                f"{kind} {args.first + number}, true labels: {clean_audit.verdict} "
+                f"{[finding.cause for finding in clean_audit.findings]}"
             )
-        able = [cause for cause in ERRORS if cause not in BLIND.get(kind, ()) and _has(clip, cause)]
-        cause = able[number // len(KINDS) % len(able)]
-        wrong = _wrong(clip, cause, asked.first + number)
-        looked = examine(wrong)
-        right = bool(looked.findings) and looked.findings[0].cause.startswith(cause)
+
+        # Inject one error that is observable in this scene.
+        possible_causes = [cause for cause in ERRORS if cause not in BLIND.get(kind, ()) and _has(clip, cause)]
+        cause = possible_causes[number // len(KINDS) % len(possible_causes)]
+        corrupted = _wrong(clip, cause, args.first + number)
+        audit = examine(corrupted)
+        is_diagnosed = bool(audit.findings) and audit.findings[0].cause.startswith(cause)
         tried[cause] = tried[cause] + 1
-        found[cause] = found[cause] + (looked.verdict == "wrong")
-        named[cause] += right
-        if right and all(one.repair for one in looked.findings):
-            off[cause].append(_off(diagnose.apply_repairs(wrong, looked.findings), clip))
-        if not right:
-            print(f"{kind} {asked.first + number}, {cause}: {looked.verdict} {[one.cause for one in looked.findings]}")
-    print(f"{asked.scenes} scenes with true labels: {dict(verdicts)}")
+        detected[cause] = detected[cause] + (audit.verdict == "wrong")
+        diagnosed[cause] += is_diagnosed
+        if is_diagnosed and all(finding.repair for finding in audit.findings):
+            repair_errors[cause].append(_off(diagnose.apply_repairs(corrupted, audit.findings), clip))
+        if not is_diagnosed:
+            print(
+                f"{kind} {args.first + number}, {cause}: {audit.verdict} "
+                f"{[finding.cause for finding in audit.findings]}"
+            )
+
+    print(f"{args.scenes} scenes with true labels: {dict(verdicts)}")
     for cause in ERRORS:
-        repaired = f", repaired {np.mean(off[cause]):.1%} off, at most {np.max(off[cause]):.1%}" if off[cause] else ""
-        print(f"{cause:16} {tried[cause]:3} tried, {found[cause]:3} found, {named[cause]:3} named{repaired}")
+        repaired = (
+            f", repaired {np.mean(repair_errors[cause]):.1%} off, at most {np.max(repair_errors[cause]):.1%}"
+            if repair_errors[cause]
+            else ""
+        )
+        print(f"{cause:16} {tried[cause]:3} tried, {detected[cause]:3} found, {diagnosed[cause]:3} named{repaired}")
     total = tried.total()
-    print(f"together: {found.total() / total:.1%} found, {named.total() / total:.1%} named")
+    print(f"together: {detected.total() / total:.1%} found, {diagnosed.total() / total:.1%} named")
 
 
 def _audit_filmed(folder: Path) -> None:
@@ -139,7 +156,7 @@ def _describe(audit: diagnose.AuditResult) -> str:
 
 
 def _filmed_clips(folder: Path) -> Iterator[AnnotatedClip]:
-    """The first frames that have a depth, of each video with true depth and poses."""
+    """Yields a short clip with ground-truth labels from each real video that has sensor depth and poses."""
     for name, sequence in layouts.find(folder).items():
         truth = sequence.ground_truth and sequence.ground_truth()
         if sequence.video and truth and truth.depth and truth.world_from_cam:
@@ -155,6 +172,7 @@ def _scene(seed: int, kind: str) -> AnnotatedClip:
 
 
 def _miniature(seed: int, kind: str) -> AnnotatedClip:
+    """Writes a synthetic scene in the file format of the dataset `kind`, and reads it back with its importer."""
     write, fps = MINIATURES[kind]
     camera = {"focal": float(np.random.default_rng(seed).uniform(90, 180))}
     if kind == "tartanair":
@@ -167,10 +185,12 @@ def _miniature(seed: int, kind: str) -> AnnotatedClip:
 
 
 def _has(clip: AnnotatedClip, cause: str) -> bool:
+    """Returns whether the clip has the label that the error `cause` corrupts."""
     return cause not in NEEDS or getattr(clip, NEEDS[cause]) is not None
 
 
 def _wrong(clip: AnnotatedClip, cause: str, seed: int) -> AnnotatedClip:
+    """Returns a copy of the clip whose labels have the error `cause`."""
     if cause == "focal length":
         return edits.scale_focal(clip, (0.8, 1.25)[seed % 2])
     if cause == "motion mask":
@@ -179,22 +199,28 @@ def _wrong(clip: AnnotatedClip, cause: str, seed: int) -> AnnotatedClip:
 
 
 def _off(repaired: AnnotatedClip, clip: AnnotatedClip) -> float:
-    """The largest relative error of focal length, depth, camera position (relative to the median depth) and flow."""
+    """Returns the largest relative error that remains in the repaired labels, compared with the correct `clip`.
+
+    It covers the focal length, the depth, the camera positions (relative to the median depth) and the optical flow.
+    """
     assert clip.depth is not None
     assert clip.cameras is not None
     assert repaired.depth is not None
     assert repaired.cameras is not None
-    at = np.searchsorted(clip.frames, repaired.frames)
-    true = np.linalg.inv(clip.cameras.world_from_cam[at[0]]) @ clip.cameras.world_from_cam[at]
-    z = clip.depth.z[at]
-    known = clip.depth.valid[at]
+
+    indices = np.searchsorted(clip.frames, repaired.frames)
+    true_poses = np.linalg.inv(clip.cameras.world_from_cam[indices[0]]) @ clip.cameras.world_from_cam[indices]
+    z = clip.depth.z[indices]
+    valid = clip.depth.valid[indices]
+
     errors = [
-        np.abs(repaired.cameras.intrinsics[:, 0] / clip.cameras.intrinsics[at, 0] - 1).max(),
-        np.median(np.abs(repaired.depth.z[known] / z[known] - 1)),
-        np.linalg.norm(repaired.cameras.world_from_cam[:, :3, 3] - true[:, :3, 3], axis=1).max() / np.median(z[known]),
+        np.abs(repaired.cameras.intrinsics[:, 0] / clip.cameras.intrinsics[indices, 0] - 1).max(),
+        np.median(np.abs(repaired.depth.z[valid] / z[valid] - 1)),
+        np.linalg.norm(repaired.cameras.world_from_cam[:, :3, 3] - true_poses[:, :3, 3], axis=1).max()
+        / np.median(z[valid]),
     ]
     if clip.flow is not None and repaired.flow is not None:
-        flow = clip.flow.forward[at[:-1]]
+        flow = clip.flow.forward[indices[:-1]]
         errors.append(
             np.linalg.norm(repaired.flow.forward - flow, axis=-1).mean() / np.linalg.norm(flow, axis=-1).mean()
         )
@@ -202,13 +228,13 @@ def _off(repaired: AnnotatedClip, clip: AnnotatedClip) -> float:
 
 
 def _masks_elsewhere(clip: AnnotatedClip, seed: int) -> Iterator[np.ndarray]:
-    """The masks of other clips that overlap little with this one's. The scenes resemble each other, so not all do."""
+    """Yields wrong dynamic masks for a clip: those of other scenes, if their IoU with its own masks is below 0.5."""
     assert clip.motion is not None
-    own = clip.motion.dynamic
+    true_masks = clip.motion.dynamic
     for number in count(seed + 100_000):
         motion = _scene(number, KINDS[number % len(KINDS)]).motion
         assert motion is not None
-        if (own & motion.dynamic).sum() < 0.5 * (own | motion.dynamic).sum():
+        if (true_masks & motion.dynamic).sum() < 0.5 * (true_masks | motion.dynamic).sum():
             yield motion.dynamic
 
 

@@ -45,7 +45,7 @@ DepthNetwork = Callable[[np.ndarray], np.ndarray]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Window:
-    """A piece of a real video, resized to the model's frames."""
+    """One test case of camera control: a real first frame, the camera path from there, and the frames to predict."""
 
     scene: str
     photo: np.ndarray
@@ -54,8 +54,7 @@ class Window:
     later_frames: np.ndarray
     """The real frames after each quarter of the path."""
     path: np.ndarray
-    """A pose for each frame of the model, relative to the first. The unit is the scene's mean distance in the first
-    frame."""
+    """The pose of each generated frame relative to the first, in units of the first frame's mean scene distance."""
     intrinsics: np.ndarray
 
 
@@ -66,29 +65,44 @@ def at_quarters(values: np.ndarray) -> np.ndarray:
 
 
 def find_windows(sequence: RealSequence, size: Size, max_turn_deg: float, max_move: float) -> Iterator[Window]:
-    """Yields, for each third of a sequence, the longest window from its start whose camera stays within the limits."""
-    true = sequence.ground_truth() if sequence.ground_truth else None
-    if true is None or not true.intrinsics:
+    """Yields up to three test cases from a real sequence, one from the start of each third.
+
+    Each covers the longest frame range in which the camera turns by at most `max_turn_deg`, and moves by at most
+    `max_move` times the mean distance of the scene.
+    """
+    truth = sequence.ground_truth() if sequence.ground_truth else None
+    if truth is None or not truth.intrinsics:
         return
+
     frames = _read_frames(sequence)
     crop = Resize.covering(frames[0].shape[:2], (size.height, size.width))
     length = max(4, len(frames) // WINDOWS_PER_SCENE)
     for start in range(0, WINDOWS_PER_SCENE * length, length):
-        known = [t for t in range(start, min(start + length + 1, len(frames))) if t in true.world_from_cam]
-        if len(known) < 5 or known[0] != start or (true.depth and start not in true.depth):
+        posed_frames = [t for t in range(start, min(start + length + 1, len(frames))) if t in truth.world_from_cam]
+        if len(posed_frames) < 5 or posed_frames[0] != start or (truth.depth and start not in truth.depth):
             continue
-        relative = np.linalg.inv(true.world_from_cam[start]) @ np.stack([true.world_from_cam[t] for t in known])
-        lens = np.array((*true.intrinsics[start][:2], crop.source[1] / 2, crop.source[0] / 2))
-        z = true.depth[start] if true.depth else _triangulate(frames[start], frames[known[2]], relative[2], lens)
+
+        # Express the poses relative to the first frame, in units of its mean scene distance.
+        relative = np.linalg.inv(truth.world_from_cam[start]) @ np.stack(
+            [truth.world_from_cam[t] for t in posed_frames]
+        )
+        intrinsics = np.array((*truth.intrinsics[start][:2], crop.source[1] / 2, crop.source[0] / 2))
+        z = (
+            truth.depth[start]
+            if truth.depth
+            else _triangulate(frames[start], frames[posed_frames[2]], relative[2], intrinsics)
+        )
         z = Resize.covering(z.shape, crop.size).nearest(z.astype(np.float32))
         if not (z > 0).any():
             continue
-        relative[:, :3, 3] /= _mean_distance(z, crop.intrinsics(lens))
+        relative[:, :3, 3] /= _mean_distance(z, crop.intrinsics(intrinsics))
+
+        # Shorten the window until the camera stays within the limits.
         for span in range(length // 4 * 4, 0, -4):
             scored = at_quarters(np.arange(start, start + span + 1))
-            if not np.isin(scored, known).all():
+            if not np.isin(scored, posed_frames).all():
                 continue
-            path = poses.interpolate(np.array(known), relative, np.linspace(start, start + span, size.frames))
+            path = poses.interpolate(np.array(posed_frames), relative, np.linspace(start, start + span, size.frames))
             if _turn_deg(path) <= max_turn_deg and np.linalg.norm(path[:, :3, 3], axis=1).max() <= max_move:
                 yield Window(
                     scene=sequence.name,
@@ -96,7 +110,7 @@ def find_windows(sequence: RealSequence, size: Size, max_turn_deg: float, max_mo
                     first_frame=crop.rgb(frames[start]),
                     later_frames=np.stack([crop.rgb(frames[t]) for t in scored]),
                     path=path,
-                    intrinsics=crop.intrinsics(lens),
+                    intrinsics=crop.intrinsics(intrinsics),
                 )
                 break
 
@@ -133,17 +147,23 @@ def _turn_deg(path: np.ndarray) -> float:
 
 
 def warp_photo(window: Window, z: np.ndarray, path: np.ndarray) -> np.ndarray:
-    """Renders the scored frames by moving the first frame, with depth in any unit, along a path."""
+    """Predicts the frames after each quarter of a camera path by reprojecting the first frame with its depth `z`.
+
+    The depth may have any scale.
+    """
     depth = torch.from_numpy(z / _mean_distance(z, window.intrinsics)).float()[None]
-    lens = torch.from_numpy(window.intrinsics).float()
-    points = camera.pointmap(depth, torch.eye(4)[None], lens[None])
+    intrinsics = torch.from_numpy(window.intrinsics).float()
+    points = camera.pointmap(depth, torch.eye(4)[None], intrinsics[None])
     views = torch.from_numpy(at_quarters(path)).float()
-    layer = splatting.splat(points[None], depth > 0, views[None], lens.expand(1, len(views), 4))
+    layer = splatting.splat(points[None], depth > 0, views[None], intrinsics.expand(1, len(views), 4))
     return warp.sample(torch.tensor(window.first_frame).float(), layer.source_uv()[0]).round().byte().numpy()
 
 
 def render_baselines(window: Window, depth_network: DepthNetwork | None) -> dict[str, np.ndarray]:
-    """Returns the scored frames of each baseline. The blurred frame shows how much PSNR rewards a loss of detail."""
+    """Predicts a test case's four later frames with each baseline method that needs no video generator.
+
+    The blurred frame shows how much PSNR rewards a loss of detail.
+    """
     size = window.first_frame.shape[:2]
     rotations = window.path.copy()
     rotations[:, :3, 3] = 0
@@ -165,7 +185,7 @@ def load_zoedepth() -> DepthNetwork:
 
 
 def generate(windows: Sequence[Window], folder: Path, run: str | None) -> Iterator[AnnotatedClip]:
-    """Generates a clip for each window, as `worldreel generate --list` does."""
+    """Generates a clip from the first frame and the camera path of each test case, with the model of `run`."""
     with tempfile.TemporaryDirectory() as temporary:
         inputs = Path(temporary)
         rows = ["image,prompt,camera"]
@@ -184,20 +204,23 @@ def score(window: Window, frames: np.ndarray) -> tuple[float, float]:
 
 
 def _ssim(first: np.ndarray, second: np.ndarray) -> float:
-    """The structural similarity of two images in gray, with the usual Gaussian window and constants."""
+    """Computes the SSIM of two images in grayscale, with the usual Gaussian window and constants."""
     x, y = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) / 255 for image in (first, second))
-    mean_x, mean_y, squares, product = (cv2.GaussianBlur(one, (11, 11), 1.5) for one in (x, y, x * x + y * y, x * y))
+    mean_x, mean_y, squares, product = (cv2.GaussianBlur(term, (11, 11), 1.5) for term in (x, y, x * x + y * y, x * y))
     luminance = (2 * mean_x * mean_y + 0.01**2) / (mean_x**2 + mean_y**2 + 0.01**2)
     structure = (2 * (product - mean_x * mean_y) + 0.03**2) / (squares - mean_x**2 - mean_y**2 + 0.03**2)
     return float((luminance * structure).mean())
 
 
 def tabulate(windows: Sequence[Window], scores: Mapping[str, list[tuple[float, float]]]) -> str:
-    """Returns the means over the windows. The gain has its standard error over scenes, if there are several."""
+    """Formats a table of each method's mean PSNR and SSIM, and of its PSNR gain over repeating the first frame.
+
+    If there are several scenes, the gain has its standard error over them.
+    """
     scenes = np.array([window.scene for window in windows])
     rows = []
-    for method, of_windows in scores.items():
-        psnr, ssim = np.transpose(of_windows)
+    for method, window_scores in scores.items():
+        psnr, ssim = np.transpose(window_scores)
         gain = psnr - np.transpose(scores[REPEATED])[0]
         by_scene = [gain[scenes == scene].mean() for scene in np.unique(scenes)]
         error = f" ± {stats.sem(by_scene):.1f}" if len(by_scene) > 1 else ""
@@ -206,6 +229,7 @@ def tabulate(windows: Sequence[Window], scores: Mapping[str, list[tuple[float, f
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parses the command line of the camera control benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path, help="a folder of sequences with true poses and intrinsics")
     parser.add_argument("--only", default="", help="patterns of the static sequences to use; default: all sequences")
@@ -218,21 +242,25 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    asked = parse(arguments)
-    size = size_of(asked.run)
+    """Generates videos along real camera paths, and prints the PSNR and SSIM of the model and the baselines."""
+    args = parse(arguments)
+    size = size_of(args.run)
+
     windows = []
-    for name, sequence in layouts.find(asked.data, asked.only.split()).items():
-        if not (found := list(find_windows(sequence, size, asked.max_turn, asked.max_move))):
+    for name, sequence in layouts.find(args.data, args.only.split()).items():
+        if not (new_windows := list(find_windows(sequence, size, args.max_turn, args.max_move))):
             messages.warning(f"{name} is left out: it lacks poses or intrinsics, or its camera moves too fast.")
-        windows += found
+        windows += new_windows
     if not windows:
-        raise InputError(f"{asked.data}: no sequence has intrinsics and five poses within --max-turn and --max-move")
-    depth_network = None if asked.no_zoedepth else load_zoedepth()
+        raise InputError(f"{args.data}: no sequence has intrinsics and five poses within --max-turn and --max-move")
+
+    depth_network = None if args.no_zoedepth else load_zoedepth()
     scores = defaultdict(list)
     with tempfile.TemporaryDirectory() as temporary:
-        for window, clip in zip(windows, generate(windows, asked.keep or Path(temporary), asked.run), strict=True):
+        for window, clip in zip(windows, generate(windows, args.keep or Path(temporary), args.run), strict=True):
             for method, frames in (render_baselines(window, depth_network) | {MODEL: at_quarters(clip.rgb)}).items():
                 scores[method].append(score(window, frames))
+
     turn = np.mean([_turn_deg(window.path) for window in windows])
     print(f"{len(windows)} windows of {size.height}x{size.width} pixels; the camera turns by {turn:.0f}° on average.")
     print(tabulate(windows, scores))

@@ -33,15 +33,15 @@ CAMERAS = Rule(
         Criterion("focal length", "cameras", "cameras.focal_error_percent", "above", 10.0),
     )
 )
-"""For cameras that carry no flag, against exact ground truth."""
+"""The largest errors that estimated cameras may have without being flagged as unreliable."""
 REPORTED = ("ate_percent", "rpe_rotation_deg", "focal_error_percent")
 Path6 = Callable[[np.ndarray], np.ndarray]
-"""stage_from_cam of frames counted from the middle one."""
+"""A camera trajectory: it maps frame offsets from the middle frame to poses in the scene (`stage_from_cam`)."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Shot:
-    """A closed-form room, the camera's trajectory through it, and what degrades its frames."""
+    """A synthetic test case for camera estimation: a room, a camera trajectory, and a degradation of the frames."""
 
     kind: str
     """The kind of `tests/support/scene.py` that gives the room, its dynamic objects, and the default trajectory."""
@@ -57,22 +57,22 @@ class Shot:
 
 
 def _scaled(kind: str, pace: float) -> Path6:
-    """The trajectory of another kind of scene, at another speed."""
+    """Returns the camera trajectory of a kind of scene, at `pace` times its usual speed."""
     return lambda i: scene._camera(kind, i * pace, np.random.default_rng(5))
 
 
 def _ahead(i: np.ndarray) -> np.ndarray:
-    """Straight along the axis, without rotation: the focal length is hardly observable."""
+    """Moves the camera along its optical axis without rotation, so that the focal length is hardly observable."""
     return scene.poses(0 * i, 0 * i, 0.05 * i)
 
 
 def _sideways(i: np.ndarray) -> np.ndarray:
-    """Straight sideways without rotation: any focal length fits."""
+    """Moves the camera sideways without rotation, so that any focal length fits."""
     return scene.poses(0.04 * i, 0 * i, 0 * i)
 
 
 def _step_by_step(i: np.ndarray) -> np.ndarray:
-    """Walking ahead: two bumps a second, a little sway."""
+    """Returns the camera poses of a person who walks forward, with two bumps a second and a little sway."""
     bump = 0.03 * np.sin(i * 1.6)
     sway = 0.04 * np.sin(i * 0.8)
     return scene.poses(
@@ -81,7 +81,7 @@ def _step_by_step(i: np.ndarray) -> np.ndarray:
 
 
 def _looking_around(i: np.ndarray) -> np.ndarray:
-    """A handheld pan, with a translation of a few centimeters."""
+    """Pans a handheld camera, with a translation of a few centimeters."""
     return scene.poses(0.03 * np.sin(i / 9), 0.01 * np.cos(i / 5), 0 * i, yaw_deg=0.7 * i, pitch_deg=2 * np.sin(i / 8))
 
 
@@ -91,12 +91,12 @@ def _stop_and_go(i: np.ndarray) -> np.ndarray:
 
 
 def _up(i: np.ndarray) -> np.ndarray:
-    """A crane: up, tilting down."""
+    """Raises the camera while it tilts down, as on a crane."""
     return scene.poses(0 * i, -0.03 * i, 0.01 * i, pitch_deg=-0.5 * i)
 
 
 def _curve(i: np.ndarray) -> np.ndarray:
-    """Forward along a curve."""
+    """Moves the camera forward along a curve."""
     angle = np.radians(0.8 * i)
     return scene.poses(1.5 * (1 - np.cos(angle)), 0.02 * np.sin(i / 4), 3 * np.sin(angle), yaw_deg=np.degrees(angle))
 
@@ -114,7 +114,7 @@ def _blur(rgb: np.ndarray) -> np.ndarray:
 
 
 def _dim(rgb: np.ndarray) -> np.ndarray:
-    """A quarter of the light, noisier."""
+    """Reduces the brightness to a quarter, and adds noise."""
     return np.clip(rgb / 4 + np.random.default_rng(1).normal(0, 3, rgb.shape), 0, 255).astype(np.uint8)
 
 
@@ -124,17 +124,20 @@ def _flicker(rgb: np.ndarray) -> np.ndarray:
 
 
 def compressed(rgb: np.ndarray) -> np.ndarray:
-    """Through H.264 at a low rate."""
+    """Compresses the frames with H.264 at a low bit rate, and decodes them."""
     return train_motion_unet.compressed(rgb, crf=34)
 
 
 def _barrel(rgb: np.ndarray) -> np.ndarray:
-    """Barrel distortion, with k1 = -0.12 for a radius of half the width."""
+    """Applies barrel distortion, with k1 = -0.12 for a radius of half the width."""
     height, width = rgb.shape[1:3]
     u, v = scene.centers(height, width) - np.array([width / 2, height / 2])[:, None, None]
     stretch = 1 + 0.12 * (u**2 + v**2) / (width / 2) ** 2
-    at = ((u * stretch + width / 2 - 0.5).astype(np.float32), (v * stretch + height / 2 - 0.5).astype(np.float32))
-    return np.stack([cv2.remap(frame, *at, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REFLECT) for frame in rgb])
+    source_xy = (
+        (u * stretch + width / 2 - 0.5).astype(np.float32),
+        (v * stretch + height / 2 - 0.5).astype(np.float32),
+    )
+    return np.stack([cv2.remap(frame, *source_xy, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REFLECT) for frame in rgb])
 
 
 SHOTS = {
@@ -190,28 +193,30 @@ SIMULATED = {f"mujoco-{seed}": seed for seed in range(3101, 3113)}
 
 
 def main() -> None:
-    """Print a line a clip as it is done, and how many were confidently wrong."""
+    """Prints the camera errors of each clip, and lists the clips that are wrong but unflagged, or right but flagged."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--only", nargs="*", help="names of clips, such as crane or mujoco-3101")
     parser.add_argument("--json", type=Path)
-    asked = parser.parse_args()
+    args = parser.parse_args()
     torch.set_num_threads(1)
+
     print(f"{'clip':20}{'ATE %':>9}{'f %':>7}{'ci %':>6}{'s/frame':>9}  flags")
-    found: dict[str, dict[str, Any]] = {}
-    for name, clip, truth in clips(asked.only):
-        found[name] = measure(clip, truth)
-        print(line(name, found[name]), flush=True)
-        if asked.json:
-            asked.json.write_text(json.dumps(found, indent=1))
-    wrong = [name for name, numbers in found.items() if numbers["wrong"]]
-    silent = [name for name in wrong if not found[name]["flags"]]
-    flagged_right = [name for name, numbers in found.items() if numbers["flags"] and not numbers["wrong"]]
-    print(f"{len(found)} clips, wrong {len(wrong)}, of those without a flag: {', '.join(silent) or 'none'}")
+    results: dict[str, dict[str, Any]] = {}
+    for name, clip, truth in clips(args.only):
+        results[name] = measure(clip, truth)
+        print(line(name, results[name]), flush=True)
+        if args.json:
+            args.json.write_text(json.dumps(results, indent=1))
+
+    wrong = [name for name, numbers in results.items() if numbers["wrong"]]
+    unflagged_wrong = [name for name in wrong if not results[name]["flags"]]
+    flagged_right = [name for name, numbers in results.items() if numbers["flags"] and not numbers["wrong"]]
+    print(f"{len(results)} clips, wrong {len(wrong)}, of those without a flag: {', '.join(unflagged_wrong) or 'none'}")
     print(f"flagged and right: {', '.join(flagged_right) or 'none'}")
 
 
 def clips(only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]]:
-    """The name, the frames and the true cameras of each clip."""
+    """Yields the name, the unlabeled clip and the true cameras of each test case, or only of those in `only`."""
     for name, shot in SHOTS.items():
         if not only or name in only:
             yield name, *rendered(name, shot)
@@ -221,13 +226,14 @@ def clips(only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, GroundTr
 
 
 def rendered(name: str, shot: Shot) -> tuple[AnnotatedClip, GroundTruth]:
-    """Renders the shot, zooms it and degrades it."""
+    """Renders a test case with its zoom and degradation. Returns the unlabeled clip and its true cameras."""
     world = scene.build(
         shot.kind, frames=shot.frames, height=shot.height, width=shot.width, focal=shot.focal, seed=shot.seed
     )
     if shot.trajectory is not None:
         world = replace(world, stage_from_cam=shot.trajectory(np.arange(shot.frames) - (shot.frames - 1) / 2))
     rgb = scene.render(world, shot.height, shot.width)
+
     zoom = np.geomspace(1, shot.zoom, shot.frames)
     rgb = np.stack([_enlarged(frame, ratio) for frame, ratio in zip(rgb, zoom)])
     intrinsics = np.tile(np.array(world.intrinsics), (shot.frames, 1))
@@ -237,23 +243,25 @@ def rendered(name: str, shot: Shot) -> tuple[AnnotatedClip, GroundTruth]:
 
 
 def simulated(name: str, seed: int) -> tuple[AnnotatedClip, GroundTruth]:
-    """Every third frame of three seconds at 24 a second, as `annotate` would cut it."""
-    seen = Mujoco(height=240, width=320, frames=73).open(f"mujoco://{seed:06d}")
-    every = [seen.frame(t) for t in range(0, 73, 3)]
-    poses = np.stack([frame.world_from_cam for frame in every])
-    rgb = np.stack([frame.rgb for frame in every])
-    return _pair(name, compressed(rgb), np.linalg.inv(poses[0]) @ poses, np.stack([f.intrinsics for f in every]))
+    """Renders three seconds of a MuJoCo scene at 8 fps. Returns the compressed clip and its true cameras."""
+    world = Mujoco(height=240, width=320, frames=73).open(f"mujoco://{seed:06d}")
+    frames = [world.frame(t) for t in range(0, 73, 3)]
+    poses = np.stack([frame.world_from_cam for frame in frames])
+    rgb = np.stack([frame.rgb for frame in frames])
+    return _pair(name, compressed(rgb), np.linalg.inv(poses[0]) @ poses, np.stack([f.intrinsics for f in frames]))
 
 
 def _enlarged(frame: np.ndarray, ratio: float) -> np.ndarray:
+    """Zooms into the center of a frame by the factor `ratio`."""
     height, width = frame.shape[:2]
     if ratio == 1:
         return frame
-    middle = np.array([[ratio, 0, (1 - ratio) * (width - 1) / 2], [0, ratio, (1 - ratio) * (height - 1) / 2]])
-    return cv2.warpAffine(frame, middle, (width, height), flags=cv2.INTER_CUBIC)
+    affine = np.array([[ratio, 0, (1 - ratio) * (width - 1) / 2], [0, ratio, (1 - ratio) * (height - 1) / 2]])
+    return cv2.warpAffine(frame, affine, (width, height), flags=cv2.INTER_CUBIC)
 
 
 def _pair(name: str, rgb: np.ndarray, poses: np.ndarray, intrinsics: np.ndarray) -> tuple[AnnotatedClip, GroundTruth]:
+    """Wraps frames as an unlabeled clip, and their cameras as its ground truth."""
     frames = np.arange(len(rgb))
     truth = GroundTruth(
         frames=range(len(rgb)),
@@ -265,30 +273,31 @@ def _pair(name: str, rgb: np.ndarray, poses: np.ndarray, intrinsics: np.ndarray)
 
 
 def measure(clip: AnnotatedClip, truth: GroundTruth) -> dict[str, Any]:
-    """Errors and flags after the whole plan of `embedded`."""
+    """Labels a clip with the recipe `embedded`, and returns its camera errors, flags, scores and CPU time."""
     run = labeling.runner()
     start = time.process_time()
-    out = run(clip)
+    labeled = run(clip)
     seconds = time.process_time() - start
-    assert out.cameras is not None
-    errors = compare(clip.with_(cameras=out.cameras), truth)
+
+    assert labeled.cameras is not None
+    errors = compare(clip.with_(cameras=labeled.cameras), truth)
     numbers = {
-        "flags": out.cameras.degenerate or "",
-        "focal_source": out.cameras.focal_source,
-        "ci_percent": 100 * (out.cameras.focal_rel_ci or 0),
+        "flags": labeled.cameras.degenerate or "",
+        "focal_source": labeled.cameras.focal_source,
+        "ci_percent": 100 * (labeled.cameras.focal_rel_ci or 0),
         "cpu_s_per_frame": seconds / len(clip.rgb),
         **{f"ours.{name}": errors[f"cameras.{name}"] for name in REPORTED if f"cameras.{name}" in errors},
-        **dict(out.scores),
+        **dict(labeled.scores),
     }
     return numbers | {"wrong": bool(CAMERAS.failures(errors))}
 
 
 def line(name: str, numbers: dict[str, Any]) -> str:
-    """One row of the table."""
-    path = f"{numbers['ours.ate_percent']:9.3f}" if "ours.ate_percent" in numbers else f"{'-':>9}"
+    """Formats a clip's row of the result table."""
+    ate = f"{numbers['ours.ate_percent']:9.3f}" if "ours.ate_percent" in numbers else f"{'-':>9}"
     focal = f"{numbers['ours.focal_error_percent']:7.1f}{numbers['ci_percent']:6.1f}"
     mark = " WRONG" if numbers["wrong"] and not numbers["flags"] else ""
-    return f"{name:20}{path}{focal}{numbers['cpu_s_per_frame']:9.3f}  {numbers['flags']}{mark}"
+    return f"{name:20}{ate}{focal}{numbers['cpu_s_per_frame']:9.3f}  {numbers['flags']}{mark}"
 
 
 if __name__ == "__main__":

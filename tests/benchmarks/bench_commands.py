@@ -48,7 +48,7 @@ REMOVED_SHARE = 0.01
 
 
 class SimulatedPool:
-    """Gives the same answer to every task."""
+    """A fake worker pool that completes every task at once, with the same result."""
 
     def __init__(self, answer: dict[str, Any], worker: Worker, *_: object) -> None:
         self.workers = [worker] * WORKERS
@@ -75,7 +75,7 @@ def add_scores(dataset: str, num_clips: int) -> None:
 
 
 def publish(dataset: str, num_clips: int, *, kept: bool = False) -> None:
-    """With `kept`, the codec changes too, so that every clip needs a task of its own."""
+    """Publishes the dataset. With `kept`, only the kept clips are published, in another codec, so each needs a task."""
     to = f"{dataset}-kept" if kept else f"{dataset}-published"
     with mock.patch.object(cpu_workers, "start_pool", partial(SimulatedPool, {})):
         clips.publish(dataset, to, ClipFilter(kept=kept), codec="plain" if kept else "compact", workers=WORKERS)
@@ -106,7 +106,10 @@ def write_template(root: Path) -> None:
 
 
 def write_dataset(root: Path, num_clips: int, is_curated: bool) -> None:
-    """Writes `root`/out as `annotate` would, except that all rows of a shard point to the bytes of the same clip."""
+    """Writes a large fake dataset to `root`/out, with the metadata that `annotate` would write.
+
+    It takes little time and space, because all rows of the index point to the bytes of the same tiny clip.
+    """
     write_template(root)
     template = shards.read_index(root / "template.tar")
     facts = {key: value.decode() for key, value in index_file.read_index_metadata(f"{root}/template.parquet").items()}
@@ -114,6 +117,7 @@ def write_dataset(root: Path, num_clips: int, is_curated: bool) -> None:
     clip_ids = map(config.digest, range(num_clips))
 
     def write_shard(name: str, videos: tuple[sources.Entry, ...]) -> None:
+        """Writes an index with new clip IDs for the videos, and hard-links the template's tar beside it."""
         uris = [video.uri for video in videos for _ in range(bench_fleet.CLIPS_PER_VIDEO)]
         columns = {
             "clip_id": [next(clip_ids) for _ in uris],
@@ -159,7 +163,7 @@ def measure_command(name: str, dataset: str, num_clips: int) -> None:
 
 
 def run_in_new_process(function: Callable[..., None], *arguments: Any) -> None:
-    """Each step has its own process, so that the peak memory is its own."""
+    """Calls a function in a new process, so that its peak memory is measured separately."""
     process = multiprocessing.get_context("spawn").Process(target=function, args=arguments)
     process.start()
     process.join()
@@ -167,6 +171,7 @@ def run_in_new_process(function: Callable[..., None], *arguments: Any) -> None:
 
 
 def main() -> None:
+    """Writes a fake dataset, and prints the time and memory that each selected command takes on it."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clips", type=int, default=6400, help="a multiple of 4")
     parser.add_argument("--disk", action="store_true", help="keep the dataset on a disk")

@@ -1,5 +1,4 @@
-"""The CPU seconds that a clip takes beside its networks, by stage. With a fast GPU, they decide how many cores keep it
-busy.
+"""Measures the CPU time of each labeling stage without its networks, which decides how many cores keep a GPU busy.
 
     python tests/benchmarks/bench_cpu.py [DATA] [--only PATTERNS] [--recipe NAME] [--set OPTIONS]
     python tests/benchmarks/bench_cpu.py --runs BEFORE AFTER
@@ -31,6 +30,7 @@ NETWORKS = "(networks)"
 
 
 def main() -> None:
+    """Prints the CPU seconds per clip of each labeling stage, with a column for each dataset folder."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
         "data", type=Path, nargs="?", help="a folder of videos or of a dataset; see docs/contributing/benchmark.md"
@@ -40,10 +40,12 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], help="options of the recipe, separated by blanks")
     parser.add_argument("--runs", type=Path, nargs="+", help="compare these annotated folders, and annotate nothing")
     parser.add_argument("--out", type=Path, default=bench_filmed.BUILD / "cpu", help="the folder to work in")
-    asked = parser.parse_args()
-    if not (runs := asked.runs):
-        sequences = layouts.find(asked.data, asked.only.split()) if asked.data else rendered(SCENES, asked.out)
-        runs = [one_clip_each(sequences, asked.out, asked.recipe, "cut.height=480 cut.width=720", *asked.set)]
+    args = parser.parse_args()
+
+    if not (runs := args.runs):
+        sequences = layouts.find(args.data, args.only.split()) if args.data else rendered(SCENES, args.out)
+        runs = [one_clip_each(sequences, args.out, args.recipe, "cut.height=480 cut.width=720", *args.set)]
+
     columns = [seconds_by_stage(run) for run in runs]
     stages = dict.fromkeys(stage for column in columns for stage in column if stage != NETWORKS)
     totals = [column.total() - column[NETWORKS] for column in columns]
@@ -56,7 +58,7 @@ def main() -> None:
 
 
 def annotated_clips(run: Path) -> list[dict[str, Any]]:
-    """The journal's event of each annotated clip."""
+    """Reads the timings of the annotated clips from a dataset's event log. Raises ValueError if there are none."""
     events = map(json.loads, (run / "journal.jsonl").read_text().splitlines())
     if clips := [event for event in events if event["event"] == "done" and "network_cpu" in event]:
         return clips
@@ -64,7 +66,7 @@ def annotated_clips(run: Path) -> list[dict[str, Any]]:
 
 
 def seconds_by_stage(run: Path) -> Counter[str]:
-    """The mean CPU seconds of a clip in each stage without its networks, and those of all networks together."""
+    """Returns the mean CPU seconds per clip of each labeling stage. The time of all networks is a separate entry."""
     clips = annotated_clips(run)
     seconds = Counter[str]()
     for clip in clips:
@@ -74,14 +76,14 @@ def seconds_by_stage(run: Path) -> Counter[str]:
 
 
 def one_clip_each(sequences: dict[str, RealSequence], out: Path, recipe: str, *options: str) -> Path:
-    """Annotates one clip of each shot with one worker, through the command line. Returns the run."""
+    """Runs `worldreel annotate` on one clip of each shot, with one worker. Returns the dataset folder."""
     options = ("cut.max_clips_per_shot=1", "fleet.workers=1", *options)
-    asked = argparse.Namespace(images=300, set=options, recipe=recipe, inline=False)
-    return bench_filmed.annotate(sequences, out / "annotated", asked)
+    args = argparse.Namespace(images=300, set=options, recipe=recipe, inline=False)
+    return bench_filmed.annotate(sequences, out / "annotated", args)
 
 
 def rendered(kinds: Sequence[str], out: Path) -> dict[str, RealSequence]:
-    """Scenes of `tests/support/scene.py` as videos in this folder, with their true cameras."""
+    """Renders a synthetic video of each kind of scene into `out`. Returns them with their true poses, by name."""
     sequences = {}
     for kind in kinds:
         clip = scene.clip(kind, width=368)

@@ -33,12 +33,14 @@ OTHER_RULES = ("flagged_weight=1", "partial_weight=1", "pixels.soft_weights=fals
 _ROUNDING = 1e-6
 
 Sums = dict[tuple[str, str], list[tuple[str, float, float]]]
-"""For each variant of the recipe and each label: the video, the mean weight and the mean weighted error of every
-clip."""
+"""Each clip's video name, mean training weight and mean weighted error, by recipe variant and label."""
 
 
 def list_variants(folder: str, recipe: CurateRecipe) -> Iterator[tuple[str, CurateRecipe]]:
-    """Yields the recipe itself, and then a named variant without each rule that affects some clip."""
+    """Yields (name, recipe) for the unchanged curation recipe, and for ablations that each turn off one rule.
+
+    Thresholds that no clip of the dataset violates are skipped.
+    """
     yield UNCHANGED, recipe
     index = shards.read_index(folder)
     for name, check in recipe.checks:
@@ -53,12 +55,13 @@ def list_variants(folder: str, recipe: CurateRecipe) -> Iterator[tuple[str, Cura
 
 
 def measure(folder: str, readers: sources.Readers, variants: Mapping[str, CurateRecipe]) -> Sums:
-    """Curates the folder with each variant, and reads each clip once."""
+    """Curates a dataset with each recipe variant, and weighs the true label errors by its training weights."""
     selections = {}
     for name, recipe in variants.items():
         with tempfile.TemporaryDirectory() as temporary:
             select.curate(folder, recipe.changed(duplicates=None), to=temporary)
             selections[name] = SelectionLookup(temporary)
+
     sums: Sums = defaultdict(list)
     for clip in shards.read_clips(folder):
         if (ground_truth := sources.read_covering(readers, clip)) is None:
@@ -76,26 +79,32 @@ def measure(folder: str, readers: sources.Readers, variants: Mapping[str, Curate
 
 
 def split_in_halves(videos: Sequence[str], patterns: Sequence[str]) -> list[set[str]]:
+    """Splits the videos into two sets, so that the videos of one recording stay together."""
     recordings = name_recordings(videos, patterns)
     ordered = sorted(set(recordings.values()))
     return [{video for video in videos if recordings[video] in ordered[half::2]} for half in (0, 1)]
 
 
 def tabulate(sums: Sums, halves: Sequence[set[str]]) -> str:
-    """Returns a table with a row for each rule and each label of which that rule removes something."""
+    """Formats a table that compares the error of the labels that each curation rule removes with that of the rest."""
     rows = []
     for name in dict.fromkeys(name for name, _ in sums if name != UNCHANGED):
-        of_rule = []
+        rule_rows = []
         for label in LABELS:
             first, second = (_compare(sums, name, label, half) for half in halves)
             if first[0] or second[0]:
-                of_rule.append([name, label, *first, *second])
-        rows += of_rule or [[name, "nothing on its own", *[""] * 8]]
+                rule_rows.append([name, label, *first, *second])
+        rows += rule_rows or [[name, "nothing on its own", *[""] * 8]]
     columns = [f"{half}: {title}" for half in "AB" for title in ("clips", "share removed", "its error", "error kept")]
     return tables.markdown(["rule", "label", *columns], rows)
 
 
 def _compare(sums: Sums, name: str, label: str, half: set[str]) -> tuple[int, str, str, str]:
+    """Returns the table cells for the effect of the curation rule `name` on one label of the videos in `half`.
+
+    They are the number of affected clips, the mean training weight removed, and the errors of the removed and the kept
+    labels.
+    """
     kept, without_rule = (
         np.reshape([means for video, *means in sums.get((variant, label), ()) if video in half], (-1, 2))
         for variant in (UNCHANGED, name)
@@ -112,16 +121,18 @@ def _format_error(clips: np.ndarray) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Prints, for each curation rule, whether the labels that it removes are less accurate than those that it keeps."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path, help="a dataset folder that `worldreel annotate` wrote")
     parser.add_argument("ground_truth", help="its ground truth, as for `worldreel evaluate labels`")
     parser.add_argument("--recordings", default="", help="patterns, each of which matches the videos of one recording")
     parser.add_argument("--set", action="append", default=[], help="an option of `worldreel curate`")
-    asked = parser.parse_args(arguments)
-    readers = sources.find_ground_truth(asked.ground_truth)
-    halves = split_in_halves(list(readers), asked.recordings.split())
-    variants = dict(list_variants(str(asked.folder), recipes.curate_recipe("default", asked.set)))
-    print(tabulate(measure(str(asked.folder), readers, variants), halves))
+    args = parser.parse_args(arguments)
+
+    readers = sources.find_ground_truth(args.ground_truth)
+    halves = split_in_halves(list(readers), args.recordings.split())
+    variants = dict(list_variants(str(args.folder), recipes.curate_recipe("default", args.set)))
+    print(tabulate(measure(str(args.folder), readers, variants), halves))
 
 
 if __name__ == "__main__":

@@ -27,29 +27,33 @@ def show(title: str, errors: dict[str, float]) -> None:
 
 
 def main() -> None:
+    """Prints the errors of the geometry and motion that a model decodes from the latents of each clip's labels."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("out")
     parser.add_argument("--run")
     parser.add_argument("--filmed")
     parser.add_argument("--sequences", nargs="*", default=[])
-    asked = parser.parse_args()
-    root, model = locate(asked.run)
+    args = parser.parse_args()
+
+    root, model = locate(args.run)
     recipe = load(TrainRecipe, root / "recipe.yaml")
     size = recipe.sizes[0]
-    of_motion = []
-    of_scene = []
+
+    motion_errors = []
+    scene_errors = []
     with decoder.load_decoder(model, recipe) as predict:
-        for clip in shards.read_clips(shards.folder_of(asked.out)):
+        for clip in shards.read_clips(shards.folder_of(args.out)):
             windows = motion.cut_windows(clip, size)
             predicted = [predict(window) for window in windows]
-            of_motion.append(motion.measure_motion(predicted, windows))
+            motion_errors.append(motion.measure_motion(predicted, windows))
             means = metrics.average(list(map(decoder.measure_prediction, predicted, windows)))
-            of_scene.append({name: means[name] for name in SCENE_MEASURES if name in means})
-            show(Path(clip.source).stem, of_motion[-1].relative() | of_scene[-1])
-        show(f"medians of {len(of_motion)} clips", motion.median_errors(of_motion))
-        show("means", metrics.average(of_scene))
-        if asked.filmed:
-            filmed = RealWindows(asked.out, asked.filmed, asked.sequences, size)
+            scene_errors.append({name: means[name] for name in SCENE_MEASURES if name in means})
+            show(Path(clip.source).stem, motion_errors[-1].relative() | scene_errors[-1])
+        show(f"medians of {len(motion_errors)} clips", motion.median_errors(motion_errors))
+        show("means", metrics.average(scene_errors))
+
+        if args.filmed:
+            filmed = RealWindows(args.out, args.filmed, args.sequences, size)
             show(f"ground truth of {len(filmed.by_clip)} clips", filmed.measure(predict))
             show("a trivial prediction", filmed.measure(decoder.predict_constant))
 

@@ -32,11 +32,13 @@ BYTES_PER_FRAME = 100
 
 
 class FreeWorker:
-    """Makes a clip of every nine frames."""
+    """A fake annotation worker that decodes and labels nothing, so that only the engine's overhead is measured."""
 
     def __call__(self, task: Task) -> dict[str, Any]:
+        """Runs a task. Packing is real, annotating writes an empty clip, and cutting lists a clip every nine frames."""
         if task.kind == "pack":
             return packing.pack(**task.arguments)
+
         uri = task.arguments["entry"]["uri"]
         to = task.arguments["to"]
         if task.kind == "annotate":
@@ -44,29 +46,34 @@ class FreeWorker:
             members = {"json": seal({"id": task.key, "source": uri})}
             shards.write_artifact(to, task.key, members, row | {"num_frames": FRAMES, "fps": FPS})
             return {"bytes": 1, "video_seconds": FRAMES / FPS}
-        count = os.path.getsize(uri) // BYTES_PER_FRAME
-        video = Video(uri=uri, fps=FPS, height=96, width=144, num_frames=count, identity="", pts=np.arange(count))
+
+        num_frames = os.path.getsize(uri) // BYTES_PER_FRAME
+        video = Video(
+            uri=uri, fps=FPS, height=96, width=144, num_frames=num_frames, identity="", pts=np.arange(num_frames)
+        )
         clips = cut_list.ClipListWriter(to, "video")
-        for first in range(0, count - FRAMES + 1, FRAMES):
+        for first in range(0, num_frames - FRAMES + 1, FRAMES):
             clips.add([Span(id=digest([uri, first]), video=video, frames=first + np.arange(FRAMES), fps=FPS)])
         clips.close(video)
         return {"clips": cut_list.read(to)}
 
 
 def measure(root: Path, seconds: list[float]) -> None:
+    """Annotates fake videos of the given durations, repeats the command, and prints both CPU times and the memory."""
     for number, duration in enumerate(seconds):
         path = root / "videos" / f"{number // 1000:03d}" / f"{number:06d}.mp4"
         path.parent.mkdir(parents=True, exist_ok=True)
         with open(path, "wb") as file:
             file.truncate(round(duration * FPS) * BYTES_PER_FRAME)
+
     worker = Worker(factory="tests.benchmarks.bench_engine:FreeWorker")
-    for what in ("The run", "The same command again"):
+    for title in ("The run", "The same command again"):
         began = time.process_time()
         summary = run.annotate(f"{root}/videos", f"{root}/out", AnnotateRecipe(), start_pool=lambda: InlinePool(worker))
         cpu = time.process_time() - began
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-        tars = len(list((root / "out" / "shards").glob("*.tar")))
-        print(f"{what}: {cpu:.1f} CPU seconds, {peak:.0f} MiB at most, {tars} tars; {summary}", flush=True)
+        peak_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+        num_tars = len(list((root / "out" / "shards").glob("*.tar")))
+        print(f"{title}: {cpu:.1f} CPU seconds, {peak_mib:.0f} MiB at most, {num_tars} tars; {summary}", flush=True)
 
 
 if __name__ == "__main__":

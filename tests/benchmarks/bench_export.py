@@ -31,7 +31,7 @@ CAPTION = "A person walks slowly through a bright room. " * 6
 
 
 class SimulatedPool:
-    """Answers like the workers of `--format realestate10k`, but writes nothing."""
+    """A fake worker pool that completes the tasks of `export --format realestate10k` at once, and writes nothing."""
 
     def __init__(self, worker: Worker, *_: object) -> None:
         self.workers = [worker] * WORKERS
@@ -40,6 +40,7 @@ class SimulatedPool:
         return completed_future(Done())
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
+        """Returns a completed future with the result that a real export worker would report for the task."""
         if commit_queue.is_move(task):
             return completed_future(Done())
         staged_files = {
@@ -103,6 +104,7 @@ def export_in_new_process(*arguments: Any) -> None:
 
 
 def main() -> None:
+    """Prints the time and memory of exporting a fake dataset, and of repeating that export."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clips", type=int, default=3200)
     parser.add_argument("--disk", action="store_true")

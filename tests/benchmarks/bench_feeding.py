@@ -47,7 +47,10 @@ TINY_WAN = (
 
 
 def write_large_selection(dataset: Path, folder: str, shard_root: str, size: list[int]) -> str:
-    """Repeats the rows that training can sample, and returns the new file. Their shards are below `shard_root`."""
+    """Writes a selection of about `NUM_ROWS` rows by repeating a dataset's usable clips, and returns its URI.
+
+    The rows refer to shards below `shard_root`. A nonempty `size` overrides their frames, height and width.
+    """
     table = pq.read_table(dataset / "selection.parquet").combine_chunks()
     table = table.filter(sampling_weights(table.to_batches()[0], partial_clips=True) > 0)
     shards = [files.join(shard_root, shard) for shard in table["shard"].to_pylist()]
@@ -66,6 +69,7 @@ def train_command(selection_file: str, run: object, recipe: str, ranks: int, *op
 
 
 def print_hours(selection_file: str, bucket: str, work: Path, recipes: list[str], rank_counts: list[int]) -> None:
+    """Prints the estimates of `worldreel train --dry-run` for each recipe and number of GPUs."""
     for recipe in recipes:
         base = tiny_bases.write_published_configs(BASES[recipe], work / recipe)
         for ranks in rank_counts:
@@ -92,6 +96,7 @@ def run_on_empty_disks(command: list[str], kill_when: Callable[[], bool] | None 
 
 
 def check_kills(selection_file: str, bucket: str, work: Path) -> None:
+    """Kills a training run twice, and asserts that it resumes with the same losses and rewrites no cached latent."""
     options = (*TINY_WAN, f"model.base={tiny_bases.write('wan-2.2', work / 'base')}")
     run = paths.of(f"{bucket}/run")
     command = train_command(selection_file, run, "wan-2.2", 2, *options)
@@ -123,6 +128,7 @@ def check_kills(selection_file: str, bucket: str, work: Path) -> None:
 
 
 def main() -> None:
+    """Uploads a dataset to a local MinIO server, and runs the time estimates or the kill test on it."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=["hours", "kills"])
     parser.add_argument("dataset", type=Path, help="a curated dataset folder on a disk")

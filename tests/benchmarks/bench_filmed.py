@@ -1,5 +1,4 @@
-"""Labels of real footage against ground truth: `worldreel annotate` and `curate`, then a table, JSON and contact
-sheets.
+"""Annotates and curates real footage, and reports the label errors as a table, a JSON file and contact sheets.
 
 docs/contributing/benchmark.md lists the layouts that DATA may have, and defines the figures.
 """
@@ -30,6 +29,7 @@ BUILD = Path(__file__).resolve().parents[2] / "build"
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parses the command line of the benchmark on real footage."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path, help="a folder of videos, of videos with ground truth, or of a dataset")
     parser.add_argument("--recipe", default="auto", help="as for `worldreel annotate`")
@@ -53,6 +53,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Annotates and curates real videos, and reports the errors of their labels against ground truth."""
     asked = parse(arguments)
     names = list(layouts.find(asked.data))
     static = layouts.match_names(names, asked.static.split())
@@ -64,6 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         raise InputError(f"--held-out {asked.held_out}: leaves no sequence, expected about a third to be held out")
     if held_out:
         print(f"Held out: {len(wanted) - len(sequences)} of {len(wanted)} sequences")
+
     before = filmed_versions.read_results(asked.before) if asked.before else None  # this call may replace the file
     variant = asked.run.resolve().name if asked.run else Path(asked.recipe).stem
     out = asked.out or BUILD / "filmed" / f"{asked.data.resolve().name}-{variant}"
@@ -71,6 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # `curate` also fails if it keeps no clip, and that is a result.
     if not has_selection(run) and worldreel("curate", run) and not has_selection(run):
         sys.exit(1)
+
     print(filmed_report.write(run, sequences, out, static))
     if before is not None:
         after = filmed_versions.read_results(out)
@@ -97,7 +100,11 @@ def write_video(sequence: RealSequence, folder: Path, max_images: int) -> Path:
 
 
 def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argparse.Namespace) -> Path:
-    """Annotates from scratch, because resuming would keep the labels of older code. Only network outputs are reused."""
+    """Empties `folder`, runs `worldreel annotate` on the sequences in it, and returns the new dataset folder.
+
+    It starts from scratch, because resuming would keep the labels of older code. Only network outputs are reused.
+    `asked` holds the benchmark's command-line options.
+    """
     os.environ.setdefault(cache.VARIABLE, str(BUILD / "network-cache"))
     files.remove_folder(folder)
     (folder / "videos").mkdir(parents=True)
@@ -105,6 +112,7 @@ def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argpars
         if len(sequence.images) > asked.images:
             print(f"{sequence.name}: taking the first {asked.images} of {len(sequence.images)} images", flush=True)
         write_video(sequence, folder / "videos", asked.images)
+
     options = [f"--set={option}" for text in asked.set for option in re.split(r"\s+(?=[\w.]+=)", text.strip())]
     options += ["--recipe", asked.recipe]
     if asked.inline:
@@ -117,16 +125,22 @@ def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argpars
 def compare_schedules(
     run: Path, sequences: Mapping[str, RealSequence], static: Collection[str], folder: Path, asked: argparse.Namespace
 ) -> None:
-    """Annotates a few sequences again as a GPU would, those with a track first, if the run's depth network skipped
-    frames."""
+    """Prints how the label errors change when the networks see every frame, as they do on a GPU.
+
+    A few sequences are annotated again, preferably those with a ground-truth point track. It does nothing if the depth
+    network of the dataset `run` has already seen every frame.
+    """
     recipe = annotate_recipe(str(run / "recipe.yaml"), [])
     if getattr(recipe.depth, "every", 1) == 1 or recipe.depth.gpus:
         return
+
     names = sorted(sequences, key=lambda name: not _has_track(sequences[name]))[: asked.schedules]
-    few = {name: sequences[name] for name in names}
-    again = argparse.Namespace(**vars(asked) | {"recipe": str(run / "recipe.yaml"), "set": filmed_schedules.ALL_FRAMES})
-    runs = {"some frames": run, "all frames": annotate(few, folder, again)}
-    print(filmed_schedules.tabulate(runs, few, static, recipe))
+    chosen = {name: sequences[name] for name in names}
+    all_frames_options = argparse.Namespace(
+        **vars(asked) | {"recipe": str(run / "recipe.yaml"), "set": filmed_schedules.ALL_FRAMES}
+    )
+    runs = {"some frames": run, "all frames": annotate(chosen, folder, all_frames_options)}
+    print(filmed_schedules.tabulate(runs, chosen, static, recipe))
 
 
 def _has_track(sequence: RealSequence) -> bool:
@@ -134,7 +148,7 @@ def _has_track(sequence: RealSequence) -> bool:
 
 
 def worldreel(*arguments: object) -> int:
-    """The exit code. A command that fails has printed the reason."""
+    """Runs a worldreel command in a subprocess, and returns its exit status. The command prints its own errors."""
     return subprocess.run(
         [sys.executable, "-m", "worldreel.pipelines.cli", *map(str, arguments)], check=False
     ).returncode

@@ -42,8 +42,7 @@ WORKERS_PER_MACHINE = 64
 CLIP_BYTES = 35_000_000
 """The size of a clip of 49x480x720 in a shard."""
 SCALE = 8
-"""The part `busy` has this many times fewer workers, less scratch space and shorter tasks, so the scheduler's load is
-the same."""
+"""The part `busy` divides the workers, scratch space and task times by this, which keeps the scheduler's load."""
 TASK_SECONDS = {"cut": 4 / SCALE, "annotate": 40 / SCALE, "pack": 20 / SCALE}
 """The mean times of tasks. Workers that share a GPU take longer, and so ask less of the scheduler."""
 RECIPE = AnnotateRecipe.model_validate({"cut": {"frames": 5, "height": 32, "width": 32}})
@@ -51,11 +50,14 @@ RECIPE = AnnotateRecipe.model_validate({"cut": {"frames": 5, "height": 32, "widt
 
 
 class Killed(BaseException):
-    """Ends a command without letting it fold its commits."""
+    """Simulates a kill: the command ends without compacting its commits into a snapshot."""
 
 
 class SimulatedPool:
-    """It kills the command at its last clip. If it `holds` the clips, none is ever finished."""
+    """A fake pool of annotation workers that complete their tasks at once, for measuring the scheduler.
+
+    It raises `Killed` when the last of `num_clips` clips is submitted. With `holds`, no clip ever finishes.
+    """
 
     def __init__(self, num_clips: int, *, holds: bool = False) -> None:
         self.workers = [Worker(factory="")] * WORKERS
@@ -76,8 +78,10 @@ class SimulatedPool:
 
 
 class TimedPool(SimulatedPool):
-    """Its tasks take time. Once the first backlog is done, it counts how busy its workers are, and then kills the
-    command."""
+    """A fake worker pool whose tasks take time, for measuring how busy the scheduler keeps its workers.
+
+    After a warm-up, it measures `busy_share` for a fixed period, and then ends the command by raising `Killed`.
+    """
 
     def __init__(self) -> None:
         super().__init__(0)
@@ -91,12 +95,13 @@ class TimedPool(SimulatedPool):
         threading.Thread(target=self._finish_tasks, daemon=True).start()
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
+        """Completes the task after a random delay, and counts the part of it within the measured period as busy."""
         now = time.monotonic()
         if now > self._end:
             raise Killed
         seconds = TASK_SECONDS[task.kind] * self._random.uniform(0.5, 1.5)
-        counted = min(now + seconds, self._end) - max(now, self._begin)
-        self.busy_share += max(counted, 0) / (self._end - self._begin) / len(self.workers)
+        measured_seconds = min(now + seconds, self._end) - max(now, self._begin)
+        self.busy_share += max(measured_seconds, 0) / (self._end - self._begin) / len(self.workers)
         future = Future[Outcome]()
         self._timers.enter(seconds, 0, future.set_result, (Done(value=answer(task), seconds=seconds),))
         return future
@@ -110,6 +115,7 @@ class TimedPool(SimulatedPool):
 
 
 def answer(task: Task) -> dict[str, Any]:
+    """Returns a plausible worker result for a task that annotates a clip, packs a shard or cuts a video."""
     if task.kind == "annotate":
         return {"bytes": CLIP_BYTES, "video_seconds": 6.0}
     if task.kind == "pack":
@@ -147,15 +153,16 @@ def commands(source: str, out: str) -> dict[str, Callable[[], None]]:
 
 @contextlib.contextmanager
 def timed(what: str, num_clips: int = 0) -> Iterator[None]:
+    """Prints the wall and CPU time of the block, and the process's peak memory. The block's own stdout is discarded."""
     began = time.perf_counter()
     cpu_before = time.process_time()
     with contextlib.redirect_stdout(io.StringIO()):
         yield
     wall = time.perf_counter() - began
     cpu = time.process_time() - cpu_before
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    peak_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
     rate = f"; {num_clips / wall:.0f} clips a second" if num_clips else ""
-    print(f"{what}: {wall:.1f} s, {cpu:.1f} CPU s, {peak:.0f} MiB{rate}", flush=True)
+    print(f"{what}: {wall:.1f} s, {cpu:.1f} CPU s, {peak_mib:.0f} MiB{rate}", flush=True)
 
 
 def measure_dispatch(root: Path) -> None:
@@ -173,6 +180,7 @@ def far_bucket() -> Iterator[tuple[str, Callable[[], int]]]:
 
 
 def measure_busy(root: Path) -> None:
+    """Prints the share of the time for which the scheduler keeps simulated workers busy, with a slow bucket."""
     source = make_videos(root, 5 * WORKERS)
     recipe = RECIPE.changed(fleet=RECIPE.fleet.changed(scratch_gib=RECIPE.fleet.scratch_gib / SCALE))
     with far_bucket() as (out, _):
@@ -185,24 +193,28 @@ def measure_busy(root: Path) -> None:
 
 
 def measure_bucket(root: Path, num_clips: int = 66_000) -> None:
+    """Times a simulated annotation run into a slow bucket, and then `status` and a restart on its result."""
     source = make_videos(root, num_clips)
     with far_bucket() as (out, num_requests):
         with timed(f"{num_clips} clips into a bucket", num_clips), contextlib.redirect_stderr(io.StringIO()):
             annotate_without_snapshot(source, out, num_clips)
+
+        # The simulated workers wrote no shards, so empty files take their place.
         record = output.read(out)
         assert record is not None
         uris = [files.join(out, name) for result in record.results.values() for name in result.files]
         files.for_each(partial(files.write_whole, content=b""), uris)
+
         (root / "videos" / "new.mp4").write_bytes(b"a new video")
-        for what, command in commands(source, out).items():
-            before = num_requests()
-            with timed(what):
+        for title, command in commands(source, out).items():
+            requests_before = num_requests()
+            with timed(title):
                 command()
-            print(f"  {num_requests() - before} requests for {len(uris) // 2} shards", flush=True)
+            print(f"  {num_requests() - requests_before} requests for {len(uris) // 2} shards", flush=True)
 
 
 def annotate_without_snapshot(source: str, out: str, num_clips: int) -> None:
-    """Annotates with the artifacts in the bucket, as on a cluster, and is killed when its last tar is committed."""
+    """Simulates a cluster run that is killed after its last shard, before it can compact its commits."""
     pool = SimulatedPool(num_clips + 1)
     pool.close = kill
     with contextlib.suppress(Killed):
@@ -210,31 +222,33 @@ def annotate_without_snapshot(source: str, out: str, num_clips: int) -> None:
 
 
 def measure_million(root: Path) -> None:
+    """Times `status` and a restart of `annotate` on a fake dataset of a million clips on a local disk."""
     source = make_videos(root, 1_000_000)
     out = f"{root}/out"
     writer = multiprocessing.get_context("spawn").Process(target=finish_at_once, args=(source, out))
     writer.start()
     writer.join()
     assert writer.exitcode == 0
-    for what, command in commands(source, out).items():
-        with timed(f"a million clips on a disk, {what}"):
+    for title, command in commands(source, out).items():
+        with timed(f"a million clips on a disk, {title}"):
             command()
 
 
 def finish_at_once(source: str, out: str) -> None:
-    """Writes the manifest, the record and the empty tars of a run that lacks only its last batch."""
+    """Fakes a dataset in which all but the last batch of videos are annotated, with real metadata and empty shards."""
     annotate(source, out, kill)
     with folder.open_for_writing(out) as target:
         setup = tars.Tars(target).run
         assert setup is not None
         *batches, _ = Manifest(out, setup, partial(sources.entries, source), videos_per_shard=64).batches()
-        of_tar = shard_statistics.summarize_rows(
+        shard_sums = shard_statistics.summarize_rows(
             [row for entry in batches[0].entries[:VIDEOS_PER_TAR] for row in rows_of("", entry.uri)]
         )
+
         results = {tars.batch_key(batch.name): output.RecordEntry() for batch in batches}
         Path(out, "shards").mkdir()
         for name in (f"{batch.name}-{number:02d}" for batch in batches for number in range(64 // VIDEOS_PER_TAR)):
-            results[tars.tar_key(name)] = current.result_of(name, "0" * 16, facts={shard_statistics.FACT: of_tar})
+            results[tars.tar_key(name)] = current.result_of(name, "0" * 16, facts={shard_statistics.FACT: shard_sums})
             for file in current.files_of(name):
                 Path(out, file).touch()
         target.commit(results)

@@ -1,10 +1,10 @@
 """What `open` and `paper` need at 49x480x720, found without a GPU: `python tests/benchmarks/bench_gpu_needs.py`.
 
 memory  The peak of each network's work, counted on tensors without values. The workspaces of CUDA's libraries are
-missing. host    The CPU seconds of the network process for one clip of `open`, on the simulated GPU: copying, pickling,
-preparing and
-        solving. The networks return fixed answers, and operators on the device are not counted. There is no captioner.
-        Transfers are copies between host and device, most of which a real GPU makes by itself.
+        missing.
+host    The CPU seconds of the network process for one clip of `open`, on the simulated GPU: copying, pickling,
+        preparing and solving. The networks return fixed answers, and operators on the device are not counted. There is
+        no captioner. Transfers are copies between host and device, most of which a real GPU makes by itself.
 """
 
 import argparse
@@ -42,53 +42,66 @@ FRAMES, HEIGHT, WIDTH = 49, 480, 720
 
 
 def memory() -> None:
-    def count(name, run, *shapes):
+    """Prints the memory of the labeling networks' weights, and their peak activations as counted on fake tensors."""
+
+    def print_peak(name, run, *shapes):
         inputs = [torch.empty(shape) for shape in shapes]
         with Peak() as peak:
             run(*inputs)
         print(f"  {name:<44} {peak.most / 2**30:5.1f} GiB", flush=True)
 
     for name in ("open", "paper"):
-        sizes = {stage.name: sum(one.num_bytes for one in stage.networks) for stage in ANNOTATE[name].plan.stages}
+        sizes = {
+            stage.name: sum(network.num_bytes for network in stage.networks) for stage in ANNOTATE[name].plan.stages
+        }
         total = sum(sizes.values()) - sizes["cameras"] - sizes["caption"] / 2
         print(f"  {f'weights of {name}, without ViPE':<44} {total / 2**30:5.1f} GiB")
+
     size = geometry_crafter.processing_size(HEIGHT, WIDTH, 1024)
-    cells = size[0] // 8, size[1] // 8
+    latent_size = size[0] // 8, size[1] // 8
     with FakeTensorMode(allow_non_fake_inputs=True), torch.no_grad():
         vae = geometry_crafter._build_network("pointmap_vae")
-        count("GeometryCrafter: encoder, 4 frames", vae.encode, (4, 4, *size), (4, 8, *cells))
-        count("GeometryCrafter: decoder, 8 frames", vae.decode, (8, 4, *cells))
+        print_peak("GeometryCrafter: encoder, 4 frames", vae.encode, (4, 4, *size), (4, 8, *latent_size))
+        print_peak("GeometryCrafter: decoder, 8 frames", vae.decode, (8, 4, *latent_size))
         torch.set_default_dtype(torch.float16)
         unet = geometry_crafter._build_network("determ")
         torch.set_default_dtype(torch.float32)
-        count("GeometryCrafter: UNet", lambda x, y: gc._run_unet(unet, x, 1.6, y), (FRAMES, 8, *cells), (FRAMES, 1024))
+        print_peak(
+            "GeometryCrafter: UNet",
+            lambda x, y: gc._run_unet(unet, x, 1.6, y),
+            (FRAMES, 8, *latent_size),
+            (FRAMES, 1024),
+        )
+
         large = moge2.MoGe2("L")
         with mock.patch.object(torch, "isfinite", return_value=np.True_):  # there are no values to check
-            count("MoGe-2 L in float32, 1 frame", lambda x: large(x, 2500, normals=False), (1, 3, HEIGHT, WIDTH))
+            print_peak("MoGe-2 L in float32, 1 frame", lambda x: large(x, 2500, normals=False), (1, 3, HEIGHT, WIDTH))
             prior = geometry_crafter._build_network("moge")
-            count("GeometryCrafter: prior, 1 frame", lambda x: prior.maps(x, 9), (1, 3, HEIGHT, WIDTH))
+            print_peak("GeometryCrafter: prior, 1 frame", lambda x: prior.maps(x, 9), (1, 3, HEIGHT, WIDTH))
+
         raft = sea_raft.SeaRAFT("M").eval()
-        count("SEA-RAFT M, 4 pairs", lambda x: raft(x.byte(), x.byte()), (4, 3, HEIGHT, WIDTH))
+        print_peak("SEA-RAFT M, 4 pairs", lambda x: raft(x.byte(), x.byte()), (4, 3, HEIGHT, WIDTH))
 
 
 class _DeviceSeconds(TorchDispatchMode):
-    """Sums the CPU time of the operators that a real GPU would run, and apart from it that of copies to and from the
-    host."""
+    """Sums the CPU time that the simulated GPU spends on operators, and separately on host-device transfers."""
 
     operators = transfers = 0.0
 
     def __torch_dispatch__(self, function, types, args=(), kwargs=None):
+        """Runs an operator, and counts its time as GPU work or as a transfer, by the devices of its tensors."""
         began = time.process_time()
         result = function(*args, **(kwargs or {}))
-        places = {one.is_cuda for one in tree_leaves((args, result)) if torch.is_tensor(one) and one.dim()}
-        if places == {True}:
+        cuda_flags = {leaf.is_cuda for leaf in tree_leaves((args, result)) if torch.is_tensor(leaf) and leaf.dim()}
+        if cuda_flags == {True}:
             self.operators += time.process_time() - began
-        elif len(places) == 2:
+        elif len(cuda_flags) == 2:
             self.transfers += time.process_time() - began
         return result
 
 
 def _fix_answers(patch: pytest.MonkeyPatch) -> None:
+    """Patches the flow, depth, detection and segmentation networks to return constant outputs of the real shapes."""
     import transformers
 
     def zeros(*shape):
@@ -125,13 +138,14 @@ def _fix_answers(patch: pytest.MonkeyPatch) -> None:
 
 
 def host() -> None:
+    """Prints the CPU time per clip that the process serving the networks spends outside the simulated GPU."""
     sys.path.append(str(Path(__file__).parents[1] / "support/gpu"))
     __import__("second_device").install()
     heap.keep()
     recipe = ANNOTATE["open"].changed(flow={"kind": "sea_raft", "variant": "S", "gpus": 1})
     patch = pytest.MonkeyPatch()
     seconds = Counter()
-    served = sharing.Host()
+    network_host = sharing.Host()
     callee = calls.Callee()
     mailbox = calls.new_mailbox()
 
@@ -144,9 +158,10 @@ def host() -> None:
         )
 
     def send(request):
+        """Passes a request to the networks as a worker would, adds up its CPU time, and returns the response."""
         calls._write_message(mailbox, request)
         with _DeviceSeconds() as device:
-            spent = callee(served, Call(mailbox=mailbox)).value["cpu"]
+            spent = callee(network_host, Call(mailbox=mailbox)).value["cpu"]
         seconds[request.model.split(".")[2]] += spent - device.operators - device.transfers
         seconds["transfers"] += device.transfers
         answer = calls._read_message(mailbox)
@@ -156,22 +171,24 @@ def host() -> None:
     with tempfile.TemporaryDirectory() as folder:
         tiny_networks.install(recipe, Path(folder), patch)
         _fix_answers(patch)
-        with sharing.loading_through(served):
+        with sharing.loading_through(network_host):
             load()
     with sharing.loading_through(sharing.Client(send)):
         flow, depth, detect, segment = load()
+
     for seed in range(2):  # the first clip fills the heap
         seconds.clear()
         rgb = np.random.default_rng(seed).integers(0, 255, (FRAMES, HEIGHT, WIDTH, 3), np.uint8)
         clip = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="", frames=np.arange(FRAMES))
         clip = clip.with_(flow=flow_stage.compute_flow(clip, flow).flow)
         depth(clip, flow)
-        seen = rgb[:: recipe.motion.every]
-        detect(seen)
-        ask = segment(seen)
+        sampled_frames = rgb[:: recipe.motion.every]
+        detect(sampled_frames)
+        predict_masks = segment(sampled_frames)
         for prompts in (np.zeros((3, 4), np.float32), np.zeros((2, 2), np.float32)):  # of the two stages
-            for k in range(len(seen)):
-                ask(k, prompts)
+            for k in range(len(sampled_frames)):
+                predict_masks(k, prompts)
+
     parts = ", ".join(f"{name} {spent:.2f}" for name, spent in seconds.items())
     print(
         f"  {parts}; together {seconds.total():.2f} s, "

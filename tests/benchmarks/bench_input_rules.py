@@ -39,6 +39,7 @@ CUT = Cut(frames=81, min_frames=5, fps=FPS, height=176, width=320)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Runs the input filters on edited variants of real videos, and prints their false alarms and detections."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path)
     parser.add_argument("--only", default="", help="patterns of the videos to take, separated by blanks")
@@ -61,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def write_variants(source: Path, folder: Path) -> dict[str, Path]:
-    """Writes the variants that `folder` does not have yet, and returns the paths of all variants by name."""
+    """Writes the missing edited and re-encoded variants of a video to `folder`. Returns all their paths, by name."""
     paths = {name: folder / f"{name}.mp4" for name in VARIANTS}
     missing_names = [name for name, path in paths.items() if not path.exists()]
     if not missing_names:
@@ -80,7 +81,10 @@ def write_variants(source: Path, folder: Path) -> dict[str, Path]:
 
 
 def run_listing_rules(path: Path) -> set[str]:
-    """Lists the video under a name that suggests labels, and as a folder of frames. Returns the rules that act."""
+    """Returns the names of the rules that skip this video when an input folder is scanned.
+
+    The video is offered under a file name that suggests an edge map, and as a folder of frames.
+    """
     with tempfile.TemporaryDirectory() as folder:
         for name in ("river.mp4", "river_edge.mp4"):
             shutil.copy(path, Path(folder, name))
@@ -94,7 +98,7 @@ def run_listing_rules(path: Path) -> set[str]:
 
 
 def run_cutting_rules(path: Path) -> set[str]:
-    """Cuts the video into clips and loads them. Returns the rules that act."""
+    """Cuts a video into clips, and returns the names of the input rules that skip, split or alter some of it."""
     spans = screen_and_cut(video.probe(str(path)), CUT, Screen())
     rules = {rule for rule in SKIP_REASONS for span in spans if span.reason.startswith(rule)}
     if any((np.diff(span.frames) > 1).any() for span in spans):
@@ -109,6 +113,7 @@ def run_cutting_rules(path: Path) -> set[str]:
 
 
 def run_pixel_rules(span: Span) -> set[str]:
+    """Loads a clip, and returns which of the detectors `crop`, `overlay` and `fisheye` fire on it."""
     # Every third frame gives the default rate of a clip.
     subsampled = replace(span, frames=span.frames[::3], fps=span.fps / 3)
     try:
@@ -127,7 +132,10 @@ def run_pixel_rules(span: Span) -> set[str]:
 
 
 def summarize(alarms: dict[tuple[str, str], set[str]], known_rules: dict[str, list[str]]) -> str:
-    """Makes the table of results. `alarms` holds the rules that acted, by the names of the video and the variant."""
+    """Formats each input rule's false alarms and detections.
+
+    `alarms` has the rules that fired, by video and variant.
+    """
     false_alarms, planted, detected = Counter(), Counter(), Counter()
     for (name, variant), rules in alarms.items():
         expected_rule = VARIANTS[variant].expected_rule

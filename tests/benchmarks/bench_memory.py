@@ -3,8 +3,8 @@
 Run: python tests/benchmarks/bench_memory.py --steps 1000
 
 Generator's stage, 9 frames of 32 x 48, one rank, samples decoded here, checkpoints and validation on the way, as in a
-real run. The first fifth, in which allocators and caches fill, is not judged: growth is the slope after it, times a
-million steps.
+real run. The first fifth, in which allocators and caches fill, is not judged: growth is the slope after it, per
+1,000 steps.
 """
 
 import argparse
@@ -31,10 +31,12 @@ from worldreel.train.step.stages import Generator
 
 
 def main() -> None:
-    asked = argparse.ArgumentParser()
-    asked.add_argument("--steps", type=int, default=1000)
-    steps = asked.parse_args().steps
+    """Trains a tiny model for many steps, and prints how its memory grows, to reveal leaks."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--steps", type=int, default=1000)
+    steps = parser.parse_args().steps
     torch.set_num_threads(1)
+
     recipe = TrainRecipe(
         batch=1,
         sizes=(Size(frames=9, height=32, width=48),),
@@ -53,16 +55,17 @@ def main() -> None:
         started = time.process_time()
         loop.train(recipe, str(root), f"{name}/run")
         records = [r for r in read(Path(name) / "run" / "metrics.jsonl") if "memory_gib" in r]
+
     step, mib = (np.array([r[key] for r in records], float) for key in ("step", "memory_gib"))
     mib *= 1024
-    late = step > steps / 5
-    slope = np.polyfit(step[late], mib[late], 1)[0]
+    after_warmup = step > steps / 5
+    slope = np.polyfit(step[after_warmup], mib[after_warmup], 1)[0]
     print(f"{steps} steps in {time.process_time() - started:.0f} CPU seconds")
     for share in (0.02, 0.1, 0.2, 0.5, 1.0):
         row = int(np.argmin(np.abs(step - share * steps)))
         print(f"  step {int(step[row]):6d}: {mib[row]:8.1f} MiB")
     print(
-        f"after the first fifth: {np.ptp(mib[late]):.1f} MiB between least and most, "
+        f"after the first fifth: {np.ptp(mib[after_warmup]):.1f} MiB between least and most, "
         f"{1000 * slope:+.2f} MiB in 1,000 steps"
     )
 

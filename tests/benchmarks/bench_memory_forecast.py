@@ -63,6 +63,7 @@ def _peak_allocation(profiler: profile) -> int:
 
 
 def main() -> None:
+    """Prints the forecast and the measured peak memory for several training stages and checkpointing modes."""
     print(f"{'stage':<10} {'checkpointing':<14} {'forecast MiB':>12} {'real MiB':>9} {'error':>7}")
     for stage, checkpointing in CASES:
         recipe = TrainRecipe(

@@ -31,23 +31,26 @@ from worldreel.shared.clip import AnnotatedClip
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Prints the speed and GPU memory of each selected labeling network, with random weights."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--device", default="cuda" if torch.cuda.is_available() else "cpu")
     parser.add_argument("--frames", type=int, help="49, on a CPU 5")
     parser.add_argument("--size", type=int, nargs=2, metavar=("HEIGHT", "WIDTH"), help="480 720, on a CPU 64 96")
     parser.add_argument("--only", nargs="+", default=[], help="parts of names")
-    asked = parser.parse_args(arguments)
-    asked.frames = asked.frames or (5 if asked.device == "cpu" else 49)
-    asked.size = asked.size or ((64, 96) if asked.device == "cpu" else (480, 720))
+    args = parser.parse_args(arguments)
+    args.frames = args.frames or (5 if args.device == "cpu" else 49)
+    args.size = args.size or ((64, 96) if args.device == "cpu" else (480, 720))
+
     torch.manual_seed(0)
-    clip = smooth(asked.frames, *asked.size)
-    print(f"{asked.frames} frames of {asked.size[0]}x{asked.size[1]} on {name_of(asked.device)}")
-    for name, build in variants(asked.device):
-        if not asked.only or any(part in name for part in asked.only):
-            measure(name, build, clip, asked.device)
+    clip = smooth(args.frames, *args.size)
+    print(f"{args.frames} frames of {args.size[0]}x{args.size[1]} on {name_of(args.device)}")
+    for name, build in variants(args.device):
+        if not args.only or any(part in name for part in args.only):
+            measure(name, build, clip, args.device)
 
 
 def variants(device: str) -> Iterator[tuple[str, Callable[[], Callable[[AnnotatedClip], object]]]]:
+    """Yields a name and a builder for each network configuration. The builder returns a function that labels a clip."""
     gpus, half = (0.0, "bfloat16") if device == "cpu" else (1.0, "float16")
     for variant in ("S", "M"):
         for precision, at_once in (("float32", 4), ("bfloat16", 4), ("bfloat16", 16)):
@@ -75,7 +78,7 @@ def flow_of(config: sea_raft.SeaRaft, device: str) -> Callable[[AnnotatedClip], 
 
 
 class Still:
-    """Zero flow at no cost, which propagates depth to the frames that the network does not see."""
+    """A fake flow model that returns zeros, so that the depth stage is timed without the cost of optical flow."""
 
     source = "still"
 
@@ -89,15 +92,15 @@ def moge_of(config: moge2.MoGe2) -> Callable[[AnnotatedClip], object]:
 
 
 def masks_of(variant: segmenter.Variant, device: str) -> Callable[[AnnotatedClip], object]:
-    """Looks at every frame, and asks for what lies under a grid of points."""
+    """Builds SAM 2 with random weights. Returns a function that segments a clip's frames from a grid of points."""
     net = Sam2(variant, segmenter.SIZE_ON_CPU_PX if device == "cpu" else segmenter.SIZE_PX)
-    draw = segmenter.Segmenter("random", net.load_checkpoint(filling.state(net.model)), device)
+    segment = segmenter.Segmenter("random", net.load_checkpoint(filling.state(net.model)), device)
     side = int(segmenter.PROMPTS_AT_ONCE**0.5)
     points = ((np.indices((side, side)).reshape(2, -1).T + 0.5) / side).astype(np.float32)
 
     def run(clip: AnnotatedClip) -> object:
-        ask = draw(clip.rgb)
-        return [ask(k, points) for k in range(len(clip.rgb))]
+        predict_masks = segment(clip.rgb)
+        return [predict_masks(k, points) for k in range(len(clip.rgb))]
 
     return run
 
@@ -107,19 +110,20 @@ def prior(device: str) -> MoGe:
 
 
 def crafter_of(config: geometry_crafter.GeometryCrafter, device: str) -> Callable[[AnnotatedClip], object]:
+    """Builds GeometryCrafter with random weights, and returns a function that estimates a clip's depth with it."""
     dtype = getattr(torch, config.precision)
 
-    def made(kind: Callable[[], torch.nn.Module], kept: torch.dtype) -> torch.nn.Module:
+    def build_frozen(kind: Callable[[], torch.nn.Module], kept: torch.dtype) -> torch.nn.Module:
         with torch.device(device):
             return kind().to(kept).eval().requires_grad_(False)
 
     networks = Networks(
         {
             "prior": lambda: geometry_crafter.MoGePrior(prior(device)),
-            "clip": lambda: made(ClipVision, dtype),
-            "svd_encoder": lambda: made(SVDEncoder, torch.float32),
-            "pointmap_vae": lambda: made(PointmapVAE, torch.float32),
-            "unet": lambda: made(lambda: SVDUNet(8), dtype),
+            "clip": lambda: build_frozen(ClipVision, dtype),
+            "svd_encoder": lambda: build_frozen(SVDEncoder, torch.float32),
+            "pointmap_vae": lambda: build_frozen(PointmapVAE, torch.float32),
+            "unet": lambda: build_frozen(lambda: SVDUNet(8), dtype),
         },
         one_at_a_time=False,
     )
@@ -130,17 +134,20 @@ def crafter_of(config: geometry_crafter.GeometryCrafter, device: str) -> Callabl
 def measure(
     name: str, build: Callable[[], Callable[[AnnotatedClip], object]], clip: AnnotatedClip, device: str
 ) -> None:
+    """Builds a network, and prints its time and peak GPU memory for one clip, after a warm-up call."""
     run = build()
     run(clip)
     wait(device)
     if device != "cpu":
         torch.cuda.reset_peak_memory_stats()
+
     started = time.perf_counter()
     run(clip)
     wait(device)
-    spent = time.perf_counter() - started
+    seconds = time.perf_counter() - started
     peak = "" if device == "cpu" else f", peak {torch.cuda.max_memory_allocated() / 2**30:.1f} GiB"
-    print(f"  {name:<40} {spent:7.2f} s a clip, {len(clip.rgb) / spent:7.1f} frames/s{peak}", flush=True)
+    print(f"  {name:<40} {seconds:7.2f} s a clip, {len(clip.rgb) / seconds:7.1f} frames/s{peak}", flush=True)
+
     del run
     gc.collect()
     if device != "cpu":
@@ -157,7 +164,7 @@ def name_of(device: str) -> str:
 
 
 def smooth(frames: int, height: int, width: int) -> AnnotatedClip:
-    """A texture that moves by two pixels a frame."""
+    """Returns a clip of a smooth random texture that moves by two pixels per frame."""
     coarse = torch.rand(1, 3, height // 16 + 2, (width + 2 * frames) // 16 + 2)
     texture = F.interpolate(coarse, size=(height, width + 2 * frames), mode="bicubic").clamp(0, 1)[0] * 255
     rgb = np.stack([texture[..., 2 * t : 2 * t + width].permute(1, 2, 0).byte().numpy() for t in range(frames)])

@@ -43,6 +43,7 @@ SIMULATED += ["depth.every=1", "caption.kind=none", "fleet.share_networks=true"]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Runs `worldreel annotate` with real or simulated networks, and prints its throughput and what limits it."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--size", type=int, nargs=3, default=(17, 240, 368), metavar=("FRAMES", "HEIGHT", "WIDTH"))
     parser.add_argument(
@@ -52,35 +53,41 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--real", action="store_true")
     parser.add_argument("--tiny", action="store_true", help="with --real: tiny networks with random weights")
     parser.add_argument("--videos", help="with --real: your own videos instead of the rendered clip")
-    asked, more = parser.parse_known_args(arguments)
-    if asked.videos and not asked.real:
+    args, extra_args = parser.parse_known_args(arguments)
+    if args.videos and not args.real:
         parser.error("--videos needs --real: the simulated networks know only the rendered clip")
-    frames, height, width = asked.size
+
+    frames, height, width = args.size
     options = [f"cut.frames={frames}", f"cut.min_frames={frames}", f"cut.height={height}", f"cut.width={width}"]
-    settings = [f"--set={option}" for option in (options if asked.real else options + SIMULATED)]
+    settings = [f"--set={option}" for option in (options if args.real else options + SIMULATED)]
     annotators = 0
-    if not asked.clips:
-        overrides = re.findall(r"--set[= ](\S+)", " ".join([*settings, *more]))
+    if not args.clips:
+        overrides = re.findall(r"--set[= ](\S+)", " ".join([*settings, *extra_args]))
         planned = pools.workers(annotate_recipe("open", overrides), None)
         annotators = sum("annotate" in worker.kinds for worker in planned)
-        asked.clips = max(3 * annotators, 0 if asked.real else 32)
+        args.clips = max(3 * annotators, 0 if args.real else 32)
+
     with tempfile.TemporaryDirectory() as name, patch.dict(os.environ), contextlib.ExitStack() as stack:
         folder = Path(name)
-        settings += stack.enter_context(tiny_workers.installed(folder)) if asked.tiny else []
-        os.environ |= {simulated_networks.FOLDER: name, simulated_networks.FACTOR: str(asked.latency)}
-        videos = asked.videos or _render(folder, asked.clips, frames, height, width)
-        networks = pools._NETWORKS if asked.real else f"{simulated_networks.__name__}:load_networks"
-        with patch.object(pools, "_NETWORKS", networks), _FreeCores() as free:
-            worldreel("annotate", videos, folder / "out", "--recipe=open", f"--limit={asked.clips}", *settings, *more)
+        settings += stack.enter_context(tiny_workers.installed(folder)) if args.tiny else []
+        os.environ |= {simulated_networks.FOLDER: name, simulated_networks.FACTOR: str(args.latency)}
+        videos = args.videos or _render(folder, args.clips, frames, height, width)
+        networks = pools._NETWORKS if args.real else f"{simulated_networks.__name__}:load_networks"
+        with patch.object(pools, "_NETWORKS", networks), _FreeCores() as free_cores:
+            worldreel(
+                "annotate", videos, folder / "out", "--recipe=open", f"--limit={args.clips}", *settings, *extra_args
+            )
+
         events = [json.loads(line) for line in (folder / "out" / "journal.jsonl").read_text().splitlines()]
-        simulation = f"SIMULATION: the networks are waits of {asked.latency:g} times their published latency."
-        print("The real networks." if asked.real else simulation)
-        print(f"{'Your' if asked.videos else 'Rendered'} clips of {frames}x{height}x{width}.")
-        _report(events, annotators, free, None if asked.real else simulated_networks.total_wait_s(folder))
+        simulation = f"SIMULATION: the networks are waits of {args.latency:g} times their published latency."
+        print("The real networks." if args.real else simulation)
+        print(f"{'Your' if args.videos else 'Rendered'} clips of {frames}x{height}x{width}.")
+        _report(events, annotators, free_cores, None if args.real else simulated_networks.total_wait_s(folder))
         print(worldreel("status", folder / "out").splitlines()[-1])
 
 
 def _render(folder: Path, copies: int, frames: int, height: int, width: int) -> Path:
+    """Writes copies of one synthetic video, and its ground truth for the simulated networks. Returns their folder."""
     truth = scene.clip("follow", frames=frames, height=height, width=width, focal=float(width))
     simulated_networks.save_ground_truth(truth, folder)
     (folder / "videos").mkdir()
@@ -91,7 +98,7 @@ def _render(folder: Path, copies: int, frames: int, height: int, width: int) -> 
 
 
 class _FreeCores(threading.Thread):
-    """Records, while the command runs, how much CPU time its processes got or the machine had left."""
+    """A thread that measures how many CPU cores other programs leave to this process and its children."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -107,6 +114,7 @@ class _FreeCores(threading.Thread):
         self.join()
 
     def run(self) -> None:
+        """Twice a second, records the idle time of the cores plus the CPU time of this process and its children."""
         used: dict[int, float] = {}
         while not self._samples or not self._has_ended.wait(0.5):
             for process in (psutil.Process(), *psutil.Process().children()):
@@ -116,12 +124,17 @@ class _FreeCores(threading.Thread):
             self._samples.append((time.time(), idle + sum(used.values())))
 
     def between(self, began: float, ended: float) -> float:
+        """Returns the mean number of available cores between two Unix times."""
         first, last = np.interp((began, ended), *zip(*self._samples))
         return float(last - first) / (ended - began)
 
 
 def _report(events: list[dict[str, Any]], annotators: int, free: _FreeCores, total_wait_s: float | None) -> None:
-    """`annotators` is the number of workers that annotate; 0: all that started."""
+    """Prints the steady-state throughput of an annotation run, from its event log.
+
+    `annotators` is the number of workers that annotate, or 0 for all that started. For simulated networks,
+    `total_wait_s` is their total latency, and the throughput is compared with what the CPUs and the networks allow.
+    """
     clips = [event for event in events if event["event"] == "done" and event["task"] == "annotate"]
     workers = annotators or len({event["worker"] for event in events if event["event"] == "worker started"})
     if len(clips) >= 3 * workers:
@@ -145,6 +158,7 @@ def _report(events: list[dict[str, Any]], annotators: int, free: _FreeCores, tot
     print(f"Measured: {measured:.1f} clips/min.")
     if total_wait_s is None:
         return
+
     wait_s = total_wait_s / len(clips)
     by_cpu = 60 * cores / cpu_s
     by_networks = 60 / wait_s

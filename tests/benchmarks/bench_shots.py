@@ -48,7 +48,10 @@ def describe_errors(poses: np.ndarray, true_poses: np.ndarray) -> str:
 
 
 def measure_synthetic(num_frames: int, height: int) -> None:
-    """Solves a walk that completes a circle every 1,440 frames. Rendering is not timed."""
+    """Joins the clips of a long synthetic shot into one trajectory, and prints the time, memory and pose errors.
+
+    The camera completes a circle every 1,440 frames. Rendering is not timed.
+    """
     shot = long_shot.LongShot(
         stage_from_cam=long_shot.circle(num_frames, 0.25),
         clip_frames=50,
@@ -82,7 +85,7 @@ def labeling_seconds(dataset: Path) -> Counter[str]:
 
 
 def run_colmap(source: str, frames: list[int]) -> dict[int, np.ndarray]:
-    """Returns world_from_cam of the frames in COLMAP's largest model. It sees them at the video's resolution."""
+    """Runs COLMAP on frames of a video at full resolution. Returns `world_from_cam` by frame, for its largest model."""
     pycolmap = importlib.import_module("pycolmap")
     pycolmap.logging.minloglevel = 2
     with tempfile.TemporaryDirectory() as folder:
@@ -109,24 +112,25 @@ def run_colmap(source: str, frames: list[int]) -> dict[int, np.ndarray]:
 def compare_with_colmap(
     source: str, ours: dict[int, np.ndarray], truth: dict[int, np.ndarray], max_frames: int
 ) -> None:
+    """Runs COLMAP on at most `max_frames` frames, and prints its pose errors and ours on the frames that it posed."""
     frames = list(ours)[:: math.ceil(len(ours) / max_frames)]
     started = time.process_time()
-    theirs = run_colmap(source, frames)
-    print(f"  COLMAP posed {len(theirs)} of {len(frames)} frames in {time.process_time() - started:.0f} s")
-    if not theirs:
+    colmap_poses = run_colmap(source, frames)
+    print(f"  COLMAP posed {len(colmap_poses)} of {len(frames)} frames in {time.process_time() - started:.0f} s")
+    if not colmap_poses:
         return
-    for name, poses in (("COLMAP", theirs), ("worldreel", ours)):
-        print(f"  {name} on those frames: {describe_frames(poses, truth, theirs)}")
+    for name, poses in (("COLMAP", colmap_poses), ("worldreel", ours)):
+        print(f"  {name} on those frames: {describe_frames(poses, truth, colmap_poses)}")
 
 
 def describe_frames(poses: dict[int, np.ndarray], truth: dict[int, np.ndarray], frames: Collection[int]) -> str:
-    """Returns the errors of those of the frames that have ground truth."""
+    """Formats the pose errors over the given frames, leaving out frames without ground truth."""
     frames = sorted(truth.keys() & frames)
     return describe_errors(np.stack([poses[frame] for frame in frames]), np.stack([truth[frame] for frame in frames]))
 
 
 def measure_dataset(dataset: Path, truth_folder: Path, colmap_frames: int | None) -> None:
-    """Prints the errors of the longest piece of each video."""
+    """Joins each video's clips, and prints the time taken and the pose errors of its longest connected trajectory."""
     pieces = defaultdict[str, list[Shot]](list)
     seconds = Counter[str]()
     started = time.process_time()
@@ -150,6 +154,7 @@ def measure_dataset(dataset: Path, truth_folder: Path, colmap_frames: int | None
 
 
 def main() -> None:
+    """Benchmarks the joining of clips into whole trajectories, on a dataset or else on two synthetic shots."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dataset", type=Path, nargs="?")
     parser.add_argument("folder", type=Path, nargs="?", default=Path())

@@ -1,5 +1,4 @@
-"""One training step of the transformer, from random latents: seconds, TFLOP/s, utilization, memory, and where the time
-goes.
+"""Measures a training step of the transformer on random latents: its time, TFLOP/s, memory and slowest kernels.
 
 Run: python tests/benchmarks/bench_step.py [--base wan] [--ways diffusers eager full compiled float8] [--profile]
     [--steps 5]
@@ -84,12 +83,14 @@ PARTS = {
 
 
 def ceilings(size: Size) -> float:
-    """TFLOP/s of a large product, which is returned, and of attention at this size, by backend."""
+    """Prints the GPU's TFLOP/s in a large matrix product and in each attention backend, and returns the former."""
     a, b = (torch.randn(8192, 8192, device="cuda", dtype=torch.bfloat16) for _ in range(2))
-    found = 2 * 8192**3 / seconds_of(lambda: a @ b, 20) / 1e12
+    matmul_tflops = 2 * 8192**3 / seconds_of(lambda: a @ b, 20) / 1e12
     print(
-        f"bfloat16 product of 8192^3: {found:.0f} TFLOP/s on {torch.cuda.get_device_name()}, torch {torch.__version__}"
+        f"bfloat16 product of 8192^3: {matmul_tflops:.0f} TFLOP/s on {torch.cuda.get_device_name()}, "
+        f"torch {torch.__version__}"
     )
+
     shape = flops.TransformerFlops()
     tokens = shape.tokens(size)
     print(f"attention of {tokens} tokens, 48 heads of 64")
@@ -97,8 +98,8 @@ def ceilings(size: Size) -> float:
         try:
             with preferring(name):
                 forward, backward = attention(tokens)
-        except RuntimeError as problem:
-            print(f"  {name}: {str(problem).splitlines()[0]}")
+        except RuntimeError as error:
+            print(f"  {name}: {str(error).splitlines()[0]}")
             continue
         rates = [work / spent / 1e12 for work, spent in ((1, forward), (2, backward))]
         rates = [rate * shape.attention(tokens) / shape.layers for rate in rates]
@@ -107,29 +108,29 @@ def ceilings(size: Size) -> float:
             f"backward {1e3 * backward:6.2f} ms {rates[1]:4.0f} TFLOP/s",
             flush=True,
         )
-    return found
+    return matmul_tflops
 
 
 def preferring(name: str) -> AbstractContextManager[object]:
-    """`auto` leaves the choice to torch."""
+    """Returns a context in which attention prefers the named backend. `auto` leaves the choice to torch."""
     return nullcontext() if name == "auto" else sdpa_kernel(BACKENDS[name], set_priority=True)
 
 
 def attention(tokens: int) -> tuple[float, float]:
-    """Seconds forward and backward, of 48 heads of 64."""
+    """Returns the seconds of a forward and of a backward pass of attention, with 48 heads of 64 channels."""
     query, key, value = (
         torch.randn(1, tokens, 48, 64, device="cuda", dtype=torch.bfloat16).transpose(1, 2).requires_grad_()
         for _ in range(3)
     )
     out = F.scaled_dot_product_attention(query, key, value)
-    given = torch.randn_like(out)
+    output_gradient = torch.randn_like(out)
     forward = seconds_of(lambda: F.scaled_dot_product_attention(query, key, value), 5)
-    backward = seconds_of(lambda: torch.autograd.grad(out, (query, key, value), given, retain_graph=True), 5)
+    backward = seconds_of(lambda: torch.autograd.grad(out, (query, key, value), output_gradient, retain_graph=True), 5)
     return forward, backward
 
 
 def seconds_of(function: Callable[[], object], times: int) -> float:
-    """Mean of so many calls on the device, after two that are not counted."""
+    """Returns the mean GPU time of a function in seconds, over `times` calls after two warm-up calls."""
     for _ in range(2):
         function()
     start, end = (torch.cuda.Event(enable_timing=True) for _ in range(2))
@@ -142,6 +143,7 @@ def seconds_of(function: Callable[[], object], times: int) -> float:
 
 
 def table() -> None:
+    """Prints the computed FLOPs of CogVideoX-5B per sample, for several clip sizes and checkpointing modes."""
     base = flops.TransformerFlops()
     print("CogVideoX-5B, TFLOP a sample      tokens  forward    train  selective     full  GFLOP/token")
     for size in SIZES:
@@ -159,6 +161,8 @@ def table() -> None:
 
 
 def ours(config: Parallel, world: parallel.World) -> Callable[[torch.nn.Module, Tensor, Tensor, Tensor], Tensor]:
+    """Returns a v-prediction diffusion loss at a fixed timestep, which runs the network in the configured precision."""
+
     def loss(net: torch.nn.Module, x0: Tensor, image: Tensor, text: Tensor) -> Tensor:
         t = torch.full((len(x0),), 500, device=x0.device)
         signal = diffusion.alpha_bar().to(x0.device)[t]
@@ -173,14 +177,18 @@ def ours(config: Parallel, world: parallel.World) -> Callable[[torch.nn.Module, 
 
 
 def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, asked: argparse.Namespace) -> None:
-    """`ceiling` is the TFLOP/s to compare the step with; it is 0 on a CPU, which takes the tiny model."""
-    paper = ceiling > 0
+    """Prints the median time, TFLOP/s and peak memory of a training step with the settings `WAYS[way]`.
+
+    `ceiling` is the GPU's peak TFLOP/s, with which the step is compared. If it is 0, the tiny model is used.
+    """
+    is_full_size = ceiling > 0
     config = WAYS[way]
     base = BASES[asked.base]
-    options = dict((FULL if paper else TINY)[asked.base])
-    if paper and (share := torch.cuda.get_device_properties(world.device).total_memory / WHOLE_MODEL_BYTES) < 1:
+    options = dict((FULL if is_full_size else TINY)[asked.base])
+    if is_full_size and (share := torch.cuda.get_device_properties(world.device).total_memory / WHOLE_MODEL_BYTES) < 1:
         options["num_layers"] = max(1, int(share * options["num_layers"]) - 1)
         print(f"  only {options['num_layers']} layers fit on this GPU")
+
     with torch.device(world.device):
         net = base.transformer(**WIDENED[asked.base], **options)
     text_tokens = getattr(net.config, "max_text_seq_length", 0)  # where they are part of the sequence
@@ -196,9 +204,10 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
     else:
         parallel.place(net, config, world)
     optimizer = torch.optim.AdamW(net.parameters(), lr=2e-5, fused=world.device.type == "cuda")
-    cells = size.height // base.cell, size.width // base.cell
-    x0 = torch.randn(1, (size.frames - 1) // 4 + 1, 2 * base.channels, *cells, device=world.device)
-    image = x0.new_zeros(1, x0.shape[1], base.image_channels or 1 + base.channels, *cells)
+
+    latent_size = size.height // base.cell, size.width // base.cell
+    x0 = torch.randn(1, (size.frames - 1) // 4 + 1, 2 * base.channels, *latent_size, device=world.device)
+    image = x0.new_zeros(1, x0.shape[1], base.image_channels or 1 + base.channels, *latent_size)
     text = torch.randn(1, text_tokens or 512, base.text_width(net), device=world.device)
     loss = ours(config, world)
 
@@ -209,16 +218,17 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
         optimizer.zero_grad(set_to_none=True)
 
     seconds = [timed(step, world) for _ in range(asked.steps + 2)]
-    best = sorted(seconds[2:])[len(seconds[2:]) // 2]
-    tflops = shape.step(shape.tokens(size)) / best / 1e12
-    share = f" ({100 * tflops / ceiling:.1f} % of {ceiling:.0f})" if paper else ""
+    median_seconds = sorted(seconds[2:])[len(seconds[2:]) // 2]
+    tflops = shape.step(shape.tokens(size)) / median_seconds / 1e12
+    share = f" ({100 * tflops / ceiling:.1f} % of {ceiling:.0f})" if is_full_size else ""
     print(
-        f"  {way:<10} {size!s:<12} {best:8.3f} s/step {tflops:9.3f} TFLOP/s{share}{memory(world)}, "
+        f"  {way:<10} {size!s:<12} {median_seconds:8.3f} s/step {tflops:9.3f} TFLOP/s{share}{memory(world)}, "
         f"first step {seconds[0]:.0f} s",
         flush=True,
     )
     if asked.profile and way == asked.ways[-1]:
         profile(step, world)
+
     net = optimizer = None  # frees the GPU's memory before it is measured
     gc.collect()
     memory(world)
@@ -233,30 +243,34 @@ def timed(step: Callable[[], None], world: parallel.World) -> float:
 
 
 def profile(step: Callable[[], None], world: parallel.World) -> None:
-    """One step's time on the device, by kind of kernel, and the longest kernels."""
+    """Profiles one training step, and prints its time by kind of kernel, and the kernels that take longest."""
     from torch.profiler import ProfilerActivity
     from torch.profiler import profile as recorded
 
-    kinds = [ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if world.device.type == "cuda" else [])]
-    with recorded(activities=kinds) as record:
+    activities = [ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if world.device.type == "cuda" else [])]
+    with recorded(activities=activities) as profiler:
         spent = timed(step, world)
+
     kernels: dict[str, float] = defaultdict(float)
-    for event in record.key_averages():
-        on_device = event.self_device_time_total if world.device.type == "cuda" else event.self_cpu_time_total
+    for event in profiler.key_averages():
+        microseconds = event.self_device_time_total if world.device.type == "cuda" else event.self_cpu_time_total
         if event.device_type.name == "CUDA" or world.device.type != "cuda":
-            kernels[event.key] += on_device / 1e6
+            kernels[event.key] += microseconds / 1e6
     parts: dict[str, float] = defaultdict(float)
-    for name, length in kernels.items():
-        parts[next((part for part, marks in PARTS.items() if any(m in name.lower() for m in marks)), "other")] += length
+    for name, seconds in kernels.items():
+        parts[next((part for part, marks in PARTS.items() if any(m in name.lower() for m in marks)), "other")] += (
+            seconds
+        )
+
     print(f"  one step under the profiler: {spent:.3f} s, of it in kernels {sum(kernels.values()):.3f} s")
-    for part, length in sorted(parts.items(), key=lambda item: -item[1]):
-        print(f"    {part:<16} {length:7.3f} s")
-    for name, length in sorted(kernels.items(), key=lambda item: -item[1])[:14]:
-        print(f"      {length:7.3f} s  {name[:100]}")
+    for part, seconds in sorted(parts.items(), key=lambda item: -item[1]):
+        print(f"    {part:<16} {seconds:7.3f} s")
+    for name, seconds in sorted(kernels.items(), key=lambda item: -item[1])[:14]:
+        print(f"      {seconds:7.3f} s  {name[:100]}")
 
 
 def memory(world: parallel.World) -> str:
-    """Peak since it was last asked for."""
+    """Formats the peak GPU memory since the last call, and resets it. Returns an empty string on a CPU."""
     if world.device.type != "cuda":
         return ""
     peak = torch.cuda.max_memory_allocated() / 2**30
@@ -271,6 +285,7 @@ def wait(world: parallel.World) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Times a training step with each selected setting of checkpointing, compilation and precision."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--base", choices=BASES, default="cogvideox")
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=["diffusers", "full", "eager"])
@@ -280,22 +295,24 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--size", default="49x480x720")
     parser.add_argument("--tiny", action="store_true", help="the tiny model, also on a GPU")
     asked = parser.parse_args(arguments)
+
     table()
     with parallel.join() as world:
-        paper = world.device.type == "cuda" and not asked.tiny
+        is_full_size = world.device.type == "cuda" and not asked.tiny
         frames, height, width = map(int, asked.size.split("x"))
         side = BASES[asked.base].side
         size = Size(frames=frames, height=height // side * side, width=width // side * side)
-        size = size if paper else Size(frames=9, height=64, width=96)
-        ceiling = ceilings(size) if paper else 0.0
-        print(f"{asked.base}{'' if paper else ', tiny'}, widened, {size}, one sample, AdamW, {world.device}")
+        size = size if is_full_size else Size(frames=9, height=64, width=96)
+        ceiling = ceilings(size) if is_full_size else 0.0
+        print(f"{asked.base}{'' if is_full_size else ', tiny'}, widened, {size}, one sample, AdamW, {world.device}")
+
         failed = []
         for way in asked.ways:
             try:
                 with preferring(asked.attention):
                     measure(way, world, size, ceiling=ceiling, asked=asked)
-            except (ValueError, torch.OutOfMemoryError) as problem:  # the others may fit
-                print(f"  {way}: {str(problem).splitlines()[0]}", flush=True)
+            except (ValueError, torch.OutOfMemoryError) as error:  # the others may fit
+                print(f"  {way}: {str(error).splitlines()[0]}", flush=True)
                 failed.append(way)
                 gc.collect()
     if failed == asked.ways:

@@ -19,11 +19,15 @@ from worldreel.shared.shards.selection import read_selection
 
 
 def judge(out: str, *, encodes: bool) -> list[dict[str, Any]]:
-    """Prints the mean size of a clip, and returns the verdicts."""
+    """Scores and curates a copy of a dataset, prints the mean size of its clips, and returns their verdicts.
+
+    With `encodes`, the labels are first encoded again with the current default codecs.
+    """
     rows = [row for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"]
     megabytes = defaultdict[str, float](float)
 
     def items() -> Iterator[tuple[str, dict[str, bytes], ColumnValues]]:
+        """Yields each clip's ID, encoded files and newly scored index row, and adds its size to `megabytes`."""
         for row in rows:
             members = shards.read_members(shards.folder_of(out), row)
             clip = stored = shards.decode(row["clip_id"], members)

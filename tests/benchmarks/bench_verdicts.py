@@ -60,14 +60,14 @@ CALIBRATED = {
 }
 """Label -> the check and the score whose upper threshold is chosen on synthetic errors."""
 ERRORS_PER_LABEL = 4
-"""Of each synthetic scene."""
+"""The number of corrupted versions of each label of a synthetic scene."""
 REJECTION_COST = 2.0
 """How many times as bad it is to lose a share of the right labels as to trust the same share of the wrong ones."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Case:
-    """One clip with ground truth."""
+    """A clip's curation scores, and whether its labels are right according to ground truth."""
 
     labels: Mapping[str, bool]
     """Whether each label that has ground truth is right."""
@@ -76,6 +76,7 @@ class Case:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Calibrates curation thresholds on synthetic errors, or reports how well the defaults judge real footage."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path, nargs="?", help="a folder of videos with ground truth")
     parser.add_argument("--run", type=Path, action="append", default=[], help="an annotated folder of these videos")
@@ -85,24 +86,25 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--inline", action="store_true", help="as for `worldreel annotate`")
     parser.add_argument("--static", default="", help="patterns of further sequences in which nothing moves")
     parser.add_argument("--rendered", type=int, default=0, help="the number of rendered scenes")
-    asked = parser.parse_args(arguments)
-    if asked.rendered:
-        print(calibrate([case for seed in range(asked.rendered) for case in render_cases(seed)]))
-    if asked.rendered and asked.data is None:
+    args = parser.parse_args(arguments)
+
+    if args.rendered:
+        print(calibrate([case for seed in range(args.rendered) for case in render_cases(seed)]))
+    if args.rendered and args.data is None:
         return
-    if asked.data is None or not (asked.run or asked.variant):
+    if args.data is None or not (args.run or args.variant):
         parser.error("give --rendered, or DATA and at least one --run or --variant")
-    forwards = layouts.find(asked.data)
-    runs = list(asked.run)
+
+    forwards = layouts.find(args.data)
+    runs = list(args.run)
     backwards = {name + REVERSED: reverse(sequence) for name, sequence in forwards.items()}
-    for name in asked.variant:
-        options = ["cut.max_clips_per_shot=1", *asked.set, *filter(None, [VARIANTS[name]])]
-        settings = argparse.Namespace(**vars(asked) | {"set": options, "images": MAX_IMAGES})
-        folder = bench_filmed.BUILD / "verdicts" / f"{Path(asked.recipe).stem}-{name}"
+    for name in args.variant:
+        options = ["cut.max_clips_per_shot=1", *args.set, *filter(None, [VARIANTS[name]])]
+        settings = argparse.Namespace(**vars(args) | {"set": options, "images": MAX_IMAGES})
+        folder = bench_filmed.BUILD / "verdicts" / f"{Path(args.recipe).stem}-{name}"
         runs.append(bench_filmed.annotate(backwards if name == "reversed" else forwards, folder, settings))
-    static = [
-        name + end for name in layouts.match_names(list(forwards), asked.static.split()) for end in ("", REVERSED)
-    ]
+
+    static = [name + end for name in layouts.match_names(list(forwards), args.static.split()) for end in ("", REVERSED)]
     print(report({str(run): list(read_cases(run, forwards | backwards, static)) for run in runs}))
 
 
@@ -115,6 +117,7 @@ class Reversed(filmed.RealSequence):
 
 @bench_filmed.write_video.register
 def _write_reversed(sequence: Reversed, folder: Path, max_images: int) -> Path:
+    """Writes the first frames of the original sequence as a video that plays backwards, and returns its path."""
     original = bench_filmed.write_video(sequence.forwards, folder, max_images)
     probed = video.probe(str(original))
     path = folder / f"{sequence.name}.mp4"
@@ -125,10 +128,7 @@ def _write_reversed(sequence: Reversed, folder: Path, max_images: int) -> Path:
 
 
 def reverse(sequence: filmed.RealSequence) -> Reversed:
-    """The first `MAX_IMAGES` frames of a sequence backwards, with their ground truth.
-
-    True flow and scene flow are left out.
-    """
+    """Reverses the first `MAX_IMAGES` frames of a sequence and their ground truth, without flow and scene flow."""
 
     def read_truth() -> GroundTruth:
         truth = sequence.ground_truth() if sequence.ground_truth else GroundTruth(frames=())
@@ -145,6 +145,7 @@ def reverse(sequence: filmed.RealSequence) -> Reversed:
 
 
 def read_cases(run: Path, sequences: Mapping[str, filmed.RealSequence], static: Sequence[str]) -> Iterator[Case]:
+    """Yields the curation scores and the correctness of the labels, for each clip of a dataset with ground truth."""
     rows, _ = filmed.match_rows(run, sequences)
     for _, clip, truth in filmed.read_clips(run, rows, sequences, static):
         if REAL.has_ground_truth(errors := compare(clip, truth)):
@@ -157,9 +158,9 @@ def read_cases(run: Path, sequences: Mapping[str, filmed.RealSequence], static: 
 
 
 def render_cases(seed: int) -> Iterator[Case]:
-    """One scene with errors of its depth, masks or scene flow.
+    """Renders a scene, and yields scored versions of it with random errors in the masks, scene flow or depth.
 
-    Every second scene has the flow of DIS, the others exact flow.
+    Odd seeds use optical flow estimated by DIS, and even seeds the exact flow.
     """
     scene = jointed.scene(seed, height=128, width=192)
     rng = np.random.default_rng(seed)
@@ -167,18 +168,23 @@ def render_cases(seed: int) -> Iterator[Case]:
     clip = truth.with_(depth=replace(truth.depth, confidence=np.ones_like(truth.depth.z)))
     if seed % 2:
         clip = clip.with_(flow=label(bare(truth), until="flow").flow)
+
     for _ in range(ERRORS_PER_LABEL):
         masks = wrong_masks(scene, rng)
-        both, either = ((one).sum((1, 2)) for one in (masks & truth.motion.dynamic, masks | truth.motion.dynamic))
-        errors = {"dynamic.jaccard": float(np.mean((both + 1) / (either + 1)))}
+        intersection, union = (
+            (mask).sum((1, 2)) for mask in (masks & truth.motion.dynamic, masks | truth.motion.dynamic)
+        )
+        errors = {"dynamic.jaccard": float(np.mean((intersection + 1) / (union + 1)))}
         motion = replace(clip.motion, dynamic=masks, scene_flow=clip.motion.scene_flow * masks[:-1, ..., None])
         yield rendered_case(clip.with_(motion=motion), errors)
+
         moved = at_wrong_distance(clip, rng)
         valid = moved.motion.scene_flow_valid & truth.motion.dynamic[:-1]
-        found = moved.motion.scene_flow[valid]
-        true = truth.motion.scene_flow[valid]
-        error = np.linalg.norm(found - true, axis=1).sum() / np.linalg.norm(true, axis=1).sum()
+        wrong_flow = moved.motion.scene_flow[valid]
+        true_flow = truth.motion.scene_flow[valid]
+        error = np.linalg.norm(wrong_flow - true_flow, axis=1).sum() / np.linalg.norm(true_flow, axis=1).sum()
         yield rendered_case(moved, {"track.scene_flow_error": float(error)})
+
         aligned = label(clip.with_(depth=None, raw_depth=wrong_network(truth, rng)), until="alignment")
         ratio = aligned.depth.z / truth.depth.z
         yield rendered_case(aligned, {"depth.median.abs_rel": float(np.abs(ratio / np.median(ratio) - 1).mean())})
@@ -190,53 +196,66 @@ def rendered_case(clip: AnnotatedClip, errors: Mapping[str, float]) -> Case:
 
 
 def wrong_network(truth: AnnotatedClip, rng: np.random.Generator) -> RawDepth:
-    """The depth of every eighth frame with a smooth error, of which a random share is the same in all frames."""
+    """Simulates a depth network on every eighth frame, with a smooth error that is partly the same in all frames."""
     frames = list(range(0, len(truth.rgb), 8))
-    size = rng.uniform(0, 0.35)
-    stays = rng.uniform(0, 1)
+    error_size = rng.uniform(0, 0.35)
+    constant_share = rng.uniform(0, 1)
     fields = np.stack([cv2.resize(rng.normal(size=(4, 6)), truth.shape[:0:-1]) for _ in range(len(frames) + 1)])
-    z = truth.depth.z[frames] * np.exp(size * (np.sqrt(stays) * fields[0] + np.sqrt(1 - stays) * fields[1:]))
+    z = truth.depth.z[frames] * np.exp(
+        error_size * (np.sqrt(constant_share) * fields[0] + np.sqrt(1 - constant_share) * fields[1:])
+    )
     return RawDepth.of_frames(z.astype(np.float32), frames, len(truth.rgb), metric=True, source="network")
 
 
 def wrong_masks(scene: jointed.Scene, rng: np.random.Generator) -> np.ndarray:
-    """What a segmenter makes of the body: it misses some parts and takes in patches of the room, both for a few
-    frames."""
+    """Simulates faulty masks of a moving figure, which miss body parts and spill into the background.
+
+    Each error lasts for a few frames.
+    """
     frames, height, width = scene.clip.shape
     strength = rng.uniform(0, 1)
-    lasts = int(rng.integers(2, 9))
+    duration = int(rng.integers(2, 9))
     is_missed = rng.random((frames, len(scene.world.instances))) < 0.7 * strength * rng.random()
     grown_px = rng.exponential(0.08 * height * strength * rng.random(), (frames, 4, 6)).astype(np.float32)
+
     masks = []
-    for t, (hits, true) in enumerate(zip(scene.hits, scene.clip.motion.dynamic)):
-        apart_px = cv2.distanceTransform((~true).view(np.uint8), cv2.DIST_L2, 3)
-        taken = ~true & (apart_px < cv2.resize(grown_px[t // lasts], (width, height)))
-        masks.append(taken | (true & ~is_missed[t // lasts][hits.body]))
+    for t, (hits, true_mask) in enumerate(zip(scene.hits, scene.clip.motion.dynamic)):
+        distance_px = cv2.distanceTransform((~true_mask).view(np.uint8), cv2.DIST_L2, 3)
+        spilled = ~true_mask & (distance_px < cv2.resize(grown_px[t // duration], (width, height)))
+        masks.append(spilled | (true_mask & ~is_missed[t // duration][hits.body]))
     return np.stack(masks)
 
 
 def at_wrong_distance(clip: AnnotatedClip, rng: np.random.Generator) -> AnnotatedClip:
-    """The body's distance drifts, sways or flickers. Its scene flow follows the clip's flow to the wrong depth."""
+    """Returns a copy of a clip in which the depth of the dynamic pixels drifts, sways or flickers.
+
+    Their scene flow is recomputed from the optical flow and the wrong depth, so the labels still agree with each other.
+    """
     frames = clip.shape[0]
     dynamic = clip.motion.dynamic
     speeds = cv2.GaussianBlur(rng.normal(size=(frames, 1)), (1, 0), 0, sigmaY=rng.choice((0.3, 2, 8)))[:, 0]
     drift = (speeds / np.abs(speeds).mean() * np.exp(rng.uniform(np.log(0.001), np.log(0.05)))).cumsum()
     factors = np.exp(drift - drift.mean())[:, None, None]
-    poses, intrinsics = (torch.tensor(one) for one in (clip.cameras.world_from_cam, clip.cameras.intrinsics))
+
+    # Find where each point lands in the next frame, at that frame's wrong depth.
+    poses, intrinsics = (torch.tensor(array) for array in (clip.cameras.world_from_cam, clip.cameras.intrinsics))
     true_end = torch.tensor(clip.pointmap()[:-1] + clip.motion.scene_flow).double()
     z_end = camera.transform(camera.invert(poses[1:])[:, None, None], true_end)[..., 2] * torch.tensor(factors[1:])
     forward = torch.tensor(clip.flow.forward)
     backward = torch.tensor(clip.flow.backward)
     end = camera.unproject(warp.targets(forward).double(), z_end, intrinsics[1:, None, None])
+
     z = np.where(dynamic, clip.depth.z * factors, clip.depth.z).astype(np.float32)
     clip = clip.with_(depth=replace(clip.depth, z=z))
-    steps = camera.transform(poses[1:, None, None], end).float().numpy() - clip.pointmap()[:-1]
+    scene_flow = camera.transform(poses[1:, None, None], end).float().numpy() - clip.pointmap()[:-1]
     valid = ~dynamic[:-1] | warp.cycle_ok(forward, backward).numpy()
-    return clip.with_(motion=replace(clip.motion, scene_flow=steps * dynamic[:-1, ..., None], scene_flow_valid=valid))
+    return clip.with_(
+        motion=replace(clip.motion, scene_flow=scene_flow * dynamic[:-1, ..., None], scene_flow_valid=valid)
+    )
 
 
 def calibrate(cases: Sequence[Case]) -> str:
-    """The verdicts of the default thresholds, the share of right clips at each quality, and the best thresholds."""
+    """Formats a report: how the default thresholds do, how well quality predicts correctness, and better thresholds."""
     qualities = judge(cases, CurateRecipe())[1]
     is_right = np.array([case.is_right for case in cases])
     fifths = np.minimum(qualities * 5, 4).astype(int)
@@ -246,7 +265,10 @@ def calibrate(cases: Sequence[Case]) -> str:
 
 
 def report(runs: Mapping[str, Sequence[Case]]) -> str:
-    """The figures of each run, with the default thresholds."""
+    """Formats a table of how many right and wrong labels pass the default curation thresholds, for each dataset.
+
+    It also gives the AUC of the quality score, and its rank correlation with the amount of motion in right clips.
+    """
     rows = []
     for name, cases in runs.items():
         trusted, qualities = judge(cases, CurateRecipe())
@@ -254,11 +276,12 @@ def report(runs: Mapping[str, Sequence[Case]]) -> str:
             pairs = [(case.labels[label_name], ok) for case, ok in zip(cases, is_trusted) if label_name in case.labels]
             if pairs:
                 rows.append((name, label_name, *count(*np.array(pairs).T), "", ""))
+
         right = np.array([case.is_right for case in cases])
         auc = np.mean(0.5 + np.sign(qualities[right, None] - qualities[~right]) / 2)
         flow = np.array([case.scores["flow_px"] for case in cases])
-        rank = stats.spearmanr(qualities[right], flow[right])[0]
-        rows.append((name, "whole clips", *count(right, trusted.all(1)), f"{auc:.2f}", f"{rank:.2f}"))
+        correlation = stats.spearmanr(qualities[right], flow[right])[0]
+        rows.append((name, "whole clips", *count(right, trusted.all(1)), f"{auc:.2f}", f"{correlation:.2f}"))
     return tables.markdown(("run", "label", "right trusted", "wrong trusted", "AUC", "quality and flow"), rows)
 
 
@@ -267,23 +290,26 @@ def count(is_right: np.ndarray, is_trusted: np.ndarray) -> list[str]:
 
 
 def choose_thresholds(cases: Sequence[Case]) -> list[str]:
-    """For each score of `CALIBRATED`, the option with the lowest cost among the labels that no other score rejects."""
+    """Returns `--set` options with the thresholds that best separate right from wrong labels.
+
+    Each score of `CALIBRATED` is tuned alone, on the labels that no other score rejects.
+    """
     is_right = np.array([ok for case in cases for ok in case.labels.values()])
     gains = {True: REJECTION_COST / max(is_right.sum(), 1), False: -1 / max((~is_right).sum(), 1)}
     options = []
     for name, (check, score) in CALIBRATED.items():
         trusted = judge(cases, load(CurateRecipe, {}, [f"checks.{check}.{score}=null"]))[0][:, LABELS.index(name)]
-        known = [case for case, ok in zip(cases, trusted) if ok and name in case.labels and score in case.scores]
-        scores = np.array([case.scores[score] for case in known])
+        passing = [case for case, ok in zip(cases, trusted) if ok and name in case.labels and score in case.scores]
+        scores = np.array([case.scores[score] for case in passing])
         if len(values := np.unique(scores)) > 1:
-            between = np.append((values[1:] + values[:-1]) / 2, values[-1] + 1e-3)
-            gain = (scores <= between[:, None]) @ np.array([gains[case.labels[name]] for case in known])
-            options.append(f"checks.{check}.{score}.fail_above={between[gain.argmax()]:.4f}")
+            candidates = np.append((values[1:] + values[:-1]) / 2, values[-1] + 1e-3)
+            gain = (scores <= candidates[:, None]) @ np.array([gains[case.labels[name]] for case in passing])
+            options.append(f"checks.{check}.{score}.fail_above={candidates[gain.argmax()]:.4f}")
     return options
 
 
 def judge(cases: Sequence[Case], recipe: CurateRecipe) -> tuple[np.ndarray, np.ndarray]:
-    """Whether each label of each clip passes its checks, and the quality of each clip."""
+    """Applies a curation recipe to the clips' scores. Returns a (clips, labels) mask of passes, and each quality."""
     facts: dict[str, object] = {"status": "annotated", "num_frames": recipe.min_frames}
     facts["annotators"] = dict.fromkeys(("flow", "cameras", "depth", "motion"), "")
     names = sorted({SCORE + name for case in cases for name in case.scores})

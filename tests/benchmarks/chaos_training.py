@@ -37,7 +37,7 @@ EVERY = 10
 
 
 class Chaos:
-    """The annotated folder to train on, and an undisturbed training."""
+    """A fault-injection test of training, with its dataset and an undisturbed reference run."""
 
     def __init__(self, folder: Path, rounds: int) -> None:
         self.folder = folder
@@ -50,6 +50,7 @@ class Chaos:
         assert self.start(folder / "calm", *self.first).wait() == 0, (folder / "calm.log").read_text()
 
     def start(self, run: Path, *options: str) -> "subprocess.Popen[bytes]":
+        """Starts or resumes a training run on two ranks, and returns the torchrun process."""
         launcher, worldreel = (str(Path(sys.executable).with_name(name)) for name in ("torchrun", "worldreel"))
         command = [launcher, "--standalone", "--nproc-per-node", "2", "--shutdown-timeout", "300", worldreel]
         with open(f"{run}.log", "ab") as file:
@@ -63,14 +64,16 @@ class Chaos:
         return launcher
 
     def disturb(self) -> Iterator[str]:
+        """Stops a training run in four different ways, resumes it each time, and yields the problems found."""
         options = self.first
         kinds = ("preempted", "lost", "interrupted", "crippled") * self.rounds
         for kind in kinds:
             launcher = self.start(self.run, *options)
-            before = self.num_steps()
-            if not self.wait_for(before + 3, launcher):
+            start_step = self.num_steps()
+            if not self.wait_for(start_step + 3, launcher):
                 yield f"{kind}: the training ended before, with status {launcher.returncode}"
                 return
+
             ranks = _children(launcher.pid)
             if kind == "lost":
                 launcher.kill()
@@ -78,21 +81,23 @@ class Chaos:
                 os.kill(rank, signal.SIGKILL)
             if kind in ("preempted", "interrupted"):
                 launcher.send_signal(signal.SIGTERM if kind == "preempted" else signal.SIGINT)
+
             status = launcher.wait()
-            done = self.num_steps()
-            saved = max(training_status.facts(self.run)["checkpoints"], default=0)
-            print(f"{kind} after step {done}: exit status {status}, step {saved} is saved", flush=True)
+            last_step = self.num_steps()
+            saved_step = max(training_status.facts(self.run)["checkpoints"], default=0)
+            print(f"{kind} after step {last_step}: exit status {status}, step {saved_step} is saved", flush=True)
             if status == 0:
                 yield f"{kind}: the exit status says that the training is complete"
-            if done - saved > (0 if kind in ("preempted", "interrupted") else EVERY):
-                yield f"{kind}: steps {saved + 1} to {done} are lost"
+            if last_step - saved_step > (0 if kind in ("preempted", "interrupted") else EVERY):
+                yield f"{kind}: steps {saved_step + 1} to {last_step} are lost"
             options = ("--set", "checkpoints.keep=3") if kind == "lost" else ()
+
         if self.start(self.run, *options).wait() != 0:
             yield "the last start failed"
         yield from self.compare()
 
     def wait_for(self, step: int, launcher: "subprocess.Popen[bytes]") -> bool:
-        """Watches the run until it has done this step. False: it ended before."""
+        """Polls the status of the training run until it has reached `step`. Returns False if it exits first."""
         while self.num_steps() < step:
             if launcher.poll() is not None:
                 return False
@@ -106,18 +111,19 @@ class Chaos:
         return max((int(record["step"]) for record in log.read(metrics)), default=0) if metrics.exists() else 0
 
     def compare(self) -> Iterator[str]:
-        """Compares a training run with the undisturbed one."""
-        ours, calm = (log.read(run / "metrics.jsonl") for run in (self.run, self.folder / "calm"))
-        if [record["step"] for record in ours] != [record["step"] for record in calm]:
+        """Yields a problem if the run's steps or metrics differ from the undisturbed run's, or its events are wrong."""
+        records, reference_records = (log.read(run / "metrics.jsonl") for run in (self.run, self.folder / "calm"))
+        if [record["step"] for record in records] != [record["step"] for record in reference_records]:
             yield "steps are missing, or were done twice"
-        for mine, theirs in zip(ours, calm):
-            if any(mine.get(name) != theirs.get(name) for name in ("loss.total", "grad_norm", "learning_rate")):
-                yield f"step {mine['step']} is another one than in an undisturbed training: {mine}, {theirs}"
+        for actual, reference in zip(records, reference_records):
+            if any(actual.get(name) != reference.get(name) for name in ("loss.total", "grad_norm", "learning_rate")):
+                yield f"step {actual['step']} is another one than in an undisturbed training: {actual}, {reference}"
                 break
+
         events = [str(event["event"]) for event in log.read(self.run / "events.jsonl")]
         expected = {"start": 4 * self.rounds + 1, "stopped": 2 * self.rounds, "options_changed": 1}
-        if (found := {kind: events.count(kind) for kind in expected}) != expected:
-            yield f"events.jsonl tells of {found}, expected {expected}"
+        if (counts := {kind: events.count(kind) for kind in expected}) != expected:
+            yield f"events.jsonl tells of {counts}, expected {expected}"
 
 
 def _children(process: int) -> list[int]:
@@ -125,16 +131,18 @@ def _children(process: int) -> list[int]:
 
 
 def main() -> int:
+    """Runs the fault-injection test of training and prints its problems. Returns the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=1, help="how often each thing happens")
     parser.add_argument("--folder", type=Path, help="where to work, and to leave everything")
     options = parser.parse_args()
+
     folder = options.folder or Path(tempfile.mkdtemp(prefix="worldreel-chaos-"))
-    wrong = list(Chaos(folder, options.rounds).disturb())
-    print("\n".join(f"WRONG: {line}" for line in wrong) or "no step was lost")
-    if not options.folder and not wrong:
+    problems = list(Chaos(folder, options.rounds).disturb())
+    print("\n".join(f"WRONG: {line}" for line in problems) or "no step was lost")
+    if not options.folder and not problems:
         shutil.rmtree(folder)
-    return bool(wrong)
+    return bool(problems)
 
 
 if __name__ == "__main__":

@@ -31,13 +31,11 @@ ENVIRONMENT = os.environ | {
     "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
 }
 INPUTS = manual.ROOT / "build" / "docs-inputs"
-"""The files that every page starts with. They are kept between runs of this script; `make docs-check` makes them
-anew."""
+"""The files that every page starts with. This script reuses them, and `make docs-check` recreates them."""
 VIDEOS = {"room": "orbit", "walk": "follow", "tripod": "static"}
 """The name of each video, and the motion of its camera."""
 NEEDS_MORE = re.compile(r"^(make|pip|git|source|cd|sudo|ray|sbatch|docker|kubectl|python3 -m venv)\b|\w://|--address")
-"""Commands that would install something or contact another machine. They never run, even if a page does not mark
-them."""
+"""Commands that would install something or contact another machine. They never run, even if they are unmarked."""
 
 
 def main(pages: list[Path]) -> None:
@@ -53,6 +51,7 @@ def main(pages: list[Path]) -> None:
 
 
 def write_inputs() -> None:
+    """Creates the videos, the image and the curated dataset that the manual's examples start from."""
     from tests.support import scene
     from worldreel.shared.shards import codecs
 
@@ -73,21 +72,23 @@ def check_page(page: Path, folder: Path) -> list[str]:
 
         docs_paper.check(page, folder)
         return []
+
     examples = [example for example in manual.find_examples(page) if can_run(example)]
     makes_dataset = any(re.match(r"worldreel annotate \S+ out( |$)", example.command) for example in examples)
     shutil.copytree(INPUTS, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("out") if makes_dataset else None)
     shutil.copytree(manual.ROOT / "examples", folder / "examples")
     (folder / "train").mkdir()
     (folder / "train" / "weights").symlink_to(manual.ROOT / "train" / "weights")
+
     problems = []
     for command, shown, comments in examples:
         if "prepare" in comments:
             run(comments["prepare"], folder).check_returncode()
-        done = run(f"{command} {comments.get('check with', '')}", folder)
+        process = run(f"{command} {comments.get('check with', '')}", folder)
         shows_error = re.search("^worldreel: ", shown or "", re.MULTILINE)
-        if done.returncode and not shows_error:
-            problems.append(f"`{command}` ended with status {done.returncode}")
-        elif shown is not None and not manual.matches(shown, done.stdout):
+        if process.returncode and not shows_error:
+            problems.append(f"`{command}` ended with status {process.returncode}")
+        elif shown is not None and not manual.matches(shown, process.stdout):
             problems.append(f"`{command}` printed something other than the page shows")
     return problems
 
@@ -100,16 +101,17 @@ def can_run(example: manual.Example) -> bool:
 
 
 def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Runs a shell command of the manual in `folder`, with a real ID for `CLIP_ID`, and prints it with its output."""
     if "CLIP_ID" in command:
         command = command.replace("CLIP_ID", find_clip_id(folder / "out"))
     output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-    done = subprocess.run(["bash", "-c", command], cwd=folder, env=ENVIRONMENT, stdin=subprocess.DEVNULL, **output)
-    print(f"$ {command}\n{done.stdout}", end="", flush=True)
-    return done
+    process = subprocess.run(["bash", "-c", command], cwd=folder, env=ENVIRONMENT, stdin=subprocess.DEVNULL, **output)
+    print(f"$ {command}\n{process.stdout}", end="", flush=True)
+    return process
 
 
 def find_clip_id(dataset: Path) -> str:
-    """The ID of the clip of `room.mp4`, or else of the first video by name."""
+    """Returns the ID of a clip of `room.mp4`, or else of the first video by name."""
     rows = [row for index in dataset.glob("shards/*.parquet") for row in parquet.read_table(index).to_pylist()]
     return min(rows, key=lambda row: (not row["source"].endswith("room.mp4"), row["source"]))["clip_id"]
 

@@ -49,7 +49,10 @@ TRAIN = (
 
 
 def check(page: Path, here: Path) -> None:
-    """Raises AssertionError if a command fails, or a cell of the paper's tables stays empty."""
+    """Runs the manual's commands for reproducing the paper in the folder `here`, with tiny networks and datasets.
+
+    Raises AssertionError if a command fails, or if a metric of the paper's tables is missing.
+    """
     script = "".join(re.findall(r"^```bash\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL))
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(here)
@@ -57,6 +60,7 @@ def check(page: Path, here: Path) -> None:
         _write_datasets(here / "data", patch)
         _write_networks(here, patch)
         _run(re.sub(r"steps: \d+", "steps: 1", script), here)
+
     assert {clip.cameras.source for clip in shards.read_clips(here / "spatialvid")} == {"vipe-default"}
     for test_set in ("general", "complex"):
         results = json.loads((here / f"{test_set}.json").read_text())
@@ -66,12 +70,13 @@ def check(page: Path, here: Path) -> None:
 
 
 def _run(script: str, here: Path) -> None:
-    reading, writing = os.pipe()
-    environment = os.environ | {"REQUESTS": str(writing)}
+    """Runs a Bash script, but executes its worldreel commands in this process, where the networks are tiny."""
+    read_fd, write_fd = os.pipe()
+    environment = os.environ | {"REQUESTS": str(write_fd)}
     command = ["bash", "-c", SHELL + script]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[writing], env=environment, text=True) as shell:
-        os.close(writing)
-        for request in os.fdopen(reading):
+    with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[write_fd], env=environment, text=True) as shell:
+        os.close(write_fd)
+        for request in os.fdopen(read_fd):
             arguments = request.split("\0")[:-1]
             started = time.monotonic()
             (here / ".printed").write_text(worldreel(*arguments, *_smaller(arguments, here)))
@@ -81,7 +86,7 @@ def _run(script: str, here: Path) -> None:
 
 
 def _smaller(arguments: list[str], here: Path) -> list[str]:
-    """The options that are appended to a command of the page."""
+    """Returns the extra options that make a worldreel command of the manual small enough for a CPU."""
     match arguments:
         case ["config", "annotate", *_]:
             options = [option.format(here=here) for option in LABEL]
@@ -104,10 +109,12 @@ def _smaller(arguments: list[str], here: Path) -> list[str]:
 
 
 def _write_datasets(data: Path, patch: pytest.MonkeyPatch) -> None:
-    true = partial(drawing.true, frames=FRAMES, height=SIDE, width=SIDE)
-    patch.setattr(drawing, "true", true)
+    """Writes tiny synthetic versions of the paper's five datasets, each in its own file format."""
+    render_clip = partial(drawing.true, frames=FRAMES, height=SIDE, width=SIDE)
+    patch.setattr(drawing, "true", render_clip)
     patch.setattr(drawing, "HEIGHT", SIDE)
     patch.setattr(drawing, "WIDTH", SIDE)
+
     writers = {
         "omniworld": omniworld,
         "bedlam": bedlam,
@@ -116,8 +123,9 @@ def _write_datasets(data: Path, patch: pytest.MonkeyPatch) -> None:
     }
     for name, miniature in writers.items():
         miniature.write(data / name)
+
     for seed in range(4):
-        patch.setattr(drawing, "true", lambda seed=seed, **_: true(seed=seed))
+        patch.setattr(drawing, "true", lambda seed=seed, **_: render_clip(seed=seed))
         patch.setattr(spatialvid, "UUID", f"video-{seed}")
         spatialvid.write(data / "video")
         shutil.copytree(data / "video", data / "spatialvid", dirs_exist_ok=True)
@@ -125,12 +133,14 @@ def _write_datasets(data: Path, patch: pytest.MonkeyPatch) -> None:
 
 
 def _write_networks(here: Path, patch: pytest.MonkeyPatch) -> None:
+    """Installs tiny or fake versions of the paper's labeling and evaluation networks in the folder `here`."""
     fake_vipe.install(here / "vipe")
     tiny_networks.captioner(here / "captioner")
     options = [option.format(here=here) for option in LABEL]
     recipe = recipes.annotate_recipe("paper", options)
     tiny_networks.install(recipe, here / "weights", patch)
     fake_vipe.put_weights(recipe.cameras.changed(dense_depth=True).networks())
+
     for name in ("inception.pt", "i3d.pt", "weights/features.pt"):
         scripted.mean_color(here / name)
     scripted.blend(here / "weights/blend.pt")

@@ -84,7 +84,7 @@ AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
 
 @dataclass(frozen=True, kw_only=True)
 class Scored:
-    """The result of one clip."""
+    """One clip's benchmark result: its label errors against ground truth, and whether curation kept it."""
 
     sequence: str
     first_frame: int
@@ -108,15 +108,17 @@ class Scored:
 
 
 def write(run: Path, sequences: Mapping[str, RealSequence], out: Path, static: Collection[str] = ()) -> str:
-    """Writes `results.json` and `sheet-NN.png` to `out`, and returns the table.
+    """Scores the curated dataset `run` against ground truth, and returns the table of results.
 
-    `static` names further static sequences.
+    It also writes `results.json` and the contact sheets `sheet-NN.png` to `out`. `static` names further sequences in
+    which nothing moves.
     """
     selection = {row["clip_id"]: row for row in read_selection(run).to_pylist()}
     rows, omitted = filmed.match_rows(run, sequences)
     out.mkdir(parents=True, exist_ok=True)
     for stale in out.glob("sheet-[0-9][0-9].png"):
         stale.unlink()
+
     results = list[Scored]()
     page = []
     for name, clip, truth in filmed.read_clips(run, rows, sequences, static):
@@ -132,6 +134,7 @@ def write(run: Path, sequences: Mapping[str, RealSequence], out: Path, static: C
                 out / f"sheet-{math.ceil(len(results) / filmed_sheet.CLIPS_PER_PAGE):02}.png"
             )
             page = []
+
     summary = summarize(results)
     document = {"summary": summary, "clips": list(map(asdict, results)), "omitted": omitted}
     files.write_whole(out / RESULTS, json.dumps(document, indent=1, allow_nan=False).encode() + b"\n")
@@ -139,7 +142,7 @@ def write(run: Path, sequences: Mapping[str, RealSequence], out: Path, static: C
 
 
 def summarize(results: Sequence[Scored]) -> dict[str, int | float | None]:
-    """Counts, and the `AGGREGATES` over the clips that have each error; None where no clip has."""
+    """Counts the right and the kept clips, and aggregates each error over the clips. An unmeasured error is None."""
     summary: dict[str, int | float | None] = {
         "clips": len(results),
         "with_ground_truth": sum(result.wrong is not None for result in results),
@@ -155,6 +158,7 @@ def summarize(results: Sequence[Scored]) -> dict[str, int | float | None]:
 
 
 def _score(name: str, clip: AnnotatedClip, truth: GroundTruth | None, selected: Mapping[str, Any]) -> Scored:
+    """Measures a clip's label errors, and combines them with the curation verdict in its selection row `selected`."""
     measured = compare(clip, truth) | compare_tracks(clip, truth)
     return Scored(
         sequence=name,
@@ -170,7 +174,9 @@ def _score(name: str, clip: AnnotatedClip, truth: GroundTruth | None, selected: 
 
 def _table(results: Sequence[Scored]) -> str:
     cells = [[result.name, *(_cell(result.errors.get(key)) for key in COLUMNS.values())] for result in results]
-    notes = [f"{one.verdict} [{one.camera_flags}]" if one.camera_flags else one.verdict for one in results]
+    notes = [
+        f"{result.verdict} [{result.camera_flags}]" if result.camera_flags else result.verdict for result in results
+    ]
     lines = tables.text(["clip", *COLUMNS], cells).splitlines()
     return "\n".join(f"{line}  {note}" for line, note in zip(lines, ["verdict [camera flags]", *notes]))
 

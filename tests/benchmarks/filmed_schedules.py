@@ -26,17 +26,17 @@ Network = Callable[[AnnotatedClip, int], np.ndarray]
 def tabulate(
     runs: Mapping[str, Path], sequences: Mapping[str, RealSequence], static: Collection[str], recipe: AnnotateRecipe
 ) -> str:
-    """The errors of the clips of these sequences in each run.
+    """Formats a table of each clip's label errors when the networks see only some frames, and when they see all.
 
-    The first run is that of `recipe`, whose network skipped frames.
+    The first dataset in `runs` must be the one labeled with `recipe`, whose depth network skipped frames.
     """
-    annotate = recipe.depth.changed(every=1).load()
+    depth_model = recipe.depth.changed(every=1).load()
     flow = Dis().load()
     rows = []
 
     def network(clip: AnnotatedClip, t: int) -> np.ndarray:
         frame = AnnotatedClip(id=clip.id, rgb=clip.rgb[t : t + 1], fps=clip.fps, source="", frames=clip.frames[:1])
-        return annotate(frame, flow).raw_depth.z[0]
+        return depth_model(frame, flow).raw_depth.z[0]
 
     for number, (schedule, run) in enumerate(runs.items()):
         for name, clip, truth in filmed.read_clips(run, filmed.match_rows(run, sequences)[0], sequences, static):
@@ -49,25 +49,26 @@ def tabulate(
 
 
 def compare_unseen(clip: AnnotatedClip, seen: Collection[int], network: Network) -> float | None:
-    """The mean difference of ln z between the dynamic instances and what the network says of them in frames that it did
-    not see.
+    """Measures how well the depth of dynamic objects was propagated to frames that the depth network skipped.
 
-    Each instance counts with its median and by its area, after the static scene has set the scale. It needs no ground
-    truth.
+    The network is run on the few frames farthest from those in `seen`, so no ground truth is needed. Returns the
+    area-weighted mean of the objects' median log-depth differences, after the static scene has set the scale, or None
+    if there is nothing to compare.
     """
     gaps = {t: min(abs(t - other) for other in seen) for t in range(len(clip.rgb))}
     errors = []
     areas = []
     for t in sorted((t for t in gaps if gaps[t]), key=lambda t: -gaps[t])[:UNSEEN_FRAMES]:
-        said = network(clip, t)
+        network_z = network(clip, t)
         dynamic = clip.motion.dynamic[t]
         ids = clip.motion.instances
-        known = clip.depth.valid[t] & (said > 0)
-        if ids is None or not (known & ~dynamic).any():
+        valid = clip.depth.valid[t] & (network_z > 0)
+        if ids is None or not (valid & ~dynamic).any():
             continue
-        ratios = np.log(clip.depth.z[t].clip(1e-9) / said.clip(1e-9))
-        for instance in np.unique(ids[t][known & dynamic]):
-            mask = known & dynamic & (ids[t] == instance)
-            errors.append(abs(np.median(ratios[mask]) - np.median(ratios[known & ~dynamic])))
+
+        log_ratios = np.log(clip.depth.z[t].clip(1e-9) / network_z.clip(1e-9))
+        for instance in np.unique(ids[t][valid & dynamic]):
+            mask = valid & dynamic & (ids[t] == instance)
+            errors.append(abs(np.median(log_ratios[mask]) - np.median(log_ratios[valid & ~dynamic])))
             areas.append(mask.sum())
     return float(np.average(errors, weights=areas)) if errors else None

@@ -17,7 +17,10 @@ GAP_PX = 12
 
 
 def draw_row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: str) -> Image.Image:
-    """Depth has one color range for the clip. The boundary of the true mask is green."""
+    """Draws a clip's row of a contact sheet: the image, depth and masks of its first, middle and last frame.
+
+    The three depth maps share a color range. The ground-truth mask is outlined in green.
+    """
     assert clip.depth is not None
     assert clip.motion is not None
     times = [0, clip.shape[0] // 2, clip.shape[0] - 1]
@@ -27,6 +30,7 @@ def draw_row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: 
     depths = visualize.depth(clip.depth.z[times], clip.depth.valid[times])
     masks = np.ascontiguousarray(visualize.instances(rgb, instances, dynamic))
     true_masks = truth.for_clip(clip).dynamic if truth else {}
+
     group_px = 3 * PANEL[0] + GAP_PX
     image = Image.new("RGB", (len(times) * group_px - GAP_PX, TITLE_PX + PANEL[1]))
     ImageDraw.Draw(image).text((2, 5), title, color, font_size=15)

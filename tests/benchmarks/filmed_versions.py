@@ -23,7 +23,7 @@ Pairs = dict[str, tuple[float, float]]
 
 
 def name_recordings(names: Sequence[str], patterns: Sequence[str]) -> dict[str, str]:
-    """The recording of each sequence: the pattern that matches its name, or else that name."""
+    """Maps each sequence to the name of its recording: the pattern that matches it, or else its own name."""
     shared = {name: pattern for pattern in patterns for name in layouts.match_names(names, [pattern])}
     return {name: shared.get(name, name) for name in names}
 
@@ -35,12 +35,14 @@ def read_results(folder: Path) -> list[Scored]:
 
 
 def tabulate(before: Sequence[Scored], after: Sequence[Scored], recordings: Mapping[str, str]) -> str:
-    """The changes of each clip, their means with intervals, and what only one version has.
+    """Formats how the benchmark's metrics changed between two versions, per clip and on average.
 
-    Clips are paired by sequence and first frame. Sequences that are not in `recordings` are left out.
+    Clips are paired by sequence and first frame, and unpaired ones are listed. Sequences that are not in `recordings`
+    are left out.
     """
     old = {clip.name: _figures(clip) for clip in before if clip.sequence in recordings}
     new = {clip.name: _figures(clip) for clip in after if clip.sequence in recordings}
+
     rows = []
     by_recording = defaultdict[str, list[Pairs]](list)
     for clip in after:
@@ -48,6 +50,7 @@ def tabulate(before: Sequence[Scored], after: Sequence[Scored], recordings: Mapp
             pairs = {title: (old[name][title], value) for title, value in new[name].items() if title in old[name]}
             by_recording[recordings[clip.sequence]].append(pairs)
             rows.append([name, *(_format_change(*pairs[title]) if title in pairs else "-" for title in TITLES)])
+
     means = [row for title in TITLES if (row := _summarize(title, list(by_recording.values())))]
     lines = [
         tables.text(["change of", *TITLES], rows),
@@ -60,7 +63,7 @@ def tabulate(before: Sequence[Scored], after: Sequence[Scored], recordings: Mapp
 
 
 def _figures(clip: Scored) -> dict[str, float]:
-    """Errors lose their sign, so that a focal length that is too long does not make up for one that is too short."""
+    """Returns a clip's metrics by column title. Errors are absolute, so that opposite signs cannot cancel."""
     figures = {title: abs(clip.errors[key]) for title, key in COLUMNS.items() if key in clip.errors}
     if clip.wrong is not None:
         figures["right"] = float(not clip.wrong)
@@ -68,15 +71,20 @@ def _figures(clip: Scored) -> dict[str, float]:
 
 
 def _summarize(title: str, recordings: Sequence[Sequence[Pairs]]) -> list[object]:
-    """The row of one figure; empty if no clip has it. A recording counts once, because its clips err together."""
+    """Returns the table row with a metric's mean change and its bootstrap interval, or [] if no clip has the metric.
+
+    Each recording counts once, because the errors of its clips are correlated.
+    """
     values = [[pairs[title] for pairs in clips if title in pairs] for clips in recordings]
     if not any(values):
         return []
+
     before, after = np.transpose([np.mean(pairs, axis=0) for pairs in values if pairs])
     change = _format_change(before.mean(), after.mean())
     row = [title, len(before), f"{before.mean():.3f}", f"{after.mean():.3f}", change]
     if len(before) < MIN_RECORDINGS:
         return [*row, "too few", ""]
+
     low, high = stats.bootstrap([after - before], np.mean, method="percentile", rng=0).confidence_interval
     verdict = "better" if (low > 0) == (title in HIGHER_IS_BETTER) else "worse"
     return [*row, f"{low:+.3f} to {high:+.3f}", "" if low <= 0 <= high else verdict]
@@ -87,6 +95,7 @@ def _format_change(before: float, after: float) -> str:
 
 
 def _list_unpaired(ours: Mapping[str, dict], theirs: Mapping[str, dict], when: str) -> list[str]:
+    """Returns a note for each clip that `theirs` lacks, or for which it lacks some of the metrics in `ours`."""
     lines = []
     for name, figures in ours.items():
         if name not in theirs:

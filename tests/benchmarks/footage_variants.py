@@ -26,7 +26,7 @@ ENCODERS = {
 
 @dataclass(frozen=True)
 class Variant:
-    """An edit of the frames, the name of their encoder, and the rule that should detect the edit, if any."""
+    """A way to edit and encode a test video, with the input rule that should detect the edit, if any."""
 
     edit: Callable[[Frames], Frames] = np.asarray
     encoder: str = "h264"

@@ -21,15 +21,17 @@ SIZE = {"frames": 9, "height": 32, "width": 48}
 
 
 def main() -> None:
-    found = camera_range.CameraRange()
+    """Measures the camera motion in a sample of the included model's training data, and stores it with the model."""
+    trained_range = camera_range.CameraRange()
     for source in rooms.SOURCES:
         for number in SAMPLE.get(source.name, ()):
             batch = sample.collate([targets.from_clip(source.clip(number, **SIZE), *SIZE.values())])
-            found.add(camera_range.measure_batch(SHIPPED_CAMERA.model.conditions, batch))
+            trained_range.add(camera_range.measure_batch(SHIPPED_CAMERA.model.conditions, batch))
+
     path = SHIPPED / "model" / "training.json"
-    record = json.loads(path.read_text()) | {"camera_range": found.model_dump()}
+    record = json.loads(path.read_text()) | {"camera_range": trained_range.model_dump()}
     path.write_text(json.dumps(record, sort_keys=True) + "\n")
-    print(found.extent)
+    print(trained_range.extent)
 
 
 if __name__ == "__main__":

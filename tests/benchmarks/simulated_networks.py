@@ -1,5 +1,4 @@
-"""The network process of `bench_overlap.py`. Each network of `open` is a wait of its published latency and a plausible
-answer.
+"""Simulated networks for `bench_overlap.py`. Each waits for its published latency, and returns a plausible output.
 
 Depth, boxes and masks come from the ground truth of the synthetic clip, and flow from DIS. All clips are the same, so
 answers are computed once. The published latencies are from different GPUs, and partly in half precision.
@@ -40,8 +39,7 @@ MOGE_S = 0.060
 DETR_S = 0.036
 """Per frame: `inf_time` of DETR R50 in the README of facebookresearch/detr."""
 SAM_S = 1 / 91.2
-"""Per frame that a stage asks about. The README of facebookresearch/sam2 gives 91.2 frames/s for SAM 2.1 tiny on an
-A100."""
+"""Per prompted frame. The README of facebookresearch/sam2 gives 91.2 frames/s for SAM 2.1 tiny on an A100."""
 
 FOLDER, FACTOR = "SIMULATION_FOLDER", "SIMULATION_FACTOR"
 """Environment variables: the folder with the ground truth and the log of the waits, and a factor on all waits."""
@@ -57,9 +55,9 @@ def total_wait_s(folder: Path) -> float:
 
 
 def load_networks(**arguments: Any) -> sharing.Host:
-    """The real network process with the simulated networks.
+    """Replaces the labeling networks by simulated ones, and returns the real host that serves them to workers.
 
-    The motion network and its cues have no published latency, and get no wait.
+    The motion network and its input features have no published latency, so they get no delay.
     """
     networks = _Networks(Path(os.environ[FOLDER]))
     _replace(SeaRaft, lambda config: networks)
@@ -72,23 +70,24 @@ def load_networks(**arguments: Any) -> sharing.Host:
 
 
 def _once_for_each_size(predict: Callable[..., np.ndarray]) -> Callable[..., np.ndarray]:
-    known: dict[tuple[int, ...], np.ndarray] = {}
+    """Caches a network's output by the shape of the frames, since all clips of the benchmark are the same."""
+    outputs: dict[tuple[int, ...], np.ndarray] = {}
 
-    def remembered(rgb: np.ndarray, *others: Any) -> np.ndarray:
-        if rgb.shape not in known:
-            known[rgb.shape] = predict(rgb, *others)
-        return known[rgb.shape]
+    def predict_cached(rgb: np.ndarray, *others: Any) -> np.ndarray:
+        if rgb.shape not in outputs:
+            outputs[rgb.shape] = predict(rgb, *others)
+        return outputs[rgb.shape]
 
-    return remembered
+    return predict_cached
 
 
 def _replace(owner: Any, load: Callable[..., Any], name: str = "load") -> None:
-    """Under the name of the real loader, by which workers ask for the model."""
+    """Replaces a network's loader by `load`. It keeps the loader's name, by which workers request the network."""
     setattr(owner, name, sharing.shareable(functools.wraps(getattr(owner, name))(load)))
 
 
 class _Networks:
-    """Called itself, it is the flow model."""
+    """Simulated flow, detection and segmentation networks for one known clip. Calling the object computes flow."""
 
     source = "simulated"
 
@@ -105,7 +104,7 @@ class _Networks:
 
     @contextlib.contextmanager
     def waiting(self, seconds: float, frame: np.ndarray) -> Iterator[None]:
-        """The block takes at least this long, except in the trial with which a worker starts."""
+        """Makes the block last as long as a network's latency, and logs it. A worker's warm-up clip is not delayed."""
         seconds *= float(os.environ[FACTOR])
         end = time.perf_counter() + seconds
         with in_network():
@@ -115,7 +114,7 @@ class _Networks:
             time.sleep(max(end - time.perf_counter(), 0))
 
     def number_of(self, frame: np.ndarray) -> int:
-        """The rendered frame that looks most like this decoded one."""
+        """Returns the index of the rendered frame that looks most like a decoded one."""
         return int(np.abs(self._thumbnails - _thumbnail(frame)).sum((1, 2, 3)).argmin())
 
     def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
@@ -130,17 +129,18 @@ class _Networks:
             return [self._masks.detect_in(self.rgb[self.number_of(frame)]) for frame in frames]
 
     def segment(self, frames: np.ndarray) -> segmenter.PredictMasks:
+        """Returns a function that answers prompts with true masks. The first call for a frame has SAM's latency."""
         latencies = dict.fromkeys(range(len(frames)), SAM_S)
 
-        def ask(k: int, prompts: np.ndarray) -> segmenter.Masks:
+        def predict_masks(k: int, prompts: np.ndarray) -> segmenter.Masks:
             with self.waiting(latencies.pop(k, 0.0), frames[k]):
                 return self._masks(self.rgb)(self.number_of(frames[k]), prompts)
 
-        return ask
+        return predict_masks
 
 
 class _Depth(torch.nn.Module):
-    """Answers as `MoGe2` does, one frame at a time."""
+    """A simulated MoGe-2 that returns distorted ground truth for one frame at a time, after the real latency."""
 
     def __init__(self, networks: _Networks) -> None:
         super().__init__()

@@ -20,10 +20,13 @@ def test_a_warp_with_true_depth_beats_every_baseline_at_any_size(size, tmp_path)
     np.savez(tmp_path / "truth.npz", frames=clip.frames, K=matrix, **labels)
     (tmp_path / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=0))
     (sequence,) = layouts.find(tmp_path).values()
+
+    # No frame range qualifies if the camera may hardly move.
     assert not list(bench.find_windows(sequence, size, max_turn_deg=90, max_move=1e-4))
     window = next(bench.find_windows(sequence, size, max_turn_deg=90, max_move=1))
     assert len(window.path) == size.frames
+
     z = Resize.covering(clip.shape[1:], (size.height, size.width)).nearest(clip.depth.z[0])
-    best = bench.score(window, bench.warp_photo(window, z, window.path))
+    true_depth_scores = bench.score(window, bench.warp_photo(window, z, window.path))
     for frames in bench.render_baselines(window, None).values():
-        assert np.greater(best, bench.score(window, frames)).all()
+        assert np.greater(true_depth_scores, bench.score(window, frames)).all()

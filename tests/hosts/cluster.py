@@ -1,4 +1,4 @@
-"""Annotates on a small cluster to which everything happens that happens to clusters: `make chaos`.
+"""Annotates on a small cluster whose hosts and network fail. Part of `make chaos`.
 
 The scheduler runs outside the cluster, and works from bucket to bucket. Meanwhile a worker host dies, another joins
 late, a third loses its network twice, and the head is restarted. Finally the scheduler's host dies, and the job resumes
@@ -23,10 +23,13 @@ KIT = ROOT / "tests" / "support" / "workers"
 
 
 class Annotation:
-    """The same videos on one machine and on the cluster. A video gives two clips, and each of them takes two
-    seconds."""
+    """Annotates the same videos on one machine and on a cluster, so that the results can be compared.
+
+    Each video gives two clips, and each clip takes two seconds.
+    """
 
     def __init__(self, store: BucketServer, num_videos: int, videos_per_shard: int) -> None:
+        """Generates the test videos, and uploads them to the bucket."""
         from tests.support.workers import quick
         from worldreel.shared import files
 
@@ -44,7 +47,7 @@ class Annotation:
         return self._start(host, "calm", workers)
 
     def on_cluster(self, scheduler: Host, head: Host) -> None:
-        """Starts it, or resumes it from another host."""
+        """Starts or resumes the annotation on the Ray cluster of `head`, from the host `scheduler`."""
         self._scheduler = self._start(scheduler, "out", 2, f"ray://{head.address}:10001")
 
     def begins(self) -> None:
@@ -59,18 +62,19 @@ class Annotation:
         print(f"{time.strftime('%T')} {share:.0%} done: ", end="", flush=True)
 
     def ends_well(self) -> None:
-        """Raises AssertionError if anything is lost or blamed, or differs from what one machine made."""
+        """Waits for the cluster run, and asserts that no clip failed and that its shards equal those of one machine."""
         from worldreel.shared import files, shards
 
         assert self._scheduler.wait(hosts.PATIENCE_S) == 0, "the run failed"
         rows = shards.read_index("s3://store/out").to_pylist()
         assert Counter(row["status"] for row in rows) == {"annotated": 2 * self.num_videos}
         assert not files.exists("s3://store/out/failures"), "a clip was blamed"
-        calm, found = (
+
+        reference_shards, cluster_shards = (
             {uri.rpartition("/")[2]: files.read_bytes(uri) for uri in files.list_files(f"s3://store/{out}/shards")}
             for out in ("calm", "out")
         )
-        assert found == calm, "the bytes differ from those of one machine"
+        assert cluster_shards == reference_shards, "the bytes differ from those of one machine"
         print(f"{len(rows)} clips, nothing lost, no clip blamed, the same bytes as on one machine")
 
     def _start(self, host: Host, out: str, workers: int, *address: str) -> "subprocess.Popen[bytes]":
@@ -88,14 +92,15 @@ class Annotation:
 
 
 def short(store: BucketServer) -> None:
-    """A host dies, and the head does the rest."""
+    """Kills a worker host during annotation, and checks that the Ray head finishes the job with the same result."""
     run = Annotation(store, 2, videos_per_shard=1)
     scheduler = Host("scheduler", 21)
     worker = Host("worker", 12)
-    alone = run.on_one_machine(scheduler, workers=1)
+    reference_run = run.on_one_machine(scheduler, workers=1)
     head = hosts.start_head(cpus=1)
     worker.join(head)
-    assert alone.wait(hosts.PATIENCE_S) == 0, "one machine alone failed"
+    assert reference_run.wait(hosts.PATIENCE_S) == 0, "one machine alone failed"
+
     run.on_cluster(scheduler, head)
     run.begins()
     worker.die()
@@ -103,33 +108,40 @@ def short(store: BucketServer) -> None:
 
 
 def through_everything(store: BucketServer, num_videos: int) -> None:
+    """Checks that annotation survives network outages and the loss of a worker, the Ray head and the scheduler."""
     run = Annotation(store, num_videos, videos_per_shard=4)
     scheduler = Host("scheduler", 21)
     assert run.on_one_machine(scheduler, workers=8).wait() == 0, "one machine alone failed"
     print("one machine is done", flush=True)
+
     head = hosts.start_head()
     first, second, late = (Host(name, number) for number, name in enumerate(("first", "second", "late"), 12))
     first.join(head)
     second.join(head)
     run.on_cluster(scheduler, head)
+
     run.reaches(0.1)
     first.die()
     late.join(head)
     print("a host has died, another joins", flush=True)
+
     run.reaches(0.25)
     second.cut_off(5)
     print("a host was cut off for 5 seconds", flush=True)
     run.reaches(0.4)
     second.cut_off(60)
     print("a host was cut off for a minute", flush=True)
+
     run.reaches(0.6)
     head.die()
     head = hosts.start_head()
     print("the head was started anew", flush=True)
+
     run.reaches(0.8)
     scheduler.die()
     run.on_cluster(Host("elsewhere", 22), head)
     print("the scheduler's host has died, another resumes", flush=True)
+
     run.ends_well()
 
 

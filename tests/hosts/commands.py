@@ -10,7 +10,7 @@ from tests.hosts.hosts import DISK, BucketServer, Host, wait_until
 
 
 def run(store: BucketServer) -> None:
-    """Raises AssertionError if a command fails."""
+    """Annotates, audits, curates and trains on a Ray cluster of simulated hosts, and asserts that each succeeds."""
     from tests.support import scene
     from tests.support.command import ONE_STEP_EACH, SMALL
     from worldreel.shared import files, shards
@@ -20,6 +20,7 @@ def run(store: BucketServer) -> None:
         clip = scene.clip("follow", frames=60, height=96, width=128, focal=120.0, seed=seed)
         # every third frame: with less parallax, no clip gets a depth
         files.write_whole(f"s3://store/in/{seed}.mp4", codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14))
+
     head = hosts.start_head()
     first = Host("first", 12)
     second = Host("second", 13)
@@ -28,11 +29,11 @@ def run(store: BucketServer) -> None:
         worker.join(head)
 
     def worldreel(host: Host, *arguments: str, may_fail: bool = False) -> str:
-        done = host.start("worldreel", *arguments, stdout=subprocess.PIPE, **store.environment)
-        said = done.communicate(timeout=hosts.PATIENCE_S)[0].decode()
-        print(f"$ worldreel {' '.join(arguments)}\n{said}", flush=True)
-        assert may_fail or done.returncode == 0, arguments
-        return said
+        process = host.start("worldreel", *arguments, stdout=subprocess.PIPE, **store.environment)
+        output = process.communicate(timeout=hosts.PATIENCE_S)[0].decode()
+        print(f"$ worldreel {' '.join(arguments)}\n{output}", flush=True)
+        assert may_fail or process.returncode == 0, arguments
+        return output
 
     elsewhere = Host("elsewhere", 21)
     check = ("check-cluster", "--address", f"ray://{head.address}:10001", "--out", "s3://store/out")
@@ -41,10 +42,11 @@ def run(store: BucketServer) -> None:
     assert len(shards.read_index("s3://store/out")) == 4
     worldreel(first, "audit", "s3://store/out", "s3://store/report", "--address", address)
     worldreel(first, "curate", "s3://store/out", "--set=keep=flag")
+
     options = ("--recipe", "rooms", *ONE_STEP_EACH, "--set=batch=2", "--set=parallel.micro_batch=1")
-    both = ("--ranks", "2", "--address", address)  # each has one CPU, for one rank
-    worldreel(first, "train", "s3://store/out", f"{DISK}/run", *options, *both)
-    worldreel(first, "train", "s3://store/out", "s3://store/run", *options, *both)
+    two_ranks = ("--ranks", "2", "--address", address)  # each has one CPU, for one rank
+    worldreel(first, "train", "s3://store/out", f"{DISK}/run", *options, *two_ranks)
+    worldreel(first, "train", "s3://store/out", "s3://store/run", *options, *two_ranks)
     assert "complete" in worldreel(elsewhere, "status", "s3://store/run")
 
 

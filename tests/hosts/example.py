@@ -8,7 +8,7 @@ SLURM = "Four machines with Slurm"
 
 
 def read_commands(heading: str) -> list[str]:
-    """The commands in the section with this heading that run worldreel, directly or as a Slurm job."""
+    """Returns the `worldreel`, `sbatch` and `srun` commands in the section of the page with this heading."""
     section = PAGE.read_text().split(f"\n## {heading}\n")[1].partition("\n## ")[0]
     blocks = "".join(section.split("```")[1::2]).replace("\\\n", " ")
     return [" ".join(line.split()) for line in blocks.splitlines() if line.startswith(("worldreel", "sbatch", "srun"))]

@@ -1,7 +1,7 @@
-"""Hosts on this machine: each has its own name, address, processes, environment, home folder, /tmp and /dev/shm.
+"""Simulates hosts, each with its own name, address, processes, environment, home folder, /tmp and /dev/shm.
 
-They are namespaces, joined by a bridge on which a store listens. The programs of this folder run in `main`: everything
-ends with them, and no address outside can be reached.
+They are Linux namespaces, joined by a bridge on which an S3 server listens. The programs of this folder run inside
+`main`, so all processes end with them, and no outside address can be reached.
 """
 
 import contextlib
@@ -44,7 +44,10 @@ while sleep 1000; do :; done"""
 
 
 def main(run: Callable[[BucketServer], None]) -> None:
-    """Runs a program again where hosts can be made, with a store that has the bucket `store`."""
+    """Restarts this script in isolated Linux namespaces, and calls `run` there with a local S3 server.
+
+    The server has the bucket `store`. If namespaces are unavailable, it prints a note and runs nothing.
+    """
     if os.environ.get("IN_NAMESPACE"):
         _make_network()
         with bucket_server.serve(BRIDGE) as store:
@@ -54,12 +57,12 @@ def main(run: Callable[[BucketServer], None]) -> None:
     elif subprocess.run(f"{' '.join(_NAMESPACES)} sh -c '{_TRIAL}'", shell=True, capture_output=True).returncode:
         print("hosts: not tried, that needs `ip`, `unshare`, and the right to make networks and mounts")
     else:
-        again = [*_NAMESPACES, sys.executable, *sys.argv]
-        os.execvpe(again[0], again, os.environ | {"IN_NAMESPACE": "1"})
+        command = [*_NAMESPACES, sys.executable, *sys.argv]
+        os.execvpe(command[0], command, os.environ | {"IN_NAMESPACE": "1"})
 
 
 def _make_network() -> None:
-    """And a disk that all hosts share."""
+    """Creates the network bridge and the disk that all simulated hosts share."""
     for command in (
         f"mount -t tmpfs tmpfs {DISK}",
         "ip link set lo up",
@@ -71,35 +74,37 @@ def _make_network() -> None:
 
 
 class Host:
-    """A machine of its own, as far as its processes can tell."""
+    """A simulated cluster machine, made of Linux namespaces, that tests can disconnect or kill."""
 
     def __init__(self, name: str, number: int) -> None:
+        """Creates the host's namespaces, and connects it to the bridge with an IP address that ends in `number`."""
         self.name = name
         self.address = f"{_NETWORK}.{number}"
         boot = ["unshare", "-nmupf", "--mount-proc", "--kill-child", "sh", "-c", _BOOT, name, str(ROOT)]
         self._machine = subprocess.Popen(boot, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         assert self._machine.stdout is not None
         assert self._machine.stdout.readline() == b"up\n"
+
         _do(f"ip link add {name} type veth peer name eth0 netns {self._machine.pid}")
         _do(f"ip link set {name} master bridge up")
         for words in (f"addr add {self.address}/24 dev eth0", "link set eth0 up"):
             _do(f"nsenter -n -t {self._machine.pid} ip {words}")
 
     def start(self, *command: str, stdout: int = subprocess.DEVNULL, **environment: str) -> "subprocess.Popen[bytes]":
-        """Starts a program, which sees nothing of the caller's environment."""
-        own = {
+        """Starts a program on this simulated host. Of the caller's environment, it inherits only PATH."""
+        variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "HOME": "/tmp/home",
             **_RAY,
             **environment,
         }
         pid = self._machine.pid
-        inside = ["nsenter", "-n", "-m", "-u", f"--pid=/proc/{pid}/ns/pid_for_children", "-t", str(pid)]
+        enter_namespaces = ["nsenter", "-n", "-m", "-u", f"--pid=/proc/{pid}/ns/pid_for_children", "-t", str(pid)]
         share_of_cpu = {"start_new_session": True}  # Linux shares it between sessions
-        return subprocess.Popen([*inside, *command], env=own, stdout=stdout, cwd="/", **share_of_cpu)
+        return subprocess.Popen([*enter_namespaces, *command], env=variables, stdout=stdout, cwd="/", **share_of_cpu)
 
     def start_ray(self, *options: str, **environment: str) -> None:
-        """As a service: it is started again whenever it ends."""
+        """Starts a Ray node on this simulated host, as a service that restarts whenever it exits."""
         ray = (
             "ray",
             "start",
@@ -116,13 +121,13 @@ class Host:
         self.start_ray(f"--address={head.address}:6379", "--num-cpus=1", **environment)
 
     def cut_off(self, seconds: float) -> None:
-        """Pulls its network cable, and plugs it in again."""
+        """Disconnects the host from the network, and reconnects it after `seconds`."""
         _do(f"ip link set {self.name} down")
         time.sleep(seconds)
         _do(f"ip link set {self.name} up")
 
     def die(self) -> None:
-        """With all its processes: the first one takes the others along."""
+        """Kills the host's init process, which ends all of its other processes too."""
         pid = self._machine.pid
         os.kill(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()), signal.SIGKILL)
         self._machine.wait()
@@ -130,7 +135,7 @@ class Host:
 
 
 def start_head(cpus: int = 0) -> Host:
-    """The head of a Ray cluster. Without CPUs it has no workers of its own."""
+    """Starts a host with a Ray head, and waits until it accepts clients. Without CPUs, it runs no workers."""
     head = Host("head", 11)
     head.start_ray("--head", "--port=6379", f"--num-cpus={cpus}", "--include-dashboard=false")
     wait_until(lambda: _answers(head.address, 10001))

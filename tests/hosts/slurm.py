@@ -56,9 +56,10 @@ munged --force --key-file=$PWD/key --log-file=$PWD/log --seed-file=$PWD/seed
 
 
 class Cluster:
-    """Starts the cluster. Its commands get the environment variables `variables`, and run on the shared disk."""
+    """A real Slurm cluster on three simulated hosts. Its commands run on their shared disk."""
 
     def __init__(self, variables: dict[str, str]) -> None:
+        """Starts the hosts and Slurm, and waits for idle nodes. All commands get the environment `variables`."""
         self._variables = variables | {
             "SLURM_CONF": str(_FOLDER / "slurm.conf"),
             "RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES": "80000000",
@@ -100,7 +101,7 @@ class Cluster:
 
 @dataclass
 class Job:
-    """A submitted batch job."""
+    """A submitted Slurm batch job, whose log and outcome a test can check."""
 
     cluster: Cluster
     id: int
@@ -118,7 +119,10 @@ class Job:
         assert condition(), self.read_log()
 
     def expect(self, outcome: str = "finished successfully", status: int = 0) -> str:
-        """Waits for the job, checks its last line and its exit status, and returns its log."""
+        """Waits for the Slurm job to end with `status`, and returns its log.
+
+        The log must have no stack trace, and its last line must contain `outcome`.
+        """
         try:
             hosts.wait_until(self.has_ended, patience_s=3 * hosts.PATIENCE_S)
         finally:

@@ -30,6 +30,7 @@ def find_commands(words: str, folder: str) -> list[str]:
 
 
 def run_example() -> None:
+    """Runs the manual's Slurm example from start to end, and checks its outputs."""
     folder = f"{BUCKET}/slurm"
     for command in small_example.read_commands(example.SLURM, folder):
         if command.startswith("sbatch"):
@@ -62,10 +63,10 @@ def requeue_labeling() -> None:
 
 
 def reach_time_limit_while_labeling() -> None:
+    """Checks that a labeling job stops cleanly at Slurm's time limit, and completes when it is submitted again."""
     job, command = start_labeling(f"{BUCKET}/time-limit")
 
-    # Slurm looks at time limits only every 30 seconds, in which the job would finish. It wakes the job before ending
-    # it.
+    # Pause the job, as Slurm checks time limits only every 30 seconds. Slurm wakes the job before ending it.
     cluster().run(f"scancel --signal=STOP {job.id}; scontrol update job={job.id} EndTime=now+1")
     job.expect("stopped at the time limit; submit the same command again", STOPPED)
 
@@ -81,6 +82,7 @@ def build_training_command(folder: str) -> str:
 
 
 def wait_for_step(job: Job, folder: str, step: int) -> None:
+    """Waits until a training job has logged `step`, and fails if the job ends first."""
     metrics = Path(folder, "run", "metrics.jsonl")
 
     def has_reached_step() -> bool:
@@ -101,6 +103,7 @@ def check_resumes(job: Job, folder: str, earlier_log: str) -> None:
 
 
 def preempt_training() -> None:
+    """Checks that a preempted Slurm training job saves a checkpoint, is requeued, and resumes from it."""
     folder = f"{DISK}/preemption"
     job = cluster().submit(build_training_command(folder))
     wait_for_step(job, folder, 1)
@@ -112,7 +115,7 @@ def preempt_training() -> None:
 
 
 def reach_time_limit_while_training() -> None:
-    """A trial of five minutes gets time to train. It is resumed on two GPUs of one node."""
+    """Checks that training saves at a Slurm time limit of five minutes, and resumes on one node instead of two."""
     folder = f"{DISK}/time-limit"
     command = build_training_command(folder)
     job = cluster().submit(command.replace("sbatch", "sbatch --time=5"))
@@ -124,7 +127,7 @@ def reach_time_limit_while_training() -> None:
 
 
 def request_some_gpus() -> None:
-    """The trainer's refusal of a batch size tells how many ranks were started."""
+    """Checks that a job starts one rank per allocated GPU. The error for an invalid batch size reveals their number."""
     command = build_training_command(f"{DISK}/some-gpus") + " --set batch=1"
     for request, num_ranks in {"--gres=gpu:1": 2, "--gpus=3": 3}.items():
         job = cluster().submit(command.replace("--gpus-per-node=1", request))
@@ -139,6 +142,7 @@ def build_scoring_command() -> str:
 
 
 def share_node_with_another_ray() -> None:
+    """Checks that a Slurm job succeeds beside another Ray cluster on its node, and leaves that cluster untouched."""
     node = cluster().nodes[0]
     cluster().run(f"ray start --head --node-ip-address={node.address} --num-cpus=0 >/tmp/other-ray.log 2>&1", node)
     list_ray_processes = "pgrep --exact 'raylet|gcs_server'"

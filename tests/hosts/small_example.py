@@ -37,7 +37,7 @@ SMALLER = {
 
 
 def read_commands(heading: str, folder: str = BUCKET) -> list[str]:
-    """Returns the commands of an example, for at most two nodes with one GPU each. They write below `folder`."""
+    """Returns the commands of a section of the cluster guide, scaled down for a CPU. They write below `folder`."""
     commands = []
     for command in example.read_commands(heading):
         command = command.replace("--nodes=4", "--nodes=2").replace("--gpus-per-node=8", "--gpus-per-node=1")
@@ -54,7 +54,7 @@ def build_environment(key: dict[str, str]) -> dict[str, str]:
 
 
 def call(host: Host, key: dict[str, str], command: str, status: int = 0) -> str:
-    """Returns what the command prints. Raises AssertionError unless it ends with this status."""
+    """Runs a shell command on a host with the S3 credentials `key`, asserts its exit status, and returns its output."""
     process = host.start("sh", "-c", f"cd {DISK}; {command} 2>&1", stdout=subprocess.PIPE, **build_environment(key))
     output = process.communicate()[0].decode()
     print(f"{time.strftime('%T')} $ {command}\n{output}", flush=True)

@@ -8,11 +8,13 @@ import pytest
 
 
 @pytest.mark.release  # `test_cluster` loses an actor of a real cluster, and `test_run` what was under work in it
-def test_a_cluster_loses_nothing_when_a_host_dies() -> None:
+def test_cluster_annotation_loses_no_clip_when_a_host_dies() -> None:
     pytest.importorskip("grpc")
     script = Path(__file__).with_name("cluster.py")
-    done = subprocess.run([sys.executable, script, "short"], capture_output=True, text=True)
-    if "not tried" in done.stdout:
-        pytest.skip(done.stdout.strip())
-    assert done.returncode == 0, done.stderr
-    assert "nothing lost, no clip blamed, the same bytes as on one machine" in done.stdout
+
+    process = subprocess.run([sys.executable, script, "short"], capture_output=True, text=True)
+    if "not tried" in process.stdout:
+        pytest.skip(process.stdout.strip())
+
+    assert process.returncode == 0, process.stderr
+    assert "nothing lost, no clip blamed, the same bytes as on one machine" in process.stdout

@@ -56,6 +56,7 @@ SCENARIOS = slurm_launches.SCENARIOS | slurm_scenarios.SCENARIOS | {"ray": run_r
 
 
 def run_scenarios(names: list[str]) -> None:
+    """Starts MinIO, writes the example inputs, and runs the named cluster scenarios."""
     with minio.serve(hosts.BRIDGE) as endpoint:
         os.environ["AWS_ENDPOINT_URL"] = endpoint
         minio.create_bucket(endpoint, "bucket")

@@ -1,7 +1,7 @@
-"""Random scenes in which only motion reveals what is dynamic: static and dynamic objects have the same shapes, sizes,
-positions and textures.
+"""Renders random scenes in which only motion reveals what is dynamic.
 
-There is no physics, which would take longer than rendering: every joint follows a curve. MuJoCo renders; its z is up.
+Static and dynamic objects have the same shapes, sizes, positions and textures. There is no physics, which would take
+longer than rendering: every joint follows a curve. MuJoCo renders the scenes, with z pointing up.
 """
 
 from dataclasses import dataclass
@@ -49,13 +49,14 @@ def film(rng: Generator, labeled: list[int]) -> Film:
     speed = _log_uniform(rng, 0.5, 4)
     focal = WIDTH * _log_uniform(rng, 0.65, 1.6)
     path = _camera_path(rng, speed)
-    count = int(_log_uniform(rng, 4, 18))
-    moves = rng.random(count) < rng.choice([0, 0.3, 0.5, 0.8], p=[0.05, 0.3, 0.35, 0.3])
-    objects = [_object(rng, number, speed * one, path[:, :3, 3]) for number, one in enumerate(moves)]
+    num_objects = int(_log_uniform(rng, 4, 18))
+    moves = rng.random(num_objects) < rng.choice([0, 0.3, 0.5, 0.8], p=[0.05, 0.3, 0.35, 0.3])
+    objects = [_object(rng, number, speed * is_dynamic, path[:, :3, 3]) for number, is_dynamic in enumerate(moves)]
     patterned = rng.choice([0.1, 0.5, 0.9])
     textures = {f"{number}.png": simulated.png(_texture(rng, patterned)) for number in range(TEXTURES)}
     model = mujoco.MjModel.from_xml_string(_stage(rng, objects, focal), assets=textures)
     dynamic_ids = [model.body(f"object{number}").id for number in np.flatnonzero(moves)]
+
     data = mujoco.MjData(model)
     rgb = []
     masks = {}
@@ -70,13 +71,14 @@ def film(rng: Generator, labeled: list[int]) -> Film:
             rgb.append(_downsample(renderer.render()))
             if t in labeled:
                 masks[t] = _downsample(np.isin(_bodies(mujoco, renderer), dynamic_ids).astype(np.float32))
+
     intrinsics = np.tile((focal, focal, WIDTH / 2, HEIGHT / 2), (FRAMES, 1))
     cameras = Cameras(world_from_cam=poses.inverse(path[0]) @ path, intrinsics=intrinsics, metric=True, source="truth")
     return Film(rgb=np.stack(rgb), cameras=cameras, moves=masks)
 
 
 def _bodies(mujoco: Any, renderer: Any) -> np.ndarray:
-    """Returns the root body that each sample shows; 0 is the background."""
+    """Renders a map with the ID of the MuJoCo root body at each pixel. The background is 0."""
     renderer.enable_segmentation_rendering()
     ids, kinds = np.moveaxis(renderer.render(), -1, 0)
     renderer.disable_segmentation_rendering()
@@ -118,13 +120,17 @@ def _camera_path(rng: Generator, speed: float) -> Float64[np.ndarray, "T 4 4"]:
 
 
 def _object(rng: Generator, number: int, speed: float, eye: Float64[np.ndarray, "T 3"]) -> _Object:
-    """Samples an object and its trajectory. At a speed of 0 it is static."""
+    """Samples a solid, a figure or a cloth, with its trajectory. At a speed of 0 it is static.
+
+    `eye` holds the camera positions, because some objects move along with the camera.
+    """
     make = (_solid, _figure, _cloth)[rng.choice(3, p=[0.68, 0.2, 0.12])]
     size = _log_uniform(rng, 0.11, 0.45) * (2 if rng.random() < 0.12 or make is _cloth else 1)
     inner = make(rng, number, size, speed)
     flies = rng.random() < 0.45
     if make is _cloth and rng.random() < 0.7:
         speed = 0  # it waves where it hangs
+
     offset = rng.normal(0, (1, 0.8, 0.8 * flies))
     offset = speed * _log_uniform(rng, 0.006, 0.09) * (TIME * offset / np.linalg.norm(offset))
     offset += speed * rng.choice([0, 0.001]) * TIME**2 * rng.normal(0, (1, 1, 2 * flies))
@@ -134,6 +140,7 @@ def _object(rng: Generator, number: int, speed: float, eye: Float64[np.ndarray, 
         speed = speed * rng.integers(2)
     position = np.array((rng.uniform(-1.8, 1.8), rng.uniform(-1.4, 2.2), flies * rng.uniform(0, 1.5))) + offset
     position[:, 2] = np.abs(position[:, 2]) + size
+
     axes = np.array((1, 1, 1) if flies and make is not _cloth else (0, 0, 1))
     spin = speed * rng.choice([0, 0.02, 0.08]) * rng.normal(0, np.maximum(axes, rng.random() < 0.3))
     rotation = Rotation.from_rotvec(TIME * spin) * Rotation.from_rotvec(rng.normal(0, 0.8 * axes))
@@ -148,7 +155,7 @@ def _material(rng: Generator) -> str:
 
 
 def _solid(rng: Generator, number: int, size: float, speed: float) -> _Object:
-    """Samples one shape, or a few that are fused."""
+    """Samples a rigid MuJoCo object that consists of one or three primitive shapes."""
     text = ""
     for part in range(rng.choice([1, 1, 1, 3])):
         kind = rng.choice(["box", "box", "sphere", "capsule", "ellipsoid", "cylinder"])
@@ -159,7 +166,7 @@ def _solid(rng: Generator, number: int, size: float, speed: float) -> _Object:
 
 
 def _figure(rng: Generator, number: int, size: float, speed: float) -> _Object:
-    """A trunk with limbs of two links that swing."""
+    """Samples an articulated MuJoCo figure: a trunk with up to four swinging limbs of two links each."""
     limbs = int(rng.integers(1, 5))
     text = f'<geom type="capsule" size="{_format(0.45 * size, 0.6 * size)}" pos="0 0 {1.5 * size}" {_material(rng)}/>'
     for limb in range(limbs):
@@ -178,7 +185,7 @@ def _cloth(rng: Generator, number: int, size: float, speed: float) -> _Object:
     phase = (
         knots @ rng.normal(0, 4, (2, 3)) + rng.uniform(0, 6, 3) + speed * _log_uniform(rng, 0.08, 0.3) * TIME[..., None]
     )
-    away = (
+    displacements = (
         size
         * _log_uniform(rng, 0.06, 0.3)
         * np.sin(phase)
@@ -191,7 +198,7 @@ def _cloth(rng: Generator, number: int, size: float, speed: float) -> _Object:
         f'spacing="{_format(*size / KNOTS * rng.uniform(1.6, 3, 3))}" euler="{rng.uniform(60, 110)} 0 0" '
         f'material="2d{rng.integers(TEXTURES)}"><pin id="0"/><edge equality="true"/></flexcomp>'
     )
-    return _Object(text=text, joints=away[:, 1:].reshape(FRAMES, -1))
+    return _Object(text=text, joints=displacements[:, 1:].reshape(FRAMES, -1))
 
 
 def _texture(rng: Generator, patterned: float) -> Float64[np.ndarray, "S S 3"]:
@@ -205,11 +212,12 @@ def _texture(rng: Generator, patterned: float) -> Float64[np.ndarray, "S S 3"]:
     colors = rng.uniform(45, 215, (2, 1)) + rng.normal(0, _log_uniform(rng, 8, 55), (2, 3))
     if rng.random() > patterned:
         return colors[0] + clouds * rng.choice([0, 4, 12, 25, 40, 50])
+
     v, u = np.mgrid[:TEXELS, :TEXELS] / TEXELS * rng.integers(1, 6)
-    joint = rng.uniform(0.04, 0.14)
+    line_width = rng.uniform(0.04, 0.14)
     patterns = (
-        np.minimum((u + np.floor(2 * v) / 2) % 1, v % 0.5) < joint,
-        np.minimum(u % 1, v % 1) < joint,
+        np.minimum((u + np.floor(2 * v) / 2) % 1, v % 0.5) < line_width,
+        np.minimum(u % 1, v % 1) < line_width,
         (np.floor(2 * u) + np.floor(2 * v)) % 2 > 0,
         (u, v)[rng.integers(2)] % 1 < 0.5,
         clouds[..., 0] > 0.4,
@@ -227,25 +235,27 @@ def _stage(rng: Generator, objects: list[_Object], focal: float) -> str:
         for kind in ("2d", "cube")
     )
     assets += f'<texture type="skybox" builtin="gradient" rgb1="{_format(*rng.uniform(0.3, 1, 3))}" width="32"/>'
+
     walls = ""
     azimuth = rng.uniform(-0.8, 0.8)
     for angle in azimuth + np.pi / 2 * np.flatnonzero(rng.random(3) < 0.85):
         out = np.array((np.cos(angle), np.sin(angle), 0))
         placement = f'pos="{_format(*out * _log_uniform(rng, 3.8, 9))}" xyaxes="{_format(out[1], -out[0], 0, 0, 0, 1)}"'
         walls += f'<geom type="plane" size="14 9 1" {placement} material="2d{rng.integers(TEXTURES)}"/>'
+
     lamp = rng.uniform((-5, -5, 4), (5, 2, 7))
-    bright = rng.uniform(0.2, 0.9)
+    brightness = rng.uniform(0.2, 0.9)
     return (
         f'<mujoco><option><flag contact="disable"/></option><statistic extent="1"/><visual>'
         '<quality offsamples="0" shadowsize="1024" numslices="16" numstacks="10" '
         'numquads="1"/><map znear=".2" zfar="60"/>'
-        f'<headlight ambient="{_format(*0.75 - 0.55 * bright + rng.normal(0, 0.02, 3))}" '
+        f'<headlight ambient="{_format(*0.75 - 0.55 * brightness + rng.normal(0, 0.02, 3))}" '
         'diffuse=".15 .15 .15"/></visual>'
         f'<asset>{assets}</asset><worldbody><geom type="plane" size="14 14 1" material="2d0"/>{walls}'
         f'<light pos="{_format(*lamp)}" dir="{_format(*-lamp)}" '
-        f'diffuse="{_format(*bright * rng.uniform(0.9, 1.1, 3))}" '
+        f'diffuse="{_format(*brightness * rng.uniform(0.9, 1.1, 3))}" '
         'cutoff="70" exponent="1" '
-        f'castshadow="{str(rng.random() < 0.8).lower()}"/>{"".join(one.text for one in objects)}'
+        f'castshadow="{str(rng.random() < 0.8).lower()}"/>{"".join(obj.text for obj in objects)}'
         f'<body mocap="true"><camera name="eye" fovy="{2 * np.degrees(np.arctan(HEIGHT / 2 / focal))}"/></body>'
         "</worldbody></mujoco>"
     )

@@ -54,37 +54,46 @@ def rendered(folder: Path, number: int) -> Path:
 
 
 def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
-    """Returns the cues of some frames of a scene, with the dynamic mask as the last channel."""
+    """Renders a scene, and returns the U-Net's input channels for five frames, with the target mask appended."""
     rng = np.random.default_rng(number)
     film = playground.film(rng, [int(rng.integers(2)), 4, 6, 8, 10])
     rgb = _as_filmed(rng, film.rgb)
+
     pairs = np.arange(len(rgb) - 1)[:, None] + np.arange(2)
-    search = Dis().load()
-    flow = Flow(forward=search(rgb, pairs).flow, backward=search(rgb, pairs[:, ::-1]).flow, source=search.source)
-    seen = cues.MotionCues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
-    true = {
+    flow_model = Dis().load()
+    flow = Flow(
+        forward=flow_model(rgb, pairs).flow, backward=flow_model(rgb, pairs[:, ::-1]).flow, source=flow_model.source
+    )
+    motion_cues = cues.MotionCues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
+
+    target_masks = {
         t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * FULLY_DYNAMIC for t, mask in film.moves.items()
     }
     return np.stack(
-        [np.concatenate((seen.compute([t])[0], mask[None].round().astype(np.int8))) for t, mask in true.items()]
+        [
+            np.concatenate((motion_cues.compute([t])[0], mask[None].round().astype(np.int8)))
+            for t, mask in target_masks.items()
+        ]
     )
 
 
 def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """Simulates a camera's tone curve, blur, exposure changes, noise and compression, and adds drifting soft
-    shadows."""
+    """Makes rendered frames look real, with a tone curve, blur, exposure changes, shadows, noise and compression."""
     blur = rng.choice([0.2, 0.2, 0.2, 0.5, 1.1])
     noise = rng.choice([0, 0, 1, 2, 4])
     gains = rng.uniform(0.7, 1.5) * np.exp(rng.normal(0, rng.choice([0, 0, 0.015]), len(rgb)).cumsum())
     light = np.exp(rng.normal(0, rng.choice([0, 0, 0.005, 0.02]), (len(rgb), 5, 7)).cumsum(0)) * gains[:, None, None]
     tones = (255 * np.linspace(0, 1, 256) ** rng.uniform(0.7, 1.5)).astype(np.float32)
-    pale = rng.choice([0, 0.4, 0.8])
+    desaturation = rng.choice([0, 0.4, 0.8])
+
     frames = []
-    for frame, lit in zip(tones[rgb], light.astype(np.float32)):
+    for frame, gain_map in zip(tones[rgb], light.astype(np.float32)):
         frame = cv2.GaussianBlur(
-            cv2.transform(frame, (1 - pale) * np.eye(3) + pale / 3), (0, 0), blur * rng.uniform(0.8, 1.2)
+            cv2.transform(frame, (1 - desaturation) * np.eye(3) + desaturation / 3),
+            (0, 0),
+            blur * rng.uniform(0.8, 1.2),
         )
-        frame *= cv2.resize(lit, frame.shape[1::-1], interpolation=cv2.INTER_CUBIC)[..., None]
+        frame *= cv2.resize(gain_map, frame.shape[1::-1], interpolation=cv2.INTER_CUBIC)[..., None]
         frames.append(frame + rng.normal(0, noise, (*frame.shape[:2], 1)).astype(np.float32))
     return compressed(np.clip(frames, 0, 255).astype(np.uint8), int(rng.integers(12, 31)))
 
@@ -108,8 +117,10 @@ def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray,
 
 
 def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
-    """Adds pose and focal length errors, sometimes large ones, so that the network learns not to mark the whole scene
-    dynamic."""
+    """Adds errors to true poses and focal lengths, so that they resemble estimated cameras.
+
+    Some errors are large, so that the network learns not to mark the whole scene as dynamic because of bad cameras.
+    """
     error = rng.choice([0.1, 0.2, 0.5, 1, 2, 7])
     path = cameras.world_from_cam.copy()
     drift = rng.normal(0, 1.5e-4 * error, (len(path), 3)).cumsum(0)
@@ -124,19 +135,20 @@ def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
 
 
 def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> MotionUNet:
-    """Trains the network on the `examples` of each scene."""
+    """Trains the motion U-Net from scratch on random crops. `worlds` holds the training examples of each scene."""
     torch.manual_seed(0)
     net = MotionUNet()
     rng = np.random.default_rng(0)
     adam = torch.optim.AdamW(net.parameters(), weight_decay=0.05, fused=True)
-    rate = torch.optim.lr_scheduler.OneCycleLR(adam, LEARNING_RATE, steps, pct_start=0.05, anneal_strategy="linear")
+    schedule = torch.optim.lr_scheduler.OneCycleLR(adam, LEARNING_RATE, steps, pct_start=0.05, anneal_strategy="linear")
+
     for _ in track(range(steps), "training"):
         batch = torch.from_numpy(np.stack([_augmented(rng, worlds[n]) for n in rng.integers(len(worlds), size=BATCH)]))
         adam.zero_grad()
         _loss(net(batch[:, :-1]), batch[:, -1] / FULLY_DYNAMIC).backward()
         torch.nn.utils.clip_grad_norm_(net.parameters(), 1.0)
         adam.step()
-        rate.step()
+        schedule.step()
     return net.eval()
 
 
@@ -149,11 +161,11 @@ def _augmented(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.nd
 
 
 def _loss(odds: Float[Tensor, "B h w"], true: Float[Tensor, "B h w"]) -> Float[Tensor, ""]:
-    """Cross entropy plus a soft IoU loss per frame, so that small dynamic objects count too."""
-    found = odds.sigmoid()
-    few = 50
-    both = (found * true).sum((1, 2))
-    iou = (both + few) / ((found + true).sum((1, 2)) - both + few)
+    """Computes the cross entropy of the logits `odds`, plus a soft IoU loss per frame so that small objects count."""
+    probabilities = odds.sigmoid()
+    smoothing = 50
+    intersection = (probabilities * true).sum((1, 2))
+    iou = (intersection + smoothing) / ((probabilities + true).sum((1, 2)) - intersection + smoothing)
     return F.binary_cross_entropy_with_logits(odds, true) + (1 - iou).mean() / 4
 
 
