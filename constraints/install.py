@@ -1,5 +1,4 @@
-"""The first steps of an installation, which `make` runs. It needs only the standard library, and starts on any Python
-3.6 or newer.
+"""Runs the first steps of an installation for `make`. It needs only the standard library of Python 3.6 or newer.
 
 python3 constraints/install.py venv FOLDER             creates a virtual environment, if this Python is supported
 FOLDER/bin/python constraints/install.py torch INDEX   installs the locked torch, in the build that suits this machine
@@ -22,6 +21,7 @@ MAX_CU126_CAPABILITY = 9.0
 
 
 def create_venv(folder: str) -> None:
+    """Creates a virtual environment and exits. If this Python is unsuitable, it exits with advice instead."""
     version = sys.version_info[:2]
     if not OLDEST_PYTHON <= version <= NEWEST_PYTHON:
         sys.exit(
@@ -44,18 +44,20 @@ def dotted(version: "tuple[int, int]") -> str:
 def install_torch(index: str) -> None:
     """Installs a special build of torch if this machine needs one. The default build comes with the other dependencies.
 
-    `index` has a package index for each build below it. It is asked only if pip's own sources lack the build, and may
-    be empty.
+    `index` is a base URL with a package index for each build, such as `{index}/cpu`. It is used only if the build
+    cannot be installed from pip's own sources, and may be empty.
     """
     build = choose_build()
     if build == "default":
         return
+
     (locked,) = re.findall(r"^torch==\S+", LOCK.read_text(), re.M)
     requirement = f"{locked}+{build}"
     if try_install(requirement):
         return
     if index and try_install(requirement, "--index-url", f"{index.rstrip('/')}/{build}"):
         return
+
     missing = f"{requirement} could not be installed from pip's sources or from TORCH_INDEX ({index or 'empty'})"
     if build != "cpu":
         sys.exit(f"{missing}, and this GPU or its driver is too old for the default build; set TORCH_INDEX to a mirror")
@@ -63,7 +65,11 @@ def install_torch(index: str) -> None:
 
 
 def choose_build() -> str:
-    """`cpu`, `cu126` for an older NVIDIA card or driver, `cu129` for a new card with an older driver, or `default`."""
+    """Returns the name of the torch build that suits this machine's GPUs and driver.
+
+    It is `cpu` on Linux without an NVIDIA GPU, `cu126` for an older GPU or driver, `cu129` for a new GPU with an older
+    driver, and otherwise `default`.
+    """
     if sys.platform != "linux":
         return "default"  # it has no CUDA there
     report = subprocess.getoutput("nvidia-smi --query-gpu=driver_version,compute_cap --format=csv,noheader")
@@ -74,12 +80,12 @@ def choose_build() -> str:
 
 
 def has_nvidia_device() -> bool:
-    """Finds a card even if its driver is not installed yet."""
+    """Returns whether the PCI bus has an NVIDIA device, even if its driver is not installed yet."""
     return any(vendor.read_text().strip() == "0x10de" for vendor in PCI_DEVICES.glob("*/vendor"))
 
 
 def try_install(*arguments: str) -> bool:
-    """Shows pip's progress but not its errors, because a source that lacks the build is no fault."""
+    """Runs `pip install` and returns whether it succeeded. Errors are hidden, as another source may have the build."""
     command = [sys.executable, "-m", "pip", "install", "--no-deps", "--retries=2", *arguments]
     return subprocess.run(command, stderr=subprocess.DEVNULL).returncode == 0
 

@@ -38,8 +38,7 @@ os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONP
 
 
 FORKING = ("api", "lock", "system")
-"""Files that fork pytest's process. They come before all others, because a fork can crash in Ray's library once Ray has
-run."""
+"""Test files that fork pytest's process. They run first, because a fork can crash once Ray has run."""
 LONGEST = (
     "last_release",
     "cache_law",
@@ -56,8 +55,7 @@ LONGEST = (
     "loop",
     "histories",
 )
-"""Files that keep a worker for half a minute, or wait for processes: they begin early, so that none is left alone at
-the end."""
+"""Test files that take half a minute or wait for processes. They start early, so that none runs alone at the end."""
 
 
 @pytest.hookimpl(wrapper=True)
@@ -76,7 +74,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Marks the tests that take the fixture `bucket`, or that ask for it in the case of that name."""
+    """Adds the mark `bucket` to tests that use that fixture, or whose parameter ID includes `bucket` or `s3`."""
     cases = item.name.partition("[")[2].rstrip("]").split("-")
     if "bucket" in getattr(item, "fixturenames", ()) or {"bucket", "s3"}.intersection(cases):
         item.add_marker("bucket")
@@ -99,7 +97,7 @@ def pytest_runtest_call() -> None:
 
 @pytest.fixture(autouse=True)
 def shown_messages() -> None:
-    """Tests that call a command's function see its messages. No test inherits the `--verbose` of another."""
+    """Turns on worldreel's messages at the default level, so that no test inherits the `--verbose` of another."""
     from worldreel.shared.process import messages
 
     messages.show()
@@ -117,10 +115,7 @@ def kept_memory() -> Iterator[None]:
 
 @pytest.fixture
 def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To draw the losses at each checkpoint takes longer than to train such small models.
-
-    `test_log` looks at the plot.
-    """
+    """Turns off the loss plots, which take longer than training a tiny model. `test_log` covers them."""
     monkeypatch.setattr("worldreel.train.run.monitoring.log.Log.draw", lambda _: None)
 
 
@@ -215,8 +210,10 @@ def s3_server() -> Iterator[str]:
 
 @pytest.fixture
 def bucket(s3_server: str, monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> str:
-    """An empty bucket, reached through the usual environment variables, and an empty cache for the copies of its
-    files."""
+    """Creates an empty bucket on the local S3 server, and returns its URI.
+
+    It also points the AWS environment variables at that server, and provides an empty download cache.
+    """
     settings = {"AWS_ENDPOINT_URL": s3_server, "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache"))}
     for variable, value in (minio.CREDENTIALS | settings).items():
         monkeypatch.setenv(variable, value)

@@ -37,11 +37,13 @@ def _list_methods(name: str, recipe: recipes.AnnotateRecipe) -> list[str]:
 
 
 def _describe_schedule(recipe: TrainRecipe) -> tuple[str, str]:
+    """Returns two table cells: a recipe's clip sizes, and the steps of its training phases."""
     sizes = ", ".join(f"{size.frames}x{size.height}x{size.width}" for size in recipe.sizes)
     return sizes, ", ".join(f"{phase.steps:,} {phase.stage.kind}" for phase in recipe.phases)
 
 
 def _find_docstring(recipe: TrainRecipe) -> str:
+    """Returns the first paragraph of the docstring below the constant that holds a recipe, or an empty string."""
     for module in (published, experimental):
         for name, text in source.attribute_docstrings(source.parse(module)).items():
             if getattr(module, name) is recipe:

@@ -43,6 +43,7 @@ def list_commands(group: Any, prefix: str) -> Iterator[tuple[str, Any]]:
 
 
 def _usage(parameter: Any) -> str:
+    """Formats a Click parameter as a user would type it, such as `[FOLDER]` or `--set VALUE`."""
     if parameter.param_type_name == "argument":
         name = parameter.metavar or parameter.name.upper()
         return name if parameter.required else f"[{name}]"

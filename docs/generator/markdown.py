@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """A table, or an empty string if there are no rows."""
+    """Formats a Markdown table. Returns an empty string if there are no rows."""
     lines = [_row(row) for row in rows]
     return "\n".join((_row(header), "|---" * len(header) + "|", *lines)) if lines else ""
 
@@ -16,11 +16,11 @@ def _row(cells: Sequence[str]) -> str:
 
 
 def link(heading: str, text: str = "") -> str:
-    """A link to a heading of the same page."""
+    """Formats a link to a heading of the same page."""
     anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
     return f"[{text or heading}](#{anchor})"
 
 
 def summary(documented: type) -> str:
-    """The first paragraph of a class's own docstring. The rest is written for those who change the class."""
+    """Returns the first paragraph of a class's own docstring. The rest is written for those who change the class."""
     return inspect.cleandoc(documented.__doc__ or "").partition("\n\n")[0]

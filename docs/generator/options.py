@@ -106,14 +106,14 @@ def _list_options(rows: list[_Row], heading: str, first_headings: dict[_Row, str
 
 
 def describe(group: type[Config], name: str) -> str:
-    """The description of an option. An option that holds one subgroup may leave it to that subgroup's docstring."""
+    """Returns an option's docstring, or else the summary of the config class that it holds, if there is just one."""
     subgroups = subgroups_of(group.model_fields[name])
     fallback = summary(subgroups[0]) if len(subgroups) == 1 else ""
     return help_text.meanings(group).get(name, fallback).replace("None", "null")
 
 
 def subgroups_of(field: FieldInfo) -> list[type[Config]]:
-    """The configuration classes that an option can hold."""
+    """Returns the config classes that an option can hold."""
     return list(dict.fromkeys(_find_classes(field.rebuild_annotation())))
 
 
@@ -134,6 +134,7 @@ def _heading(group: type[Config], path: str, *, is_alternative: bool) -> str:
 
 
 def _format_default(value: Any) -> str:
+    """Formats an option's default for a table cell. A value that is too long for the table is left out."""
     if isinstance(value, Config) and hasattr(value, "kind"):
         return f"`kind: {value.kind}`"
     text = to_inline_yaml(value)

@@ -52,7 +52,7 @@ def _list_members(tree: ast.ClassDef) -> Iterator[tuple[str, str, str]]:
 
 
 def _format_arguments(function: ast.FunctionDef) -> str:
-    """The arguments with their defaults, and without their types."""
+    """Formats a function's parameters with their defaults, after removing their annotations from the syntax tree."""
     for node in ast.walk(function.args):
         if isinstance(node, ast.arg):
             node.annotation = None

@@ -8,7 +8,7 @@ from typing import Any
 
 
 def parse(defined: Any) -> Any:
-    """The syntax tree of a module, a class or a function."""
+    """Returns the syntax tree of a module, a class or a function."""
     tree = ast.parse(textwrap.dedent(inspect.getsource(defined)))
     return tree if inspect.ismodule(defined) else tree.body[0]
 

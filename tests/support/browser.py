@@ -22,27 +22,29 @@ class Browser:
     """A headless Chromium with one page. It logs the page's URLs in `requests` and JavaScript errors in `errors`."""
 
     def __init__(self, profile: Path, width: int = 1280, height: int = 800, scale: float = 1) -> None:
+        """Starts Chromium with the profile folder `profile`, and attaches to its page through the debugging pipe."""
         assert CHROMIUM is not None
         self.profile = profile
         self.requests = list[str]()
         self.errors: list[str] = []
         self._rest = b""
         self._number = 0
-        theirs_in, self._out = os.pipe()
-        self._in, theirs_out = os.pipe()
+        browser_in, self._out = os.pipe()
+        self._in, browser_out = os.pipe()
 
         def hand_over() -> None:  # Chromium reads commands from 3 and answers on 4
-            ends = os.dup(theirs_in), os.dup(theirs_out)  # they may be 3 or 4 themselves
-            for place, end in zip((3, 4), ends):
-                os.dup2(end, place)
+            ends = os.dup(browser_in), os.dup(browser_out)  # they may be 3 or 4 themselves
+            for descriptor, end in zip((3, 4), ends):
+                os.dup2(end, descriptor)
 
         as_root = ["--no-sandbox"] if os.geteuid() == 0 else []  # it does not start otherwise
         command = [CHROMIUM, *FLAGS, *as_root, f"--user-data-dir={profile}", "about:blank"]
         self._process = subprocess.Popen(
             command, preexec_fn=hand_over, close_fds=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )
-        os.close(theirs_in)
-        os.close(theirs_out)
+        os.close(browser_in)
+        os.close(browser_out)
+
         self._session: str | None = None
         target = next(t for t in self.send("Target.getTargets")["targetInfos"] if t["type"] == "page")
         self._session = self.send("Target.attachToTarget", targetId=target["targetId"], flatten=True)["sessionId"]
@@ -84,7 +86,7 @@ class Browser:
             self.send("Input.dispatchKeyEvent", type=kind, key=key, **text)
 
     def screenshot(self, whole: bool = False) -> bytes:
-        """A PNG of what is on the screen, or of the whole page."""
+        """Returns a PNG of the visible area, or of the whole page."""
         return base64.b64decode(self.send("Page.captureScreenshot", captureBeyondViewport=whole)["data"])
 
     def send(self, method: str, **params: Any) -> dict[str, Any]:

@@ -10,15 +10,14 @@ from worldreel.pipelines import cli
 SMALL = ("--set=cut.frames=9", "--set=cut.fps=24", "--set=cut.height=96", "--set=cut.width=128")
 """Options of `worldreel annotate` for clips that take a second."""
 KNOWN_FOCAL = "--set=cameras.horizontal_fov_deg=56"
-"""That of the tests' small rendered clips. It spares the search for the focal length in tests that are not about
-cameras."""
+"""The field of view of the tests' small rendered clips. Giving it skips the search for the focal length."""
 ONE_STEP_EACH = (
     "--set=phases=[{stage: {kind: generator}, steps: 1}, {stage: {kind: decoder}, "
     "steps: 1}, {stage: {kind: joint}, steps: 1}]",
     "--set=batch=1",
     "--set=preflight=false",
 )
-"""Options of `worldreel train` for a model that has seen next to nothing."""
+"""Options of `worldreel train` that run one step of each training stage."""
 
 
 def worldreel(*arguments: object, code: int = 0) -> str:
@@ -35,13 +34,16 @@ def worldreel(*arguments: object, code: int = 0) -> str:
 
 
 def terminal_output(*arguments: object, code: int = 0) -> str:
-    """Runs `worldreel ARGUMENTS` in this process, and returns standard output and standard error in the order of
-    printing."""
-    both = io.StringIO()
-    with patch.object(sys, "argv", ["worldreel", *map(str, arguments)]), redirect_stdout(both), redirect_stderr(both):
-        ended = cli.run()
-    assert ended == code, both.getvalue()
-    return both.getvalue()
+    """Runs `worldreel ARGUMENTS` in this process, asserts its exit code, and returns stdout and stderr interleaved."""
+    output = io.StringIO()
+    with (
+        patch.object(sys, "argv", ["worldreel", *map(str, arguments)]),
+        redirect_stdout(output),
+        redirect_stderr(output),
+    ):
+        exit_code = cli.run()
+    assert exit_code == code, output.getvalue()
+    return output.getvalue()
 
 
 def refusal(*arguments: object) -> str:

@@ -1,4 +1,4 @@
-"""Runs that consist of index rows alone, and their verdicts."""
+"""Helpers for curation tests, which write datasets of index rows alone and read their verdicts."""
 
 from functools import partial
 from pathlib import Path
@@ -45,7 +45,7 @@ def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
 
 
 def printed(summary: Summary, out: str = "OUT") -> list[str]:
-    """The result, the warnings and the notes that `worldreel curate` prints for a summary."""
+    """Returns the result, the warnings and the notes that `worldreel curate` prints for a summary."""
     lines = terminal_summary.result_lines(summary)
     return [*lines, *terminal_summary.warnings(summary, out), *terminal_summary.notes(summary, out)]
 

@@ -1,4 +1,4 @@
-"""What editors and platforms do to video, done to any frames. An overlay comes with its ground truth."""
+"""Adds overlays, borders and repeated frames to video, as editors and platforms do. Overlays return their masks."""
 
 from collections.abc import Callable
 
@@ -17,14 +17,14 @@ def _written(canvas: np.ndarray, text: str, x: float, y: float, *, size: float =
     height, width = canvas.shape[:2]
     opacity = np.zeros((height, width), np.uint8)
     scale = size * (height * width) ** 0.5 / 600
-    at = round(x * width), round(y * height)
-    cv2.putText(opacity, text, at, cv2.FONT_HERSHEY_SIMPLEX, scale, 255, thickness, cv2.LINE_AA)
+    origin = round(x * width), round(y * height)
+    cv2.putText(opacity, text, origin, cv2.FONT_HERSHEY_SIMPLEX, scale, 255, thickness, cv2.LINE_AA)
     return opacity / np.float32(255)
 
 
 def _paint(frame: np.ndarray, opacity: np.ndarray, color: float | tuple[int, int, int]) -> np.ndarray:
-    at = opacity > 0
-    frame[at] = frame[at] * (1 - opacity[at, None]) + opacity[at, None] * color
+    covered = opacity > 0
+    frame[covered] = frame[covered] * (1 - opacity[covered, None]) + opacity[covered, None] * color
     return opacity > 0.2
 
 
@@ -56,7 +56,7 @@ def transparent_logo(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
 
 
 def subtitles(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
-    """Two lines in turn, with a pause between them."""
+    """Draws one of two successive subtitles, or the pause between them, into frame `t`. Returns the mask."""
     line = ("Where did you put the keys?", "", "I left them on the table.")[t * 3 // len(frames)]
     letters = _written(frame, line, 0.2, 0.88)
     _paint(frame, cv2.dilate(letters, np.ones((3, 3))), 0)
@@ -77,7 +77,7 @@ def picture_in_picture(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
 
 
 def hood(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
-    """Plain paint that reflects a little of the scene."""
+    """Draws a car's dark hood, which reflects a little of the scene, into the frame. Returns its mask."""
     y, x = np.indices(frame.shape[:2]) / np.array(frame.shape[:2])[:, None, None]
     mask = y > 0.8 + 0.4 * (x - 0.5) ** 2
     frame[mask] = 10 + 0.1 * frame[::-1][mask]
@@ -88,7 +88,7 @@ OVERLAYS = (strip, clock, logo, transparent_logo, subtitles, ticker, picture_in_
 
 
 def overlaid(frames: Frames, overlay: Callable[[np.ndarray, int, Frames], np.ndarray]) -> tuple[Frames, np.ndarray]:
-    """The frames with one of `OVERLAYS`, and its mask."""
+    """Returns a copy of the frames with one of `OVERLAYS`, and the overlay's masks."""
     changed = frames.copy()
     return changed, np.stack([overlay(frame, t, frames) for t, frame in enumerate(changed)])
 
@@ -111,7 +111,7 @@ def in_blurred_padding(frames: Frames, side: int) -> Frames:
 
 
 def at_rate(frames: Frames, fps: float, stored_fps: float) -> Frames:
-    """With frames repeated, as a change of rate does it."""
+    """Converts frames from `fps` to `stored_fps` by repeating or dropping some."""
     return frames[(np.arange(int(len(frames) * stored_fps / fps)) * fps / stored_fps).astype(int)]
 
 

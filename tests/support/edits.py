@@ -8,7 +8,7 @@ KINDS = ("dissolve", "fade to black", "fade to white", "wipe", "soft wipe", "iri
 
 
 def join(first: Sequence[np.ndarray], second: Sequence[np.ndarray], kind: str, length: int) -> list[np.ndarray]:
-    """The RGB frames of both shots. The last `length` of the first overlap with as many of the second."""
+    """Joins two shots with a transition in which the last `length` frames of the first overlap with the second."""
     shares = np.linspace(0, 1, length + 2)[1:-1].tolist()
     mixed = [_mix(old, new, kind, share) for old, new, share in zip(first[-length:], second, shares)]
     return [*first[:-length], *(frame.round().astype(np.uint8) for frame in mixed), *second[length:]]

@@ -30,14 +30,14 @@ class Scene:
     camera: str
     world: World
     hits: list[RayHits]
-    """Of each frame. `body` tells the parts of a person apart."""
+    """The ray hits of each frame. Their `body` tells the parts of a person apart."""
 
     def flow(self, start: int, end: int) -> np.ndarray:
-        """H W 2: the exact flow between any two frames, also of points that are occluded or leave the image."""
+        """Returns the exact flow (H W 2) between any two frames, even where the target is hidden or out of view."""
         return raycast.flow_to(self.world, self.hits[start], end)[0]
 
     def visible(self, start: int, end: int) -> np.ndarray:
-        """H W: True where the point that frame `start` shows can be seen in frame `end`."""
+        """Returns the mask (H W) of the pixels of frame `start` that are visible in frame `end`."""
         uv, z = raycast.project(self.world, self.hits[start], end)
         inside = (z > 0) & (uv >= 0).all(0) & (uv[0] < z.shape[1]) & (uv[1] < z.shape[0])
         return inside & (raycast.cast(self.world, end, uv).z > z - 1e-4)

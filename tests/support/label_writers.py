@@ -1,8 +1,7 @@
-"""Writes small label files as ViPE, MegaSaM, Depth Anything 3, RealEstate10K and TUM do, without any of worldreel's
-code.
+"""Writes small label files as ViPE, MegaSaM, Depth Anything 3, RealEstate10K and TUM do, without worldreel's code.
 
-All functions take camera-to-world matrices, and intrinsics as fx, fy, cx, cy in pixels, either once or for each frame.
-They return the path of the file that holds the poses.
+Poses are camera-to-world matrices. Intrinsics are fx, fy, cx, cy in pixels, either once or for each frame.
+The writer of each format returns the path of the file that holds the poses.
 """
 
 import tempfile
@@ -79,7 +78,7 @@ def write_da3(path: Path, world_from_cam, intrinsics, depth, rgb=None) -> Path:
 
 
 def write_realestate10k(path: Path, world_from_cam, intrinsics, size: tuple[int, int], seconds) -> Path:
-    """Writes a pose file for images of this height and width."""
+    """Writes a RealEstate10K pose file for frames of `size` (height, width) at the times `seconds`."""
     height, width = size
     fractions = _for_each_frame(intrinsics, len(seconds)) / (width, height, width, height)
     lines = ["https://videos.invalid/watch?v=0123456789a"]

@@ -25,7 +25,7 @@ def ground_truth(frames: int = 5) -> AnnotatedClip:
 
 
 def write_vipe(folder: Path, name: str = "walk", *, unit: float = 1.0, with_video: bool = True) -> Path:
-    """Writes the video's cameras, depth and masks. All lengths are multiplied by `unit`."""
+    """Writes the test video's true cameras, depth and masks in ViPE's format, with lengths multiplied by `unit`."""
     truth = ground_truth()
     poses = truth.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= unit

@@ -13,14 +13,14 @@ from worldreel.shared.clip import AnnotatedClip, Clip
 
 
 def bare(clip: Clip, **labels: Any) -> AnnotatedClip:
-    """The frames of a clip, with only these labels."""
+    """Returns a copy of a clip that has only its frames and the given labels."""
     return AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames, **labels)
 
 
 def runner(*options: str, recipe: str = "embedded", until: str = "", **loaded: Callable[..., Any]) -> Runner:
-    """The loaded plan of a recipe with `--set` options, up to the stage `until`.
+    """Builds a recipe's labeling pipeline with the given `--set` options, up to and including the stage `until`.
 
-    `loaded` has, by the name of a stage, what to run in place of the model that the stage would load.
+    `loaded` maps the name of a stage to a function that replaces the stage's model.
     """
     stages = annotate_recipe(recipe, options).plan.stages
     stages = stages[: [stage.name for stage in stages].index(until) + 1] if until else stages
@@ -28,11 +28,11 @@ def runner(*options: str, recipe: str = "embedded", until: str = "", **loaded: C
 
 
 def label(clip: AnnotatedClip, *options: str, **how: Any) -> AnnotatedClip:
-    """The clip with the labels that it lacks; see `runner`."""
+    """Returns the clip with its missing labels computed. The other arguments are those of `runner`."""
     return runner(*options, **how)(clip)
 
 
 def rotation_deg(a: np.ndarray, b: np.ndarray) -> np.ndarray:
-    """The angles between the rotations of two stacks of poses."""
+    """Returns the angles between the rotations of two stacks of poses."""
     trace = (a[:, :3, :3].mT @ b[:, :3, :3]).trace(axis1=1, axis2=2)
     return np.degrees(np.arccos(np.clip((trace - 1) / 2, -1, 1)))

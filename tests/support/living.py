@@ -49,7 +49,7 @@ def clips(out: Path | str) -> dict[tuple[str, int], tuple[str, int]]:
 
 
 def stored_bytes(out: Path) -> dict[str, bytes]:
-    """The content of every file in the folder of shards, by its name."""
+    """Returns the content of every file in a dataset's `shards` folder, by its name."""
     return {file.name: file.read_bytes() for file in sorted((out / "shards").iterdir())}
 
 
@@ -118,13 +118,13 @@ def correct_index(out: Path, name: str, changes: dict[str, dict[str, Any]]) -> N
 
 
 def cards(out: Path | str, recipe: CurateRecipe) -> list[gallery.Card]:
-    """The gallery of a curated folder."""
+    """Returns the cards of a curated dataset's gallery."""
     with selection.write(out) as target:
         return gallery.cards(target, recipe)
 
 
 def as_earlier_release(out: Path) -> None:
-    """Makes a dataset look as if an earlier release wrote it: no stamps or hashes of videos, and no `.worldreel`."""
+    """Converts a dataset to an earlier release's format, without `.worldreel` and the fingerprints of its videos."""
     for path in (out / "manifest").glob("*.jsonl"):
         lines = [json.loads(line) for line in path.read_text().splitlines()]
         path.write_text("".join(json.dumps({k: v for k, v in line.items() if k != "stamp"}) + "\n" for line in lines))
@@ -142,7 +142,7 @@ class Killed(KeyboardInterrupt):
 
 @contextlib.contextmanager
 def before_each_change(action: Callable[[str], object]) -> Iterator[None]:
-    """Calls `action` with each file that is about to be written, moved or removed."""
+    """Within the block, calls `action` with each URI that `files` is about to write, move or remove, except locks."""
 
     def watched(function: Any) -> Any:
         def call(uri: Any, *arguments: Any) -> Any:

@@ -17,7 +17,7 @@ TEXELS_PER_METER = 32
 
 @dataclass(frozen=True, kw_only=True)
 class LongShot:
-    """A camera in an empty room with textured walls."""
+    """A long synthetic video of an empty, textured room, whose consecutive clips are rendered on demand."""
 
     stage_from_cam: np.ndarray
     clip_frames: int = 9

@@ -43,7 +43,7 @@ def find_examples(page: Path) -> Iterator[Example]:
 
 
 def matches(shown: str, real: str) -> bool:
-    """Whether two outputs agree, apart from numbers, IDs, paths and line breaks. `...` stands for any text."""
+    """Returns whether two outputs agree, apart from numbers, IDs, paths and line breaks. `...` matches any text."""
     parts = (re.escape(_normalize(part)) for part in shown.split("..."))
     return re.fullmatch(".*".join(parts), _normalize(real)) is not None
 

@@ -1,4 +1,4 @@
-"""Video files that are not what they should be."""
+"""Corrupts video files in random ways."""
 
 import random
 import struct

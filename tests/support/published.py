@@ -1,4 +1,4 @@
-"""A small run to publish and export, and what users see of the result."""
+"""A small dataset for the tests of publishing and exporting."""
 
 from pathlib import Path
 
@@ -31,6 +31,6 @@ def held_out_run(out: Path) -> Path:
 
 
 def visible_files(folder: Path) -> dict[str, bytes]:
-    """The content of each file below a folder by its name, without the folder's record."""
+    """Returns the content of each file below a folder by its relative path, except for those in `.worldreel`."""
     paths = (path for path in folder.rglob("*") if path.is_file() and ".worldreel" not in path.parts)
     return {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}

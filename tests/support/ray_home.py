@@ -12,7 +12,7 @@ from pathlib import Path
 
 
 def enter() -> None:
-    """Gives this process and its children such a home folder. Downloaded networks are still found in the user's own."""
+    """Sets HOME to a temporary folder that stops Ray from probing for clouds. Hugging Face's cache stays in place."""
     os.environ.setdefault("HF_HOME", str(Path.home() / ".cache" / "huggingface"))
     home = tempfile.mkdtemp(prefix="home-")
     atexit.register(shutil.rmtree, home, ignore_errors=True)

@@ -53,7 +53,7 @@ class Textured(World):
 
 
 def tiny(kind: str = "lateral", *, frames: int = 9, seed: int = 0) -> AnnotatedClip:
-    """The same worlds at 48 x 64 pixels, in a few hundredths of a second."""
+    """Renders a test scene with exact labels at 48 x 64 pixels, which takes a fraction of a second."""
     return clip(kind, frames=frames, height=48, width=64, focal=60.0, seed=seed)
 
 
@@ -75,7 +75,7 @@ def clip(
 
 @lru_cache(maxsize=16)
 def recorded(kind: str, **options: Any) -> AnnotatedClip:
-    """`clip` with the frames that a camera would store. Tests of what is estimated from frames use it."""
+    """Renders a test clip with sensor noise and compression, for tests that estimate labels from its frames."""
     exact = clip(kind, **options)
     return exact.with_(rgb=record(exact.rgb))
 
@@ -83,7 +83,7 @@ def recorded(kind: str, **options: Any) -> AnnotatedClip:
 def record(rgb: np.ndarray) -> np.ndarray:
     """Adds sensor noise to rendered frames and compresses them with H.264.
 
-    On clean frames, methods win that fail on footage.
+    Clean frames would favor methods that fail on real footage.
     """
     noise = NOISE_GRAY_LEVELS * np.random.default_rng(0).standard_normal(rgb.shape, np.float32)
     return codecs.decode_rgb(codecs.encode_rgb((rgb + noise).round().clip(0, 255).astype(np.uint8), 8.0, CRF))
@@ -169,14 +169,14 @@ def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
 
 
 def _wobble(i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-    """A smooth, restless signal of amplitude about one: periods of 12 to 60 frames."""
+    """Returns a smooth random signal with an amplitude of about 1 and periods of 12 to 60 frames."""
     periods = np.array([60.0, 31.0, 17.0, 12.0])
     phases = rng.uniform(0, 2 * np.pi, 4)
     return (np.sin(2 * np.pi * i[:, None] / periods + phases) * (0.6, 0.4, 0.15, 0.07)).sum(1)
 
 
 def _furniture(frames: int, rng: np.random.Generator) -> tuple[Body, ...]:
-    """Three static boxes, so that depth has discontinuities."""
+    """Returns three static boxes for the test room, so that its depth has discontinuities."""
     positions = ((-2.3, 0.9, 5.2), (2.2, 0.6, 6.0), (0.6, -1.4, 6.6))
     halves = ((0.6, 0.7, 0.5), (0.7, 1.0, 0.5), (0.9, 0.5, 0.4))
     boxes = []
@@ -260,15 +260,17 @@ def _texture(seed: int, texel_m: float, number: int, contrast: float) -> np.ndar
 
 @lru_cache(maxsize=32)
 def _drawn(seed: int, texel_m: float, number: int) -> tuple[np.ndarray, np.ndarray, np.random.Generator]:
-    """The color and the noise of a body, and the random generator after them: the next body draws from it."""
+    """Samples a body's base color and noise texture. Also returns the generator, from which the next body continues."""
     rng = deepcopy(_drawn(seed, texel_m, number - 1)[2]) if number else np.random.default_rng([seed, 77])
     size = 2 ** max(5, round(np.log2(TEXTURE_M / texel_m)))
     return 128 + rng.uniform(-30, 30, 3), _noise(size, texel_m, rng), rng
 
 
 def _noise(size: int, texel_m: float, rng: np.random.Generator) -> np.ndarray:
-    """Periodic color noise of unit deviation: wavelengths from 4 texels to 3 m, amplitudes falling as
-    1/frequency^1.2."""
+    """Generates a tileable color noise texture with a standard deviation of about 1.
+
+    Its wavelengths range from 4 texels to 3 m, and its amplitudes fall as 1 / frequency^1.2.
+    """
     frequency = np.hypot(np.fft.fftfreq(size)[:, None], np.fft.rfftfreq(size)[None])
     band = (frequency <= 0.25) & (frequency >= texel_m / 3.0)
     gain = np.where(band, np.maximum(frequency, 1e-9) ** -1.2, 0).astype(np.float32)

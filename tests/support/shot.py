@@ -1,5 +1,4 @@
-"""A rendered shot with exact labels, stored as the engine would store it: small clips, each in its own world and
-unit."""
+"""A rendered shot with exact labels, stored as small clips that each have their own world frame and scale."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -20,11 +19,11 @@ CLIP_FRAMES = 5
 SIZE = (144, 192)
 STORED = (96, 128)
 UNITS = (2.0, 0.25, 2.0)
-"""Of the clips, per meter. Their geometric mean is 1, so the joined shot is in meters."""
+"""Each clip's length units per meter. Their geometric mean is 1, so the joined shot is in meters."""
 
 
 def ground_truth() -> AnnotatedClip:
-    """The whole shot at the size of its video."""
+    """Renders the whole shot at the size of its video."""
     return scene.clip("orbit", frames=FRAMES, height=SIZE[0], width=SIZE[1], focal=180.0)
 
 
@@ -71,7 +70,7 @@ def _part(whole: AnnotatedClip, number: int, unit: float) -> AnnotatedClip:
 
 
 def store(clips: Iterable[AnnotatedClip], out: Path) -> Path:
-    """Makes `out` a run with these clips."""
+    """Scores the clips, writes them as a dataset with one shard, and returns its folder `out`."""
     scored = [clip.with_(scores=measure.scores(clip)) for clip in clips]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored]
     shards.write_shard(out / "shards", "a-00", items)
@@ -79,7 +78,7 @@ def store(clips: Iterable[AnnotatedClip], out: Path) -> Path:
 
 
 def store_with_blind_copy(clip: AnnotatedClip, out: Path) -> str:
-    """An OUT of two clips; the second, `blind`, has a caption with a script in it, and no depth."""
+    """Writes a dataset with a clip and its copy `blind`, which has no depth or motion, and a script as its caption."""
     blind = replace(clip, id="blind", caption="<script>document.title = 'gotcha'</script>", depth=None, motion=None)
     items = [(one.id, shards.encode(one, shards.Store()), shards.index_row(one)) for one in (clip, blind)]
     shards.write_shard(out / "shards", "a-000000", items)

@@ -8,20 +8,22 @@ from tests.support import jointed
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_flow_carries_the_texture_of_the_body_to_any_frame(seed: int) -> None:
+def test_ground_truth_flow_aligns_the_rendered_person_across_frames(seed: int) -> None:
     """Warping frame 9 to frame 6 with the ground-truth flow removes most of the photometric error on the person."""
     scene = jointed.scene(seed)
     gray = scene.clip.rgb.mean(-1, dtype=np.float32)
-    ends = np.dstack(np.meshgrid(np.arange(144), np.arange(96))).astype(np.float32) + scene.flow(6, 9)
+    targets = np.dstack(np.meshgrid(np.arange(144), np.arange(96))).astype(np.float32) + scene.flow(6, 9)
     assert scene.clip.motion is not None
     body = scene.clip.motion.dynamic[6] & scene.visible(6, 9)
-    carried = np.abs(cv2.remap(gray[9], ends, None, cv2.INTER_LINEAR) - gray[6])[body]
+
+    warp_error = np.abs(cv2.remap(gray[9], targets, None, cv2.INTER_LINEAR) - gray[6])[body]
+
     assert body.sum() > 50
-    assert np.median(carried) < 0.3 * np.median(np.abs(gray[9] - gray[6])[body])
+    assert np.median(warp_error) < 0.3 * np.median(np.abs(gray[9] - gray[6])[body])
 
 
 @pytest.mark.slow
-def test_the_body_is_occluded_and_enters_and_leaves() -> None:
+def test_rendered_person_is_hidden_behind_the_post_and_outside_the_view() -> None:
     """The person's mask shrinks behind the post, and is empty before the person enters and after they leave."""
 
     def areas(action: str) -> np.ndarray:

@@ -1,4 +1,4 @@
-"""The checks of shapes, which every test relies on, are at work."""
+"""Checks that the run-time checks of types and shapes, on which all tests rely, are active."""
 
 import inspect
 
@@ -12,15 +12,12 @@ from tests.support import type_checks
 from worldreel.shared import camera
 
 
-def test_functions_are_checked() -> None:
+def test_worldreel_functions_are_wrapped_by_the_type_checker() -> None:
     assert inspect.unwrap(camera.invert) is not camera.invert
 
 
-def test_wrong_shapes_and_wrong_types_are_refused() -> None:
-    """The run-time type checker rejects a wrong array shape and a wrong argument type.
-
-    Each case has its own function, because only a function's first calls are always checked.
-    """
+def test_type_checker_rejects_wrong_shapes_and_types() -> None:
+    """Each case has its own function, because only a function's first calls are always checked."""
 
     def shaped(pose: Float[np.ndarray, "4 4"]) -> None: ...
 

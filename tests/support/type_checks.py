@@ -20,13 +20,11 @@ from jaxtyping import _import_hook
 ALWAYS = 2
 """So many first calls of a function in a test are checked, then those whose number is a power of two."""
 calls: Counter[str] = Counter()
-"""Cleared before each test and fixture, so that which calls are checked does not depend on the tests that ran
-before."""
+"""Each function's number of calls. It is cleared before each test and fixture, so that test order does not matter."""
 
 _check = jaxtyping.jaxtyped
 _beartype = beartype(conf=BeartypeConf(is_pep484_tower=True, is_random=False))
-"""An int is a float, as for pyright. Of a list, the first item is checked: a random one would fail a test only now and
-then."""
+"""Accepts an int as a float, as pyright does. It checks a list's first item, as a random one would make tests flaky."""
 
 
 def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
@@ -59,7 +57,7 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
 
 
 def _with_checks(function: Any) -> Any:
-    """jaxtyping takes three times as long to prepare as its type checker. Only shapes and names in quotes need it."""
+    """Adds run-time type checks to a function. Only shapes and quoted names need jaxtyping, which is slow to set up."""
     is_plain = not any(
         isinstance(hint, str) or re.search(r"jaxtyping|ForwardRef|\['|, '", repr(hint))
         for hint in getattr(function, "__annotations__", {}).values()

@@ -24,7 +24,7 @@ def pattern(number: int, height: int, width: int) -> np.ndarray:
 
 
 def color(number: int) -> np.ndarray:
-    """Of the patch of frame `number` (below 125): neighbors differ by 50 levels or more."""
+    """Returns the color that identifies frame `number` (below 125). Any two differ by 50 levels or more."""
     return 30 + 50 * np.array((number % 5, number // 5 % 5, number // 25 % 5))
 
 
@@ -42,9 +42,9 @@ def write(
     color: int | None = None,
     container_options: dict[str, str] | None = None,
 ) -> str:
-    """Encodes the images; `times_ms` makes the rate variable, `color` names the matrix (1: BT.709).
+    """Encodes RGB frames as a test video, and returns its path.
 
-    Returns the path as a uri.
+    `times_ms` gives each frame's timestamp, for a variable frame rate. `color` selects the color matrix (1 is BT.709).
     """
     images = iter(images)
     first = next(images)
@@ -52,6 +52,7 @@ def write(
     if codec == "libx264":
         # On CPUs with AVX-512, x264 would otherwise give slightly different frames in every run.
         options["x264-params"] = ":".join(filter(None, ["cpu-independent=1", options.get("x264-params")]))
+
     with av.open(str(path), "w", format=container, options=container_options or {}) as out:
         stream: Any = out.add_stream(codec, rate=fps)
         stream.codec_context.height, stream.codec_context.width = first.shape[:2]
@@ -64,6 +65,7 @@ def write(
             stream.codec_context.colorspace = color
         if times_ms:
             stream.codec_context.time_base = Fraction(1, 1000)
+
         for number, rgb in enumerate((first, *images)):
             frame = av.VideoFrame.from_ndarray(rgb, format="rgb24")
             if color is not None:
@@ -123,10 +125,10 @@ def write_audio(path: Path, seconds: float = 0.5) -> str:
 def turn(path: Path, matrix: tuple[float, float, float, float]) -> None:
     """Marks an mp4 as rotated or mirrored, by setting the upper left 2 x 2 of its display matrix."""
     data = bytearray(path.read_bytes())
-    at = data.index(b"tkhd") + 4
-    assert data[at] == 0, "expected a track header of version 0"
+    offset = data.index(b"tkhd") + 4
+    assert data[offset] == 0, "expected a track header of version 0"
     a, b, c, d = (round(value * 65536) for value in matrix)
-    struct.pack_into(">iiiiiiiii", data, at + 40, a, b, 0, c, d, 0, 0, 0, 1 << 30)
+    struct.pack_into(">iiiiiiiii", data, offset + 40, a, b, 0, c, d, 0, 0, 0, 1 << 30)
     path.write_bytes(data)
 
 
@@ -135,11 +137,11 @@ def edit(path: Path, skip_seconds: float, show_seconds: float) -> None:
     data = bytearray(path.read_bytes())
     movie_scale = struct.unpack_from(">I", data, data.index(b"mvhd") + 16)[0]
     media_scale = struct.unpack_from(">I", data, data.index(b"mdhd") + 16)[0]
-    at = data.index(b"elst") + 4
-    entries, _, media_time = struct.unpack_from(">IIi", data, at + 4)
+    offset = data.index(b"elst") + 4
+    entries, _, media_time = struct.unpack_from(">IIi", data, offset + 4)
     assert entries == 1, "expected one entry in the edit list"
     struct.pack_into(
-        ">Ii", data, at + 8, round(show_seconds * movie_scale), media_time + round(skip_seconds * media_scale)
+        ">Ii", data, offset + 8, round(show_seconds * movie_scale), media_time + round(skip_seconds * media_scale)
     )
     path.write_bytes(data)
 
@@ -152,16 +154,16 @@ def declare_size(path: Path, height: int, width: int) -> None:
 
 
 def flip_bits(path: Path, every: int, start: float = 0.3, end: float = 0.9, seed: int = 0) -> None:
-    """Flips one bit in about every `every` bytes between two shares of the file."""
+    """Flips one random bit every `every` bytes, between the fractions `start` and `end` of the file."""
     data = bytearray(path.read_bytes())
     random = np.random.default_rng(seed)
-    for at in range(int(len(data) * start), int(len(data) * end), every):
-        data[at] ^= 1 << int(random.integers(8))
+    for offset in range(int(len(data) * start), int(len(data) * end), every):
+        data[offset] ^= 1 << int(random.integers(8))
     path.write_bytes(data)
 
 
 def blank(path: Path, start: float, end: float) -> None:
-    """A hole of zeros between two shares of the file."""
+    """Overwrites the file with zeros between the fractions `start` and `end` of its length."""
     data = bytearray(path.read_bytes())
     low, high = int(len(data) * start), int(len(data) * end)
     data[low:high] = bytes(high - low)

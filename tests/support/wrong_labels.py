@@ -1,4 +1,4 @@
-"""A clip with true labels, errors that can be added to them, and a run to hold such clips."""
+"""A clip with true labels, errors that can be added to them, and a writer for datasets of such clips."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -49,8 +49,8 @@ def wrong_from(start: int, cause: str, clip: AnnotatedClip) -> AnnotatedClip:
     def spliced(name: str, *arrays: str) -> object:
         label = getattr(true, name)
         other = getattr(wrong, name)
-        parts = {each: (getattr(label, each)[:start], getattr(other, each)[start:]) for each in arrays}
-        return replace(label, **{each: np.concatenate(halves) for each, halves in parts.items()})
+        parts = {field: (getattr(label, field)[:start], getattr(other, field)[start:]) for field in arrays}
+        return replace(label, **{field: np.concatenate(halves) for field, halves in parts.items()})
 
     return true.with_(
         depth=spliced("depth", "z", "valid"),

@@ -25,16 +25,16 @@ BODIES = {"lateral": 1, "many_moving": 4}
 
 @dataclass(frozen=True, kw_only=True)
 class Truth:
-    """The scene's ground truth in an arbitrary world frame."""
+    """The ground truth of a rendered scene for importer tests, in a world frame that is not the first camera's."""
 
     clip: AnnotatedClip
     world_from_cam: np.ndarray
     """T 4 4, OpenCV's axes."""
     cam_from_world: np.ndarray
     k: np.ndarray
-    """3 3, corner origin."""
+    """The 3 x 3 intrinsic matrix, with the origin at the image's corner."""
     visible: np.ndarray
-    """P H W."""
+    """For each pair of consecutive frames, the pixels that stay visible (P H W)."""
 
     @property
     def z(self) -> np.ndarray:
@@ -66,7 +66,7 @@ class Truth:
 
     @property
     def scene_flow(self) -> np.ndarray:
-        """P H W 3 along the axes of the scene's world."""
+        """The scene flow of each frame pair (P H W 3), along the axes of the scene's world."""
         return self.clip.motion.scene_flow @ self.world_from_cam[0, :3, :3].T
 
 
@@ -122,19 +122,19 @@ def jgz(path: Path, value: object) -> None:
 
 
 def exr(path: Path, channels: dict[str, np.ndarray], compression: str = "zip") -> None:
-    """A flat scan-line OpenEXR; float16 or float32 channels."""
+    """Writes float16 or float32 channels as a scan-line OpenEXR file."""
     path.parent.mkdir(parents=True, exist_ok=True)
     codes = {"none": OpenEXR.NO_COMPRESSION, "zips": OpenEXR.ZIPS_COMPRESSION, "zip": OpenEXR.ZIP_COMPRESSION}
     OpenEXR.File({"compression": codes[compression], "type": OpenEXR.scanlineimage}, channels).write(str(path))
 
 
 def half_bits(values: np.ndarray) -> np.ndarray:
-    """float16 values as the u16 numbers that have the same bits."""
+    """Converts values to float16, and reinterprets their bits as uint16."""
     return values.astype(np.float16).view(np.uint16)
 
 
 def quaternion_wxyz(rotation: np.ndarray) -> np.ndarray:
-    """By the axis and the angle."""
+    """Converts a rotation matrix to a quaternion, through its axis and angle."""
     vector = cv2.Rodrigues(np.ascontiguousarray(rotation))[0][:, 0]
     angle = np.linalg.norm(vector)
     axis = vector / angle if angle > 1e-12 else np.zeros(3)
@@ -162,13 +162,13 @@ def _moved(true: Truth, p_world: np.ndarray, instance: np.ndarray, t: int) -> np
     """Moves points by the rigid motion of each body from t to t + 1, which is fitted to its ground-truth scene flow."""
     moved = p_world.copy()
     for number in np.unique(instance[instance > 0]):
-        where = true.instances[t] == number
-        a = true.p_world[t][where]
-        b = a + true.scene_flow[t][where]
+        mask = true.instances[t] == number
+        a = true.p_world[t][mask]
+        b = a + true.scene_flow[t][mask]
         u, _, vt = np.linalg.svd((a - a.mean(0)).T @ (b - b.mean(0)))
         rotation = vt.T @ np.diag([1, 1, np.sign(np.linalg.det(vt.T @ u.T))]) @ u.T
-        mine = instance == number
-        moved[mine] = (p_world[mine] - a.mean(0)) @ rotation.T + b.mean(0)
+        on_body = instance == number
+        moved[on_body] = (p_world[on_body] - a.mean(0)) @ rotation.T + b.mean(0)
     return moved
 
 

@@ -84,7 +84,7 @@ KINDS = (
 
 
 def _ids(true: drawing.Truth, t: int) -> np.ndarray:
-    """Furniture has an instance ID too: 9, for the left third of the room. It is not in the mask."""
+    """Returns the instance map of frame `t`, in which the room's left third poses as static furniture with ID 9."""
     ids = true.instances[t].astype(np.uint8)
     ids[:, : drawing.WIDTH // 3][ids[:, : drawing.WIDTH // 3] == 0] = 9
     return ids

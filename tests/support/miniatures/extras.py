@@ -62,18 +62,18 @@ def kitti(root: Path) -> drawing.Truth:
 
 
 def _palette(ids: np.ndarray) -> Image.Image:
-    """Indexed: 0 is the background, and it is not black."""
+    """Converts instance IDs to a palette image, in which the background (0) is not black."""
     image = Image.fromarray(ids.astype(np.uint8))
     image.putpalette([90, 120, 30, 200, 10, 10, 20, 200, 60, 10, 40, 220, 250, 240, 0])
     return image
 
 
 def _in_camera(true: drawing.Truth, t: int) -> np.ndarray:
-    """p_cam(t + 1) - p_cam(t) of what is seen at t."""
-    there = true.p_world[t] + true.scene_flow[t]
+    """Returns the scene flow of frame `t` in camera coordinates: p_cam(t + 1) - p_cam(t)."""
+    next_p_world = true.p_world[t] + true.scene_flow[t]
     cams = true.cam_from_world
-    here = true.rays() * true.z[t][..., None]
-    return there @ cams[t + 1, :3, :3].T + cams[t + 1, :3, 3] - here
+    p_cam = true.rays() * true.z[t][..., None]
+    return next_p_world @ cams[t + 1, :3, :3].T + cams[t + 1, :3, 3] - p_cam
 
 
 def spring(root: Path) -> drawing.Truth:
@@ -144,7 +144,7 @@ def _bytes(path: Path, data: bytes) -> None:
 
 
 def still(height: int = drawing.HEIGHT, width: int = drawing.WIDTH) -> drawing.Truth:
-    """A forward move through the room with TartanAir's field of view of 90 degrees."""
+    """Renders a forward move through the room, with TartanAir's field of view of 90 degrees."""
     return drawing.true("dolly", height=height, width=width, focal=width / 2)
 
 

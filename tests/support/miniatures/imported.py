@@ -32,7 +32,7 @@ def clip(dataset: Dataset, root: Path, fps: float, scene: Scene | None = None, *
 
 
 def point_error_mm(clip: AnnotatedClip, true: drawing.Truth, least_valid: float = 0.9) -> float:
-    """The worst distance of a valid point from the true one, in the frame of the first camera, in millimeters."""
+    """Returns the largest 3-D error of the pixels with valid depth, whose share must be at least `least_valid`."""
     assert clip.depth is not None
     assert clip.depth.valid.mean() >= least_valid
     error = np.linalg.norm(clip.pointmap() - true.clip.pointmap(), axis=-1)
@@ -45,14 +45,14 @@ def pose_error(clip: AnnotatedClip, true: drawing.Truth) -> float:
 
 
 def flow_error_px(clip: AnnotatedClip, true: drawing.Truth, where: np.ndarray | None = None) -> float:
-    """The largest error of the forward flow, over the pixels in `where` if it is given."""
+    """Returns the largest error of the forward flow, over the pixels in `where` if it is given."""
     assert clip.flow is not None
-    ahead = np.linalg.norm(clip.flow.forward - true.clip.flow.forward, axis=-1)
-    return float(ahead[where].max() if where is not None else ahead.max())
+    error = np.linalg.norm(clip.flow.forward - true.clip.flow.forward, axis=-1)
+    return float(error[where].max() if where is not None else error.max())
 
 
 def track_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
-    """The largest distance of a valid track from its ground truth. Every visible ground-truth track must be present."""
+    """Returns the largest 3-D error of a clip's point tracks, which must be the true ones that are ever visible."""
     assert clip.tracks is not None
     p_world, visible, _ = drawing.tracks(true)
     seen = visible.any(0)
@@ -64,7 +64,7 @@ def track_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
 
 
 def scene_flow_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
-    """The largest error at valid pixels. Static pixels must be exactly 0."""
+    """Returns the largest scene flow error at valid pixels, and asserts that static pixels have no scene flow."""
     assert clip.motion is not None
     valid = clip.motion.scene_flow_valid
     assert valid.any()

@@ -1,5 +1,4 @@
-"""OmniWorld-Game as its documentation says it is laid out, unpacked one folder deeper than its archives' names
-suggest."""
+"""OmniWorld-Game in its documented layout, unpacked one folder deeper than its archives' names suggest."""
 
 from pathlib import Path
 from typing import Any
@@ -47,7 +46,7 @@ def write(
 
 
 def _raw_depth(true: drawing.Truth, t: int) -> np.ndarray:
-    """d = raw / 65535 and z = d / (1000 - 999 d) / 0.004, solved for d."""
+    """Encodes a frame's depth in 16 bits, by inverting z = d / (1000 - 999 d) / 0.004 with d = raw / 65535."""
     units = true.z[t].astype(np.float64) / METERS_A_UNIT * 0.004
     raw = np.rint(1000 * units / (1 + 999 * units) * 65535).astype(np.uint16)
     raw[0, :4] = 65535  # sky

@@ -16,8 +16,7 @@ FPS = 30
 def write(root: Path, *, every: int = 1, depth_size: int = 1, torn: int | None = None) -> Path:
     """Writes a tiny video with labels in SpatialVID's layout, and returns the video's path.
 
-    One in `every` frames has labels. `depth_size` subsamples the depth maps, and `torn` is the index of one to
-    truncate.
+    One in `every` frames has labels. `depth_size` subsamples the depth maps, and map number `torn` is truncated.
     """
     true = drawing.true(frames=1 + every * (drawing.FRAMES - 1), height=48 * 2, width=64 * 2)
     video = root / f"videos/group_0001/{UUID}.mp4"

@@ -1,5 +1,4 @@
-"""A stand-in for the parts of ViPE that need a GPU, installed as the package `vipe` in a virtual environment of its
-own.
+"""A stand-in for the parts of ViPE that need a GPU, installed as the package `vipe` in its own virtual environment.
 
 It writes files in ViPE's formats, of a world known in closed form. A clip whose ID is the name of a failure (see
 `Pipeline.run`) fails that way. Each start appends its configuration to `starts.jsonl` in the environment.
@@ -138,7 +137,10 @@ class OutOfMemoryError(RuntimeError):
 
 
 class Pipeline:
+    """A fake ViPE pipeline that writes known cameras, depth and masks without running a network."""
+
     def __init__(self, config):
+        """Creates the output folder, and appends the settings to `starts.jsonl` for tests to inspect."""
         self.config = config
         self.slam_cfg = config.to_dictconfig().slam if hasattr(config, "to_dictconfig") else config.slam
         self.model_cache = SimpleNamespace(get=lambda _, build: build())
@@ -215,7 +217,7 @@ def _shape(stream):
 
 
 def poses(frames):
-    """Starts away from the origin, so that a reader has to canonicalise."""
+    """Returns poses that move along x. They start away from the origin, so that a reader has to normalize them."""
     world_from_cam = np.tile(np.eye(4, dtype=np.float32), (frames, 1, 1))
     world_from_cam[:, :3, 3] = (1.0, 2.0, 3.0)
     world_from_cam[:, 0, 3] += STEP_X * np.arange(frames)

@@ -35,7 +35,7 @@ def unit(name: str, count: int) -> np.ndarray:
 
 
 def noise(name: str, shape: tuple[int, ...]) -> Tensor:
-    """Unit noise of this name in this shape."""
+    """Returns reproducible uniform noise in [-1, 1), seeded by `name`."""
     return torch.from_numpy(unit(name, math.prod(shape)).reshape(shape))
 
 
@@ -70,7 +70,7 @@ def _offset_and_span(last: str, shape: tuple[int, ...], gain: float, v: np.ndarr
 
 
 def state(net: nn.Module, gain: float = 1.0) -> dict[str, Tensor]:
-    """A filled state dict for the network's own keys; shared storage is filled under the name `bn3`."""
+    """Returns a reproducible state dict for a network. `downsample.1` gets the values of its alias `bn3`."""
     shapes = {key: tuple(tensor.shape) for key, tensor in net.state_dict().items()}
     return {
         key: torch.from_numpy(value(key.replace(".downsample.1.", ".bn3."), shape, gain))
@@ -79,7 +79,7 @@ def state(net: nn.Module, gain: float = 1.0) -> dict[str, Tensor]:
 
 
 def checksum(tensors: dict[str, Tensor]) -> str:
-    """sha256 over the sorted keys and the raw bytes of their tensors."""
+    """Returns the SHA-256 of the sorted keys and the raw bytes of their tensors."""
     digest = hashlib.sha256()
     for key in sorted(tensors):
         digest.update(key.encode())

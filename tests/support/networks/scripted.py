@@ -28,8 +28,7 @@ def blend(path: Path) -> str:
 
 
 def save(network: nn.Module, path: Path) -> str:
-    with warnings.catch_warnings(
-        action="ignore"
-    ):  # torch calls the format deprecated, and 2.16 has only this private function
+    # torch calls the format deprecated, and 2.16 has only this private function.
+    with warnings.catch_warnings(action="ignore"):
         torch.jit._script.script(network).save(str(path))
     return str(path)

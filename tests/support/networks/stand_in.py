@@ -28,6 +28,7 @@ class StandIn(nn.Module):
         soft_px: float = 1.0,
         seed: int = 0,
     ) -> None:
+        """Samples the errors that the fake depth network will make on each frame, given the true depth `z`."""
         super().__init__()
         self.frames = {frame.tobytes(): t for t, frame in enumerate(rgb)}
         rng = np.random.default_rng(seed)
@@ -40,18 +41,26 @@ class StandIn(nn.Module):
         self.scale = np.exp(rng.normal(0, jitter, len(z)))
         self.focal = focal_px * np.exp(rng.normal(0, focal_error, len(z))) * 2 / np.hypot(height, width)
         self.z = np.stack(
-            [np.exp(cv2.GaussianBlur(np.log(one), (0, 0), soft_px)) for one in np.where(z > 0, z, max(z.max(), 1))]
+            [
+                np.exp(cv2.GaussianBlur(np.log(depth_map), (0, 0), soft_px))
+                for depth_map in np.where(z > 0, z, max(z.max(), 1))
+            ]
         )
         self.valid = z > 0
 
     def forward(self, image: Tensor, num_tokens: int, *, normals: bool = True) -> tuple[Tensor, None, Tensor, Tensor]:
-        """The image must be a frame of the clip."""
+        """Returns points, no normals, a validity mask and a metric scale. The images must be frames of the clip."""
         rgb = (image * 255).round().byte().permute(0, 2, 3, 1).contiguous().numpy()
-        at = [self.frames[frame.tobytes()] for frame in rgb]
-        z = torch.from_numpy(self.z[at] * np.exp(self.log_error[at])).float()
-        points = moge.pinhole(z, torch.from_numpy(self.focal[at]).float(), z.shape[2] / z.shape[1])
-        return points, None, torch.from_numpy(self.valid[at]).float(), torch.from_numpy(self.scale[at]).float()
+        indices = [self.frames[frame.tobytes()] for frame in rgb]
+        z = torch.from_numpy(self.z[indices] * np.exp(self.log_error[indices])).float()
+        points = moge.pinhole(z, torch.from_numpy(self.focal[indices]).float(), z.shape[2] / z.shape[1])
+        return (
+            points,
+            None,
+            torch.from_numpy(self.valid[indices]).float(),
+            torch.from_numpy(self.scale[indices]).float(),
+        )
 
     def answer(self) -> Float32[np.ndarray, "T H W"]:
-        """z in meters of all frames, as it would be without any care."""
+        """Returns the depth that this network predicts for all frames, in meters and before any alignment."""
         return np.where(self.valid, self.z * np.exp(self.log_error) * self.scale[:, None, None], 0).astype(np.float32)

@@ -1,4 +1,4 @@
-"""In place of the networks that find instances: answers without a mistake."""
+"""Fake detection and segmentation networks that answer from ground truth."""
 
 import numpy as np
 
@@ -18,15 +18,17 @@ class TrueMasks:
         self._classes = classes or {}
 
     def __call__(self, rgb: np.ndarray) -> segmenter.PredictMasks:
-        def ask(k: int, prompts: np.ndarray) -> segmenter.Masks:
+        """Returns a function that answers point or box prompts on frame `k` with ground-truth masks, in SAM's place."""
+
+        def predict_masks(k: int, prompts: np.ndarray) -> segmenter.Masks:
             ids = self._known[rgb[k].tobytes()]
             self.asked += 1
-            logits = np.stack([np.where(ids == _prompted(ids, one), 6, -6) for one in prompts]).astype(np.float32)[
-                :, None
-            ]
+            logits = np.stack([np.where(ids == _prompted(ids, prompt), 6, -6) for prompt in prompts]).astype(
+                np.float32
+            )[:, None]
             return segmenter.Masks(logits=logits, quality=np.full(logits.shape[:2], 0.9, np.float32))
 
-        return ask
+        return predict_masks
 
     def detect(self, rgb: np.ndarray) -> list[list[Detection]]:
         return [self.detect_in(frame) for frame in rgb]
@@ -43,7 +45,7 @@ class TrueMasks:
 
 
 def _prompted(ids: np.ndarray, prompt: np.ndarray) -> int:
-    """The ID at a point, or the one that fills most of a box."""
+    """Returns the instance ID at a point, or the one whose mask best matches a box."""
     left, top, right, bottom = (np.resize(prompt, 4) * np.tile(ids.shape[::-1], 2)).astype(int)
     inside = np.bincount(ids[top : bottom + 1, left : right + 1].ravel(), minlength=ids.max() + 1)
     return int(np.argmax(inside**2 / np.bincount(ids.ravel()).clip(min=1)))

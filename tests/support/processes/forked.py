@@ -36,7 +36,7 @@ def started(function: Callable[..., object], *arguments: object) -> Iterator[Bas
 
 
 def run(function: Callable[..., object], *arguments: object, code: int = 0) -> None:
-    """Waits for the process, which must end with this exit code.
+    """Runs `function` in a forked process, and asserts that it exits with `code`.
 
     An exception gives 1, and a signal its negative number.
     """
@@ -48,7 +48,6 @@ def run(function: Callable[..., object], *arguments: object, code: int = 0) -> N
 def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
     os.environ.clear()  # the server has the environment of the test that first needed it
     os.environ.update(environment)
-    torch.set_num_threads(
-        1
-    )  # it renews torch's thread pool after the fork; two threads that do so at once abort the process
+    # This renews torch's thread pool after the fork. Two threads that did so at once would abort the process.
+    torch.set_num_threads(1)
     function(*arguments)

@@ -1,5 +1,4 @@
-"""A server that speaks S3, notes every request, and can be told to deny, to have lost its buckets, to be busy or
-slow."""
+"""A local S3 server that logs every request, and can simulate denied access, lost buckets, overload and delays."""
 
 import http.client
 import logging
@@ -17,7 +16,7 @@ _REFUSALS = {
 
 
 class BucketServer:
-    """An S3 server that holds its objects in memory."""
+    """A handle on an in-memory S3 server, through which a test injects failures and inspects the requests."""
 
     def __init__(self) -> None:
         self.trouble: Callable[[], str] = lambda: ""
@@ -45,8 +44,9 @@ def serve(address: str = "127.0.0.1") -> Iterator[BucketServer]:
     storage = DomainDispatcherApplication(create_backend_app)
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Any:
-        question = "?" * bool(environ["QUERY_STRING"]) + environ["QUERY_STRING"]
-        bucket.requests.append(f"{environ['REQUEST_METHOD']} {environ['PATH_INFO'].lstrip('/')}{question}")
+        """Logs an S3 request, applies the injected error or delay, and passes it to moto unless it has failed."""
+        query = "?" * bool(environ["QUERY_STRING"]) + environ["QUERY_STRING"]
+        bucket.requests.append(f"{environ['REQUEST_METHOD']} {environ['PATH_INFO'].lstrip('/')}{query}")
         trouble = bucket.trouble()
         if refusal := _REFUSALS.get(trouble):
             environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))

@@ -1,5 +1,4 @@
-"""As much of Google's storage protocol (JSON) as its client speaks with us: a bucket in memory, on a port of this
-machine."""
+"""A local, in-memory fake of Google Cloud Storage, with the part of its JSON API that worldreel's client uses."""
 
 import json
 import os
@@ -106,12 +105,12 @@ class Bucket(Handler):
             self.answer(200, self.facts(key))
 
     def do_DELETE(self) -> None:
-        known = self.objects.pop(self.key(self.parts()[0]), None) is not None
-        self.answer(204 if known else 404, {})
+        existed = self.objects.pop(self.key(self.parts()[0]), None) is not None
+        self.answer(204 if existed else 404, {})
 
     def parts(self) -> tuple[str, dict[str, str]]:
-        found = urlsplit(self.path)
-        return found.path, {name: values[0] for name, values in parse_qs(found.query).items()}
+        url = urlsplit(self.path)
+        return url.path, {name: values[0] for name, values in parse_qs(url.query).items()}
 
     def key(self, path: str) -> str:
         for start in (f"/storage/v1/b/{self.name}/o/", f"/download/storage/v1/b/{self.name}/o/", f"/{self.name}/"):

@@ -5,7 +5,7 @@ from http.server import BaseHTTPRequestHandler
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Reads plain and chunked requests, and logs nothing."""
+    """The base of the fake servers' HTTP handlers. It reads plain and chunked requests, and logs nothing."""
 
     def body(self) -> bytes:
         """Reads the whole request body, with or without chunked transfer encoding."""

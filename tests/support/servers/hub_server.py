@@ -1,5 +1,4 @@
-"""The part of the Hugging Face Hub's API that uploads and downloads use, served from a folder on a port of this
-machine."""
+"""A local fake of the Hugging Face Hub's API for uploads and downloads, served from a folder."""
 
 import base64
 import hashlib
@@ -28,7 +27,7 @@ class Hub(ThreadingHTTPServer):
         self.folder = folder
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.accepts = 1_000_000
-        """So many more large files, until it answers that it is out of space."""
+        """The number of further LFS uploads that succeed. Later ones fail as if the storage were unreachable."""
         self.private = set[str]()
         """Names of the private repositories."""
         self.lacks_revisions = False
@@ -37,7 +36,7 @@ class Hub(ThreadingHTTPServer):
         (folder / "objects").mkdir(parents=True)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Clients that end without a word are no errors."""
+        """Ignores errors in requests, because clients may disconnect without notice."""
 
 
 @contextmanager
@@ -128,7 +127,7 @@ class _Request(Handler):
         self.answer(200, {})
 
     def action(self, asked: dict[str, Any]) -> dict[str, Any]:
-        """Where a large file goes; nowhere if it is there."""
+        """Answers an LFS batch request for one file, with an upload URL unless the file is stored already."""
         if (self.server.folder / "objects" / asked["oid"]).exists():
             return asked
         return asked | {"actions": {"upload": {"href": f"{self.server.url}/objects/{asked['oid']}"}}}
@@ -155,7 +154,7 @@ class _Request(Handler):
         self.answer(200, {"commitUrl": f"{self.server.url}/{page}/commit/{sha}", "commitOid": sha})
 
     def repository(self, kind: str, name: str) -> Path | None:
-        """The folder of a repository, or an answer that there is none."""
+        """Returns a repository's folder. If there is none, it sends a 404 response and returns None."""
         folder = self.server.folder / kind / name
         if folder.is_dir():
             return folder

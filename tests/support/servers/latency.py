@@ -30,6 +30,7 @@ def _serve(listener: socket.socket, endpoint: str, seconds: float, count: Any) -
     """Forwards connections to the local `endpoint` forever, counting each HTTP request and delaying it by `seconds`."""
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Forwards one direction of a connection, counting and delaying each chunk that starts an HTTP request."""
         writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):
             while data := await reader.read(1 << 20):

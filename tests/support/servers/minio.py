@@ -57,7 +57,7 @@ def _is_ready(address: str) -> bool:
 
 
 def create_bucket(endpoint: str, name: str) -> str:
-    """Makes a bucket on this or another S3 server, and returns its address."""
+    """Creates a bucket on the S3 test server at `endpoint`, and returns its URI."""
     from pyarrow import fs
 
     fs.S3FileSystem(
@@ -73,7 +73,7 @@ def create_bucket(endpoint: str, name: str) -> str:
 def limited_key(endpoint: str, bucket: str, seconds: int = 3600) -> dict[str, str]:
     """Returns the environment variables of new temporary S3 credentials with the manual's access policy.
 
-    They are valid for at least 900 seconds.
+    They expire after `seconds`, which must be at least 900.
     """
     import boto3
 

@@ -19,8 +19,10 @@ TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
 
 
 def shrink(name: str, folder: Path) -> TrainRecipe:
-    """Returns a recipe with all its stages and losses, but with small networks and just enough steps to repeat a
-    clip."""
+    """Returns a built-in training recipe with all its stages and losses, but tiny networks and very few steps.
+
+    The steps just suffice to see a clip twice. A tiny base model is written to `folder` if the recipe needs one.
+    """
     recipe = recipes.train_recipe(name, [])
     model = recipe.model
     if not Path(model.base).is_dir():  # the decoder of a trained base cannot change
@@ -29,6 +31,7 @@ def shrink(name: str, folder: Path) -> TrainRecipe:
         model = model.changed(base=str(tiny_bases.write(TINY_BASES[name], folder / "published")))
     elif model.base in ("small", "medium"):
         model = model.changed(base="tiny")
+
     return recipe.changed(
         model=model,
         batch=2,

@@ -1,5 +1,4 @@
-"""The smallest true batch and model, made once for all tests that need them, and predictions that are the ground
-truth."""
+"""Tiny batches and models that the training tests share, and predictions that equal the ground truth."""
 
 from dataclasses import replace
 from functools import cache
@@ -19,13 +18,13 @@ FRAMES, HEIGHT, WIDTH = 9, 48, 64
 
 @cache
 def batch(*kinds: str) -> Batch:
-    """Closed-form scenes with every label true."""
+    """Returns a cached training batch with exact labels, which has one synthetic scene of each given kind."""
     return sample.collate([targets.from_clip(scene.tiny(kind), FRAMES, HEIGHT, WIDTH) for kind in kinds])
 
 
 @cache
 def built(**config) -> Models:
-    """A tiny model; leave its weights as they are."""
+    """Builds a tiny model. It is cached, so do not change its weights."""
     return world_model.build(ModelConfig(**config))
 
 

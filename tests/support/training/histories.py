@@ -15,7 +15,7 @@ import yaml
 EVERY, KEEP = 2, 2
 """The options `checkpoints.every` and `checkpoints.keep` of every history."""
 LONG = 36
-"""The steps of a phase that is long enough for its level to be measured before it begins."""
+"""A phase of this many steps is long enough for the trainer to measure its reference loss before it begins."""
 RATES, EXPLODING, STUMBLING = (1e-3, 2e-3, 5e-4), 3.0, 0.5
 """Learning rates: healthy ones, one that destroys the weights for good, and one that does so for four steps."""
 
@@ -47,7 +47,7 @@ class Command:
     back_to: int | None = None
 
     def extended(self, text: str) -> "Command":
-        """The command with the `--set` and `--back-to` of this text added."""
+        """Returns a copy of the command with the `--set` and `--back-to` options in `text` added."""
         words = shlex.split(text)
         pairs = list(itertools.pairwise(words))
         steps = [int(value) for flag, value in pairs if flag == "--back-to"]
@@ -195,18 +195,21 @@ class Model:
 
         A checkpoint is healthy if neither its weights nor those of the 16 steps before were broken.
         """
-        sound = [
+        healthy_steps = [
             step
             for step, weights in self.saved.items()
             if not any(is_broken(weights[: max(0, step - back)]) for back in range(17))
         ]
-        self.advised_step = max(sound, default=0)
+        self.advised_step = max(healthy_steps, default=0)
         self.kept |= {self.advised_step} - {0}
         return "diverged"
 
 
 def first_options(rng: random.Random, diverges: bool, is_warm: bool) -> Options:
-    """A warm start has a loss far below that of an untrained model, and begins with a long phase."""
+    """Samples the options of a random run's first command. `diverges` allows harmful learning rates.
+
+    A warm start, whose loss is far below that of an untrained model, begins with a long phase.
+    """
     rate = EXPLODING if diverges and rng.random() < 0.1 else RATES[0]
     stumbling = [("generator", 24, STUMBLING)] if diverges and rng.random() < 0.2 else []
     phases = ("generator", LONG if is_warm else rng.randint(3, 7), rate), *stumbling
@@ -237,7 +240,7 @@ def random_command(rng: random.Random, model: Model, diverges: bool) -> Command:
 
 
 def advised_commands(command: Command, message: str) -> list[Command]:
-    """The commands for this run folder that a message recommends: whole ones, and words to add to the refused one."""
+    """Parses the commands that an error message recommends for this run, whether whole or as additions to `command`."""
     if "start a new run" in message:
         return []
     whole = [Command().extended(text) for text in re.findall(r"`(worldreel train [^`]+)`", message)]

@@ -35,11 +35,11 @@ def recipe(**changes) -> TrainRecipe:
 
 
 ODD = (Size(frames=9, height=48, width=48),)
-"""27 video tokens."""
+"""A size with an odd number of video tokens (27)."""
 
 
 def generator(steps: int, **changes) -> TrainRecipe:
-    """The first stage alone, with other options."""
+    """Returns a tiny recipe that trains only the generator, with `changes` applied."""
     return recipe(phases=(Phase(stage=Generator(), steps=steps, learning_rate=1e-2),), **changes)
 
 
@@ -63,7 +63,7 @@ RECIPES = {
 
 
 def quick(*phases: tuple[str, int] | tuple[str, int, float], **changes) -> TrainRecipe:
-    """The cheapest steps, for the fixture `small`. A phase is its stage, its steps and perhaps its learning rate."""
+    """Returns the cheapest recipe, for the fixture `small`. Each phase is (stage, steps), or (stage, steps, rate)."""
     listed = [
         {"stage": {"kind": kind}, "steps": steps, "learning_rate": [*rate, 1e-3][0]} for kind, steps, *rate in phases
     ]

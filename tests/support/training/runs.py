@@ -18,7 +18,7 @@ def train(recipe, root, run):
 
 
 def after_backward(spy):
-    """Within it, `spy` is called with the networks and the micro-batch after each backward pass of training."""
+    """Returns a patch that calls `spy` with the networks and the micro-batch after each backward pass of training."""
     return patch.object(Checkpointing, "after_backward", lambda self, step, micro, losses: spy(self.networks, micro))
 
 

@@ -162,9 +162,9 @@ _PUBLISHED_SHAPES = {
 
 
 def write_published_configs(name: str, folder: Path) -> Path:
-    """Writes a base whose configs have the published widths and depths.
+    """Writes a base model whose configs have the published widths and depths, and returns its folder.
 
-    It suits only dry runs, which read no weights.
+    Its weights stay tiny, so it suits only dry runs, which read no weights.
     """
     write(name, folder)
     for part, shape in _PUBLISHED_SHAPES[name].items():

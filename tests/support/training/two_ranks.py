@@ -1,5 +1,4 @@
-"""All that is trained on two ranks, in one launch: to start ranks, and their first sharded step, take longer than the
-rest.
+"""Runs the training scenarios on two ranks in one launch, because starting the ranks takes longer than training.
 
 FOLDER/NAME is the recipe of that name in `ranks.RECIPES`. FOLDER/full is `paper` at a tiny size, with an interruption
 in the second stage, and FOLDER/plain the same without validation, previews, latent cache, preflight and interruption.
@@ -24,10 +23,9 @@ from worldreel.train.config.recipes import PAPER
 
 NUM_RANKS = 2
 STEPS = 2
-"""Of each stage. As in `paper`, every stage ends on a step with validation and a checkpoint."""
+"""The steps of each stage. As in `paper`, every stage ends on a step with validation and a checkpoint."""
 PRECISION = "bfloat16" if torch.cpu._is_avx512_bf16_supported() else "float32"
-"""A GPU chooses bfloat16 by itself, but a CPU without instructions for it takes minutes. The recipe `half` always has
-it."""
+"""bfloat16 as on a GPU, unless this CPU would take minutes to emulate it. The recipe `half` always uses it."""
 
 FULL = PAPER.changed(
     model=ModelConfig(),
@@ -69,6 +67,7 @@ def launch(root: Path, damaged: Path, folder: Path) -> None:
 
 
 def main(root: str, damaged: str, folder: str) -> None:
+    """Runs every scenario as one of the two ranks, and leaves the results in `folder` for the tests to check."""
     heap.keep()
     with heap.lasting():
         from tests.support.training import runs
@@ -86,14 +85,16 @@ def main(root: str, damaged: str, folder: str) -> None:
             Path(f"{folder}/{name}-{world.rank}.txt").write_text(str(error))
 
     def go_back(run):
-        """A copy of the diverged run goes back, is preempted after one step, and is requeued."""
+        """Checks that a diverged run that is rolled back, preempted and restarted is not rolled back a second time."""
         if world.is_first:
             shutil.copytree(f"{folder}/diverged", run)
         world.wait()
+
         stop.set()
         assert loop.train(CURED, damaged, str(run), stop, back_to=2).step == 3
         assert loop.train(CURED, damaged, str(run), back_to=2).finished
         world.wait()
+
         assert [event["step"] for event in runs.events(run, "start")] == [0, 2, 3]
         assert runs.saved_steps(run) == [4]
         assert max(loss for _, loss in runs.losses(run)) < 5
@@ -110,17 +111,21 @@ def main(root: str, damaged: str, folder: str) -> None:
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
         for name in [name for name in ranks.RECIPES if name != "odd"]:
             assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished
+
         stop = threading.Event()
         # the first preview asks for the stop, so the first step of the second stage is the last before the interruption
         assert loop.train(FULL, root, f"{folder}/full", stop, show=lambda *_: stop.set()).step == STEPS + 1
         assert loop.train(FULL, root, f"{folder}/full").finished
         assert loop.train(PLAIN, root, f"{folder}/plain").finished
+
         fail(ranks.DIVERGING, "diverged")
         go_back(Path(folder, "back"))
+
         with patch.object(reader.Samples, "__getitem__", read):
             fail(DAMAGED, "damaged")
         assert loop.train(DAMAGED, damaged, f"{folder}/damaged").finished
         assert loop.train(OWN_VAE, damaged, f"{folder}/own_vae").finished
+
         for name, cache in {"one_cache": "latents", "two_caches": f"{folder}/disk{world.rank}"}.items():
             with patch.object(latents, "encode_batch", wraps=latents.encode_batch) as encode:
                 assert loop.train(DAMAGED.changed(latent_cache=cache), damaged, f"{folder}/{name}").finished

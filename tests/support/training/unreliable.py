@@ -13,6 +13,8 @@ from worldreel.train.data import sample, targets
 
 @dataclass(frozen=True)
 class UnreliableClip:
+    """A clip with defective labels, and the masks of its sky, its missing depth and its unknown motion."""
+
     clip: AnnotatedClip
     sky: np.ndarray
     holes: np.ndarray
@@ -61,5 +63,5 @@ def make(seed: int = 0) -> UnreliableClip:
 
 
 def batch(clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> sample.Batch:
-    """The whole clip at its own size."""
+    """Converts a whole clip to a training batch at its own size."""
     return sample.collate([targets.from_clip(clip, *clip.shape, exclusions=exclusions)])

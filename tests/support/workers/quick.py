@@ -1,8 +1,6 @@
-"""Workers that cut, encode and pack as the real ones do, but label a clip in no time, and misbehave as the video's name
-says.
+"""Test workers that really cut, encode and pack, but label instantly, and simulate the fault in a video's name.
 
-As a program: `worldreel annotate` with such workers, in a process of its own that can be killed: SOURCE OUT [OPTIONS
-[ADDRESS]].
+As a script, it annotates with these workers in a process that can be killed: SOURCE OUT [OPTIONS [ADDRESS]].
 """
 
 import functools
@@ -66,11 +64,13 @@ class Labels:
         return {"Apache-2.0"}
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
+        """Fills in a clip's missing labels with those of a flat, static scene, and scores its brightness."""
         brightness = self._network(clip.source, clip.rgb)
         t, h, w = clip.shape
         clock.lap("labels")
+
         flow, key_flow = (_flow(n, h, w, stride) for n, stride in ((t - 1, 1), ((t - 1) // 4, 4)))
-        made = {
+        labels = {
             "flow": flow,
             "key_flow": key_flow,
             "depth": Depth(
@@ -89,9 +89,10 @@ class Labels:
                 source="quick",
             ),
         }
-        empty = {slot: part for slot, part in made.items() if getattr(clip, slot) is None}
+
+        missing_labels = {name: label for name, label in labels.items() if getattr(clip, name) is None}
         assert earlier is None or earlier(["depth"]).id == clip.id
-        return clip.with_(scores={"brightness": brightness}, **empty)
+        return clip.with_(scores={"brightness": brightness}, **missing_labels)
 
 
 def _flow(pairs: int, height: int, width: int, stride: int) -> Flow:
@@ -100,7 +101,7 @@ def _flow(pairs: int, height: int, width: int, stride: int) -> Flow:
 
 
 def video(path: Path, seed: int, *, frames: int = 12, height: int = 48, width: int = 64) -> Path:
-    """A drifting texture: one shot of one and a half seconds, two clips."""
+    """Writes a video of a drifting texture. By default it lasts 1.5 seconds, and gives two clips with `recipe`."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(_encode(seed, frames, height, width))
     return path
@@ -114,7 +115,7 @@ def _encode(seed: int, frames: int, height: int, width: int) -> bytes:
 
 
 def recipe(**fleet: Any) -> AnnotateRecipe:
-    """Clips of five small frames, shards of few videos; all else as it ships."""
+    """Returns the default annotation recipe with clips of five small frames, and shards of few videos."""
     cut = {"frames": 5, "fps": 8.0, "height": 48, "width": 64}
     sizes = {"videos_per_shard": 4, "clips_per_shard": 5}
     return AnnotateRecipe.model_validate({"cut": cut, "fleet": sizes | fleet})
@@ -128,7 +129,7 @@ def quick_worker(recipe: AnnotateRecipe, source: str = "") -> Worker:
 
 
 def pool(recipe: AnnotateRecipe, count: int = 2) -> Callable[[], LocalPool]:
-    """What `annotate` takes as `start_pool`."""
+    """Returns a function that starts `count` quick worker processes, for the `start_pool` argument of `annotate`."""
     return lambda: LocalPool([quick_worker(recipe)] * count)
 
 

@@ -26,6 +26,7 @@ class Wild:
             time.sleep(1000)
 
     def __call__(self, task: Task) -> dict[str, Any]:
+        """Simulates the fault in the task's key. For `child.mp4`, it starts a child process and hangs."""
         misbehave(Path(task.key))
         if task.key == "child.mp4":
             pid = os.posix_spawn("/bin/sleep", ["sleep", "1000"], dict(os.environ))
@@ -36,11 +37,11 @@ class Wild:
 
 
 class AcceleratorError(RuntimeError):
-    """As torch names what breaks the device for the whole process."""
+    """Has the name of torch's error for a GPU that has become unusable for the whole process."""
 
 
 class OutOfMemoryError(RuntimeError):
-    """As torch names a full GPU."""
+    """Has the name of torch's error for a full GPU."""
 
 
 def misbehave(video: Path) -> None:
@@ -98,9 +99,8 @@ def misbehave(video: Path) -> None:
                 heartbeat.move_on()
         case "scheduler":  # takes its scheduler along, twice
             scheduler = os.getppid()
-            dead = video.with_suffix(
-                f".{scheduler}.dead"
-            )  # counts once, though two clips of this video may be in progress
+            # Each scheduler counts once, though two clips of this video may be in progress.
+            dead = video.with_suffix(f".{scheduler}.dead")
             if len({dead, *video.parent.glob(f"{video.stem}.*.dead")}) <= 2:
                 dead.touch()
                 os.kill(scheduler, signal.SIGKILL)

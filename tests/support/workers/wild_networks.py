@@ -79,6 +79,7 @@ class Asking:
             self._embed = load_model()
 
     def __call__(self, task: Task) -> dict[str, Any]:
+        """Calls the shared model twice, to embed and to query, and returns both process IDs and the timings."""
         clock = calls.CallerClock(self._caller)
         ask = self._embed(task.key)
         if folder := task.arguments.get("between"):

@@ -58,9 +58,8 @@ def tartanair_v2(root: Path, world: World, *, env: str = "ArchVizTinyHouseDay", 
 
         scaled = np.round(flow * 64 + 32768).astype(np.uint16)
         bad = np.where(defined & visible, 0, np.where(defined, 1, 200)).astype(np.uint16)
-        files.image(
-            name.with_suffix(".png"), np.stack((bad, scaled[..., 1], scaled[..., 0]), axis=-1)
-        )  # OpenCV reads u, v, mask
+        # OpenCV reads the channels as u, v, mask.
+        files.image(name.with_suffix(".png"), np.stack((bad, scaled[..., 1], scaled[..., 0]), axis=-1))
     files.text(folder / "pose_lcam_front.txt", _ned_poses(world))
 
 

@@ -9,7 +9,7 @@ import numpy as np
 
 
 def image(path: Path, array: np.ndarray) -> None:
-    """A PNG or JPEG of an RGB, RGBA or one-channel array, of 8 or 16 bits."""
+    """Writes an RGB, RGBA or single-channel array in the image format of the path's suffix."""
     path.parent.mkdir(parents=True, exist_ok=True)
     order = {3: [2, 1, 0], 4: [2, 1, 0, 3]}.get(array.shape[-1] if array.ndim == 3 else 0)
     options = [cv2.IMWRITE_JPEG_QUALITY, 98] if path.suffix in (".jpg", ".jpeg") else []
@@ -70,7 +70,7 @@ def exr(channels: dict[str, np.ndarray], *, compressed: bool = True) -> bytes:
 
 
 def _zipped(data: bytes) -> bytes:
-    """Even bytes first, then odd ones, each as the difference to the byte before it plus 128, deflated."""
+    """Compresses bytes as OpenEXR's ZIP does: even bytes before odd ones, delta-coded, and deflated."""
     halves = np.frombuffer(data[0::2] + data[1::2], np.uint8).astype(int)
     halves[1:] = np.diff(halves) + 128
     return zlib.compress((halves % 256).astype(np.uint8).tobytes())

@@ -1,5 +1,4 @@
-"""Kubric's MOVi as TFDS stores it, written from documents: MOVi's page, TFRecord's framing, protobuf's wire format, RFC
-3720."""
+"""Writes Kubric's MOVi as TFDS stores it, from the documentation of MOVi, TFRecord, protobuf and CRC-32C (RFC 3720)."""
 
 import struct
 from collections.abc import Callable, Mapping
@@ -51,7 +50,7 @@ def sample(world: World, *, sky_m: float = 60.0) -> dict[str, Any]:
 
 
 def _coded(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """16 bits, and what 0 and 65535 stand for."""
+    """Quantizes values to 16 bits. Returns the codes, and the values that 0 and 65535 stand for."""
     low, high = float(values.min()), float(values.max())
     codes = np.round((values - low) / (high - low) * 65535).astype(np.uint16)
     return codes, np.array((low, high), np.float32)
@@ -108,13 +107,13 @@ def write(root: Path, world: World, *, change: Change | None = None, records: in
 
 
 def record(data: bytes) -> bytes:
-    """Length, its checksum, data, its checksum."""
+    """Frames bytes as a TFRecord: their length, its checksum, the bytes, and their checksum."""
     length = struct.pack("<Q", len(data))
     return length + struct.pack("<I", masked(length)) + data + struct.pack("<I", masked(data))
 
 
 def masked(data: bytes) -> int:
-    """CRC-32C, byte by byte, rotated right by 15 bits, plus a constant."""
+    """Computes TFRecord's masked checksum: CRC-32C, rotated right by 15 bits, plus a constant."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 255] ^ (crc >> 8)
@@ -132,8 +131,10 @@ _TABLE = [_remainder(byte) for byte in range(256)]
 
 
 def example(flat: Mapping[str, Feature]) -> bytes:
-    """Example {1: Features {1: repeated {1: name, 2: Feature {1: bytes | 2: floats | 3: int64s}}}}; numbers are
-    packed."""
+    """Serializes features as a `tf.train.Example` protobuf with packed numbers.
+
+    Its fields are Example {1: Features {1: repeated {1: name, 2: Feature {1: bytes | 2: floats | 3: int64s}}}}.
+    """
     return _field(1, b"".join(_field(1, _field(1, name.encode()) + _field(2, _feature(flat[name]))) for name in flat))
 
 

@@ -42,7 +42,7 @@ def point_odyssey(root: Path, world: World, *, split: str = "train", scene: str 
 
 
 BODIES = {1: "00", 2: "01", 3: "02"}
-"""Boxes as persons: the first stands still."""
+"""The BEDLAM person number of each box. The first box stands still."""
 
 
 def bedlam(root: Path, world: World, *, scene: str = "20221010_3_2000_batch01", sequence: int = 0) -> None:
@@ -73,9 +73,8 @@ def bedlam2(root: Path, world: World, *, scene: str = "20240416_1_171_yogastudio
     folder = root / scene
     for t in range(world.num_frames):
         name = f"{seq}_{t:04d}"
-        files.image(
-            folder / f"png/{seq}/{name}.png", np.full_like(world.rgb[t], 99)
-        )  # blurred: must not be what is read
+        # A gray image stands for the motion-blurred one, which the importer must not read.
+        files.image(folder / f"png/{seq}/{name}.png", np.full_like(world.rgb[t], 99))
         files.image(folder / f"exr_layers/image/{seq}/{name}_image.png", world.rgb[t])
         depth = files.exr({"Depth": (world.z[t] * 100).astype(np.float16)})
         files.raw(folder / f"exr_layers/depth/{seq}/{name}_depth.exr", depth)

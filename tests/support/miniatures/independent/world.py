@@ -96,12 +96,12 @@ class World:
         return rigid(rotation("y", 15 - 4 * s), center + s * np.array((0.05, -0.06, -0.04)))
 
     def pose_of(self, ids: np.ndarray, t: int) -> np.ndarray:
-        """world_from_surface of every id (the room's and the sky's are the identity)."""
+        """Returns the pose of each surface ID in frame `t`. That of the room and the sky is the identity."""
         poses = np.array([np.eye(4), *(self.box_pose(box, t) for box in (1, 2, 3))])
         return poses[np.maximum(ids, 0)]
 
     def centers(self) -> np.ndarray:
-        """H x W x 2: the pixels' centres."""
+        """Returns the coordinates of the pixel centers (H x W x 2)."""
         return np.stack(np.meshgrid(np.arange(self.width) + 0.5, np.arange(self.height) + 0.5), axis=-1)
 
     def cast(self, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
@@ -171,13 +171,13 @@ class World:
         return (self.ids >= 2) & self.boxes_move
 
     def at(self, points: np.ndarray, ids: np.ndarray, t: int, other: int) -> np.ndarray:
-        """Where the surfaces' points of time t are at another time."""
+        """Moves world points with their surfaces `ids` from frame `t` to frame `other`."""
         surfaces = np.arange(4)
         onward = (self.pose_of(surfaces, other) @ np.linalg.inv(self.pose_of(surfaces, t)))[np.maximum(ids, 0)]
         return (onward[..., :3, :3] @ points[..., None])[..., 0] + onward[..., :3, 3]
 
     def project(self, points: np.ndarray, t: int) -> tuple[np.ndarray, np.ndarray]:
-        """Pixel and depth of world points in frame t."""
+        """Returns the pixel coordinates and the depth of world points in frame `t`."""
         fx, fy, cx, cy = self.intrinsics
         p_cam = moved(self.cam_from_world[t], points)
         z = p_cam[..., 2]
@@ -187,8 +187,7 @@ class World:
     def flow(self, t: int, other: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
         """Computes the exact optical flow and scene flow from frame `t` to frame `other`.
 
-        Returns the flow in pixels, where it is defined, where its target is visible, and the scene flow in world
-        meters.
+        Returns the flow in pixels, where it is defined, where its target is visible, and the world-frame scene flow.
         """
         ids = self.ids[t]
         points = self.points[t]
