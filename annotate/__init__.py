@@ -1,6 +1,6 @@
 """Computes the labels of videos.
 
-Each folder holds one kind of label, and each method is one file in it. `plan.py` puts the methods in order.
+Each kind of label, such as depth, has a folder with one file per method. `plan.py` puts the methods in order.
 """
 
 if __name__ == "annotate":  # imported by its old name, from the root of a checkout

@@ -56,7 +56,10 @@ class Annotate(Protocol):
 
 
 class Annotator(Config):
-    """The base class of annotators."""
+    """The base class of labeling methods, such as a depth network.
+
+    A subclass holds the method's options, declares the labels that it reads and writes, and loads its model.
+    """
 
     licence: ClassVar[str] = "Apache-2.0"
     """The licence of the annotator's code and published weights."""
@@ -81,7 +84,7 @@ class Annotator(Config):
     """Whether a smoke test on a few small frames shows that it works. False: only its `load()` is tried."""
 
     skip_smoke_test: ClassVar[bool] = False
-    """Whether it works on every CPU as long as its options ask for no network, so that it needs no smoke test."""
+    """Whether the annotator needs no smoke test as long as it runs on the CPU and loads no checkpoint file."""
 
     tries_small: ClassVar[bool]
     sure: ClassVar[bool]
@@ -112,7 +115,10 @@ class Annotator(Config):
         return self.licence
 
     def check(self) -> None:
-        """Raises InputError if the terms are not accepted. Called before any worker starts."""
+        """Raises InputError if the annotator cannot be used, for example because its licence is not accepted.
+
+        It is called before any worker starts.
+        """
 
     def load(self) -> Any:
         """Loads and returns the model. Raises InputError if it cannot be loaded."""

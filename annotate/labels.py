@@ -75,7 +75,10 @@ class RawSceneFlow(SceneFlow):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Labels:
-    """What a stage returns: some labels, and scores."""
+    """A set of labels and quality scores of one clip, as labeling stages return them. A missing label is None.
+
+    `a | b` merges two sets, and `b` takes precedence.
+    """
 
     flow: Flow | None = None
     key_flow: Flow | None = None
@@ -98,9 +101,10 @@ class Labels:
 
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "Labels":
-        """Extracts the labels and scores of an annotated clip.
+        """Extracts the labels and scores of an annotated clip, in the form in which labeling stages exchange them.
 
-        This is the inverse of `compose`, except that the cameras stay in the unit of the depth.
+        The clip's `motion` is split into masks and scene flow. This reverses `compose`, except that the cameras stay in
+        the unit of the depth.
         """
         values: dict[str, Any] = {name: getattr(clip, name) for name in _UNCHANGED}
         values["caption"] = clip.caption or None
@@ -188,7 +192,10 @@ class Inputs(AnnotatedClip):
 
 
 def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
-    """Combines a clip's frames with the labels of all stages into the annotated clip that is stored."""
+    """Combines a clip's frames and a set of labels into an `AnnotatedClip`.
+
+    The cameras get their flags, and their translations are rescaled to the unit of the depth.
+    """
     cameras = labels.cameras
     if cameras is not None and labels.camera_flags is not None:
         cameras = replace(cameras, degenerate=",".join(labels.camera_flags) or None)
@@ -246,10 +253,10 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
 
 
 def _mark_as_unchecked(imported: Labels) -> Labels:
-    """Marks labels imported from another tool as unchecked estimates, so that they are checked like our own.
+    """Prepares labels imported from another tool, so that the later stages check them like worldreel's own estimates.
 
-    The camera flags are cleared, so that the cameras get diagnosed. The depth becomes `raw_depth`, so that it gets a
-    confidence.
+    The camera flags are cleared, so that the cameras are tested for degenerate motion. The depth becomes `raw_depth`,
+    so that the alignment stage computes its confidence.
     """
     labels = replace(imported, camera_flags=None)
     depth = imported.depth
@@ -278,7 +285,7 @@ def list_present(labels: Labels) -> set[str]:
 
 
 def has_imported_instances(clip: AnnotatedClip) -> bool:
-    """Returns whether the clip's object masks came from the same file as its imported cameras."""
+    """Returns whether the clip's object masks were imported from another tool together with its cameras."""
     if IMPORTED not in clip.scores or clip.instances is None or clip.cameras is None:
         return False
     return clip.instances.source == clip.cameras.source

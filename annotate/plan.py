@@ -20,7 +20,7 @@ FIXED_STAGES = (ATTACHED, FLAGS, ALIGNMENT)
 def of_recipe(recipe: Config) -> "Plan":
     """Builds the ordered plan of labeling stages for a recipe's annotators.
 
-    Raises InputError if a stage's input is missing, or if two stages provide the same label or score.
+    Raises InputError if a required label has no source, a label or score has two, or the stages form a cycle.
     """
     recipe_stages = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
     return Plan.of([*recipe_stages, *FIXED_STAGES])
@@ -35,14 +35,15 @@ class Plan:
 
     @classmethod
     def of(cls, stages: Iterable[Stage]) -> "Plan":
-        """Orders stages by their dependencies. Those that do not depend on each other keep their order."""
+        """Drops the fallback stages that are not needed, and sorts the other stages so that each follows its inputs."""
         unordered = cls(tuple(_drop_unneeded_fallbacks(list(stages))))
         return cls(_sort_topologically(unordered._dependencies()))
 
     def outputs(self, stage: Stage) -> tuple[str, ...]:
-        """Returns the labels taken from a stage: those it provides, and its optional ones that no other stage provides.
+        """Returns the names of the labels that the pipeline takes from a stage.
 
-        A stage that is only a fallback does not count as another provider.
+        These are the labels that it always `provides`, and the optional ones that it `offers` unless another stage,
+        which is not a fallback, provides them.
         """
         provided = {label for other in self.stages if not other.is_fallback for label in other.provides}
         return (*stage.provides, *(label for label in stage.offers if label not in provided))
@@ -62,9 +63,9 @@ class Plan:
         return [other for other in self.before(stage) if set(self.outputs(other)) & set(self.inputs(stage))]
 
     def needed(self, present: Collection[str]) -> list[Stage]:
-        """Returns the stages that must run on a clip that already has the labels named in `present`.
+        """Returns the labeling stages that must run on a clip that already has the labels named in `present`.
 
-        A stage must run if it provides a missing label that is stored, or that a later stage reads.
+        A stage must run if it provides a missing label, except an intermediate one that no later stage reads.
         """
         read_later: set[str] = set()
         stages: list[Stage] = []
@@ -86,7 +87,10 @@ class Plan:
         return tuple(names)
 
     def without(self, names: Collection[str]) -> "Plan":
-        """Returns the plan without the stages of these names. Without `instances`, no other stage segments objects."""
+        """Returns the plan without the named stages.
+
+        Leaving out `instances` also turns off the object segmentation within other stages.
+        """
         stages = [stage for stage in self.stages if stage.name not in names]
         if "instances" in names:
             stages = [_without_segmentation(stage) for stage in stages]
@@ -142,6 +146,7 @@ class Plan:
 
 
 def _without_segmentation(stage: Stage) -> Stage:
+    """Returns the variant of a stage that uses a clip's existing object masks and loads no network, if it has one."""
     if stage.load_for_given_instances is None:
         return stage
     return replace(stage, load=stage.load_for_given_instances, networks=())

@@ -33,7 +33,10 @@ class StageOutput:
 
 
 def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
-    """Hashes a clip's frames and its dataset's labels. Texts are left out, because they can be corrected later."""
+    """Hashes a clip's frames and its dataset's labels, so that `--redo` notices when the input has changed.
+
+    Texts, which can be corrected later, and the embedding are left out.
+    """
     values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(dataset_labels, embedding=None)])
     numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
     return digest([[value.shape, zlib.crc32(value.data)] for value in numbers])
@@ -55,25 +58,29 @@ def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> d
 
     It is stored with the clip, so that `--redo` can restore the outputs of unchanged stages.
     """
-    records = {}
+    provenance = {}
     for stage, result in results.items():
         labels = result.labels
-        records[stage.name] = entry = {
+        provenance[stage.name] = stage_provenance = {
             "key": keys[stage],
             "labels": sorted(result.names),
             "scores": sorted(labels.scores),
         }
         non_default = {name: value for name, value in stage.options.items() if stage.recorded.get(name, value) != value}
         if non_default:
-            entry["options"] = non_default
+            stage_provenance["options"] = non_default
 
         # The stored cameras are rescaled and flagged by later stages, so keep this stage's own values.
         cameras = labels.cameras
         if cameras is not None:
-            entry["cameras"] = [cameras.world_from_cam[:, :3, 3].tolist(), cameras.metric, cameras.degenerate]
+            stage_provenance["cameras"] = [
+                cameras.world_from_cam[:, :3, 3].tolist(),
+                cameras.metric,
+                cameras.degenerate,
+            ]
         if labels.unit is not None:
-            entry["unit"] = vars(labels.unit)
-    return records
+            stage_provenance["unit"] = vars(labels.unit)
+    return provenance
 
 
 def record_import(first_pose: np.ndarray) -> dict[str, Any]:
@@ -91,12 +98,12 @@ def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOu
 
     Clips of releases up to 53f2311 have no provenance, so nothing is restored from them.
     """
-    records = read(()).provenance
+    provenance = read(()).provenance
     unchanged = {
-        stage: records[stage.name] for stage, key in keys.items() if records.get(stage.name, {}).get("key") == key
+        stage: provenance[stage.name] for stage, key in keys.items() if provenance.get(stage.name, {}).get("key") == key
     }
     names = {name for entry in unchanged.values() for name in entry["labels"]}
-    stored = Labels.of(read({slot for name in names & LABELS.keys() for slot in LABELS[name].slots}))
+    stored = Labels.of(read({field_name for name in names & LABELS.keys() for field_name in LABELS[name].slots}))
 
     results = {}
     for stage, entry in unchanged.items():

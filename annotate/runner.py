@@ -34,7 +34,10 @@ class Runner:
     """Holds the loaded models of a plan's stages, and runs them to label clips."""
 
     def __init__(self, plan: Plan, skipped_stages: Collection[str] = ()) -> None:
-        """Loads all stages except `skipped_stages`, whose labels every clip must then bring."""
+        """Loads the stages' models, except those of `skipped_stages`, whose labels every clip must then come with.
+
+        The optical flow model is always loaded.
+        """
         self.plan = plan
         self.running: Stage | None = None
         """The stage that is at work, or that raised an error."""
@@ -45,7 +48,7 @@ class Runner:
             stage.provides: flow_stage.compute_flow if stage is self._flow_stage else stage.load()
             for stage in plan.without(skipped_stages).stages
         }
-        """Each stage's function, by the labels that only this stage provides."""
+        """Each stage's loaded model. The key is the stage's `provides`, which is unique within a plan."""
 
     def __call__(
         self, clip: AnnotatedClip, clock: Clock | None = None, earlier: ReadEarlier | None = None
@@ -58,23 +61,23 @@ class Runner:
             earlier: Reads the clip as it was stored before. Unchanged stages are then skipped, with the same result.
 
         Raises:
-            InputError: If a stage does not return what it declares.
+            InputError: If a stage does not return what it declares, or returns a score that exists already.
         """
         dataset_labels = labels.extract_dataset_labels(clip)
         keys = self.plan.stage_keys(provenance.fingerprint(clip, dataset_labels))
         restored = provenance.restore(earlier, keys) if earlier else {}
 
-        work = _ClipLabeling(self, _map_arrays(_read_only, clip), clock or Clock())
+        labeling = _ClipLabeling(self, _map_arrays(_read_only, clip), clock or Clock())
         for stage in self.plan.needed(labels.list_present(dataset_labels)):
-            if work.present(before=stage).issuperset(stage.provides):
-                continue  # an earlier stage offered them
+            if labeling.present(before=stage).issuperset(stage.provides):
+                continue  # an earlier stage has produced these labels as optional outputs
             if stage in restored:
-                work.keep(stage, restored[stage])
+                labeling.keep(stage, restored[stage])
             else:
-                work.run(stage)
+                labeling.run(stage)
 
         all_labels = dataset_labels
-        for stage, result in work.results.items():
+        for stage, result in labeling.results.items():
             duplicates = result.labels.scores.keys() & all_labels.scores.keys()
             if duplicates:
                 name = next(iter(duplicates))
@@ -86,10 +89,10 @@ class Runner:
             all_labels |= result.labels
 
         all_labels = scale_origin.score_unaligned_depth(
-            all_labels, {stage: output.labels for stage, output in work.results.items()}
+            all_labels, {stage: output.labels for stage, output in labeling.results.items()}
         )
-        records = provenance.import_of(clip) | provenance.record(work.results, keys)
-        return replace(labels.compose(clip, all_labels), provenance=records)
+        clip_provenance = provenance.import_of(clip) | provenance.record(labeling.results, keys)
+        return replace(labels.compose(clip, all_labels), provenance=clip_provenance)
 
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
         """Returns the names of the labeling stages that this clip needs, but whose models this runner did not load."""
@@ -110,7 +113,7 @@ class Runner:
     def call(self, stage: Stage, inputs: Inputs, flow: FlowModel) -> Labels:
         """Runs the model of one labeling stage on a clip, and returns the labels and scores that it computed.
 
-        Raises InputError if the stage returns a label or a score that it does not declare.
+        Raises InputError if the model returns `Labels` with a label or a score that the stage does not declare.
         """
         self.running = stage
         with warnings.catch_warnings():  # torch has no read-only tensors, and a copy would cost hundreds of megabytes
@@ -184,7 +187,10 @@ class _ClipLabeling:
         self._clock.lap(stage.name)
 
     def _collect_inputs(self, stage: Stage) -> Labels:
-        """Returns the dataset's own labels, together with those that `stage` reads from earlier stages."""
+        """Returns the dataset's own labels, together with those that `stage` reads from earlier stages.
+
+        An earlier stage is run again if its output was restored from disk without a label that is needed here.
+        """
         input_names = fields_of(self._plan.inputs(stage))
         inputs = self._dataset_labels
         for producer in self._plan.sources(stage):
@@ -211,5 +217,5 @@ def _map_arrays(change: Callable[[np.ndarray], np.ndarray], value: T) -> T:
         return cast(T, change(value))
     if is_dataclass(value):
         value = copy.copy(value)
-        vars(value).update({name: _map_arrays(change, part) for name, part in vars(value).items()})
+        vars(value).update({name: _map_arrays(change, field_value) for name, field_value in vars(value).items()})
     return value

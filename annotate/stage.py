@@ -23,7 +23,7 @@ class Stage:
     load: Callable[[], Any]
     """Called once in each worker. It returns an `Annotate`; the stage that provides flow returns a `FlowModel`."""
     load_for_given_instances: Callable[[], Any] | None = None
-    """Replaces `load` while all clips bring their object masks. It needs none of the stage's `networks`."""
+    """Replaces `load` if all clips come with their object masks. It needs none of the stage's `networks`."""
     provides: tuple[str, ...]
     """Labels that the stage gives every clip."""
     offers: tuple[str, ...] = ()
@@ -55,8 +55,7 @@ class Stage:
     licence: str = "Apache-2.0"
     gpus: float = 0.0
     is_shareable: bool = False
-    """Whether `load` gets all of its networks from functions that are marked `@shareable`, so that workers can share
-    them."""
+    """Whether workers can share the stage's networks. `load` must get all of them from `@shareable` functions."""
     networks: tuple[Network, ...] = ()
     """The weights that the stage downloads."""
 

@@ -17,10 +17,10 @@ def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: Annotated
     `clip` is the annotator's input. Changes to anything that the annotator does not declare are dropped with a warning.
     """
     names = [name for name in (*stage.provides, *stage.offers) if name in LABELS]
-    allowed = {"scores", *(slot for name in names for slot in LABELS[name].slots)}
-    changed = {f.name for f in fields(AnnotatedClip) if getattr(output, f.name) is not getattr(clip, f.name)}
-    replaced = {name for name, score in clip.scores.items() if output.scores.get(name, score) != score}
-    ignored = sorted(changed - allowed | replaced)
+    declared_fields = {"scores", *(field_name for name in names for field_name in LABELS[name].slots)}
+    changed_fields = {f.name for f in fields(AnnotatedClip) if getattr(output, f.name) is not getattr(clip, f.name)}
+    changed_scores = {name for name, score in clip.scores.items() if output.scores.get(name, score) != score}
+    ignored = sorted(changed_fields - declared_fields | changed_scores)
     if ignored:
         log.warning(
             "The annotator %s does not provide %s according to its class, "
@@ -39,15 +39,15 @@ def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: Annotated
 def with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
     """Adapts the stage of a depth or camera plug-in that was written before stages declared their labels.
 
-    Such a plug-in may provide any label that the clip lacks. It reads and writes the network's depth as `clip.depth`,
-    and returns instances as a `motion` in which nothing moves.
+    Such a plug-in may also return other labels, such as masks or scene flow. It reads and writes the network's depth as
+    `clip.depth`, and returns instances as a `motion` in which nothing moves.
     """
 
     def load() -> Any:
-        loaded = stage.load()
+        plugin = stage.load()
 
         def annotate(clip: AnnotatedClip, flow: Any) -> AnnotatedClip:
-            output = loaded(clip.with_(depth=clip.raw_depth), flow)
+            output = plugin(clip.with_(depth=clip.raw_depth), flow)
             if output.depth is not None:
                 output = output.with_(raw_depth=RawDepth(**vars(output.depth)))
             motion = output.motion
@@ -60,8 +60,10 @@ def with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
 
         return annotate
 
-    masks = ("instances", "dynamic", "raw_scene_flow")
+    motion_labels = ("instances", "dynamic", "raw_scene_flow")
     if stage.name == "cameras":
-        return replace(stage, load=load, requires=("flow",), uses=("raw_depth",), offers=("raw_depth", *masks))
-    requires, offers = (("flow", "cameras"), masks) if needs_cameras else (("flow",), ("cameras", *masks))
+        return replace(stage, load=load, requires=("flow",), uses=("raw_depth",), offers=("raw_depth", *motion_labels))
+    requires, offers = (
+        (("flow", "cameras"), motion_labels) if needs_cameras else (("flow",), ("cameras", *motion_labels))
+    )
     return replace(stage, load=load, provides=("raw_depth",), requires=requires, offers=offers)

@@ -60,12 +60,11 @@ class Facts:
     is_scale_guessed: bool = False
     """True if the meters are a network's estimate, as in an export of estimated labels."""
     is_estimated: bool = False
-    """True if cameras and depth are another tool's estimates. They are then judged like our own, not as ground
-    truth."""
+    """True if cameras and depth are another tool's estimates, which are checked like worldreel's own."""
     refines_depth: bool = False
     """True if triangulation may correct the estimated depth."""
     is_turned: bool = False
-    """True if the frames were turned upright. Their clips then have other IDs than those of the stored pixels."""
+    """True if the frames were rotated upright. Their clips then get other IDs than without the rotation."""
     static: bool = False
     """True if nothing in the scene moves."""
     step: int = 1
@@ -73,12 +72,12 @@ class Facts:
     max_tracks: int = 0
     """Maximum number of tracks kept per clip."""
     unused: str = ""
-    """A message about the frames that are in no shot because a part of them is missing; empty if there are none."""
+    """A warning about the frames that are left out because they lack an image or a label; empty if there are none."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Frame:
-    """One frame at the dataset's native resolution. Labels that the dataset lacks are None."""
+    """One frame of a dataset's scene, with its depth, masks and camera. Labels that the dataset lacks are None."""
 
     rgb: UInt8[np.ndarray, "H W 3"]
     z: Float32[np.ndarray, "H W"] | None = None
@@ -237,7 +236,7 @@ class Choice(Config):
         return not self.only or any(_matches(uri.removeprefix(root), name) for name in self.only)
 
     def refuse_excluded(self, uri: str, place: str) -> None:
-        """Raises InputError with the reason if an exclusion matches this path below SOURCE."""
+        """Raises InputError with the reason if an exclusion pattern matches `place`, the scene's relative path."""
         for exclusion in (*self.exclude, *_read_exclusions(self.exclude_list)):
             for name in exclusion.scenes:
                 if _matches(place, name):
@@ -250,10 +249,12 @@ def place_below(root: str, uri: str) -> str:
     A path of at most one folder is prefixed with the name of `root`, because `root` may be the scene or its parent.
     Folders above `root` are left out, so that the pattern `closeup` does not exclude all of /data/closeup/bedlam/.
     """
-    relative_path = uri.removeprefix(root.rstrip("/")).strip("/")
-    return (
-        relative_path if "/" in relative_path else f"{root.rstrip('/').rpartition('/')[2]}/{relative_path}".rstrip("/")
-    )
+    root = root.rstrip("/")
+    relative_path = uri.removeprefix(root).strip("/")
+    if "/" in relative_path:
+        return relative_path
+    root_name = root.rpartition("/")[2]
+    return f"{root_name}/{relative_path}".rstrip("/")
 
 
 def scene_numbers(kind: str, text: str) -> range:

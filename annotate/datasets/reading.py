@@ -1,4 +1,4 @@
-"""Reads dataset files from a disk or bucket: images, arrays, tables, and folders of frames. Errors name the file."""
+"""Reads dataset files from a disk or bucket: images, arrays, JSON lists and folders of frames. Errors name the file."""
 
 import contextlib
 import gzip
@@ -26,7 +26,10 @@ _UNPACKED_BY_MAC = "__MACOSX/"
 
 @contextlib.contextmanager
 def expect(uri: str, content: str) -> Iterator[None]:
-    """Converts parsing errors inside the `with` block to an InputError that names the file and its expected content."""
+    """Converts parsing and I/O errors in the `with` block to an InputError that names the file `uri`.
+
+    Unless the error already names the file, the message also says which `content` was expected.
+    """
     try:
         yield
     except (KeyError, IndexError, TypeError, ValueError, EOFError, OSError, zlib.error, zipfile.BadZipFile) as error:
@@ -176,7 +179,7 @@ def read_array(uri: str) -> np.ndarray:
 
 
 def npz_names(uri: str) -> list[str]:
-    """Names of the arrays in an .npz."""
+    """Lists the names of the arrays in an .npz file."""
     with expect(uri, "an npz archive"), files.open_input(uri) as file, zipfile.ZipFile(file) as archive:
         return [name.removesuffix(".npy") for name in archive.namelist()]
 
@@ -269,12 +272,12 @@ def stream_gzipped_json_list(uri: str) -> Iterator[dict[str, Any]]:
 
 
 def folder(uri: str) -> list[str]:
-    """Names in a folder; empty if it does not exist."""
+    """Lists the names in a folder, with a slash after those of subfolders. A missing folder gives an empty list."""
     return files.list_folder(uri) if files.exists(uri) else []
 
 
 def folders_in(uri: str) -> list[str]:
-    """Names of the folders in a folder, without the one that macOS adds to zips."""
+    """Lists the names of a folder's subfolders, without the one that macOS adds to zips."""
     return [name[:-1] for name in folder(uri) if name.endswith("/") and name != _UNPACKED_BY_MAC]
 
 
@@ -297,11 +300,11 @@ def frame_files(uri: str, pattern: str = r".*?(\d+)\.\w+") -> dict[int, str]:
     return dict(sorted((int(match[1]), files.join(uri, match[0])) for match in matches if match))
 
 
-def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.ndarray, " N"]:
-    """Returns the frame numbers that all collections share. If there are none, raises "no frame has `parts`"."""
+def common_frames(uri: str, required: str, *frames: Collection[int]) -> Int64[np.ndarray, " N"]:
+    """Returns the frame numbers that all collections share, or raises the InputError "no frame has `required`"."""
     common = sorted(set.intersection(*map(set, frames)))
     if not common:
-        raise InputError(f"{uri}: no frame has {parts}")
+        raise InputError(f"{uri}: no frame has {required}")
     return np.array(common, np.int64)
 
 

@@ -1,7 +1,7 @@
 """Scripts that run in the environment of an external model (docs/external-models.md). `annotate.external` starts them.
 
-Python looks for packages beside a script first, so their names begin with `run_`: a `vipe.py` would hide the package
-`vipe`.
+Their names begin with `run_`, because Python looks for packages beside a script first: a script named `vipe.py` would
+hide the package `vipe`.
 """
 
 from pathlib import Path

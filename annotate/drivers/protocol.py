@@ -103,7 +103,10 @@ def describe(error: BaseException) -> str:
 
 
 def failure_kind(error: BaseException) -> "str | None":
-    """Returns `oom`, `cuda` or `weights` if the error or one of its causes is worth another attempt."""
+    """Classifies an error and its causes as `oom`, `cuda` or `weights` (a failed download), or else returns None.
+
+    These three kinds are worth another attempt.
+    """
     chain = causes(error)
     classes = {base.__name__ for link in chain for base in type(link).__mro__}
     return find_gpu_failure("\n".join([*classes, *map(str, chain)])) or ("weights" if classes & DOWNLOADS else None)

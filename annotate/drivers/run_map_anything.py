@@ -43,7 +43,10 @@ def annotate(model, request):
 
 
 def _crop(frame_size, map_size):
-    """Returns the box of a frame that `load_images` keeps, which resizes it to cover the maps and crops the center."""
+    """Returns the region of a frame that MapAnything sees, as (left, top, right, bottom) in the frame's pixels.
+
+    Its `load_images` resizes the frame to cover `map_size`, and crops the center. Sizes are (width, height).
+    """
     resized = np.floor(frame_size * (max(map_size / frame_size) + 1e-8))
     corner = (resized - map_size) // 2
     return np.concatenate((corner, corner + map_size)) * np.tile(frame_size / resized, 2)

@@ -32,7 +32,10 @@ def load():
 
 
 def _load_networks(config, cache):
-    """Loads ViPE's networks now. Otherwise their time, and any error, would count against the first clip."""
+    """Preloads ViPE's networks for SLAM, calibration, keyframe depth and segmentation into its model cache.
+
+    Otherwise their loading time, and any error, would count against the first clip.
+    """
     from vipe.priors.depth import make_depth_model
     from vipe.priors.geocalib import GeoCalib
     from vipe.priors.track_anything import TrackAnythingPipeline

@@ -75,7 +75,10 @@ class _ExternalModel(Annotator):
 
     @shareable
     def start_model(self) -> _Model:
-        """Starts the script, and returns a function that runs it on a clip. Raises InputError if it cannot load."""
+        """Starts the external model's process, and returns a function that runs the model on a clip.
+
+        Raises InputError if the model cannot be loaded.
+        """
         from .process import ModelProcess
 
         return partial(
@@ -218,7 +221,10 @@ class _ModelOutput:
         )
 
     def scene_flow(self, depth: RawDepth | None) -> RawSceneFlow:
-        """Returns the external model's scene flow in each frame's camera axes, with the depth that gives its scale."""
+        """Returns the external model's scene flow in each frame's camera axes, with the depth that gives its scale.
+
+        If the model also wrote poses, its vectors are in world axes, and are rotated here.
+        """
         if depth is None:
             raise self._format_error("scene_flow without z", "both, because the depth gives the unit")
 
@@ -285,10 +291,12 @@ class _ExternalFlowModel:
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
         clip = Clip(id="pairs", rgb=rgb, fps=1.0, source="pairs", frames=np.arange(len(rgb)))
-        labels = self.model(clip, self.timeout_s, {"pairs": pairs.tolist()})
+        arrays = self.model(clip, self.timeout_s, {"pairs": pairs.tolist()})
 
-        expected = (len(pairs), *rgb.shape[1:3], 2)
-        if "flow" not in labels or labels["flow"].shape != expected:
-            raise InputError(f"{self.source} wrote {', '.join(labels) or 'nothing'}, expected flow of shape {expected}")
-        _warn_of_unread(self.source, [name for name in labels if name not in ("flow", "uncertainty")])
-        return PairFlow(flow=labels["flow"].astype(np.float32), uncertainty=labels.get("uncertainty"))
+        expected_shape = (len(pairs), *rgb.shape[1:3], 2)
+        if "flow" not in arrays or arrays["flow"].shape != expected_shape:
+            raise InputError(
+                f"{self.source} wrote {', '.join(arrays) or 'nothing'}, expected flow of shape {expected_shape}"
+            )
+        _warn_of_unread(self.source, [name for name in arrays if name not in ("flow", "uncertainty")])
+        return PairFlow(flow=arrays["flow"].astype(np.float32), uncertainty=arrays.get("uncertainty"))

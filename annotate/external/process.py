@@ -42,7 +42,7 @@ class ModelError(InputError):
         self.__notes__ = [f"In the external model's process:\n{log}"] if log else []
 
     def convert(self, error_class: type[Exception] | None, prefix: str = "") -> Exception:
-        """Returns this failure, with its log, as an instance of `error_class`. None keeps the class."""
+        """Copies this error, with its log and a prefix to its message, as an `error_class` (None: a ModelError)."""
         message = f"{prefix}{self}"
         converted = error_class(message) if error_class else ModelError(self.kind, message)
         converted.__notes__ = self.__notes__
@@ -57,7 +57,7 @@ _RETRIED: dict[str, type[Exception]] = {
     **_GPU_FAILURES,
     "weights": files.StorageError,
 }
-"""The errors for the failures after which the engine retries a clip. An InputError would refuse it for good."""
+"""The exception class for each kind of failure after which a clip is retried. An InputError would be final."""
 _WHAT_HAPPENED = {
     "oom": "ran out of memory",
     "cuda": "failed on the GPU",
@@ -93,7 +93,7 @@ class ModelProcess:
         output_folder = folder / "out"
         if not image_folder.exists():
             _write_frames(clip, image_folder)
-        shutil.rmtree(output_folder, ignore_errors=True)  # of an attempt that failed
+        shutil.rmtree(output_folder, ignore_errors=True)  # a failed attempt may have left it behind
         output_folder.mkdir()
 
         self.num_clips += 1
@@ -115,7 +115,7 @@ class ModelProcess:
         return output_folder
 
     def close(self) -> None:
-        """Ends the process and its children, and waits until they are gone."""
+        """Kills the model's process with its children, and waits for its exit. The next clip starts a new process."""
         self._close()
 
     def _start(self) -> None:
@@ -141,6 +141,7 @@ class _ScriptProcess:
     """A subprocess that exchanges JSON lines. Its stderr goes to a temporary file, whose last lines explain a crash."""
 
     def __init__(self, command: Sequence[str], name: str, environment: dict[str, str]) -> None:
+        """Starts the subprocess and a thread that reads its output. Raises ModelError if it cannot be started."""
         self._name = name
         self._log = tempfile.TemporaryFile()  # noqa: SIM115 - it is closed with the process
         try:
@@ -206,7 +207,7 @@ class _ScriptProcess:
         return ModelError(kind, f"{self._name} {happened}: {answer.get('msg')}", trace)
 
     def close(self) -> None:
-        """Kills the subprocess and its children, and closes its input and its log file."""
+        """Kills the subprocess with its children if it is still running, and closes its input and its log file."""
         if self.is_running():
             system.kill_group(self._child.pid)
         self._child.wait()

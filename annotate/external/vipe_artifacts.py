@@ -48,7 +48,7 @@ def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
 
 
 def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:
-    """Returns the poses relative to the first camera."""
+    """Reads ViPE's camera-to-world poses, validates them, and makes them relative to the first camera."""
     with open_npz(uri) as arrays:
         numbers, world_from_cam = vipe.read_poses(arrays)
     _check_frames(uri, numbers, clip)
@@ -76,6 +76,7 @@ def _read_intrinsics(paths: vipe.VipeFiles, clip: Clip) -> tuple[Float64[np.ndar
 
 
 def _read_maps(uri: str, maps: FrameMaps, clip: Clip) -> np.ndarray:
+    """Reads ViPE's depth maps or masks. Raises InputError unless they match the clip's frames and resolution."""
     _check_frames(uri, maps.numbers, clip)
     if maps.size != clip.shape[1:]:
         raise InputError(f"{uri}: has frames of the shape {maps.size}, expected {clip.shape[1:]}")

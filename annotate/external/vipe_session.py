@@ -18,9 +18,10 @@ HOST_BYTES_PER_PIXEL = 36
 
 
 class VipeSession:
-    """Labels clips with a ViPE process that keeps running, and retries failed clips with lighter presets.
+    """Labels clips with a ViPE process that keeps running between clips.
 
-    The process is restarted when the preset changes, and after `clips_per_process` clips.
+    If memory runs out or ViPE's depth alignment fails, the clip is retried with a lighter configuration. The process is
+    restarted when the configuration changes, after a failure, and after `clips_per_process` clips.
     """
 
     def __init__(
@@ -52,9 +53,10 @@ class VipeSession:
             return self._label(clip, Path(folder), last_command)
 
     def _label(self, clip: AnnotatedClip, folder: Path, command: tuple[str, ...]) -> Labels:
+        """Runs ViPE on the clip with one command line, restarting its process if needed, and reads the labels."""
         process = self._process
         if command != process.command or process.num_clips >= self._clips_per_process:
-            process.close()  # it starts again with the next clip
+            process.close()  # `run` starts it again
             process.command = command
         output_folder = process.run(clip, folder, self._timeout_s)
         return vipe_artifacts.read_labels(clip, output_folder, f"vipe-{self._attempts[command]}")
@@ -74,11 +76,12 @@ def _check_size(clip: AnnotatedClip) -> None:
             "cut.height to even numbers."
         )
 
-    needed = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL
-    free = _free_bytes()
-    if needed > free:
+    needed_bytes = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL
+    free_bytes = _free_bytes()
+    if needed_bytes > free_bytes:
         raise MemoryError(
-            f"{clip.id}: ViPE needs {needed / 2**30:.1f} GiB of memory, but only {free / 2**30:.1f} GiB are free"
+            f"{clip.id}: ViPE needs {needed_bytes / 2**30:.1f} GiB of memory, "
+            f"but only {free_bytes / 2**30:.1f} GiB are free"
         )
 
 

@@ -32,16 +32,16 @@ from .video_options import KnownCamera
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
-"""The seconds after which a shot is cut into clips before its end is known, at a rate that suits it so far."""
+"""A shot that has lasted this many seconds is cut into clips before its end is known."""
 _LATE_CUT_FRAMES = 3
 """The largest delay, in frames, with which the detectors report a cut, unless the shortest shot is longer."""
 _LATE_END_S = 1.0
-"""The seconds by which a time range may outlast its video.
+"""The seconds by which a requested time range may extend beyond the end of its video.
 
-More is reported: the list may count frames, or the file be cut off.
+More is reported, because the range may have been given in frames, or the file may be truncated.
 """
 _LENS_POSITIONS = (0.5, 0.17, 0.83, 0.0, 0.99)
-"""Where in a shot the clips lie from which its lens is estimated, in the order in which they are tried."""
+"""The relative positions in a shot of the clips that are used to estimate its lens, in the order of use."""
 _NO_LABELS = "no labels: the imported labels cover none of these frames"
 _LEAST_KEPT = 0.745
 """Share of a frame that must remain after cropping: 16:9 may become 4:3."""
@@ -121,8 +121,8 @@ def find_clips(
         size = f"{video.width} x {video.height}"
         raise InputError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
 
-    parts: list[_SegmentCutter] = []
-    """The parts whose clips have not all been passed to `on_clips`."""
+    segments: list[_SegmentCutter] = []
+    """The segments of the video whose clips have not all been passed to `on_clips`."""
     seconds = video.seconds
     tag = tag or video_options.range_tag(start, end)
 
@@ -131,7 +131,7 @@ def find_clips(
         requested_frames = video_options.narrow_to_labels(video, requested_frames, labeled_frames)
         steps = np.diff(labeled_frames)
         if np.count_nonzero(steps > 1) > len(steps) / 2:
-            # The labels skip frames. One that repeats an unlabeled frame is still needed.
+            # The labels skip frames, so a labeled frame is needed even if it duplicates the frame before it.
             cut = cut.changed(layout=cut.layout.changed(drop_repeats=False))
     estimates_lens = undistort and cut.layout.undistort and camera is None and labeled_frames is None
 
@@ -145,17 +145,20 @@ def find_clips(
         on_clips([replace(span, id=span.id + tag) for span in spans])
 
     def add_frame(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:
+        """Passes a decoded frame to the cutter of its video segment, and reports the clips that are finished."""
         if thumbnail.is_first:
-            if parts and thumbnail.as_announced:
-                report(parts.pop().finish(video, seconds))
+            if segments and thumbnail.as_announced:
+                report(segments.pop().finish(video, seconds))
             mapping = _build_source_map(video, thumbnail.size, layout, camera, cut)
-            lens = _ShotLensEstimator(cut, is_estimated=estimates_lens)
-            parts.append(
-                _SegmentCutter(thumbnail, mapping, layout.reason, cut, screen, video.fps, lens, labeled_frames)
+            lens_estimator = _ShotLensEstimator(cut, is_estimated=estimates_lens)
+            segments.append(
+                _SegmentCutter(
+                    thumbnail, mapping, layout.reason, cut, screen, video.fps, lens_estimator, labeled_frames
+                )
             )
-        parts[-1].add(thumbnail, shift)
+        segments[-1].add(thumbnail, shift)
         if thumbnail.as_announced:
-            spans = parts[-1].pop_finished_clips(video, seconds)
+            spans = segments[-1].pop_finished_clips(video, seconds)
             if spans:
                 report(spans)
 
@@ -167,7 +170,7 @@ def find_clips(
     # The remaining clips use the timestamps of the frames that were really decoded.
     seconds = scanned.seconds
     first_gap = _find_first_gap(scanned)
-    *spans, last = (span for part in parts for span in part.finish(scanned, seconds))
+    *spans, last = (span for segment in segments for span in segment.finish(scanned, seconds))
     duration = min(end or np.inf, video.stated_seconds) - start
     missing_seconds = duration - counted_seconds - _count_seconds([*spans, last])
     report([*spans, _add_missing_time(last, missing_seconds, scanned)])
@@ -200,7 +203,7 @@ def _count_seconds(spans: list[Span]) -> float:
 
 
 def _add_missing_time(span: Span, seconds: float, video: Video) -> Span:
-    """Adds the time that lies in none of a video's shots to the scores of its last span."""
+    """Adds `seconds` that lie in no shot to the scores of a video's last clip, as undecodable time or as a gap."""
     if seconds < video.rounding_seconds:
         return span
     name = sampling.UNREAD if video.unused else sampling.GAP
@@ -208,7 +211,7 @@ def _add_missing_time(span: Span, seconds: float, video: Video) -> Span:
 
 
 def _build_source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | None, cut: Cut) -> SourceMap:
-    """Builds the mapping from source to clip pixels: cropping, resizing, and a known camera's undistortion."""
+    """Builds the mapping between a video's and its clips' pixels: crop, resize, and a known camera's undistortion."""
     unscaled = SourceMap.centered(size, size, layout.crop, video.pixel_aspect * layout.stretch)
     target_size = clip_size(*unscaled.shown_size, cut)
     mapping = SourceMap.centered(size, target_size, unscaled.crop, unscaled.pixel_aspect)
@@ -230,7 +233,7 @@ class _ShotLensEstimator:
         self._lens: wide_lens.Fisheye | None = None
 
     def assign(self, spans: list[Span], *, ends_shot: bool) -> list[Span]:
-        """Returns the next clips of the current shot with their `lens`."""
+        """Sets the `lens` of these clips to that of the current shot, which is estimated on first use."""
         lens = self._lens or self._estimate([span for span in spans if not span.reason], ends_shot)
         self._lens = None if ends_shot else lens
         return [replace(span, lens=lens) for span in spans]
@@ -238,7 +241,7 @@ class _ShotLensEstimator:
     def _estimate(self, spans: list[Span], ends_shot: bool) -> wide_lens.Fisheye | None:
         """Estimates the lens distortion from some clips of a shot.
 
-        Returns None if each clip should estimate its own.
+        Returns a pinhole if estimation is turned off, and None if each clip should estimate its own lens.
         """
         if not self._is_estimated:
             return wide_lens.PINHOLE
@@ -276,7 +279,10 @@ class _SegmentCutter:
         lens: _ShotLensEstimator,
         labeled_frames: Frames | None,
     ) -> None:
-        """`reason` says why the layout of these frames cannot be used; it is empty if it can."""
+        """Sets up shot detection, split-screen detection and quality scoring for a segment that begins at `thumbnail`.
+
+        A non-empty `reason` says why the whole segment must be skipped, for example because it is 360° video.
+        """
         self._mapping = mapping
         self._reason = reason
         self._cut = cut
@@ -292,8 +298,10 @@ class _SegmentCutter:
         """When each frame was recorded, minus when the file shows it. They differ where repeats were dropped."""
         self._cuts: list[int] = []
         """The first frames of the shots and transitions after the current one."""
-        self._start, self._has_clips = 0, False
-        """The current shot's first frame after the clips that were found in it, and whether there are any."""
+        self._start = 0
+        """The first frame of the current shot that has not been cut into clips yet."""
+        self._has_clips = False
+        """Whether clips of the current shot have already been returned."""
         self._next_check_seconds = thumbnail.seconds + _LONG_SHOT_S
         """The time at which a shot that has not ended is cut as far as it is known."""
         self._meter = QualityMeter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
@@ -327,10 +335,10 @@ class _SegmentCutter:
             self._split_screens.end_shot(end)
 
     def pop_finished_clips(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
-        """Returns the new clips that no later frame can change, so that they can be labeled while decoding continues.
+        """Returns the next clips that no later frame can change, so that they can be labeled while decoding continues.
 
-        A long shot is cut before it ends. Its last clips depend on where it ends and are held back, so that the
-        remaining frames are never too few for a clip. `seconds` holds the timestamps of all source frames.
+        Each call covers at most one shot. A long shot is cut before it ends, but its last clips depend on where it ends
+        and are held back. `seconds` holds the timestamps of all source frames.
         """
         if self._cuts:
             is_decided = self._split_screens.is_decided(self._cuts[0])
@@ -476,8 +484,8 @@ def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int
     """Chooses the height and width of a video's clips from the video's display size.
 
     Clips normally get the configured size, with the sides swapped for portrait videos. If cropping to it would lose
-    more than a quarter of the frame, they keep the video's aspect ratio, at the configured area, with sides in
-    multiples of 16. A configured size that is square or portrait is always used as it is.
+    more than a quarter of the frame, they keep the video's aspect ratio (up to 3:1), at the configured area, with sides
+    in multiples of 16. A configured size that is square or portrait is always used as it is.
     """
     if cut.height >= cut.width:
         return cut.height, cut.width
@@ -522,7 +530,7 @@ def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: Sour
 
     The ID is the same whenever the same video is cut in the same way. Another crop or camera gives another ID.
     """
-    # Lost frames do not count, so that the reviews and labels of earlier releases stay with their clips.
+    # Undecodable frames are not counted, so that the reviews and labels of earlier releases stay with their clips.
     decoded = [number - bisect_left(video.lost, number) for number in frames]
     content = f"{video.identity} {decoded} {cut.frames} {fps!r} {cut.height} {cut.width}"
 

@@ -26,7 +26,7 @@ _CLIPS_PER_FILE = 4
 
 @dataclass(frozen=True, kw_only=True)
 class ListedClip:
-    """An entry in a video's list of clips, with what is needed to schedule the clip's labeling and to index it."""
+    """One clip in the stored list of a video's clips, with what is needed to schedule its labeling and to index it."""
 
     clip_id: str
     reason: str
@@ -50,7 +50,7 @@ class ClipListWriter:
         self._written = 0
 
     def add(self, spans: list[Span]) -> None:
-        """Adds the next clips, those that are screened out too."""
+        """Appends clips, including skipped ones, and writes each full file. The last clips wait for `close`."""
         self._spans += spans
         while len(self._spans) > (count := _next_file_start(self._written) - self._written):
             self._write(_part_uri(self._uri, self._written), self._spans[:count], self._spans[count - 1].video)

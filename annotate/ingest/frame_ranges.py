@@ -14,7 +14,10 @@ Seconds = Float64[np.ndarray, " N"]
 _NEIGHBORS = 3
 """The number of time steps on each side whose median a step is compared with."""
 _MAX_OFFSET, _MAX_DRIFT = 0.75, 0.005
-"""A rate has changed if a frame is off it by this share of a step, and by this share of the time to the nearer end."""
+"""The frame rate has changed if a timestamp deviates from even spacing by more than both of these thresholds.
+
+The first is a share of a time step, and the second a share of the time to the nearer end of the frame range.
+"""
 _GAP_RATIO = 2.5
 """At a variable frame rate, a gap is a time step above this multiple of the usual one.
 

@@ -89,9 +89,9 @@ def find(
         size: The height and width of the video.
         pixel_aspect: The width of a pixel divided by its height.
         options: Which layouts to crop and to refuse.
-        splits: Whether a split screen in these frames refuses the whole video.
-        confirm: The option `cut.confirm`.
-        soft_bars: The option `cut.soft_bars`.
+        splits: Whether a split screen in these frames makes the whole video unusable.
+        confirm: Whether a bar on only one side must pass a second test, which tells it from dark scenery.
+        soft_bars: Whether two black bars of the same width may have blurred edges.
     """
     nonblank_frames = _drop_blank_frames(frames)
     if not nonblank_frames or not (options.crop or options.screen_unsupported):
@@ -163,7 +163,7 @@ def find_seams(frames: Frames, *, confirm: bool) -> dict[Seam, bool]:
 
 
 def _is_block_edge(lumas: Lumas, row: int) -> bool:
-    """Checks whether the edge at about this row recurs on both sides, as it does between blocks of up to 16 rows."""
+    """Checks whether the edge near `row` is a compression artifact: similar edges lie just above and below it."""
     steps = np.abs(np.diff(lumas[:, row - 20 : row + 20], axis=1)).mean((0, 2))
     above, at_row, below = (part.max() for part in np.split(steps, [16, 23]))
     return bool(at_row < _SEAM_RATIO * min(above, below))
@@ -215,7 +215,8 @@ def scene_box(lumas: Lumas, *, confirm: bool = False, soft_bars: bool = False) -
 def _find_scene_rows(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int, int]:
     """Detects letterbox bars or blurred padding at the top and bottom, and returns the row range between them.
 
-    The range is `(first, end)`, with `end` excluded. `scene_box` explains `confirm` and `soft_bars`.
+    The range is `(first, end)`, with `end` excluded. With `confirm`, a bar on only one side counts only if the scene
+    does not reach into it. With `soft_bars`, two black bars of the same width need no sharp edges.
     """
     height = lumas.shape[1]
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
@@ -245,10 +246,10 @@ def _find_scene_rows(lumas: Lumas, confirm: bool, soft_bars: bool) -> tuple[int,
 
 
 def _find_rows_between_soft_bars(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, int] | None:
-    """Returns the first row of the scene and the one after its last, if two black bars of the same width enclose it.
+    """Detects two equally thick black bars at the top and bottom, even if their edges are blurred.
 
-    Dark scenery is rarely symmetric, so it is enough that one of the bars ends at a straight edge, which may be
-    blurred.
+    Returns the row range `(first, end)` between them, or None if there are no such bars. Dark scenery is rarely
+    symmetric, so it is enough that one of the bars ends at a straight edge.
     """
     height = lumas.shape[1]
     level = np.int16(np.median(lumas[:, 0]))
@@ -365,8 +366,8 @@ def _has_seam(lumas: Lumas, row: int) -> bool:
     if not 8 <= row <= lumas.shape[1] - 8:
         return False
     steps = np.abs(np.diff(lumas[:, row - 8 : row + 8], axis=1)).mean(0)
-    parts = np.stack([part.mean(1) for part in np.array_split(steps, 8, axis=1)])
-    is_step = parts[:, 4:11] > _SEAM_RATIO * np.median(parts, axis=1, keepdims=True) + 1
+    steps_by_strip = np.stack([strip.mean(1) for strip in np.array_split(steps, 8, axis=1)])
+    is_step = steps_by_strip[:, 4:11] > _SEAM_RATIO * np.median(steps_by_strip, axis=1, keepdims=True) + 1
     return bool(is_step.mean(0).max() > 0.6)
 
 
@@ -425,8 +426,7 @@ def _is_equirectangular(lumas: Lumas) -> bool:
     if across > 2 * np.abs(left - second).mean() + 1 or across > 0.3 * np.abs(left - inner).mean():
         return False
 
-    # Two plain borders are equal too. So the scene must change beside each border, and not symmetrically as in a
-    # vignette.
+    # Two plain borders match too, so the scene must change beside each, and not symmetrically as in a vignette.
     offset = width // 16
     near_left = lumas[:, :, offset]
     near_right = lumas[:, :, -1 - offset]

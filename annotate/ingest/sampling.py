@@ -66,9 +66,9 @@ def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: fl
     """Divides the frames `first` to `end - 1` of a shot into consecutive clips, and lists the frame ranges without one.
 
     The shot is first split at gaps in its timestamps `seconds` and at changes of frame rate. Each frame range is
-    sampled at the lowest rate at which `cut.frames` frames fit into it. A range that is too short at every rate gives a
-    shorter clip. If a shot has several ranges, their leftover frames give shorter clips too, because every gap could
-    otherwise cost the length of a clip.
+    sampled at the lowest allowed rate at which `cut.frames` frames fit into it. A range that is too short at every rate
+    gives a shorter clip, or none below `cut.min_frames`. If a shot has several ranges, their leftover frames give
+    shorter clips too, because every gap could otherwise cost the length of a clip.
 
     `least_fps` is the lowest rate at which optical flow between frames is reliable.
     """
@@ -82,19 +82,19 @@ def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: fl
     candidates = [window for part in ranges for window in _cut_frame_range(seconds, part, cut, least_fps, rest_mode)]
 
     # Consecutive ranges that are too short are reported as one.
-    parts: list[Window] = []
+    windows: list[Window] = []
     for reason, group in groupby(candidates, key=lambda window: window.reason):
         same_reason = list(group)
         if reason == _TOO_SHORT:
-            parts.append(_merge_short_ranges(seconds, same_reason, cut))
+            windows.append(_merge_short_ranges(seconds, same_reason, cut))
         else:
-            parts += same_reason
+            windows += same_reason
 
     # If the number of clips is limited, spread them evenly over the shot.
-    clips = [window for window in parts if not window.reason]
+    clips = [window for window in windows if not window.reason]
     count = min(len(clips), cut.max_clips_per_shot or len(clips))
     skipped = set(clips) - {clips[index * len(clips) // count] for index in range(count)}
-    return _add_time_scores(seconds, [window for window in parts if window not in skipped], skipped, cut)
+    return _add_time_scores(seconds, [window for window in windows if window not in skipped], skipped, cut)
 
 
 def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
@@ -107,8 +107,8 @@ def _cut_frame_range(
 ) -> list[Window]:
     """Chooses a frame rate for a range of frames without gaps, and cuts the range into clips at that rate.
 
-    If the range is too short or too slow, the result is a single entry with the reason. `least_fps` is the lowest rate
-    at which optical flow is reliable, and `rest_mode` says what to do with leftover frames.
+    If the range is too short, or its frame rate too low, it is returned whole with the reason. `least_fps` is the
+    lowest rate at which optical flow is reliable, and `rest_mode` says what to do with leftover frames.
     """
     times = seconds[frame_range.first : frame_range.end]
     all_frames = np.arange(frame_range.first, frame_range.end)
@@ -163,6 +163,7 @@ class _FramePicker:
     """Picks the frames of clips at one rate from a frame range without gaps. Frames are counted from 0."""
 
     def __init__(self, times: Seconds, fps: float, source_fps: float, cut: Cut) -> None:
+        """Prepares to subsample frames with the timestamps `times` from `source_fps` to `fps`."""
         self.fps = fps
         self._times = times
         self._cut = cut
@@ -212,8 +213,8 @@ class _FramePicker:
     def _extend_to_end(self, full_clips: list[Frames]) -> list[Frames]:
         """Appends one clip of all the frames that remain after the full-length clips.
 
-        If they are too few for a clip, it takes the missing ones from the last full clip, provided that this stays long
-        enough.
+        If they are too few for a clip, the last full clip gives up some of its frames. If that would make it too short,
+        the remaining frames are dropped.
         """
         min_frames = self._cut.min_frames
         leftover = self._pick_longest(self._start_after(full_clips), range(self._cut.frames - 1, 0, -1))
@@ -249,11 +250,12 @@ def _merge_short_ranges(seconds: Seconds, short: list[Window], cut: Cut) -> Wind
     )
 
 
-def _add_time_scores(seconds: Seconds, parts: list[Window], skipped: set[Window], cut: Cut) -> Windows:
+def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Window], cut: Cut) -> Windows:
     """Records with each clip how many seconds of its shot it covers, and how many beside it go unused.
 
-    Unused time is leftover frames, gaps in the timestamps, or the `skipped` clips. Each entry of `parts` accounts for
+    Unused time is leftover frames, gaps in the timestamps, or the `skipped` clips. Each of the `windows` accounts for
     the time up to the next one, and the first also for the time before it, so the scores add up to the shot's duration.
+    A clip whose frames are unevenly spaced gets a score for that too.
     """
     durations, gaps = frame_ranges.durations(seconds, 1 / cut.fps)
     by_frame = {
@@ -262,20 +264,20 @@ def _add_time_scores(seconds: Seconds, parts: list[Window], skipped: set[Window]
         SKIPPED: np.zeros_like(durations),
         SOURCE: np.zeros_like(durations),
     }
-    for name, group in ((SKIPPED, skipped), (SOURCE, parts)):
+    for name, group in ((SKIPPED, skipped), (SOURCE, windows)):
         for window in group:
             first, last = window.frames[0], window.frames[-1]
             by_frame[name][first : last + 1] = durations[first : last + 1]
             by_frame[name][first:last] += gaps[first:last]
             by_frame[LEFTOVER][first : last + 1] = gaps[first:last] = 0
 
-    starts = [0, *(window.frames[0] for window in parts[1:])]
+    starts = [0, *(window.frames[0] for window in windows[1:])]
     sums = {name: np.add.reduceat(values, starts).round(3).tolist() for name, values in by_frame.items()}
-    scored_parts = []
-    for index, window in enumerate(parts):
+    scored_windows = []
+    for index, window in enumerate(windows):
         scores = {name: values[index] for name, values in sums.items() if values[index] >= ROUNDING_SECONDS}
-        scored_parts.append(replace(window, scores=scores | _uneven_score(seconds, window)))
-    return Windows(scored_parts)
+        scored_windows.append(replace(window, scores=scores | _uneven_score(seconds, window)))
+    return Windows(scored_windows)
 
 
 def _uneven_score(seconds: Seconds, window: Window) -> dict[str, float]:

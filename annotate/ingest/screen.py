@@ -106,6 +106,7 @@ class QualityMeter:
     """Measures the frames of a video once, and then computes the quality scores of any frame range."""
 
     def __init__(self, sample_seconds: float, lowest_fps: float) -> None:
+        """Prepares to measure sharpness and flow every `sample_seconds`, and to test rates down to `lowest_fps`."""
         import cv2
 
         cv2.setNumThreads(1)
@@ -260,7 +261,7 @@ _VMAF_BLUR = np.array((3571, 16004, 26386, 16004, 3571)) / 65536
 """libvmaf's Gaussian of five taps."""
 _MOTION_SECONDS = 0.5
 _CONSISTENT = 0.75
-"""Flow is reliable if forward and backward flow agree at this share of the pixels; `curate` flags clips below it."""
+"""Flow counts as reliable if forward and backward flow agree at this share of the pixels."""
 _NO_CHANGE = 0.02
 """Mean change of luma between two frames: encoding noise of a still frame is below it, any motion above."""
 _MIN_PEAK_CHANGE = 1.5
@@ -367,7 +368,10 @@ def _halve(luma: UInt8[np.ndarray, "h w"]) -> UInt8[np.ndarray, "h2 w2"]:
 
 
 def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[np.ndarray, "h w 2"]) -> float:
-    """Returns the share of pixels whose optical flow passes the forward-backward check, with `curate`'s thresholds."""
+    """Returns the share of pixels whose optical flow passes the forward-backward check, with `curate`'s thresholds.
+
+    Pixels that leave the image do not count.
+    """
     import cv2
 
     height, width = forward.shape[:2]

@@ -29,6 +29,7 @@ class ShotDetector:
     """Divides a stream of frames, counted from 0, into shots and the gradual transitions between them."""
 
     def __init__(self, cut: Cut, fps: float) -> None:
+        """Creates the detector of hard cuts and, unless it is turned off, that of gradual transitions."""
         self._cut_detector = CutDetector(cut)
         self._transitions = None if cut.transitions is False else TransitionDetector(fps)
         self._cuts: set[int] = set()
@@ -97,7 +98,7 @@ class TransitionDetector:
             self._decide(self._num_waiting - self._context)
 
     def finish(self) -> None:
-        """Decides the last frames."""
+        """Classifies the frames that were still waiting for later frames. Call it after the last frame."""
         self._decide(self._num_waiting)
 
     def _decide(self, count: int) -> None:
@@ -118,9 +119,9 @@ class _KeyframeFilter:
         self._earliest_cut = 0
 
     def add(self, bgr: UInt8[np.ndarray, "H W 3"], cuts: list[int]) -> list[int]:
-        """Takes the next frame and the cut that the detector reported with it, if any.
+        """Takes the next frame and the shot cut that PySceneDetect reported with it, if any, and filters that cut.
 
-        Returns the cut if it is real.
+        The cut is dropped if it follows the previous one too soon, or is only compression noise.
         """
         self._recent_frames.append(bgr)
         if not cuts or cuts[0] < self._earliest_cut or not self._has_visible_jump():
@@ -156,6 +157,7 @@ class CutDetector:
     """
 
     def __init__(self, cut: Cut) -> None:
+        """Creates PySceneDetect's adaptive or content detector, as the options `cut` say."""
         from scenedetect import FrameTimecode
         from scenedetect.detectors import AdaptiveDetector, ContentDetector
 

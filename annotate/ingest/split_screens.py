@@ -1,7 +1,7 @@
 """Finds the shots that show a split screen. Only a few frames are kept in memory, however long a shot is.
 
-A cut in one pane starts a new shot, and a shot in which a pane rests does not reveal the split by itself. So all
-consecutive shots that have the same seam are judged together.
+A cut in one pane starts a new shot, and a shot in which one pane is static does not reveal the split by itself. So all
+consecutive shots that have the same seam (the dividing line between panes) are judged together.
 """
 
 from dataclasses import dataclass
@@ -40,7 +40,7 @@ class SplitScreenDetector:
             self._lumas[index] = luma
 
     def end_shot(self, end: int) -> None:
-        """Judges the current shot, which ends before this frame, and forgets its frames."""
+        """Looks for a split screen in the current shot, which ends before frame `end`, and frees its frames."""
         if self._stored_frames_before(end):
             self._open, self._earlier = self._follow_seams(end)
         self._ended[end] = list(self._open.values())
@@ -57,7 +57,7 @@ class SplitScreenDetector:
         return self.is_split(end) or not any(run in self._open.values() for run in self._ended[end])
 
     def is_split(self, end: int) -> bool:
-        """Judges the shot that ends before this frame, or the current shot up to this frame."""
+        """Returns whether the shot that ends before frame `end`, or the current shot up to it, is a split screen."""
         runs = self._ended[end] if end in self._ended else self._follow_seams(end)[0].values()
         return any(run.is_split for run in runs)
 

@@ -14,7 +14,7 @@ from ...shared.video import Video
 from .sampling import ROUNDING_SECONDS, Frames
 
 ID_DIGITS = 32
-"""The number of hex digits in the ID of a clip or video. For a row with a time range, those of `range_tag` follow."""
+"""The number of hex digits in the ID of a clip or video, without the suffix for a time range (see `range_tag`)."""
 
 
 def range_tag(start: float, end: float | None) -> str:

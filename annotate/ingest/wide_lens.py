@@ -53,7 +53,7 @@ class _Correspondences:
 
 @dataclass(frozen=True)
 class Fisheye:
-    """An estimated lens: its angle in radians, and the ratio of its cost to the cost of a pinhole."""
+    """An estimated fisheye lens: its field of view in radians, and its epipolar error relative to a pinhole's."""
 
     angle: float
     cost_ratio: float
@@ -64,9 +64,9 @@ PINHOLE = Fisheye(angle=0.0, cost_ratio=1.0)
 
 
 def build_undistortion_map(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> SourceMap | None:
-    """Returns the map that undistorts a clip with this lens, or None if the lens has no strong distortion.
+    """Returns the pixel mapping that removes a fisheye's distortion from a clip, or None to leave the clip as it is.
 
-    With `confirm`, an uncertain distortion only gives a warning. Raises InputError if the lens is too wide.
+    With `confirm`, an uncertain estimate only gives a warning and None. Raises InputError if the lens is too wide.
     """
     mapping = clip.source_map
     size = clip.shape[1:]
@@ -120,9 +120,9 @@ def estimate(clips: Iterable[Clip]) -> Fisheye:
 def _find_correspondences(
     rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None
 ) -> list[_Correspondences]:
-    """Tracks corners from several frames of a clip, and returns the point correspondences of each pair of frames.
+    """Tracks corners from several start frames of a clip, and returns each run's first and last point positions.
 
-    Corners on overlays are ignored, and pairs with too few tracks or too little motion are left out.
+    Corners on overlays are ignored, and runs with too few tracks or too little motion are left out.
     """
     import cv2
 

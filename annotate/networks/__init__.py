@@ -1,1 +1,1 @@
-"""Torch modules that reimplement published networks and load their official checkpoints."""
+"""Implements published networks, downloads and loads their official checkpoints, and shares them between workers."""

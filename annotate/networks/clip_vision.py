@@ -43,7 +43,7 @@ class ClipVision(nn.Module):
         self.model = CLIPVisionModelWithProjection(config).eval()
 
     def load_checkpoint(self, weights: Weights) -> "ClipVision":
-        """Loads the official safetensors. Raises InputError naming the keys that differ."""
+        """Loads the official weights of CLIP's image encoder. Raises InputError if keys or shapes do not match."""
         state, name = read_state_dict(weights)
         load_strictly(self.model, {key: tensor for key, tensor in state.items() if key != OLD_BUFFER}, name)
         embeddings = self.model.vision_model.embeddings

@@ -68,7 +68,10 @@ class Detr(nn.Module):
         return self
 
     def tune_for_cpu(self) -> None:
-        """Speeds the network up for a CPU, in place. The heads for boxes and classes stay float32."""
+        """Speeds DETR up for a CPU, in place: fuses its batch norms and, if the CPU supports it, quantizes it to int8.
+
+        The heads for boxes and classes stay float32.
+        """
         for layer in list(self.model.modules()):
             if hasattr(layer, "convolution"):
                 _fold_normalization(layer)

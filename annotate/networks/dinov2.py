@@ -19,7 +19,7 @@ class DINOv2(nn.Module):
     """DINOv2's vision transformer, by default ViT-L/14."""
 
     def __init__(self, *, width: int = 1024, depth: int = 24, heads: int = 16, positions: int = 37) -> None:
-        """`positions` is the side of the square grid of patches that position embeddings are stored for."""
+        """Builds the ViT, with position embeddings for a square grid of `positions` x `positions` patches."""
         super().__init__()
         self.cls_token = nn.Parameter(torch.zeros(1, 1, width))
         self.pos_embed = nn.Parameter(torch.zeros(1, 1 + positions**2, width))
@@ -55,8 +55,7 @@ def patch_embedding(width: int, patch: int) -> nn.Sequential:
 def resize_positions(embedding: Float[Tensor, "1 N C"], height: int, width: int) -> Float[Tensor, "1 L C"]:
     """Interpolates a ViT's position embeddings to a grid of `height` x `width` patches, keeping the class token's.
 
-    As in the official code, the scale factors include an offset of 0.1. Resizing to a size would sample other
-    positions.
+    As in the official code, the scale factors include an offset of 0.1. Passing a size would sample other positions.
     """
     side = math.isqrt(embedding.shape[1] - 1)
     if height == width == side:

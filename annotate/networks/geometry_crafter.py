@@ -47,7 +47,7 @@ class PriorMaps(NamedTuple):
     """The logarithm of depth; 0 where not valid."""
     center: Float[Tensor, "T 2"]
     focal: Float[Tensor, "T 2"]
-    """The focal lengths f of the fit xy ≈ center + f · grid."""
+    """The slopes of the fit xy ≈ center + focal · grid: the tangents of half the field of view along x and y."""
 
     def stacked(self, size: tuple[int, int]) -> Float[Tensor, "T 4 h w"]:
         """Builds the point-map VAE's input at `size`, with the channels field of view, log depth, disparity, validity.
@@ -96,7 +96,8 @@ def _normalize_disparity(z: Float[Tensor, "T 1 H W"], mask: Float[Tensor, "T 1 H
 def _fit_grid(xy: Float[Tensor, "T 2 H W"]) -> tuple[Float[Tensor, "T 2"], Float[Tensor, "T 2"]]:
     """Fits a pinhole camera to each frame's rays (x/z, y/z), as `xy ≈ center + focal * grid`. Returns both terms.
 
-    The grid runs from -1 to 1. The middle row or column of an odd side, where it is 0, is left out of `focal`.
+    The grid runs from -1 to 1, so `focal` is the tangent of half the field of view. The middle row or column of an odd
+    side, where the grid is 0, is left out of its mean.
     """
     center = xy.mean(dim=(2, 3))
     grid_x, grid_y = grid(xy.shape[2], xy.shape[3], xy)
@@ -118,7 +119,7 @@ def grid(height: int, width: int, like: Tensor) -> tuple[Float[Tensor, " W"], Fl
 
 
 def sigmas(steps: int) -> Float[Tensor, " S"]:
-    """Karras' noise levels σ from 700 to 0.002, then 0. The network's timestep is ln(σ)/4."""
+    """Returns Karras' noise levels σ from 700 to 0.002, followed by 0. The network's timestep is ln(σ)/4."""
     ramp = torch.linspace(0, 1, steps, dtype=torch.float64)
     ends = SIGMA_MAX ** (1 / RHO), SIGMA_MIN ** (1 / RHO)
     levels = (ends[0] + ramp * (ends[1] - ends[0])) ** RHO
@@ -214,9 +215,8 @@ def determ(networks: Networks, encoded: Encoded, window: int, overlap: int) -> F
     latents = None
     for start, end in spans(len(encoded.video), window, overlap):
         conditioning = encoded.window(start, end)
-        window_latents = -_run_unet(
-            unet, torch.cat((conditioning.prior, conditioning.video), dim=1), DETERM_TIMESTEP, conditioning.images
-        )
+        unet_input = torch.cat((conditioning.prior, conditioning.video), dim=1)
+        window_latents = -_run_unet(unet, unet_input, DETERM_TIMESTEP, conditioning.images)
         latents = blended(latents, window_latents, overlap)
     assert latents is not None
     return latents / LATENT_SCALE
@@ -261,13 +261,13 @@ def diff(
     return latents / LATENT_SCALE
 
 
-def _run_guided_unet(unet: nn.Module, x: Tensor, part: Encoded, timestep: float, guidance: float) -> Tensor:
+def _run_guided_unet(unet: nn.Module, x: Tensor, condition: Encoded, timestep: float, guidance: float) -> Tensor:
     """Runs the UNet with classifier-free guidance. A `guidance` of 1 or less skips the unconditional pass."""
-    conditioned = _run_unet(unet, torch.cat((x, part.video, part.prior), dim=1), timestep, part.images)
+    conditioned = _run_unet(unet, torch.cat((x, condition.video, condition.prior), dim=1), timestep, condition.images)
     if guidance <= 1:
         return conditioned
-    without_condition = torch.cat((x, torch.zeros_like(part.video), torch.zeros_like(part.prior)), dim=1)
-    unconditioned = _run_unet(unet, without_condition, timestep, torch.zeros_like(part.images))
+    without_condition = torch.cat((x, torch.zeros_like(condition.video), torch.zeros_like(condition.prior)), dim=1)
+    unconditioned = _run_unet(unet, without_condition, timestep, torch.zeros_like(condition.images))
     return unconditioned + guidance * (conditioned - unconditioned)
 
 
@@ -278,7 +278,10 @@ def _run_unet(unet: nn.Module, x: Tensor, timestep: float, images: Tensor) -> Fl
 
 
 class Geometry(NamedTuple):
-    """GeometryCrafter's decoded output for a video: depth, validity and focal lengths, which define its point maps."""
+    """GeometryCrafter's decoded output for a video: depth, validity and field of view, which define its point maps.
+
+    `focal_x` and `focal_y` are the tangents of half the field of view, not focal lengths in pixels.
+    """
 
     z: Float[Tensor, "T H W"]
     valid: Bool[Tensor, "T H W"]
@@ -304,7 +307,7 @@ def decode(
     fixed_focal: bool = True,
     nearest: bool = False,
 ) -> Geometry:
-    """Decodes GeometryCrafter's latents to depth, validity and focal lengths.
+    """Decodes GeometryCrafter's latents to depth, validity and field of view.
 
     Args:
         networks: The networks, of which the point-map VAE is used.

@@ -56,9 +56,10 @@ def read_shapes(path: Path) -> dict[str, Any]:
 
 
 def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
-    """Copies the tensors into the network, cast to its dtype. Both must have exactly the same keys and shapes.
+    """Loads a state dict into a network, cast to its dtype. Raises InputError unless all keys and shapes match.
 
-    A network on the meta device gets its memory here, so that the largest one never exists twice.
+    A network on the meta device adopts the tensors instead of copying them, so that its weights are not in memory
+    twice. `name` identifies the checkpoint in errors.
     """
     _check_keys(net, state, name)
     net_state = net.state_dict()

@@ -41,7 +41,7 @@ class MoGePrediction(NamedTuple):
 
 
 class MoGe(nn.Module):
-    """MoGe's network, by default ViT-L. The options exist for tests with tiny networks."""
+    """MoGe's network for monocular point maps, by default ViT-L. The options exist for tests with tiny networks."""
 
     image_mean: Tensor
     image_std: Tensor
@@ -66,10 +66,7 @@ class MoGe(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe":
-        """Loads the official `model.pt` (configuration and weights), or its weights.
-
-        Raises InputError naming keys that differ.
-        """
+        """Loads the official `model.pt` or its state dict. Raises InputError with the keys that do not match."""
         state, name = read_state_dict(weights)
         return load_strictly(self, state.get("model", state), name)
 
@@ -118,7 +115,7 @@ class MoGe(nn.Module):
 
 
 def check_image(image: Float[Tensor, "B 3 H W"], name: str) -> None:
-    """Raises InputError, with the name of the network, for images that it cannot read."""
+    """Raises InputError for images that are smaller than a ViT patch or, unless they are on a GPU, not finite."""
     height, width = image.shape[2:]
     if min(height, width) < PATCH:
         raise InputError(f"{name} was given {height}×{width} pixels, expected at least {PATCH} a side")

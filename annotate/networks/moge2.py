@@ -63,9 +63,10 @@ class MoGe2(nn.Module):
 
     @torch.no_grad()
     def tune_for_cpu(self, *, is_float32: bool = True) -> None:
-        """Speeds the network up for a CPU, in place, without changing its output.
+        """Speeds MoGe-2 up for a CPU, in place. Its output changes only by rounding.
 
-        In float32 it also saves multiplications.
+        With `is_float32`, the last linear layers are folded together, and Winograd convolutions are used if they are
+        fast on this CPU. Without Winograd, the network gets the channels-last memory format.
         """
         if is_float32:
             self._narrow_last_level()
@@ -129,7 +130,7 @@ class MoGe2(nn.Module):
 
 
 def grid(num_tokens: int, height: int, width: int) -> tuple[int, int]:
-    """Rows and columns of patches: about `num_tokens`, in nearly the aspect of the image."""
+    """Returns the rows and columns of a grid of about `num_tokens` patches, with nearly the image's aspect ratio."""
     aspect = width / height
     return max(1, round(math.sqrt(num_tokens / aspect))), max(1, round(math.sqrt(num_tokens * aspect)))
 

@@ -63,7 +63,7 @@ class PointmapVAE(nn.Module):
     def decode(self, latents: Float[Tensor, "T 4 h w"]) -> PointMaps:
         """Decodes latents to point maps.
 
-        The frames of one call attend to each other, so the result depends on the chunking.
+        Temporal convolutions mix the frames of one call, so the result depends on the chunking.
         """
         return PointMaps(*self.decoder(latents))
 

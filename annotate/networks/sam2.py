@@ -33,6 +33,7 @@ class Sam2(nn.Module):
     """The image part of SAM 2.1. Positions are interpolated, so that it takes smaller images than it was trained on."""
 
     def __init__(self, variant: str = "tiny", size_px: int = 1024) -> None:
+        """Builds SAM 2.1 with the Hiera backbone `variant`, for square inputs of `size_px` pixels a side."""
         super().__init__()
         from transformers import Sam2Config, Sam2Model, Sam2VisionConfig
         from transformers.models.sam2.configuration_sam2 import Sam2HieraDetConfig, Sam2PromptEncoderConfig
@@ -68,9 +69,9 @@ class Sam2(nn.Module):
         return self
 
     def tune_for_cpu(self) -> None:
-        """Speeds the network up for a CPU, in place.
+        """Speeds SAM up for a CPU, in place: caches position encodings, and quantizes the backbone if int8 is fast.
 
-        The mask decoder stays float32: its layers are too small to gain.
+        The mask decoder stays float32, because its layers are too small to gain.
         """
         positions = self.model.vision_encoder.neck.position_encoding
         positions.forward = functools.cache(positions.forward)  # they depend only on the size of a level

@@ -17,7 +17,7 @@ from ...shared.errors import InputError
 from .loading import Weights, load_strictly, read_state_dict
 
 Cells = tuple[Tensor, Tensor, Tensor]
-"""A prediction at the resolution of cells: hidden state, flow and info."""
+"""A prediction at 1/8 resolution: the hidden state, the flow, and the parameters of its uncertainty."""
 BLOCKS: dict[str, tuple[int, int, int]] = {"S": (2, 2, 2), "M": (3, 4, 6), "L": (3, 4, 6)}
 ITERATIONS: dict[str, int] = {"S": 4, "M": 4, "L": 12}
 LEVELS = 4
@@ -202,7 +202,10 @@ class Correlation:
         *,
         radius: int = RADIUS,
     ) -> None:
-        """Builds the pyramid. `finest` can supply its first level, which is the transpose of the swapped pair's."""
+        """Pools `features2` into a pyramid, and computes the correlation volumes if they fit into `max_volume_mib`.
+
+        `finest` can supply the full-resolution volume, which is the transpose of that of the reversed image pair.
+        """
         batch, channels, self.height, self.width = features1.shape
         self.radius = radius
         cells = self.height * self.width
@@ -221,12 +224,15 @@ class Correlation:
         return self.kept[0].flatten(2) if self.kept else None
 
     def __call__(self, flow: Float[Tensor, "B 2 h w"]) -> Float[Tensor, "B N h w"]:
-        """Samples each level in a window around (grid + flow) / 2^level. x is the slow axis within a window."""
+        """Looks up the correlation in a window around each cell's flow target, at every level of the pyramid.
+
+        The samples are returned as channels, level by level. Within a window, x is the slow axis.
+        """
         x = flow[:, 0] + torch.arange(self.width, device=flow.device, dtype=flow.dtype)
         y = flow[:, 1] + torch.arange(self.height, device=flow.device, dtype=flow.dtype)[:, None]
         x, y = x.flatten(1), y.flatten(1)
 
-        parts = []
+        chunks = []
         for start in range(0, x.shape[1], self.rows):
             rows = slice(start, start + self.rows)
             volumes = self.kept or self._volumes(rows)
@@ -234,8 +240,8 @@ class Correlation:
                 _sample_window(volume, x[:, rows] / 2**level, y[:, rows] / 2**level, self.radius)
                 for level, volume in enumerate(volumes)
             ]
-            parts.append(torch.cat(levels, dim=2))
-        taps = torch.cat(parts, dim=1) if len(parts) > 1 else parts[0]
+            chunks.append(torch.cat(levels, dim=2))
+        taps = torch.cat(chunks, dim=1) if len(chunks) > 1 else chunks[0]
         return taps.mT.unflatten(2, (self.height, self.width)).contiguous()
 
     def _volumes(self, rows: slice, finest: Tensor | None = None) -> list[Float[Tensor, "B R _ _"]]:

@@ -112,7 +112,10 @@ class Host:
         return self._models[name]
 
     def __call__(self, worker: int, request: Request) -> Any:
-        """Returns the result of a request, or the exception that it raised. Raises only if the GPU is unusable."""
+        """Runs a worker's call on a shared model, and returns the result or the exception that the model raised.
+
+        This method itself raises only if the GPU is unusable.
+        """
         try:
             answer = self._run_request(worker, request)
         except Exception as error:
@@ -143,7 +146,10 @@ class Host:
 
 
 def _call_model(model: Any, arguments: tuple[Any, ...]) -> Any:
-    """Calls a shared model for a worker. If it labels a clip, only the changed fields are returned, as a dictionary."""
+    """Calls a shared model for a worker.
+
+    If an annotator returns a whole clip, only the changed fields are returned, as a dictionary.
+    """
     match arguments:
         case (AnnotatedClip() as clip,):
             result = model(clip, NoFlow())
@@ -157,7 +163,7 @@ def _call_model(model: Any, arguments: tuple[Any, ...]) -> Any:
 
 
 class NoFlow:
-    """Stands for the flow model, whose cache for the clip is in the worker."""
+    """A placeholder that a shared annotator gets instead of the worker's optical flow model. Calling it is an error."""
 
     source = ""
 

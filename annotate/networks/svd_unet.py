@@ -12,9 +12,10 @@ from .loading import Weights, load_strictly, read_state_dict
 
 
 class SVDUNet(UNetSpatioTemporalConditionModel):
-    """The UNet, with 8 input channels for GeometryCrafter's `determ` and 12 for `diff`.
+    """Stable Video Diffusion's UNet as GeometryCrafter uses it, with one CLIP embedding per frame.
 
-    Latent sides are multiples of 8.
+    It has 8 input channels in the deterministic variant, and 12 in the diffusion variant. The height and width of the
+    latents must be multiples of 8.
     """
 
     def __init__(

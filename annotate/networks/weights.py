@@ -58,7 +58,7 @@ _pinned: dict[str, str] = {}
 
 @runtime_checkable
 class Loadable(Protocol):
-    """A network that checks keys and shapes strictly while it loads."""
+    """A network that can load a published checkpoint, and checks its keys and shapes strictly."""
 
     def load_checkpoint(self, weights: Any) -> Any: ...
 
@@ -99,7 +99,7 @@ class Network:
     is_pretrained: bool = False
     """Whether transformers loads the whole repository. The path is then a folder, as `save_pretrained` writes one."""
     signed: str = field(default="", repr=False, compare=False)
-    """The URL as a user gave it, which only the download sees. `source` then has lost its secrets."""
+    """The URL with its secrets, if it has any, for the download only. `source` then holds the URL without them."""
 
     def __post_init__(self) -> None:
         if self.cache is None and (public := url_secrets.public(self.source)) != self.source:
@@ -178,7 +178,7 @@ def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network
 
 
 def find(network: Network) -> Path | None:
-    """Returns the weights file if this machine has it. Needs no internet connection."""
+    """Returns the local path of a network's weights (a file or a model folder), or None. Nothing is downloaded."""
     network = _apply_pinned_revision(network)
     commits = _cached_commits(network.source) if network.is_unpinned else []
     candidates = [network, *(replace(network, revision=commit) for commit in commits)]
@@ -268,10 +268,10 @@ def cannot_load(option: str, model: str, error: Exception) -> InputError:
 
 
 def get(network: Network, fetch_command: str = "worldreel tools weights fetch") -> Path:
-    """Returns the weights file, and downloads it if this machine does not have it.
+    """Returns the local path of a network's weights (a file or a model folder), and downloads them if necessary.
 
-    If that fails, raises InputError with the command to run and the path at which to put the file. Raises StorageError
-    if the server stays busy or silent.
+    If the download fails, raises InputError with the command to run and the path at which to put the weights. Raises
+    StorageError if the server stays busy or does not answer.
     """
     if (path := find(network)) is not None:
         return path

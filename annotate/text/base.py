@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 Frames = UInt8[np.ndarray, "N H W 3"]
 Describe = Callable[[Frames], dict[str, Any]]
-"""A loaded model. It returns fields of `Labels`, or raises an error."""
+"""A loaded caption or embedding model. It maps frames to fields of `Labels`, or raises an error."""
 
 UNKNOWN_BYTES = 8_000_000_000
 """The size that is assumed for a model until it is downloaded."""
@@ -48,7 +48,7 @@ class Off(Annotator):
 
 
 class Describer(Annotator):
-    """The base class of models that describe a clip from a few of its frames."""
+    """The base class of caption and embedding models, which describe a clip from a few of its frames."""
 
     scores: ClassVar = ()
     skip_smoke_test: ClassVar[bool] = True

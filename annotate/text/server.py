@@ -76,7 +76,7 @@ class _ServerUnavailable(Exception):
 
 
 class _BadRequest(InputError):
-    """The server refuses something in the request; `answer` may say what."""
+    """The caption server rejected a request as invalid (HTTP 400 or 422). `answer` is the response body."""
 
     def __init__(self, message: str, answer: str = "") -> None:
         super().__init__(message)
@@ -100,7 +100,10 @@ class _ChatClient:
         """
 
     def __call__(self, frames: Frames) -> tuple[str, bool]:
-        """Returns the server's caption, and whether it was cut off. Errors are InputErrors without the API key."""
+        """Sends the frames and the prompt to the server. Returns the caption, and whether the token limit cut it off.
+
+        A failure raises InputError, whose message does not reveal the API key.
+        """
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
         data = self._request_completion({"model": self._config.model, "messages": [message]})
@@ -155,8 +158,10 @@ class _ChatClient:
     def _post(self, body: bytes) -> bytes:
         """Sends one POST request to the caption server, and returns the response body.
 
-        Raises `_ServerUnavailable` if a retry may succeed, `_BadRequest` for HTTP 400 and 422, and otherwise
-        InputError.
+        Raises:
+            _ServerUnavailable: If a retry may succeed.
+            _BadRequest: For HTTP 400 and 422.
+            InputError: For any other HTTP error.
         """
         request = urllib.request.Request(self._url, body, {"Content-Type": "application/json"})
         if self._key:

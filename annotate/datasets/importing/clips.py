@@ -139,21 +139,21 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     facts = scene.facts
     frame_numbers = numbers.tolist()
     height, width = clip_size(facts.height, float(facts.width), cut)
-    fit = LabelResizer.between((facts.height, facts.width), (height, width))
+    resizer = LabelResizer.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
     flows = Flows()
     has_label: dict[str, list[bool]] = {}
 
     def read_flow(frame: Frame, t: int, to: int) -> Field | None:
         field = scene.flow(frame_numbers[t], frame_numbers[to])
-        return None if field is None else fit.field(field, frame.z, pixels=True)
+        return None if field is None else resizer.field(field, frame.z, pixels=True)
 
     def read_scene_flow(frame: Frame, t: int, to: int) -> Field | None:
         field = scene.scene_flow(frame_numbers[t], frame_numbers[to], frame)
         if field is not None and facts.static:  # only `valid` is used
-            valid = fit.nearest(field.valid)
+            valid = resizer.nearest(field.valid)
             return Field(values=np.broadcast_to(np.zeros(3, np.float32), (*valid.shape, 3)), valid=valid)
-        return None if field is None else fit.field(field, frame.z, pixels=False)
+        return None if field is None else resizer.field(field, frame.z, pixels=False)
 
     for t, number in enumerate(frame_numbers):
         frame = scene.frame(number)
@@ -167,14 +167,15 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
             flows.forward.append(read_flow(frame, t, t + 1))
         if t > 0:
             flows.backward.append(read_flow(frame, t, t - 1))
-        flows.scene_flow.append(read_scene_flow(frame, t, t + 1 if t + 1 < len(frame_numbers) else max(t - 1, 0)))
+        neighbor = t + 1 if t + 1 < len(frame_numbers) else max(t - 1, 0)  # the last frame looks back
+        flows.scene_flow.append(read_scene_flow(frame, t, neighbor))
         if is_latent_frame and next_latent_frame < len(frame_numbers):
             flows.key_scene_flow.append(read_scene_flow(frame, t, next_latent_frame))
             flows.key_forward.append(read_flow(frame, t, next_latent_frame))
         if is_latent_frame and t > 0:
             flows.key_backward.append(read_flow(frame, t, t - KEY_STRIDE))
 
-        _store_frame(arrays, _resize_frame(frame, fit), t, len(frame_numbers))
+        _store_frame(arrays, _resize_frame(frame, resizer), t, len(frame_numbers))
         for name, value in vars(frame).items():
             has_label.setdefault(name, []).append(value is not None)
 
@@ -188,15 +189,15 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     return arrays, flows
 
 
-def _resize_frame(frame: Frame, fit: LabelResizer) -> Frame:
+def _resize_frame(frame: Frame, resizer: LabelResizer) -> Frame:
     """Resizes a frame's image and labels to the clip's resolution, and adjusts its intrinsics to match."""
     return Frame(
-        rgb=fit.rgb(frame.rgb),
-        z=None if frame.z is None else fit.depth(frame.z),
-        sky=None if frame.sky is None else fit.nearest(frame.sky),
-        instances=None if frame.instances is None else fit.nearest(frame.instances),
+        rgb=resizer.rgb(frame.rgb),
+        z=None if frame.z is None else resizer.depth(frame.z),
+        sky=None if frame.sky is None else resizer.nearest(frame.sky),
+        instances=None if frame.instances is None else resizer.nearest(frame.instances),
         world_from_cam=frame.world_from_cam,
-        intrinsics=None if frame.intrinsics is None else fit.intrinsics(frame.intrinsics),
+        intrinsics=None if frame.intrinsics is None else resizer.intrinsics(frame.intrinsics),
     )
 
 
@@ -296,8 +297,8 @@ def _stack_scene_flow(
 ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]:
     """Stacks the scene flow of all frame pairs in the axes of the first camera, and returns it with its valid mask.
 
-    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, `fields` only say which pixels
-    are valid. To save memory, each entry of `fields` is set to None once it is copied.
+    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, `fields` can only mark further
+    pixels as invalid. To save memory, each element of `fields` is set to None once it is copied.
     """
     vectors = np.zeros((*dynamic.shape, 3), np.float32)
     valid = ~dynamic

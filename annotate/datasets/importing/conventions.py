@@ -79,7 +79,7 @@ def flip_axes(geometry: Geometry) -> Geometry:
 
 
 def scale_by_ray_length(geometry: Geometry, power: int) -> Geometry:
-    """Converts lengths of rays to depth along the optical axis with the power -1, and back with 1."""
+    """Converts depth maps from distance along the ray to z-depth (`power` = -1), or the reverse (`power` = 1)."""
     ones = np.ones(geometry.z.shape[1:], np.float32)
     lengths = np.stack(
         [np.linalg.norm(poses.unproject(ones, intrinsics), axis=-1) for intrinsics in geometry.intrinsics]

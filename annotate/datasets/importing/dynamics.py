@@ -93,7 +93,8 @@ def find_moving(
 ) -> Bool[np.ndarray, "T H W"] | None:
     """Derives a clip's motion mask from the dataset's labels. Returns None if they do not determine what moves.
 
-    The best available evidence decides: scene flow, else point tracks, else optical flow and depth reprojection.
+    Scene flow decides if the dataset has it. Otherwise, each instance is judged by its point tracks, or else by optical
+    flow and depth reprojection. Without instances, optical flow decides for each pixel.
     """
     if static:
         return np.zeros(clip.shape, bool)
@@ -116,9 +117,8 @@ def find_moving(
         else:
             mask = instances == instance
             others = (instances > 0) & ~mask
-            moves[instance] = _instance_has_nonrigid_flow(mask, nonrigid_masks, flows.forward) or _fails_reprojection(
-                clip, mask, others
-            )
+            has_nonrigid_flow = _instance_has_nonrigid_flow(mask, nonrigid_masks, flows.forward)
+            moves[instance] = has_nonrigid_flow or _fails_reprojection(clip, mask, others)
     return look_up(moves, instances)
 
 
@@ -154,9 +154,9 @@ def _find_moving_by_scene_flow(
 ) -> Bool[np.ndarray, "T H W"]:
     """Computes a motion mask by marking the pixels whose scene flow exceeds rounding error.
 
-    In latent frames (every fourth), the scene flow to the next latent frame counts too. Pixels without scene flow
-    follow the majority of their instance. Without instances, a last frame that has no scene flow gets the previous
-    frame's mask, propagated by optical flow.
+    In latent frames (every fourth), the scene flow to the next latent frame counts too. With instances, the background
+    is always static, and pixels without scene flow follow the majority of their instance. Without instances, a last
+    frame that has no scene flow gets the previous frame's mask, propagated by optical flow.
     """
     meter = _estimate_meter(clip)
     z = clip.depth.z if clip.depth is not None else np.zeros(clip.shape, np.float32)
@@ -209,12 +209,12 @@ def _propagate_mask_to_last_frame(
     """Warps the motion mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     assert clip.depth is not None
     starts, ends = find_flow_targets(flow, clip.depth.z[-2])
-    carried = np.zeros(clip.shape[1:], bool)
+    warped = np.zeros(clip.shape[1:], bool)
     reached = np.zeros(clip.shape[1:], bool)
-    carried[ends] = dynamic[starts]
+    warped[ends] = dynamic[starts]
     reached[ends] = True
-    closed = cv2.morphologyEx(carried.astype(np.uint8), cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8)) > 0
-    return carried | (closed & ~reached)
+    closed = cv2.morphologyEx(warped.astype(np.uint8), cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8)) > 0
+    return warped | (closed & ~reached)
 
 
 def _differs_from_rigid(clip: AnnotatedClip, flow: Field, t: int) -> Bool[np.ndarray, "H W"]:
@@ -307,9 +307,8 @@ def _fails_reprojection(
     if not visible_frames:
         return False
 
-    pairs = [(visible_frames[0], t) for t in visible_frames[1:]] + [
-        (visible_frames[-1], t) for t in visible_frames[:-1]
-    ]
+    pairs = [(visible_frames[0], t) for t in visible_frames[1:]]
+    pairs += [(visible_frames[-1], t) for t in visible_frames[:-1]]
     fractions = filter(None, (_reprojected_fraction(clip, mask, others, inner, a, b) for a, b in pairs))
     return any(near < STATIC_FRACTION or exact < STATIC_FRACTION_EXACT for near, exact in fractions)
 
@@ -324,9 +323,9 @@ def _reprojected_fraction(
 ) -> tuple[float, float] | None:
     """Measures which fraction of an instance's interior pixels in frame `a` reproject onto the instance in frame `b`.
 
-    Returns the fraction with a tolerance of one pixel and the exact fraction, or None if there are too few pixels.
-    Occluded pixels do not count, nor do pixels near unknown depth of this or another instance, which may occlude them.
-    Unknown depth elsewhere is sky: if a pixel lands there, the instance has moved.
+    Their depth must match too. Returns the fraction with a tolerance of one pixel and the exact fraction, or None if
+    there are too few pixels. Pixels that are occluded or out of view do not count, nor do those that land on unknown
+    depth near an instance, which may occlude them. Unknown depth elsewhere is sky, and counts as a miss.
     """
     assert clip.depth is not None
     assert clip.cameras is not None

@@ -73,8 +73,8 @@ class Flows:
     def store(self, clip: AnnotatedClip, source: str) -> AnnotatedClip:
         """Returns the clip with its optical flow labels, between adjacent frames and between every fourth frame.
 
-        Each of the two labels is added only if all of its frame pairs have flow. To save memory, the fields of this
-        object become views of the clip's arrays.
+        Each of the two labels is added only if all of its frame pairs have flow. To save memory, this object's optical
+        flow arrays are replaced by views of the clip's arrays.
         """
         flow = _to_clip_flow(clip, self.forward, self.backward, 1, source)
         key_flow = _to_clip_flow(clip, self.key_forward, self.key_backward, KEY_STRIDE, source)
@@ -82,7 +82,10 @@ class Flows:
 
 
 def _fill_with_rigid(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> Fields:
-    """Fills missing pairs with rigid flow, one at a time, because a whole clip in float64 takes gigabytes."""
+    """Replaces each missing flow field by the flow that camera motion induces, forward if `ahead` or else backward.
+
+    The pairs are computed one at a time, because a whole clip in float64 takes gigabytes.
+    """
     return [flow or _rigid_pair(clip, p, stride, ahead=ahead) for p, flow in enumerate(flows)]
 
 
@@ -165,7 +168,10 @@ def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
 
 
 def invert_flow(flow: Field, z: Float32[np.ndarray, "H W"]) -> Field:
-    """Inverts flow by splatting. Where several pixels land on the same target, the nearest surface wins."""
+    """Turns forward optical flow into backward flow by splatting.
+
+    Where several pixels land on one target, the smallest depth `z` wins. Targets that no pixel reaches are invalid.
+    """
     starts, ends = find_flow_targets(flow, z)
     values = np.zeros_like(flow.values)
     valid = np.zeros_like(flow.valid)
@@ -198,7 +204,10 @@ def find_flow_targets(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixel
 
 
 def _chain(steps: Sequence[Field], reverse_steps: Sequence[Field | None]) -> list[Field]:
-    """Chains flow from each latent frame to the next. `reverse_steps` holds the opposite flow of each of `steps`."""
+    """Composes the flow of adjacent frames into the flow from each latent frame (every fourth) to the next.
+
+    `reverse_steps` holds the opposite flow of each of `steps`, for the forward-backward check.
+    """
     step_images = [_with_smoothness(flow) for flow in steps]
     reverse_images = [None if flow is None else _with_smoothness(flow) for flow in reverse_steps]
     starts = range(0, len(steps) - KEY_STRIDE + 1, KEY_STRIDE)
@@ -236,7 +245,7 @@ def _chain_steps(
 def _with_smoothness(flow: Field) -> Float32[Tensor, "H W 3"]:
     """Appends a channel to the flow that is 1 where a pixel and its neighbors are visible and on one surface."""
     box = np.ones((3, 3), np.uint8)
-    spread = [cv2.dilate(part, box) - cv2.erode(part, box) for part in cv2.split(flow.values)]
+    spread = [cv2.dilate(channel, box) - cv2.erode(channel, box) for channel in cv2.split(flow.values)]
     smooth = (cv2.erode(flow.visible.astype(np.uint8), box) > 0) & (np.maximum(*spread) < SMOOTH_PX)
     return torch.from_numpy(np.concatenate((flow.values, smooth[..., None].astype(np.float32)), axis=-1))
 
@@ -244,6 +253,9 @@ def _with_smoothness(flow: Field) -> Float32[Tensor, "H W 3"]:
 def _sample(
     image: Float32[Tensor, "H W 3"], uv: Float32[Tensor, "H W 2"]
 ) -> tuple[Float32[Tensor, "H W 2"], Bool[Tensor, "H W"]]:
-    """Samples flow bilinearly, and returns whether all pixels that contribute are smooth."""
+    """Samples a flow map with a third channel of smoothness (see `_with_smoothness`) bilinearly at the points `uv`.
+
+    Returns the flow, and a mask of the points at which all interpolated pixels are smooth.
+    """
     values = warp.sample(image, uv)
     return values[..., :2], values[..., 2] > 0.999

@@ -29,7 +29,7 @@ The camera may then be fixed, and the slightest drift of the poses could explain
 one.
 """
 _ERROR_RATIO, _ERROR_MARGIN_PX = 3.0, 1.0
-"""A track favors one reading of the poses if the other's error exceeds this multiple of its own, plus this margin."""
+"""A track votes against the poses, or their inverses, if their error exceeds ratio * the other's error + margin."""
 _MIN_VOTES, _MIN_VOTE_SHARE, _MIN_MAJORITY = 30, 0.25, 6.0
 """The evidence that is needed to reject poses as inverted.
 
@@ -132,7 +132,10 @@ def _find_background(clip: AnnotatedClip, frame: int) -> Bool[np.ndarray, "H W"]
 
 
 def _measure_errors(tracks: _CornerTracks, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, " N"]:
-    """Returns each track's reprojection error in pixels, at the positive depth that suits it best."""
+    """Measures how well camera poses explain corners that were tracked between two frames, without knowing their depth.
+
+    Returns each corner's reprojection error in pixels, at the positive depth that minimizes it.
+    """
     second_from_first = poses.inverse(world_from_cam[tracks.second]) @ world_from_cam[tracks.first]
     at_infinity = tracks.first_rays @ second_from_first[:3, :3].T
     epipole = _normalize(second_from_first[:3, 3])

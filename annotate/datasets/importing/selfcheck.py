@@ -47,7 +47,7 @@ class FramePair:
     picked: Bool[np.ndarray, "H W"]
     """The mask of the sampled pixels."""
     geometry: Geometry
-    """The two frames. Where the second may move, it has no depth."""
+    """The depth and cameras of the two frames. The second has no depth on objects that may move."""
     known_static: bool
     """False if some of the pixels may move."""
 
@@ -82,7 +82,7 @@ def check_scene(scene: Scene) -> dict[str, float]:
 
 
 def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
-    """Returns frame pairs, up to `GAP_FRAMES` apart, spread over the scene."""
+    """Chooses the frame pairs for the reprojection check: up to `GAP_FRAMES` apart, and spread over the scene."""
     pairs = []
     for shot in scene.facts.shots[:: max(1, len(scene.facts.shots) // NUM_SAMPLES)][:NUM_SAMPLES]:
         gap = min(GAP_FRAMES, len(shot) - 1)
@@ -125,10 +125,10 @@ def _load_frame_pair(scene: Scene, a: int, b: int) -> FramePair | None:
     return FramePair(picked=picked, geometry=geometry, known_static=scene.facts.static or can_move is not None)
 
 
-def _grid(good: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    """Returns a regular grid that contains about `_MAX_PIXELS` good pixels."""
-    step = max(1, round((good.sum() / _MAX_PIXELS) ** 0.5))
-    grid = np.zeros_like(good)
+def _grid(usable: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
+    """Returns the mask of a regular pixel grid, spaced so that it contains about `_MAX_PIXELS` of the usable pixels."""
+    step = max(1, round((usable.sum() / _MAX_PIXELS) ** 0.5))
+    grid = np.zeros_like(usable)
     grid[step // 2 :: step, step // 2 :: step] = True
     return grid
 
@@ -144,8 +144,9 @@ def _can_move(frame: Frame) -> Bool[np.ndarray, "H W"] | None:
 def _check_reprojection(uri: str, pairs: list[FramePair]) -> dict[str, float]:
     """Checks that depth reprojected from one frame matches the depth of another frame.
 
-    Returns two scores: the relative depth error, and the shift of the principal point (0 or ±0.5 px) that fits best.
-    Raises InputError if the error is too large, or if another convention, such as inverted poses, fits much better.
+    Returns two scores, or none if too few points can be compared: the relative depth error, and the shift of the
+    principal point (0 or ±0.5 px) that fits best. Raises InputError if the error is too large, or if another
+    convention, such as inverted poses, fits much better.
     """
     quantile = _choose_quantile(pairs)
     errors = _measure_reprojection_errors(pairs)
@@ -196,7 +197,11 @@ def _describe_quantile(quantile: float) -> str:
 def _measure_reprojection_errors(
     pairs: list[FramePair], correct: Correction = lambda geometry: geometry
 ) -> Float[Tensor, " M"] | None:
-    """Returns the relative depth errors of all points that reproject onto known depth, or None if too few do."""
+    """Reprojects the sampled pixels of each frame pair into its second frame, and returns their relative depth errors.
+
+    `correct` is first applied to the depth and cameras, to try another convention. Returns None if too few points land
+    on known depth.
+    """
     corrected = ((correct(pair.geometry), pair.picked) for pair in pairs)
     ratios = torch.cat([geometry.depth_ratios(1, *geometry.reproject(0, 1, picked)) for geometry, picked in corrected])
     num_points = sum(int(pair.picked.sum()) for pair in pairs)
@@ -287,7 +292,7 @@ def _check_flow(scene: Scene) -> float | None:
 
 
 def _flow_and_rigid_flow(field: Field, pair: FramePair) -> tuple[Tensor, Tensor]:
-    """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
+    """Returns the dataset's optical flow and the camera-induced flow, at the sampled pixels where both are valid."""
     has_flow = pair.picked & field.valid
     uv, z = pair.geometry.reproject(0, 1, has_flow)
     rigid_flow = uv - camera.pixel_centers(*has_flow.shape)[torch.from_numpy(has_flow)]

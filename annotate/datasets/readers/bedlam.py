@@ -106,6 +106,7 @@ class BedlamSequence(Scene):
         cameras: str,
         edge_px: int,
     ) -> None:
+        """Finds the sequence's frames that have both an image and depth, lists their masks, and reads the cameras."""
         self._images = images
         self._depths = depths
         self._edge_px = edge_px
@@ -123,7 +124,7 @@ class BedlamSequence(Scene):
         self._rows = list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
             raise InputError(f"{cameras}: has {len(self._rows)} rows, so the camera of frame {numbers[-1]} is missing")
-        self._parse_camera(int(numbers[0]))
+        self._parse_camera(int(numbers[0]))  # a malformed table raises an error here already
 
     def frame(self, number: int) -> Frame:
         """Reads a BEDLAM frame with its camera, its person masks, and its depth without the pixels near depth edges."""
@@ -177,8 +178,7 @@ def read_depth(uri: str, max_range_m: float) -> Float32[np.ndarray, "H W"]:
 def invalidate_depth_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.ndarray, "H W"]:
     """Sets depth to 0 within `edge_px` pixels of a depth discontinuity.
 
-    Inverse depth is linear across the pixels of a plane, however steep, so its second difference reveals
-    discontinuities.
+    Edges are found by the second difference of inverse depth, which is 0 on any plane, however steep.
     """
     if not edge_px:
         return z

@@ -57,7 +57,7 @@ class Capture(Choice):
     values, and gets a low weight where it contradicts the parallax."""
 
     def predict_labels(self, root: str, cut: Cut) -> frozenset[str]:
-        """Returns the labels that the captures below `root` are expected to bring, judging by the first one."""
+        """Predicts which labels need no estimating for the captures below `root`, judging by the first capture."""
         first = next(self.scenes(root), None)
         if self.depth and first is not None and any(view.depth for view in _read_views(first)):
             return frozenset({"cameras", "raw_depth"})
@@ -114,13 +114,17 @@ class _CaptureScene(Scene):
     """A COLMAP or nerfstudio capture, read as undistorted frames of one size with their cameras."""
 
     def __init__(self, uri: str, config: Capture, views: list[View], *, upright: bool) -> None:
+        """Orders the posed images into shots, and decides the frames' common size and whether the poses are metric.
+
+        With `upright`, frames are rotated as their EXIF tags say.
+        """
         self._config = config
         self._upright = upright
         exported = _read_export_record(uri)
         shots, num_frames = _number_views(uri, views)
         self._views = {number: view for shot in shots for number, view in shot.items()}
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
-        self._pinhole = functools.lru_cache(maxsize=4)(_Undistorter.for_camera)
+        self._get_undistorter = functools.lru_cache(maxsize=4)(_Undistorter.for_camera)
         caption_file = f"{uri}.txt"
         self._caption = (
             tables.read_text(caption_file).strip() if files.exists(caption_file) else exported.get("caption", "")
@@ -158,15 +162,15 @@ class _CaptureScene(Scene):
         orientation = orientation.with_handedness_of(self._usual_orientation)
         size_before_turning = orientation.turn_size((self.facts.height, self.facts.width))
         try:
-            pinhole = self._pinhole(view.camera, size, size_before_turning)
+            undistorter = self._get_undistorter(view.camera, size, size_before_turning)
         except InputError as error:
             raise InputError(f"{view.image}: {error}") from None
 
         frame = Frame(
-            rgb=pinhole.resample_rgb(rgb),
-            z=pinhole.resample_depth(self._read_depth(view)) if self._has_depth else None,
+            rgb=undistorter.resample_rgb(rgb),
+            z=undistorter.resample_depth(self._read_depth(view)) if self._has_depth else None,
             world_from_cam=view.world_from_cam,
-            intrinsics=pinhole.intrinsics,
+            intrinsics=undistorter.intrinsics,
         )
         return orientation.turn_frame(frame)
 
@@ -176,7 +180,8 @@ class _CaptureScene(Scene):
     def _choose_typical_view(self) -> View:
         """Chooses the image to whose size all frames are resized.
 
-        It is the image with the median aspect ratio, unless most of a sample have another EXIF orientation.
+        It is the image with the median aspect ratio. If another EXIF orientation is more common in a small sample of
+        the images, an image with that orientation is chosen instead.
         """
         views = sorted(self._views.values(), key=lambda view: view.camera.aspect)
         median_view = views[len(views) // 2]
@@ -205,7 +210,10 @@ class _CaptureScene(Scene):
         return rgb, orientation
 
     def _read_depth(self, view: View) -> Float32[np.ndarray, "h w"]:
-        """Reads an image's depth map at its stored resolution, in the unit of the poses. Unknown depth is 0."""
+        """Reads an image's depth map at its stored resolution, in the unit of the poses.
+
+        Unknown depth is 0. An image without a depth file gets a 1 x 1 map of 0.
+        """
         if view.depth is None:
             return np.zeros((1, 1), np.float32)
 
@@ -221,7 +229,7 @@ class _CaptureScene(Scene):
         unit = self._config.depth_unit or view.depth_unit or (1.0 if values.dtype.kind == "f" else _MILLIMETER)
         is_known = np.isfinite(values) & (values > 0)
         if values.dtype == np.uint16:
-            is_known &= values < np.iinfo(np.uint16).max  # some sensors mark missing depth so
+            is_known &= values < np.iinfo(np.uint16).max  # some sensors write 65535 for missing depth
         return np.where(is_known, values.astype(np.float32) * unit, 0).astype(np.float32)
 
 
@@ -265,6 +273,7 @@ class _Undistorter:
 
     @functools.cached_property
     def _source_fractions(self) -> Float64[np.ndarray, "H W 2"]:
+        """The position (x, y) of each output pixel in the source image, as fractions of its width and height."""
         centers = np.stack(np.meshgrid(np.arange(self.size[1]), np.arange(self.size[0])), -1) + 0.5
         return self.mapping.to_source(centers, self.size) / self.mapping.source_size[::-1]
 

@@ -146,7 +146,7 @@ def _find_image_folder(folder: str, images: list[_Image]) -> str:
 
 
 def _find_depths(folder: str) -> dict[str, str]:
-    """Lists the depth files in `depth`, or else of the dense reconstruction, by image name without its suffix."""
+    """Maps each image name, without its suffix, to its depth file in `depth/` or else in `stereo/depth_maps/`."""
     for name, pattern in (("depth", r"(.*)\.(png|npy)"), ("stereo/depth_maps", r"(.*)\.\w+\.geometric\.bin")):
         if files.is_folder(depth_folder := files.join(folder, name)):
             matches = (
@@ -179,13 +179,12 @@ def _parse_camera(where: str, model: str, width: float, height: float, parameter
 
 
 def _read_text_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
+    """Yields the ID and the calibration of each camera in COLMAP's `cameras.txt`."""
     for where, line in tables.names(uri):
         with reading.expect(where, "CAMERA_ID MODEL WIDTH HEIGHT PARAMETERS"):
             camera_id, model, width, height, *parameters = line.split()
-            yield (
-                int(camera_id),
-                _parse_camera(where, model.upper(), int(width), int(height), [*map(float, parameters)]),
-            )
+            number = int(camera_id)
+            yield number, _parse_camera(where, model.upper(), int(width), int(height), [*map(float, parameters)])
 
 
 def _read_text_images(uri: str) -> Iterator[_Image]:

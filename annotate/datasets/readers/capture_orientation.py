@@ -19,7 +19,7 @@ _MIRROR_WORLD = np.diag((-1.0, 1.0, 1.0, 1.0))
 
 @dataclass(frozen=True, kw_only=True)
 class Orientation:
-    """The steps that make stored pixels upright. The axes are swapped first, and flipped afterwards."""
+    """An EXIF orientation: the transpose and the flips that make a stored image upright, applied in that order."""
 
     swaps_axes: bool = False
     flips_x: bool = False

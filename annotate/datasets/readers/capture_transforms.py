@@ -40,9 +40,9 @@ class _FrameParser:
         self._first_size: list[int] | None = None
 
     def parse_view(self, where: str, values: Mapping[str, Any]) -> View:
-        """Parses one frame of `transforms.json` into its image file, camera and depth file.
+        """Parses one frame of `transforms.json` into its image file, calibration, pose and depth file.
 
-        Errors begin with `where`.
+        `where` names the frame in error messages.
         """
         if not isinstance(path := values.get("file_path"), str) or not path.strip():
             raise InputError(f"{where}: has no `file_path`, expected the path of its image")
@@ -60,7 +60,8 @@ class _FrameParser:
     def _find_file(self, uri: str) -> tuple[str, int]:
         """Finds a file or else its largest downscaled copy, and returns that URI and its downscale factor.
 
-        Image suffixes are tried too, because scenes from Blender name their files without one.
+        Image suffixes are tried too, because scenes from Blender name their files without one. If nothing is found,
+        `uri` is returned with the factor 1.
         """
         folder, _, name = uri.rpartition("/")
         for candidate_folder, factor in self._copies(folder).items():
@@ -81,17 +82,17 @@ class _FrameParser:
 
         If the file gives no image size, the size of the first image is used, multiplied by its downscale `factor`.
         """
-        number = functools.partial(_parse_number, where, values)
-        height, width = number("h"), number("w")
+        read_number = functools.partial(_parse_number, where, values)
+        height, width = read_number("h"), read_number("w")
         if not (height and width):
             self._first_size = self._first_size or [factor * side for side in reading.read_pixels(image).shape[:2]]
             height, width = self._first_size
 
-        fx = number("fl_x") or _focal_from_fov(width, number("camera_angle_x"))
-        fy = number("fl_y") or _focal_from_fov(height, number("camera_angle_y"))
+        fx = read_number("fl_x") or _focal_from_fov(width, read_number("camera_angle_x"))
+        fy = read_number("fl_y") or _focal_from_fov(height, read_number("camera_angle_y"))
         if not (focal := fx or fy):
             raise InputError(f"{where}: has no focal length, expected `fl_x` in pixels or `camera_angle_x` in radians")
-        intrinsics = focal, fy or focal, number("cx") or width / 2, number("cy") or height / 2
+        intrinsics = focal, fy or focal, read_number("cx") or width / 2, read_number("cy") or height / 2
         return Camera.from_pixels(where, (height, width), intrinsics, *_parse_distortion(where, values))
 
 
@@ -109,7 +110,7 @@ def _parse_distortion(where: str, values: Mapping[str, Any]) -> tuple[Model, tup
             )
         values = dict(zip(COEFFICIENTS["nerfstudio"], parameters))
 
-    # In OpenCV's rational model, k4 to k6 are in the denominator. nerfstudio's model has none.
+    # In OpenCV's rational model, k4 to k6 are in the denominator. nerfstudio's model has no denominator.
     is_rational = parameters is None and (
         name == "FULL_OPENCV" or any(_parse_number(where, values, k) for k in ("k5", "k6"))
     )

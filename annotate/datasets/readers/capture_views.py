@@ -67,7 +67,7 @@ class View:
     world_from_cam: Float64[np.ndarray, "4 4"]
     depth: str | None = None
     depth_unit: float | None = None
-    """The length of one step of its depth image in the unit of the poses; None if the capture does not say."""
+    """The factor from the values of the depth file to the unit of the poses; None if the capture does not say."""
     model: int = 0
     """The reconstruction that the view belongs to. Views of different reconstructions have unrelated poses."""
 

@@ -24,7 +24,7 @@ from ..dataset import About, Choice, Facts, Field, Frame, Scene, Tracks
 
 NEAREST_M = 1e-5
 _PACKED_BYTES = 1 << 15
-"""The index (145,200 frames) is kept in memory in compressed chunks of this size."""
+"""The index (145,200 frames) is kept in memory in compressed chunks, each of about this many bytes of JSON."""
 
 
 class DynamicReplica(Choice):
@@ -93,6 +93,7 @@ class _DynamicReplicaScene(Scene):
     """The frames and labels of one camera of a Dynamic Replica sequence."""
 
     def __init__(self, uri: str, config: DynamicReplica) -> None:
+        """Loads this scene's frame annotations from the index of its split, and validates all of their cameras."""
         self._split, _, name = uri.rpartition("/")
         self._index = index = _find_index(self._split)
         with reading.expect(index, "frames with number, image and viewpoint"):
@@ -129,7 +130,10 @@ class _DynamicReplicaScene(Scene):
         )
 
     def _uri(self, number: int, name: str, *, required: bool = False) -> str:
-        """Returns the URI of one of a frame's files, or "" if the frame has no such file."""
+        """Returns the URI of a frame's file, such as "depth".
+
+        If none is listed, returns "", or raises if `required`.
+        """
         value: Any = self._items[number].get(name)
         path = value.get("path") if isinstance(value, dict) else value
         if required and not path:
@@ -137,7 +141,10 @@ class _DynamicReplicaScene(Scene):
         return files.join(self._split, path) if path else ""
 
     def _read_instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
-        """Reads a frame's instance IDs of people and animals. All other objects are static, and get the ID 0."""
+        """Reads a frame's instance IDs of people and animals, or returns None if it has no mask.
+
+        All other objects are static, and get the ID 0.
+        """
         mask_uri = self._uri(number, "mask")
         ids_uri = self._uri(number, "instance_id_map_path")
         if not mask_uri:

@@ -72,6 +72,7 @@ class _SceneFolder:
     """
 
     def __init__(self, uri: str) -> None:
+        """Lists the scene's image files, and reads its poses, frame rate and quantization ranges."""
         self._uri = uri
         self._files = {kind: reading.frame_files(uri, rf"{kind}_(\d+)\.\w+") for kind in _KINDS}
         self._files["rgba"] = self._files["rgba"] or self._files["rgb"]
@@ -94,7 +95,7 @@ class _SceneFolder:
         return reading.read_rgb(self._files["rgba"][number])
 
     def depth(self, number: int) -> np.ndarray:
-        """Returns H W: floats in meters, or 16-bit integers that span the depth range."""
+        """Reads a frame's ray lengths (H, W) as stored: floats in meters, or quantized to 16 bits."""
         uri = self._files["depth"][number]
         raw = reading.read_array(uri) if uri.endswith(".npy") else reading.read_pixels(uri)
         return raw[..., 0] if raw.ndim == 3 else raw
@@ -104,7 +105,7 @@ class _SceneFolder:
         return reading.read_instance_ids(uri) if uri else None
 
     def flow(self, kind: str, number: int) -> np.ndarray | None:
-        """Returns H W and at least 2 channels of 16-bit integers that span the flow range."""
+        """Reads a frame's `forward_flow` or `backward_flow`, quantized to 16 bits. Returns None if it has no file."""
         uri = self._files[kind].get(number)
         return reading.read_uint16(uri) if uri else None
 
@@ -120,6 +121,7 @@ class _KubricScene(Scene):
     """A Kubric scene from a folder or a TFDS record, with its labels converted to worldreel's conventions."""
 
     def __init__(self, uri: str, stored: _SceneFolder | kubric_records.MoviRecord, config: Kubric) -> None:
+        """Converts the scene's camera and object trajectories to poses, and checks that every frame has a camera."""
         self._stored = stored
         self._config = config
         height = stored.height
@@ -188,7 +190,7 @@ class _KubricScene(Scene):
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
         """Computes exact scene flow by moving each pixel's 3-D point with its rigid object.
 
-        The background is static.
+        The background is static. Returns None if the frame has no instance masks.
         """
         if frame.instances is None:
             return None
@@ -200,9 +202,8 @@ class _KubricScene(Scene):
         for instance, world_from_body in enumerate(self._world_from_body, 1):
             on_object = valid & (frame.instances == instance)
             end_from_start = world_from_body[end] @ poses.inverse(world_from_body[start])
-            vectors[on_object] = (poses.transform(end_from_start, p_start[on_object]) - p_start[on_object]).astype(
-                np.float32
-            )
+            p_end = poses.transform(end_from_start, p_start[on_object])
+            vectors[on_object] = (p_end - p_start[on_object]).astype(np.float32)
         return Field(values=vectors, valid=valid)
 
 

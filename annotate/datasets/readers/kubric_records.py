@@ -1,8 +1,7 @@
 """Kubric's MOVi as published: TFDS records, one `tf.train.Example` per scene (Kubric, challenges/movi/movi_{a..f}.py).
 
 Nested features have a slash in their names. Images are PNG, flow is 16-bit integers, and a range gives the values of 0
-and 65535. Records contain the names and types of their features, so `features.json` and `dataset_info.json` are not
-needed.
+and 65535. Records name their features and types, so `features.json` and `dataset_info.json` are not needed.
 """
 
 import re
@@ -30,6 +29,7 @@ class MoviRecord:
     """
 
     def __init__(self, uri: str) -> None:
+        """Reads the scene `FILE/NUMBER` from a TFRecord file: its encoded images, flow, camera and object poses."""
         shard, _, number = uri.rpartition("/")
         self.name = f"{shard}: record {number}"
         example = tfrecord.Example(tfrecord.read_record(shard, int(number)), self.name)
@@ -64,7 +64,7 @@ class MoviRecord:
         self.fps: float | None = None
 
     def _read_poses(self, example: tfrecord.Example, owner: str, count: int) -> dict[str, Float64[np.ndarray, "N T C"]]:
-        """Positions and quaternions of the camera, or of all instances."""
+        """Reads the positions and quaternions of `count` objects in every frame. `owner` is "camera" or "instances"."""
         shapes = {"positions": (count, len(self.numbers), 3), "quaternions": (count, len(self.numbers), 4)}
         return {
             name: self._reshape(f"{owner}/{name}", example.floats(f"{owner}/{name}").astype(np.float64), *shape)

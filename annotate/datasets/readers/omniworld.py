@@ -84,31 +84,37 @@ def _locate_scene_files(uri: str, depth: int = 3) -> dict[str, str]:
     """
     names = reading.folder(uri)
     expected_names = (*_FOLDERS, "fps.txt", "split_info.json")
-    parts = {part: files.join(uri, part) for name in names if (part := name.rstrip("/")) in expected_names}
+    paths = {
+        file_name: files.join(uri, file_name) for name in names if (file_name := name.rstrip("/")) in expected_names
+    }
     if depth:
         for name in names:
             if name.endswith("/") and name[:-1] not in (*_FOLDERS, "flow", "droidclib"):
-                parts = _locate_scene_files(files.join(uri, name[:-1]), depth - 1) | parts
-    return parts
+                paths = _locate_scene_files(files.join(uri, name[:-1]), depth - 1) | paths
+    return paths
 
 
 class _OmniWorldScene(Scene):
     """The frames and labels of one OmniWorld recording."""
 
     def __init__(self, uri: str, config: OmniWorld) -> None:
+        """Locates the recording's files, and loads its cameras and metric scale.
+
+        Raises InputError if it is incomplete.
+        """
         above, _, self._uid = uri.rpartition("/")
         root = above.removesuffix("/annotations/OmniWorld-Game").removesuffix("/videos/OmniWorld-Game")
-        self._parts: dict[str, str] = {}
+        self._paths: dict[str, str] = {}
         for path in (self._uid, f"annotations/OmniWorld-Game/{self._uid}", f"videos/OmniWorld-Game/{self._uid}"):
-            self._parts = _locate_scene_files(files.join(root, path)) | self._parts
-        missing = [name for name in ("color", "depth", "camera", "split_info.json") if name not in self._parts]
+            self._paths = _locate_scene_files(files.join(root, path)) | self._paths
+        missing = [name for name in ("color", "depth", "camera", "split_info.json") if name not in self._paths]
         if missing:
             raise InputError(f"{uri}: has no {', '.join(missing)}; were all of its archives unpacked?")
 
         self._images, self._depths = (
-            reading.frame_files(self._parts[name], r"(\d+)\.(png|jpg)") for name in ("color", "depth")
+            reading.frame_files(self._paths[name], r"(\d+)\.(png|jpg)") for name in ("color", "depth")
         )
-        detections = self._parts.get("gdino_mask")
+        detections = self._paths.get("gdino_mask")
         self._detections = reading.frame_files(detections, r"(\d+)\.png") if detections else {}
         self._scale = _read_metric_scale(root, self._uid)
         self._config = config
@@ -118,7 +124,7 @@ class _OmniWorldScene(Scene):
         shots = self._load_shots()
         if not shots:
             raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
-        fps = _read_fps(self._parts.get("fps.txt"), config.fps)
+        fps = _read_fps(self._paths.get("fps.txt"), config.fps)
         self.facts = reading.build_facts(
             uri, config, self._images, *shots, labeled=self._depths, fps=fps, metric=self._scale is not None
         )
@@ -128,7 +134,7 @@ class _OmniWorldScene(Scene):
 
         Returns, for each shot, the numbers of the frames that have an image, depth and a camera.
         """
-        uri = self._parts["split_info.json"]
+        uri = self._paths["split_info.json"]
         with reading.expect(uri, "a list of frame numbers for every split"):
             splits = [[int(number) for number in split] for split in tables.read_json(uri)["split"]]
 
@@ -145,7 +151,7 @@ class _OmniWorldScene(Scene):
 
         Invalid poses are skipped, and so is the whole shot if its reprojection error is too large.
         """
-        uri = files.join(self._parts["camera"], f"split_{k}.json")
+        uri = files.join(self._paths["camera"], f"split_{k}.json")
         if not files.exists(uri):
             return
 
@@ -173,7 +179,7 @@ class _OmniWorldScene(Scene):
             self._cameras[numbers[i]] = (world_from_cam, np.array([focals[i], focals[i], cx[i], cy[i]]))
 
         masks_uri = (
-            files.join(self._parts["subject_masks"], f"split_{k}.json") if "subject_masks" in self._parts else ""
+            files.join(self._paths["subject_masks"], f"split_{k}.json") if "subject_masks" in self._paths else ""
         )
         if masks_uri and files.exists(masks_uri):
             self._subjects |= {int(name.partition(".")[0]): mask for name, mask in tables.read_json(masks_uri).items()}
@@ -194,7 +200,10 @@ class _OmniWorldScene(Scene):
         )
 
     def _read_instances(self, number: int, shape: tuple[int, int]) -> Int32[np.ndarray, "H W"] | None:
-        """Reads a frame's map of objects that may move: 1 for the main subject, and 2 for any other detected object."""
+        """Reads a frame's map of objects that may move: 1 for the main subject, and 2 for any other detected object.
+
+        Returns None if the recording has no masks at all.
+        """
         if not self._subjects and not self._detections:
             return None
         if any(masks and number not in masks for masks in (self._subjects, self._detections)):
@@ -212,7 +221,7 @@ class _OmniWorldScene(Scene):
 
     def _decode_subject_mask(self, number: int, shape: tuple[int, int]) -> Bool[np.ndarray, "H W"]:
         """Decodes the run-length mask of a frame's main subject. Raises InputError if its size is not `shape`."""
-        uri = self._parts["subject_masks"]
+        uri = self._paths["subject_masks"]
         with reading.expect(uri, f"a mask_rle of {shape[0]} x {shape[1]}"):
             mask = self._subjects[number]["mask_rle"]
             height, width = mask["size"]
@@ -225,7 +234,7 @@ class _OmniWorldScene(Scene):
 
     def caption(self, numbers: Int64[np.ndarray, " T"]) -> str:
         """Returns the caption whose frame range overlaps most with these frames, or "" if none overlaps."""
-        if "text" not in self._parts:
+        if "text" not in self._paths:
             return ""
 
         # Caption files are named after their first and last frame.
@@ -233,7 +242,7 @@ class _OmniWorldScene(Scene):
         last = int(numbers[-1])
         best_name = ""
         best_overlap = 0
-        for name in reading.folder(self._parts["text"]):
+        for name in reading.folder(self._paths["text"]):
             match = re.match(r"^(\d+)_(\d+)\.json$", name)
             overlap = min(last, int(match[2])) - max(first, int(match[1])) + 1 if match else 0
             if overlap > best_overlap:
@@ -242,7 +251,7 @@ class _OmniWorldScene(Scene):
         if not best_name:
             return ""
 
-        text = tables.read_json(files.join(self._parts["text"], best_name))
+        text = tables.read_json(files.join(self._paths["text"], best_name))
         captions = text.get("captions", text)
         return str(captions.get("Video_Caption") or captions.get("Short_Caption") or "")
 

@@ -49,12 +49,12 @@ class Panda70M(Choice):
         """
         metadata = tables.read_json(uri[: -len(".mp4")] + ".json")
         with reading.expect(uri, "a JSON object of metadata"):
-            entry = {name: value for name, value in metadata.items() if value is not None}
-        if (status := str(entry.get("status", "success"))) != "success":
-            reason = entry.get("error_message") or "no reason given"
+            fields = {name: value for name, value in metadata.items() if value is not None}
+        if (status := str(fields.get("status", "success"))) != "success":
+            reason = fields.get("error_message") or "no reason given"
             raise InputError(f"{uri}: its download ended with {status} ({reason})")
 
-        category = _first(entry.get("desirable_filtering", ""))
+        category = _first(fields.get("desirable_filtering", ""))
         if category and category not in self.filters:
             raise InputError(
                 f"{uri}: the dataset's filter says {category}, expected {' or '.join(self.filters)}. To use such "
@@ -62,8 +62,8 @@ class Panda70M(Choice):
             )
 
         with reading.expect(uri, "a matching_score and a list of shots"):
-            score = float(_first(entry.get("matching_score", 1.0)))
-            num_shots = _count_shots(entry.get("shot_boundary_detection"))
+            score = float(_first(fields.get("matching_score", 1.0)))
+            num_shots = _count_shots(fields.get("shot_boundary_detection"))
         if score < self.min_matching_score:
             raise InputError(
                 f"{uri}: its matching score is {score:.2f}, expected at least {self.min_matching_score:g} "
@@ -71,7 +71,7 @@ class Panda70M(Choice):
             )
         if num_shots > self.max_shots:
             raise InputError(f"{uri}: holds {num_shots} shots, expected {self.max_shots} at most (source.max_shots)")
-        return Note(caption=str(_first(entry.get("caption")) or ""), scores={"panda_matching": score})
+        return Note(caption=str(_first(fields.get("caption")) or ""), scores={"panda_matching": score})
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
         return clip

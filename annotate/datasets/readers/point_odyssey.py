@@ -62,6 +62,7 @@ class _PointOdysseyScene(Scene):
     """The frames, labels and point tracks of one PointOdyssey scene."""
 
     def __init__(self, uri: str, config: PointOdyssey) -> None:
+        """Lists the scene's frames and reads its cameras. Raises InputError if it is from v1.0 or has no 3-D tracks."""
         self._config = config
         self._anno = files.join(uri, "anno.npz")
         if not files.exists(self._anno):
@@ -95,9 +96,8 @@ class _PointOdysseyScene(Scene):
         cam_from_world = poses.validate(self._anno, reading.read_npz_rows(self._anno, "extrinsics", rows))
         self._world_from_cam = poses.inverse(cam_from_world)
         has_shared_intrinsics = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
-        k = reading.read_npz_rows(self._anno, "intrinsics", np.arange(3) if has_shared_intrinsics else rows).astype(
-            np.float64
-        )
+        intrinsics_rows = np.arange(3) if has_shared_intrinsics else rows
+        k = reading.read_npz_rows(self._anno, "intrinsics", intrinsics_rows).astype(np.float64)
         if k.shape[-2:] != (3, 3):
             raise InputError(f"{self._anno}: intrinsics of shape {k.shape}, expected {len(rows)} x 3 x 3")
         self._intrinsics = np.broadcast_to(k[..., [0, 1, 0, 1], [0, 1, 2, 2]], (len(rows), 4)).copy()

@@ -45,6 +45,7 @@ class _RealEstateScene(Scene):
     """The images and cameras of one RealEstate10K clip. Its frame numbers are timestamps in microseconds."""
 
     def __init__(self, uri: str, config: RealEstate10K) -> None:
+        """Matches the extracted images to the cameras by timestamp, and derives the frame rate from the timestamps."""
         table = f"{uri}.txt"
         rows = text_formats.read_realestate10k_rows(table)
         self._images = _find_images(uri)
@@ -81,7 +82,7 @@ class _RealEstateScene(Scene):
 
 
 def _find_images(uri: str) -> dict[int, str]:
-    """Returns image URIs by timestamp, from the first candidate folder that has any."""
+    """Finds a RealEstate10K clip's images beside its text file or below `frames/`. Returns their URIs by timestamp."""
     split, _, name = uri.rpartition("/")
     root, _, split_name = split.rpartition("/")
     for folder in (uri, files.join(root, "frames", split_name, name), files.join(split, "frames", name)):

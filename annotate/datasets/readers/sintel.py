@@ -65,6 +65,7 @@ class _SintelScene(Scene):
     """The frames and labels of one Sintel sequence."""
 
     def __init__(self, uri: str, config: Sintel) -> None:
+        """Lists the sequence's files, and keeps the frames that have an image, depth and a camera."""
         split, _, name = uri.rpartition("/")
         kinds = ("final", "clean", "depth", "camdata_left", "flow", "occlusions", "invalid")
         self._files = {kind: reading.frame_files(files.join(split, kind, name)) for kind in kinds}

@@ -85,7 +85,7 @@ class SpatialVID(Choice):
         """Returns the clip with SpatialVID's cameras, interpolated between the frames that the dataset annotates.
 
         Depth and motion masks are added only if all frames of the clip are annotated. Missing labels are reported, and
-        left to be estimated.
+        left to be estimated. If the option `labels` is false, nothing is added.
         """
         from ..importing import estimates  # imported late: listing the dataset needs no torch
 
@@ -99,16 +99,16 @@ class SpatialVID(Choice):
         if clip.frames[0] < annotated.frames[0] or clip.frames[-1] > annotated.frames[-1]:
             return _report_missing("labels", "clips that reach beyond the annotated frames", clip)
 
-        fit = LabelResizer.between((video.height, video.width), clip.shape[1:])
+        resizer = LabelResizer.between((video.height, video.width), clip.shape[1:])
         z = None
         if np.isin(clip.frames, annotated.frames).all():
             indices = np.searchsorted(annotated.frames, clip.frames)
-            z = _read_depth_maps(clip, paths, indices, fit, len(annotated.frames))
-            clip = _add_motion_masks(clip, paths, indices, fit, self.kind)
+            z = _read_depth_maps(clip, paths, indices, resizer, len(annotated.frames))
+            clip = _add_motion_masks(clip, paths, indices, resizer, self.kind)
         else:
             _report_missing("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
 
-        cameras = _interpolate_cameras(clip, annotated, fit, video, self.kind)
+        cameras = _interpolate_cameras(clip, annotated, resizer, video, self.kind)
         return estimates.attach(clip, cameras, origin=pose_file, z=z, refine=self.refine)
 
 
@@ -200,24 +200,24 @@ def _report_missing(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedCl
 
 
 def _interpolate_cameras(
-    clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: LabelResizer, video: Video, source: str
+    clip: AnnotatedClip, cameras: _AnnotatedFrames, resizer: LabelResizer, video: Video, source: str
 ) -> Cameras:
-    """Interpolates the clip's cameras between the annotated frames."""
+    """Interpolates SpatialVID's poses and intrinsics to all frames of a clip, and adapts them to its resolution."""
     world_from_cam = poses.interpolate(cameras.frames, cameras.world_from_cam, clip.frames)
     fractions = np.stack([np.interp(clip.frames, cameras.frames, column) for column in cameras.intrinsics.T], axis=1)
     size = np.array([video.width, video.height, video.width, video.height])
-    intrinsics = np.stack([fit.intrinsics(row * size) for row in fractions])
+    intrinsics = np.stack([resizer.intrinsics(row * size) for row in fractions])
     return Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=source)
 
 
 def _add_motion_masks(
-    clip: AnnotatedClip, paths: _AnnotationPaths, indices: Int64[np.ndarray, " T"], fit: LabelResizer, source: str
+    clip: AnnotatedClip, paths: _AnnotationPaths, indices: Int64[np.ndarray, " T"], resizer: LabelResizer, source: str
 ) -> AnnotatedClip:
     """Returns the clip with SpatialVID's motion masks, resized to the clip. A missing mask file is only reported."""
     uri = files.join(paths.annotations, "dyn_masks.npz")
     if not files.exists(uri):
         return _report_missing("masks", "videos without a dyn_masks.npz", clip)
-    dynamic = np.stack([replace(fit, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
+    dynamic = np.stack([replace(resizer, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
     return clip.with_(motion=Motion.of_masks(dynamic, source))
 
 
@@ -225,10 +225,13 @@ def _read_depth_maps(
     clip: AnnotatedClip,
     paths: _AnnotationPaths,
     indices: Int64[np.ndarray, " T"],
-    fit: LabelResizer,
+    resizer: LabelResizer,
     num_annotated: int,
 ) -> Float32[np.ndarray, "T H W"] | None:
-    """Reads the depth of the clip's frames at the clip's size. Returns None if the dataset has none for them."""
+    """Reads SpatialVID's depth maps at `indices` from a video's zip file, and resizes them to the clip's resolution.
+
+    A damaged map is reported and becomes 0. Returns None if the zip is missing, or all of these maps are damaged.
+    """
     if not files.exists(paths.depth):
         _report_missing("depth", "videos without a zip in depths/", clip)
         return None
@@ -249,8 +252,8 @@ def _read_depth_maps(
     if size is None:
         return None
     unknown = np.zeros(size, np.float32)
-    fit = replace(fit, layer=size)
-    return np.stack([fit.depth(unknown if z is None else z) for z in maps])
+    resizer = replace(resizer, layer=size)
+    return np.stack([resizer.depth(unknown if z is None else z) for z in maps])
 
 
 def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W"] | None:
@@ -266,7 +269,7 @@ def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W
 
 
 def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
-    """Reads motion masks, which are stored as sparse matrices."""
+    """Reads the motion masks at `indices` from SpatialVID's `dyn_masks.npz`, which stores them as sparse matrices."""
     from scipy.sparse import csr_array
 
     with reading.expect(uri, "sparse masks"), np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False) as arrays:
@@ -275,11 +278,11 @@ def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndar
         return [csr_array(row, shape=size).toarray() != 0 for row in rows]
 
 
-def _select_caption(entry: Any) -> str:
-    """Returns the first of `_CAPTIONS` that the entry has, or else its longest text."""
-    if isinstance(entry, str):
-        return entry
-    texts = {tables.column_name(name): text for name, text in entry.items() if isinstance(text, str)}
+def _select_caption(content: Any) -> str:
+    """Picks a caption from the content of `caption.json`: the first field of `_CAPTIONS`, or else the longest text."""
+    if isinstance(content, str):
+        return content
+    texts = {tables.column_name(name): text for name, text in content.items() if isinstance(text, str)}
     return next((texts[name] for name in _CAPTIONS if name in texts), max(texts.values(), key=len, default=""))
 
 

@@ -57,6 +57,8 @@ class _SpringScene(Scene):
     """The frames and labels of the left camera of one Spring scene."""
 
     def __init__(self, uri: str, config: Spring) -> None:
+        """Lists the scene's images, disparity and flow files, and reads and validates its cameras."""
+
         def frames(kind: str) -> dict[int, str]:
             return reading.frame_files(files.join(uri, f"{kind}_left"))
 
@@ -69,8 +71,8 @@ class _SpringScene(Scene):
         self._last_flow: dict[str, Field] = {}
         self._last_smooth: dict[int, Bool[np.ndarray, "H W"]] = {}
 
-        parts = "both an image and disparity (disp1_left); the test split has no disparity"
-        numbers = reading.common_frames(uri, parts, self._images, self._disparities)
+        required = "both an image and disparity (disp1_left); the test split has no disparity"
+        numbers = reading.common_frames(uri, required, self._images, self._disparities)
         self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._disparities)
 
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
@@ -150,7 +152,10 @@ class _SpringScene(Scene):
         return self._last_smooth[number]
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """Computes world-space scene flow from the optical flow and from each point's disparity at both times."""
+        """Computes world-space scene flow from the optical flow and from each point's disparity at both times.
+
+        Returns None if the dataset lacks one of them for this pair of frames.
+        """
         uri = self._next_disparities.get(end - start, {}).get(start)
         flow = self.flow(start, end)
         if uri is None or flow is None:

@@ -61,6 +61,7 @@ class TartanAirTrajectory(Scene):
     def __init__(
         self, uri: str, config: Any, *, images: dict[int, str], depths: dict[int, str], flows: str, trajectory: str
     ) -> None:
+        """Reads the poses, and keeps the frames that have an image, depth and a pose."""
         self._images = images
         self._depths = depths
         self._flows = _flow_files(flows)
@@ -73,7 +74,7 @@ class TartanAirTrajectory(Scene):
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]: ...
 
     def frame(self, number: int) -> Frame:
-        """Reads a frame. Both versions of TartanAir have a horizontal field of view of 90 degrees."""
+        """Reads a TartanAir frame with its depth, sky mask and camera, whose horizontal field of view is 90 degrees."""
         z = self.read_depth(self._depths[number])
         sky = ~(z < SKY_M)
         height, width = self.facts.height, self.facts.width
@@ -122,7 +123,7 @@ def _flow_files(folder: str) -> dict[tuple[int, int], dict[str, str]]:
 
 
 def _read_trajectory(uri: str) -> Float64[np.ndarray, "N 4 4"]:
-    """Reads camera-to-world poses from the lines `tx ty tz qx qy qz qw`, which give the poses of the body."""
+    """Reads TartanAir's lines `tx ty tz qx qy qz qw` (NED axes) as camera-to-world poses with OpenCV's camera axes."""
     rows = tables.numbers(uri)
     if rows.shape[1] != 7:
         raise InputError(f"{uri}: this pose file has rows of shape {rows.shape}, expected 7 numbers per line")

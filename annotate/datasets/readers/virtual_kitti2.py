@@ -53,6 +53,7 @@ class _VirtualKittiScene(Scene):
     """The frames and labels of one camera in one variation of a Virtual KITTI 2 drive."""
 
     def __init__(self, uri: str, config: VirtualKitti2) -> None:
+        """Lists this camera's image and label files, and reads its poses and intrinsics."""
         variation, _, camera = uri.rpartition("/")
 
         def frames(kind: str) -> dict[int, str]:

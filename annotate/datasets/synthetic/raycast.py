@@ -92,9 +92,9 @@ def build_annotated_clip(
     dataset: str = "rooms",
     sky_m: float | None = None,
 ) -> AnnotatedClip:
-    """Builds a clip with all labels from rendered frames. `hits` belong to the rays through the pixel centers.
+    """Builds a clip from ray-cast frames, with exact depth, cameras, optical flow, scene flow and masks.
 
-    Walls that are farther than `sky_m` are the sky.
+    `hits` belong to the rays through the pixel centers. Static surfaces that are farther than `sky_m` count as sky.
     """
     frames, height, width = rgb.shape[:3]
     latent_frames = range(0, frames, KEY_STRIDE)
@@ -168,7 +168,7 @@ def _rotation(angle: np.ndarray, a: int, b: int) -> np.ndarray:
 
 
 def centers(height: int, width: int, samples: int = 1) -> np.ndarray:
-    """Returns (u, v) of the pixel centers as 2 H W, or of `samples`² cells per pixel. The origin is the corner."""
+    """Returns the (u, v) of all pixel centers as (2, H, W), or those of `samples` x `samples` subpixels per pixel."""
     u = (np.arange(width * samples) + 0.5) / samples
     v = (np.arange(height * samples) + 0.5) / samples
     return np.stack(np.meshgrid(u, v, indexing="xy"))
@@ -199,9 +199,8 @@ def _cast_block(world: World, t: int, uv: np.ndarray) -> RayHits:
 
     squared_lengths = (direction**2).sum(0)
     for index, body in enumerate(world.bodies, 1):
-        candidates = _cull_rays(
-            body, t, origin, direction, squared_lengths
-        )  # a body usually covers a small part of the image
+        # A body usually covers a small part of the image.
+        candidates = _cull_rays(body, t, origin, direction, squared_lengths)
         if not len(candidates):
             continue
         start, heading = to_body(body, t, origin, direction.take(candidates, axis=1))
@@ -214,11 +213,11 @@ def _cast_block(world: World, t: int, uv: np.ndarray) -> RayHits:
         z[hit_rays] = distance
         body_index[hit_rays] = index
         local[:, hit_rays] = along(start, heading, distance)
-        face[hit_rays] = (
-            0
-            if body.round
-            else _face(_intersect_slabs(start, heading, -body.half_m, body.half_m)[0].argmax(0), -heading)
-        )
+        if body.round:
+            face[hit_rays] = 0
+        else:
+            entering, _ = _intersect_slabs(start, heading, -body.half_m, body.half_m)
+            face[hit_rays] = _face(entering.argmax(0), -heading)
     return RayHits(z=z, body=body_index, face=face, local=local)
 
 
@@ -242,10 +241,9 @@ def _cull_rays(
 ) -> np.ndarray:
     """Returns the indices of the rays that hit an object's padded bounding sphere, and so may hit the object."""
     to_center = body.stage_from_body[t, :3, 3] - origin
-    tangent_squared = to_center @ to_center - 1.01 * (
-        body.half_m.max() ** 2 if body.round else body.half_m @ body.half_m
-    )
-    if tangent_squared <= 0:
+    radius_squared = body.half_m.max() ** 2 if body.round else body.half_m @ body.half_m
+    tangent_squared = to_center @ to_center - 1.01 * radius_squared
+    if tangent_squared <= 0:  # the camera is inside the sphere
         return np.arange(len(squared_lengths))
     ahead = to_center.astype(direction.dtype) @ direction
     return np.flatnonzero((ahead > 0) & (ahead * ahead > direction.dtype.type(tangent_squared) * squared_lengths))

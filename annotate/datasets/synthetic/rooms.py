@@ -2,7 +2,7 @@
 
 `rooms:1000` is a thousand rooms, each generated from its number alone. The first frame and the caption determine all
 motion: the camera height and the distances traveled are fixed, and whatever the caption does not mention is static.
-A tour is such a room with a camera on a free path, which no words describe.
+A tour is a room whose camera follows a random path, which the caption does not describe.
 """
 
 from collections.abc import Iterator
@@ -95,13 +95,14 @@ class _RoomScene(Scene):
     """A synthetic room that is ray-cast when it is opened, and then serves its frames and exact labels as a dataset."""
 
     def __init__(self, uri: str, config: Rooms) -> None:
+        """Samples the room whose seed is in the URI, and renders all of its frames."""
         number = int(uri.removeprefix(_PREFIX))
         frames = config.frames
         height = config.height
         width = config.width
-        self._world, paint, self._caption = build(number, frames=frames, height=height, width=width)
+        self._world, appearance, self._caption = build(number, frames=frames, height=height, width=width)
         self._hits = [cast(self._world, t, centers(height, width)) for t in range(frames)]
-        self._rgb = _render(self._world, paint, self._hits)
+        self._rgb = _render(self._world, appearance, self._hits)
         shots = (np.arange(frames),)
         self.facts = Facts(uri=uri, licence=config.licence, fps=FPS, height=height, width=width, shots=shots)
 
@@ -142,7 +143,7 @@ class Appearance:
     darker: np.ndarray
     """The fraction by which stripes are darker."""
     light: np.ndarray
-    """Position of the lamp in the stage."""
+    """The position of the lamp in the room's coordinates."""
     tile_m: float
     """Size of the floor's tiles."""
 
@@ -193,13 +194,13 @@ def clip(
     `reverse` reverses the motion of the camera or of the first object, `path` seeds a random camera path that the
     caption does not describe, and `speed` multiplies all speeds.
     """
-    world, paint, caption = build(
+    world, appearance, caption = build(
         number, frames=frames, height=height, width=width, reverse=reverse, path=path, speed=speed
     )
     hits = [cast(world, t, centers(height, width)) for t in range(frames)]
     name = "room" if path is None else "tour"
     return build_annotated_clip(
-        world, hits, _render(world, paint, hits), f"{name}-{number}", f"{name}s://{number:08d}", caption
+        world, hits, _render(world, appearance, hits), f"{name}-{number}", f"{name}s://{number:08d}", caption
     )
 
 
@@ -228,8 +229,10 @@ def build(
 
     camera = CAMERAS[rng.integers(len(CAMERAS))]
     objects = _sample_objects(rng)
-    camera = _opposite(camera) if reverse == "camera" else camera
-    objects[0] = objects[0].reverse() if reverse == "object" else objects[0]
+    if reverse == "camera":
+        camera = _opposite(camera)
+    elif reverse == "object":
+        objects[0] = objects[0].reverse()
 
     captioned_bodies = [_build_body(rng, obj, instance, progress, yaw) for instance, obj in enumerate(objects, 1)]
     furniture = _sample_furniture(rng, frames, yaw)
@@ -243,7 +246,7 @@ def build(
     )
 
     clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
-    paint = _sample_appearance(rng, world, objects, yaw)
+    appearance = _sample_appearance(rng, world, objects, yaw)
     clauses = clauses if rng.random() < 0.85 else clauses[::-1]
     clauses = [clause for clause in clauses if not clause.endswith("still") or rng.random() < 0.5]
 
@@ -251,7 +254,7 @@ def build(
         free_path = _sample_free_path(np.random.default_rng([number, 1 + path]), progress, yaw, pitch)
         world = replace(world, stage_from_cam=free_path)
         clauses = [clause for clause in clauses if "camera" not in clause]
-    return world, paint, ", ".join(clauses)
+    return world, appearance, ", ".join(clauses)
 
 
 def _opposite(motion: str) -> str:
@@ -393,7 +396,7 @@ def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> 
     return right * np.cos(angle) + ahead * np.sin(angle), ahead * np.cos(angle) - right * np.sin(angle)
 
 
-def _render(world: World, paint: Appearance, hits: list[RayHits]) -> np.ndarray:
+def _render(world: World, appearance: Appearance, hits: list[RayHits]) -> np.ndarray:
     """Renders all frames as uint8 RGB (T H W 3), lit by one lamp with shadows. Only edge pixels are supersampled."""
     height, width = hits[0].z.shape
     uv = centers(height, width).astype(np.float32)
@@ -401,19 +404,19 @@ def _render(world: World, paint: Appearance, hits: list[RayHits]) -> np.ndarray:
 
     frames = []
     for t, frame_hits in enumerate(hits):
-        color, patch = _shade(world, paint, t, uv, frame_hits)
-        edge = _find_edges(patch)
+        color, region_ids = _shade(world, appearance, t, uv, frame_hits)
+        edge = _find_edges(region_ids)
         subpixel_uv = uv[:, None, edge] + offsets
-        color[:, edge] = _shade(world, paint, t, subpixel_uv, cast(world, t, subpixel_uv))[0].mean(1)
+        color[:, edge] = _shade(world, appearance, t, subpixel_uv, cast(world, t, subpixel_uv))[0].mean(1)
         frames.append(color)
     return (np.stack(frames) * 255).round().astype(np.uint8).transpose(0, 2, 3, 1)
 
 
-def _find_edges(patch: np.ndarray) -> np.ndarray:
+def _find_edges(ids: np.ndarray) -> np.ndarray:
     """Marks the pixels of an ID map whose ID differs from that of a horizontal or vertical neighbor."""
-    edge = np.zeros(patch.shape, bool)
-    across = patch[:, 1:] != patch[:, :-1]
-    down = patch[1:] != patch[:-1]
+    edge = np.zeros(ids.shape, bool)
+    across = ids[:, 1:] != ids[:, :-1]
+    down = ids[1:] != ids[:-1]
     edge[:, 1:] |= across
     edge[:, :-1] |= across
     edge[1:] |= down
@@ -421,7 +424,9 @@ def _find_edges(patch: np.ndarray) -> np.ndarray:
     return edge
 
 
-def _shade(world: World, paint: Appearance, t: int, uv: np.ndarray, hits: RayHits) -> tuple[np.ndarray, np.ndarray]:
+def _shade(
+    world: World, appearance: Appearance, t: int, uv: np.ndarray, hits: RayHits
+) -> tuple[np.ndarray, np.ndarray]:
     """Shades the points that the rays of frame `t` hit, with textures, diffuse light and shadows.
 
     Returns colors in 0..1 of shape (3, ...), and an ID map for antialiasing that changes at the edges of surfaces,
@@ -432,34 +437,32 @@ def _shade(world: World, paint: Appearance, t: int, uv: np.ndarray, hits: RayHit
     surface = hits.body * 6 + hits.face
     color, normal, stripes, darker = (
         np.take(table.T.astype(np.float32), surface, axis=-1)
-        for table in (paint.colors, _normals(world, t), paint.stripes, paint.darker)
+        for table in (appearance.colors, _normals(world, t), appearance.stripes, appearance.darker)
     )
 
     phase = (stripes * hits.local).sum(0)
     color *= 1 - darker * (8 * np.abs(phase - np.floor(phase) - 0.5) - 1.5).clip(0, 1)
-    is_dark_tile = ((np.floor(point[0] / paint.tile_m) + np.floor(point[2] / paint.tile_m)) % 2 > 0) & (
-        surface == FLOOR
-    )
+    checkerboard = (np.floor(point[0] / appearance.tile_m) + np.floor(point[2] / appearance.tile_m)) % 2 > 0
+    is_dark_tile = checkerboard & (surface == FLOOR)
     color[:, is_dark_tile] *= np.float32(0.85)
 
     # The table has normals only for the faces of boxes.
     for number, body in enumerate(world.bodies, 1):
         if body.round and (on_ball := hits.body == number).any():
-            normal[:, on_ball] = (point[:, on_ball] - body.stage_from_body[t, :3, 3:].astype(np.float32)) / body.half_m[
-                0
-            ]
+            center = body.stage_from_body[t, :3, 3:].astype(np.float32)
+            normal[:, on_ball] = (point[:, on_ball] - center) / body.half_m[0]
 
-    to_light = paint.light.astype(np.float32).reshape((3,) + (1,) * hits.z.ndim) - point
+    to_light = appearance.light.astype(np.float32).reshape((3,) + (1,) * hits.z.ndim) - point
     facing = (normal * to_light).sum(0) / np.sqrt((to_light**2).sum(0))
     is_shadowed = _in_shadow(world, t, point + np.float32(0.01) * normal, to_light) | (facing < 0)
     facing[is_shadowed] = 0
-    return (color * (np.float32(0.62) + np.float32(0.42) * facing)).clip(
-        0, 1
-    ), surface * 4 + is_dark_tile * 2 + is_shadowed
+    brightness = np.float32(0.62) + np.float32(0.42) * facing
+    region_ids = surface * 4 + is_dark_tile * 2 + is_shadowed
+    return (color * brightness).clip(0, 1), region_ids
 
 
 def _normals(world: World, t: int) -> np.ndarray:
-    """Normals of the six faces of every body, in the stage. Those of the room point inwards."""
+    """Returns the world-space normals of the six faces of every body in frame `t`. Those of the room point inwards."""
     sides = np.concatenate([sign * np.eye(3)[axis][None] for axis in range(3) for sign in (-1, 1)])
     normals = sides @ world.stage_from_body[:, t, :3, :3].transpose(0, 2, 1)
     normals[0] *= -1

@@ -104,6 +104,10 @@ class _MujocoScene(Scene):
     """A random MuJoCo scene, which is simulated when it is opened. Frames and labels are rendered on demand."""
 
     def __init__(self, uri: str, config: Mujoco) -> None:
+        """Samples the room and the camera path from the seed in the URI, and simulates the physics of all frames.
+
+        Raises InputError if the simulation is unstable even with a smaller time step.
+        """
         self._mujoco = import_mujoco()
         self._config = config
         rng = np.random.default_rng(int(uri.removeprefix(_PREFIX)))
@@ -241,7 +245,7 @@ class _MujocoScene(Scene):
         return p_start, p_end
 
     def _restore_state(self, number: int) -> None:
-        """Sets the bodies and the camera to their poses in this frame."""
+        """Sets MuJoCo's bodies and camera to their poses in the simulated frame `number`, for rendering."""
         self._data.qpos[:] = self._states[number]
         pose = self._world_from_cam[number] @ poses.BLENDER_FROM_OPENCV
         quaternion = np.zeros(4)
@@ -308,7 +312,7 @@ class _MujocoScene(Scene):
 
 
 def import_mujoco() -> Any:
-    """Imports mujoco, set up for headless rendering."""
+    """Imports mujoco, with a headless OpenGL backend if there is no display. Raises InputError if that fails."""
     if "MUJOCO_GL" not in os.environ and not os.environ.get("DISPLAY"):
         os.environ["MUJOCO_GL"] = "osmesa" if ctypes.util.find_library("OSMesa") else "egl"
     if importlib.util.find_spec("mujoco") is None:
@@ -327,10 +331,10 @@ def import_mujoco() -> Any:
     return untyped
 
 
-def _soft_triangles(drawn: Any) -> Float32[np.ndarray, "F 3 3"]:
+def _soft_triangles(visual_scene: Any) -> Float32[np.ndarray, "F 3 3"]:
     """Returns the vertices of all triangles of deformable objects, always in the same order."""
-    runs = zip(drawn.flexfaceadr, drawn.flexfaceused)
-    corners = drawn.flexface.reshape(-1, 3, 3)
+    runs = zip(visual_scene.flexfaceadr, visual_scene.flexfaceused)
+    corners = visual_scene.flexface.reshape(-1, 3, 3)
     return np.concatenate([np.zeros((0, 3, 3), np.float32), *(corners[first : first + count] for first, count in runs)])
 
 
@@ -426,9 +430,8 @@ def _sample_room_mjcf(
     Returns its MuJoCo XML (MJCF), and its PNG textures by file name. `k` holds the camera's intrinsics.
     """
     names = [f"t{i}" for i in range(8)]
-    textures = {
-        f"{name}.png": (_sample_pattern_texture if config.patterned else _sample_noise_texture)(rng) for name in names
-    }
+    sample_texture = _sample_pattern_texture if config.patterned else _sample_noise_texture
+    textures = {f"{name}.png": sample_texture(rng) for name in names}
     assets = "".join(
         f'<texture name="{n}" type="2d" file="{n}.png"/>'
         f'<material name="{n}" texture="{n}" texrepeat="{r} {r}" texuniform="true" specular="{s:.2f}" shininess=".4"/>'
@@ -518,28 +521,28 @@ def _floor_position(rng: np.random.Generator, radius: float) -> tuple[float, flo
     return away * np.cos(angle), away * np.sin(angle)
 
 
-def _sample_static_box(rng: np.random.Generator, names: list[str]) -> str:
+def _sample_static_box(rng: np.random.Generator, materials: list[str]) -> str:
     x, y = _floor_position(rng, 1.9)
     a, b, c = rng.uniform(0.15, 0.45, 3)
     yaw = rng.uniform(0, 360)
     size = f"{a:.3f} {b:.3f} {c:.3f}"
     position = f"{x:.3f} {y:.3f} {c:.3f}"
-    return f'<geom type="box" size="{size}" pos="{position}" euler="0 0 {yaw:.1f}" material="{rng.choice(names)}"/>'
+    return f'<geom type="box" size="{size}" pos="{position}" euler="0 0 {yaw:.1f}" material="{rng.choice(materials)}"/>'
 
 
-def _sample_falling_body(rng: np.random.Generator, names: list[str]) -> str:
+def _sample_falling_body(rng: np.random.Generator, materials: list[str]) -> str:
     """Returns the MuJoCo XML of a random rigid object that starts in the air, and then falls, rolls and collides."""
     x, y = _floor_position(rng, 1.5)
     z = rng.uniform(0.6, 2.4)
     euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
     return (
         f'<body pos="{x:.3f} {y:.3f} {z:.3f}" euler="{euler}"><freejoint/>'
-        f'<geom {_shape(rng, 0.14, 0.36)} material="{rng.choice(names)}" '
+        f'<geom {_shape(rng, 0.14, 0.36)} material="{rng.choice(materials)}" '
         'solref="-2000 -12" friction=".6 .02 .002"/></body>'
     )
 
 
-def _sample_pendulum(rng: np.random.Generator, names: list[str]) -> str:
+def _sample_pendulum(rng: np.random.Generator, materials: list[str]) -> str:
     """Returns the MuJoCo XML of a random pendulum with two or three hinged links."""
     x, y = _floor_position(rng, 1.3)
     text = ""
@@ -554,14 +557,14 @@ def _sample_pendulum(rng: np.random.Generator, names: list[str]) -> str:
         text += (
             f'<body pos="{position}"><joint type="hinge" axis="{axis}" damping=".02"/>'
             f'<geom type="capsule" fromto="0 0 0 0 0 {-length:.3f}" '
-            f'size="{radius:.3f}" material="{rng.choice(names)}"/>'
+            f'size="{radius:.3f}" material="{rng.choice(materials)}"/>'
         )
         closing_tags = closing_tags + "</body>"
         previous_length = length
     return text + closing_tags
 
 
-def _sample_cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
+def _sample_cloth(rng: np.random.Generator, materials: list[str], *, hangs: bool) -> str:
     """Returns the MuJoCo XML of a random cloth, which either `hangs` by one edge or falls onto the objects below."""
     count = int(rng.integers(10, 14))
     x, y = _floor_position(rng, 1.0)
@@ -574,12 +577,12 @@ def _sample_cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) ->
         f'1" spacing="{spacing:.3f} {spacing:.3f} .1" '
         f'pos="{x:.3f} {y:.3f} {z:.3f}" euler="{tilt[1]:.1f} {tilt[0]:.1f} '
         f'{rng.uniform(0, 360):.1f}" radius=".012" mass=".4" '
-        f'material="{rng.choice(names)}">{pins}'
+        f'material="{rng.choice(materials)}">{pins}'
         '<contact selfcollide="none" solref=".01 1"/><edge equality="true" damping=".005"/></flexcomp>'
     )
 
 
-def _sample_soft_body(rng: np.random.Generator, names: list[str], number: int) -> str:
+def _sample_soft_body(rng: np.random.Generator, materials: list[str], number: int) -> str:
     """Returns the MuJoCo XML of a random soft block or ball that falls, squashes and wobbles."""
     x, y = _floor_position(rng, 1.5)
     side = rng.uniform(0.1, 0.16)
@@ -589,7 +592,7 @@ def _sample_soft_body(rng: np.random.Generator, names: list[str], number: int) -
         f'<flexcomp name="jelly{number}" type="{kind}" dim="3" dof="trilinear" count="5 5 5" '
         f'spacing="{side:.3f} {side:.3f} {side * rng.uniform(0.8, 1.3):.3f}" '
         f'pos="{x:.3f} {y:.3f} {rng.uniform(0.9, 2.0):.3f}" '
-        f'euler="{euler}" radius=".005" mass="1.5" material="{rng.choice(names)}">'
+        f'euler="{euler}" radius=".005" mass="1.5" material="{rng.choice(materials)}">'
         f'<elasticity young="{rng.uniform(1.5e3, 5e3):.0f}" poisson=".3" '
         'damping=".02"/><contact selfcollide="none"/></flexcomp>'
     )

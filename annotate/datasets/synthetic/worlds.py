@@ -2,8 +2,7 @@
 
 `worlds:1000` is a thousand worlds, each generated from its number alone. Speeds, focal lengths and distances are drawn
 from wide, continuous ranges. Cameras stand, pan, drive, orbit or are carried; people, vehicles and loose objects move.
-The colors are plain: worlds are made for the decoder, which reads only depth and flow. The ground is the plane y = 0 of
-the stage.
+The colors are plain: worlds are made for the decoder, which reads only depth and flow. The ground is the plane y = 0.
 """
 
 from dataclasses import dataclass, replace
@@ -18,7 +17,7 @@ CAMERAS = {"stands still": 0.22, "pans": 0.16, "is carried": 0.27, "drives": 0.2
 SKY_M = 200.0
 """The depth beyond which a ray shows the sky."""
 OPEN_M = 1e5
-"""The distance of a wall that is not there."""
+"""The distance to which a wall is moved to get it out of sight."""
 SKY_COLOR = (0.6, 0.75, 0.95)
 FACE_LIGHT = np.array((0.8, 0.7, 1.0, 0.9, 0.85, 0.75))
 """The brightness of the six faces of a box."""
@@ -152,7 +151,7 @@ def _sample_camera_motion(rng: Rng, motion: str, frames: int, yaw_deg: float) ->
 def _sample_walls(rng: Rng, shot: _Shot) -> tuple[np.ndarray, np.ndarray]:
     """Samples a room that encloses the camera path, and returns its minimum and maximum corner.
 
-    Outdoors, the walls are out of sight, except for the ground and sometimes one wall ahead.
+    Outdoors, the walls are so far away that they count as sky, except for the ground and sometimes one wall ahead.
     """
     positions = shot.stage_from_cam[:, :3, 3]
     low_margin = np.full(3, OPEN_M)
@@ -238,7 +237,7 @@ def _sample_person(rng: Rng, path: np.ndarray) -> list[Body]:
     stride_deg = np.outer(rng.uniform(0, 30) * np.sin(phase), (0, 1, 0))
 
     def hang(parent: np.ndarray, joint: tuple[float, ...], half: tuple[float, ...], angles_deg: np.ndarray) -> Body:
-        """A rounded part that hangs from a joint of its parent."""
+        """Builds an ellipsoidal body part that hangs from a joint, whose position is given in the frame `parent`."""
         half_m = scale * np.array(half) * (girth, 1, girth)
         parent_from_joint = _build_poses(frames, scale * np.array(joint), angles_deg)
         joint_from_part = _build_poses(frames, np.array((0, 0.85 * half_m[1], 0)))

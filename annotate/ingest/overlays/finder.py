@@ -18,10 +18,10 @@ _MARGIN_PX = 2
 def find(
     rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True, confirm: bool = True
 ) -> Bool[np.ndarray, "T H W"] | None:
-    """Returns a mask of the logos, subtitles, inset videos and padding in each frame, or None if the clip has none.
+    """Returns a mask of the logos, subtitles, inset videos and padding in each frame.
 
-    `webcams` also looks for inset videos that hardly change. With `confirm`, a black bar on only one side must pass a
-    second test, which tells it from dark scenery.
+    Returns None if the clip has none, or is too short or too small to tell. `webcams` also looks for inset videos that
+    hardly change. With `confirm`, a single black bar must pass a second test, which tells it from dark scenery.
     """
     import cv2
 

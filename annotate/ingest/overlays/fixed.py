@@ -57,6 +57,7 @@ class _EdgeStatistics:
     """Measures which edges of a clip stay in place and which regions move, to tell overlays from scenery."""
 
     def __init__(self, frames: UInt8[np.ndarray, "N H W"]) -> None:
+        """Averages the frames' gradients, and marks the edges that stay in place and the textured cells that move."""
         self.frames = frames
         self.height, self.width = frames.shape[1:]
         gx, gy = (np.stack([cv2.Sobel(frame, cv2.CV_32F, dx, 1 - dx, scale=0.25) for frame in frames]) for dx in (1, 0))
@@ -176,10 +177,11 @@ def _find_car_hood(evidence: _EdgeStatistics, overlay: Mask) -> Mask:
         on_curve = np.abs(curve(columns) - rows) <= tolerance
         if np.count_nonzero(on_curve) < 0.45 * width:
             return hood
+
+    # The boundary must keep its position from frame to frame.
     across = np.clip(rows[on_curve] + np.arange(-4, 5)[:, None], 0, height - 1)
-    if not _is_fixed_straight_edge(
-        evidence.frames[:, across, columns[on_curve]], 4
-    ):  # the far edge of a plain floor moves slowly
+    straightened = evidence.frames[:, across, columns[on_curve]]
+    if not _is_fixed_straight_edge(straightened, 4):  # the far edge of a plain floor moves slowly
         return hood
 
     boundary = curve(np.clip(np.arange(width), *columns[on_curve][[0, -1]]))
@@ -231,11 +233,11 @@ def _find_boxes(steps_x: Image, steps_y: Image, frames: UInt8[np.ndarray, "N H W
                 yield box
 
 
-def _is_side(frames: UInt8[np.ndarray, "N h w"] | None, seams: Mask, row: int, columns: slice) -> bool:
+def _is_side(frames: UInt8[np.ndarray, "N h w"] | None, edge_mask: Mask, row: int, columns: slice) -> bool:
     """Checks whether `row` can be a side of a box over `columns`: it is the frame's border, or a straight edge."""
-    if row in (0, len(seams)):
+    if row in (0, len(edge_mask)):
         return True
-    is_covered = np.count_nonzero(seams[row, columns]) >= 0.65 * (columns.stop - columns.start)
+    is_covered = np.count_nonzero(edge_mask[row, columns]) >= 0.65 * (columns.stop - columns.start)
     return bool(is_covered and (frames is None or _is_fixed_straight_edge(frames[:, :, columns], row)))
 
 
@@ -262,10 +264,10 @@ def _find_horizontal_edges(steps: Image) -> tuple[list[int], Mask]:
     """
     height = len(steps)
     padded = np.pad(steps, ((4, 4), (0, 0)), mode="edge")
-    is_seam = steps > 1.4 * np.minimum(padded[:-8], padded[8:]) + 3
-    is_seam &= steps >= 0.8 * np.maximum(np.maximum(padded[2:-6], padded[6:-2]), padded[3:-5])
-    is_seam &= steps > 1.2 * np.maximum(padded[:-8], padded[8:])
-    lines = regions.apply_morphology(regions.apply_morphology(is_seam, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
+    is_edge = steps > 1.4 * np.minimum(padded[:-8], padded[8:]) + 3
+    is_edge &= steps >= 0.8 * np.maximum(np.maximum(padded[2:-6], padded[6:-2]), padded[3:-5])
+    is_edge &= steps > 1.2 * np.maximum(padded[:-8], padded[8:])
+    lines = regions.apply_morphology(regions.apply_morphology(is_edge, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
 
     lengths = (regions.apply_morphology(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
     rows: list[int] = []

@@ -12,7 +12,7 @@ from .regions import Mask, Slices
 Gray = UInt8[np.ndarray, "H W"]
 
 _WINDOW_SECONDS = 0.4
-"""How long text must stay, in seconds. It is certain to be found if it stays twice as long."""
+"""The length in seconds of the windows in which text must stay unchanged. Text that stays twice as long fills one."""
 _CONTRAST, _ENCODING_NOISE = 64, 16
 """The least luma contrast of a letter with its surroundings, and the largest change that encoding makes to a letter."""
 _MIN_SHOWN_SHARE = 0.7
@@ -34,9 +34,8 @@ def find(gray: UInt8[np.ndarray, "T H W"], fps: float, fixed_overlay: Mask) -> B
     steady = [_find_unchanged_pixels(gray[start], gray[start + window // 2], gray[start + window]) for start in starts]
 
     for index, start in enumerate(starts):
-        edges = (
-            (cv2.morphologyEx(gray[start], cv2.MORPH_GRADIENT, _NEIGHBORS) > _CONTRAST) & ~fixed_overlay & ~masks[start]
-        )
+        contrast = cv2.morphologyEx(gray[start], cv2.MORPH_GRADIENT, _NEIGHBORS)
+        edges = (contrast > _CONTRAST) & ~fixed_overlay & ~masks[start]
         steady_edges = edges & steady[index]
         lines = list(_find_text_lines(steady_edges, gray[start])) if steady[index].mean() < 0.9 else []
         lines_over_motion = [line for line in lines if _scene_moves(edges, steady_edges, line[0], lines)]
@@ -53,9 +52,9 @@ def find(gray: UInt8[np.ndarray, "T H W"], fps: float, fixed_overlay: Mask) -> B
         ):
             for box, region, letters in candidates:
                 visibility = _measure_visibility(gray, start, box, letters)
-                if _starts_and_ends_abruptly(visibility, start) and (
-                    not is_static or _switches_like_subtitle(gray, box, visibility)
-                ):
+                if not _starts_and_ends_abruptly(visibility, start):
+                    continue
+                if not is_static or _switches_like_subtitle(gray, box, visibility):
                     masks[(visibility > _MIN_SHOWN_SHARE, *box)] |= region
     return masks
 

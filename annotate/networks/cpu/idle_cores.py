@@ -1,7 +1,7 @@
 """Runs a network on several frames at once while cores are idle, as they are when there are fewer clips than workers.
 
-More threads within torch would change the order of its sums, and so the labels. Whole frames side by side give the same
-bytes.
+More threads within torch would change the order of its sums, and so the labels. Processing whole frames in parallel
+gives identical results.
 """
 
 from collections.abc import Callable, Sequence

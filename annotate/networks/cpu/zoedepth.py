@@ -73,7 +73,7 @@ def tune_for_cpu(net: Any) -> None:
 
 
 def predict(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Prediction:
-    """Predicts with the size and padding of the published processor."""
+    """Predicts metric depth with ZoeDepth, at the resolution and with the padding of its published image processor."""
     outputs = net(**processor(images=list(rgb), return_tensors="pt").to(net.device))
     depth = without_padding(outputs.predicted_depth, (rgb.shape[1], rgb.shape[2]), processor.do_pad)
     return Prediction(depth, outputs.domain_logits)
