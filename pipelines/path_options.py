@@ -64,7 +64,7 @@ def _require_disk_or_bucket(value: str, option: str) -> None:
 
 
 def _refuse_stored_address(value: object, option: str) -> None:
-    """Raises InputError for a URL that no longer works, because it was saved without its secret query parameters."""
+    """Raises InputError if an option holds a URL that cannot work, because it was saved without its secret query."""
     for text in value if isinstance(value, tuple) else (value,):
         if isinstance(text, str) and re.search(rf"://\S*[?&]{url_secrets.DIGEST}=", text):
             raise InputError(

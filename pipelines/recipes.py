@@ -121,7 +121,7 @@ _FULL = Cut(frames=49, fps=8, height=480, width=720, keep_rest=False)
 _INSTANCES = Motion(objects="sam2")
 _ZOE_DEPTH = Transformers(model=ZOE_DEPTH.source, weights_licence=ZOE_DEPTH.licence)
 _METHODS = ("flow", "cameras", "depth", "caption", "motion", "motion.objects")
-"""What a user chooses by naming a built-in recipe: the methods, without their options."""
+"""The options that count as explicitly set when a user names a built-in recipe: its methods, not their settings."""
 _NETWORKS = ("flow", "depth", "motion", "caption")
 _ON_CPU = tuple(f"{part}.gpus=0" for part in _NETWORKS)
 _IMPORT_OPTIONS = tuple(f"source.{name}=" for name in ImportOptions.model_fields)
@@ -146,23 +146,26 @@ ANNOTATE = {
         caption=TransformersCaptioner(gpus=1),
     ),
 }
-"""`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth for every pixel, and
-instances. `open` has large networks whose licences allow commercial use. `paper` has the annotators of the paper. Both
-write captions."""
+"""The built-in recipes of `annotate`.
+
+`embedded` needs no weights. `light` adds networks for dense depth and instances that are fast enough for a CPU. `open`
+has large networks whose licences allow commercial use, and `paper` has the annotators of the paper. These last two also
+write captions.
+"""
 
 
 def cpu_fallback_overrides(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
     """Returns the `--set` overrides that move the networks of the GPU recipes `open` and `paper` to the CPU.
 
-    An existing dataset folder keeps the networks on the CPU that ran there before. For a new folder, `open` falls back
-    to the CPU if this machine has no GPU, unless it runs `on_cluster`, where other machines have the GPUs. Apply these
-    overrides before the user's own.
+    If the dataset folder `out` exists, networks that ran on the CPU stay there, and captioning stays off if it was off.
+    For a new folder, `open` falls back to the CPU with a warning if this machine has no GPU, unless it runs
+    `on_cluster`, where other machines have the GPUs. Apply these overrides before the user's own.
     """
     if name not in ("open", "paper"):
         return []
 
     if out and (saved := saved_recipe(out)):
-        on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not saved.get(part, {}).get("gpus")]
+        on_cpu = [f"{section}.gpus=0" for section in _NETWORKS if not saved.get(section, {}).get("gpus")]
         return [*on_cpu, *upgrade.caption_options(saved)]
 
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
@@ -183,13 +186,17 @@ def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[An
 def choose_and_fetch(
     dataset_folder: str, *, fetch: bool = True, given_labels: frozenset[str] = frozenset()
 ) -> tuple[AnnotateRecipe | dict[str, Any], str]:
-    """Chooses the recipe for `--recipe auto`, and downloads its weights.
+    """Chooses the labeling methods for `--recipe auto`, and downloads their weights.
 
     An existing dataset folder continues with its saved recipe. A new folder gets each network of `light` that can be
     downloaded and passes its self-test. ZoeDepth can replace MoGe-2, and the methods of `embedded` replace the rest.
-    Without `fetch`, nothing is downloaded or run. Neither are the networks for `given_labels`, which the source brings.
 
-    Returns the recipe, and a warning about the networks that it lacks. The warning is empty if it lacks none.
+    Args:
+        fetch: If False, no network is downloaded or run.
+        given_labels: The labels that come with the videos. The networks for them are neither downloaded nor run.
+
+    Returns:
+        The recipe, and a warning about needed networks that it lacks, or "" if it lacks none.
     """
     if saved := saved_recipe(dataset_folder):
         return saved, ""
@@ -297,22 +304,31 @@ def annotate_recipe(
 
 
 def with_saved_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
-    """Fills the options that the user did not set with the dataset folder's saved values, except those of `fleet`."""
-    if not (manifest.list_files(dataset_folder) and (saved := saved_recipe(dataset_folder))):
+    """Fills the options of `annotate` that the user did not set with the values saved in the dataset folder.
+
+    It logs the values that this changes. The worker options in `fleet` are not restored. For a new folder, the recipe
+    is returned unchanged.
+    """
+    saved = saved_recipe(dataset_folder) if manifest.list_files(dataset_folder) else None
+    if not saved:
         return recipe
 
     saved_values = dict(load(AnnotateRecipe, saved))
     del saved_values["fleet"]
     filled = precedence.fill(recipe, saved_values)
-    if message := precedence.describe_kept(
-        dataset_folder, with_saved_cut_options(recipe, dataset_folder), with_saved_cut_options(filled, dataset_folder)
-    ):
+
+    requested = with_saved_cut_options(recipe, dataset_folder)
+    effective = with_saved_cut_options(filled, dataset_folder)
+    if message := precedence.describe_kept(dataset_folder, requested, effective):
         log.info(message)
     return filled
 
 
 def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
-    """Fills unset `upgrade.cut_options` from the dataset folder, so that its clips and their IDs stay the same."""
+    """Makes a recipe cut videos as an existing dataset folder did, so that its clips and their IDs stay the same.
+
+    This concerns the options that `upgrade.cut_options` lists. Those that are None get the folder's saved values.
+    """
     if not (saved := saved_recipe(dataset_folder)):
         return recipe
     saved_values = {
@@ -322,9 +338,10 @@ def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> Annot
 
 
 def with_source_defaults(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
-    """Returns the recipe with default reader options for `source`, unless it already has options for that dataset.
+    """Makes a recipe's dataset reader options match the input `source`, such as `sintel:FOLDER` or plain videos.
 
-    If the recipe estimates cameras with ViPE, SpatialVID's own labels are ignored unless the user asks for them.
+    Options that are missing, or are meant for another kind of input, are replaced by the defaults. If the recipe
+    estimates cameras with ViPE, SpatialVID's own labels are ignored unless the user asks for them.
     """
     dataset = sources.parse_dataset(source)
     kind = dataset[0] if dataset else "video"
@@ -340,7 +357,8 @@ def with_source_defaults(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
 def reference_recipe(name_or_file: str, overrides: Sequence[str] = ()) -> AnnotateRecipe:
     """Loads the annotation recipe with which `evaluate` labels generated videos.
 
-    It writes no captions. If ViPE estimates the cameras, it also gives the depth, as in the paper's Table 2.
+    Unless `overrides` say otherwise, it writes no captions, and a recipe with ViPE's cameras also uses ViPE's depth, as
+    in the paper's Table 2.
     """
     recipe = annotate_recipe(name_or_file, [*cpu_fallback_overrides(name_or_file), "caption.kind=none", *overrides])
     if isinstance(recipe.cameras, Vipe) and not any(option.startswith("depth.kind=") for option in overrides):
@@ -388,7 +406,8 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """Loads the training options for a new or resumed run in `run_folder`.
 
-    A resumed run keeps its saved value of every option that neither a recipe file nor `overrides` sets.
+    A resumed run keeps its saved value of every option that neither a recipe file nor `overrides` sets. The name of a
+    built-in recipe therefore matters only for a new run.
     """
     if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load(TrainRecipe, saved_path))
@@ -432,7 +451,10 @@ def _resolve_train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainR
 
 
 def _resolve_recipe(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
-    """Returns the built-in recipe of this name, or the path of a recipe file. The error also suggests `derived`."""
+    """Returns the built-in recipe of this name, or the path of a YAML recipe file.
+
+    Any other name raises an InputError that lists the built-in recipes and the further names in `derived`.
+    """
     if name_or_file in built_in:
         return precedence.as_defaults(built_in[name_or_file])
     if config.is_file_name(name_or_file):

@@ -30,22 +30,26 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool_gib": "fleet.scratch_gib",
 }
 RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False}}
-"""The values of options that a recipe file of `annotate` omits. It may be older than they are, and must keep its
-clips."""
+"""The defaults for recipe files of `annotate`. A file that predates these options must still give the same clips."""
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 
 def finished_batches(names: Collection[str]) -> set[str]:
     """Returns the batches of videos whose shards are complete, given the file names of an old `shards/` folder.
 
-    The first releases wrote a batch's first tar last, so its presence shows that the batch has finished.
+    The first releases wrote a batch's first shard last. So a batch has finished if that shard's index exists, unless
+    there is also a file `BATCH.open`.
     """
     started = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
     return started - {name.removesuffix(".open") for name in names}
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Adds `cut_options` to a dataset's stored options, and removes `after`, because stages now declare their order."""
+    """Brings the labeling options that an earlier release stored in a dataset folder up to date.
+
+    Options of `cut` that did not exist yet are turned off. The obsolete option `after`, which ordered the camera and
+    depth stages, is removed.
+    """
     methods = {
         section: {name: value for name, value in options[section].items() if name != "after"}
         for section in ("cameras", "depth")
@@ -60,7 +64,7 @@ def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def start_time(dataset_folder: str) -> float:
-    """Returns when the dataset folder was created, or 0. An older video has not changed since it was labeled."""
+    """Returns the Unix time of the first run of `annotate` in the dataset folder's journal, or 0 if it has none."""
     return next((event["time"] for event in journal.read(dataset_folder, "run")), 0.0)
 
 

@@ -14,7 +14,7 @@ from torch import Tensor
 Array = TypeVar("Array", np.ndarray, Tensor)
 
 CENTER = 0.5
-"""The coordinate of the first pixel's center. Subtract it to get array indices or OpenCV's pixel coordinates."""
+"""The u and v of the first pixel's center. Subtract it to get array indices or OpenCV's pixel coordinates."""
 
 
 def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[Tensor, "H W 2"]:
@@ -52,7 +52,8 @@ def projected_motion(
 ) -> Float[Array, "*batch 2"]:
     """Converts a small 3-D motion of camera-frame points to their motion in pixels, to first order.
 
-    This is the Jacobian of `project` times `motion`, computed without building the Jacobian.
+    This is the Jacobian of `project` times `motion`, computed without building the Jacobian. The depth of the points is
+    clamped to at least `near`.
     """
     z = p_cam[..., 2:].clip(min=near)
     return (motion[..., :2] - p_cam[..., :2] * (motion[..., 2:] / z)) * intrinsics[..., :2] / z
@@ -136,7 +137,8 @@ def pointmap(
     # A rotated ray is the sum of a term of its column and a term of its row, which saves a product per pixel.
     rotation = world_from_cam[:, :3, :3, None]
     translation = world_from_cam[:, :3, 3, None, None]
-    column, row = rotation[:, :, 0] * x[:, None], rotation[:, :, 1] * y[:, None] + rotation[:, :, 2]
+    column = rotation[:, :, 0] * x[:, None]
+    row = rotation[:, :, 1] * y[:, None] + rotation[:, :, 2]
     axes = [(column[:, i, None] + row[:, i, :, None]) * z + translation[:, i] for i in range(3)]
     return torch.stack(axes, dim=-1)
 

@@ -121,15 +121,15 @@ class RawDepth(Depth):
         return cls(z=full_z, valid=full_z > 0, frames=frames, **facts)
 
     def plain(self) -> Depth:
-        """Returns a `Depth` without the fields that only the alignment reads."""
+        """Converts this to a `Depth` with the same arrays, unit and source. Its `from_network` is False."""
         return Depth(z=self.z, valid=self.valid, metric=self.metric, source=self.source, confidence=self.confidence)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Instances(ShortRepr):
-    """The instance masks of objects that can move, before it is known which of them do.
+    """The instance masks of objects that can move, such as people and cars, before it is known which of them do.
 
-    They are stored as part of `Motion`.
+    In a shard, they are stored as part of `Motion`.
     """
 
     ids: Int32[np.ndarray, "T H W"]
@@ -141,14 +141,16 @@ class Instances(ShortRepr):
 
     @property
     def count(self) -> int:
-        """The highest ID."""
+        """The number of instances: the highest ID that has pixels or an entry in `classes`."""
         return max(int(self.ids.max(initial=0)), len(self.classes))
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Points(Scaled):
-    """A 3-D point for each pixel. Most clips do not store points; `AnnotatedClip.pointmap` derives them from the
-    depth."""
+    """A pointmap for each frame: the 3-D position of every pixel in camera coordinates.
+
+    Most clips do not store points. `AnnotatedClip.pointmap` derives them from the depth.
+    """
 
     p_cam: Float32[np.ndarray, "T H W 3"]
     """The position of each pixel in the coordinates of its frame's camera."""
@@ -493,7 +495,7 @@ class AnnotatedClip(Clip):
 
 
 def _slice_arrays(label: Any, default_slice: slice, **field_slices: slice | None) -> Any:
-    """Returns a copy of a label in which every array is sliced along the time axis.
+    """Copies a label, such as `Depth` or `Motion`, with every array sliced along the time axis. None stays None.
 
     `field_slices` overrides the slice of single fields. A field whose slice is None is set to None.
     """
@@ -511,7 +513,7 @@ def _check_finite(name: str, array: np.ndarray | None) -> None:
     """Raises ValueError if the array holds NaN or infinity."""
     if array is None:
         return
-    if not any(array.strides):  # one number stands for a label that was not read
+    if not any(array.strides):  # a label that was not read is one broadcast number
         array = array.flat[:1]
     with np.errstate(all="ignore"):  # the sum of squares takes half the time, but may overflow
         is_finite = np.isfinite(np.vdot(array, array)) or np.isfinite(array).all()

@@ -9,7 +9,7 @@ from importlib.metadata import entry_points
 
 
 class InputError(ValueError):
-    """A deliberate refusal of a file, an option or an environment.
+    """Reports an invalid file, option or environment. The command line prints it without a traceback.
 
     Its message says which file is affected, what was found, what was expected, and what to do.
     """

@@ -91,7 +91,7 @@ def _kind_of(model: type[Config]) -> str | None:
 
 @cache
 def _rename(model: type[Config]) -> type[Config]:
-    """Returns a subclass of a built-in class whose `kind` is `builtin_KIND`."""
+    """Subclasses a built-in config class under the kind `builtin_KIND`, because a plug-in has taken its own `kind`."""
     kind = f"builtin_{_kind_of(model)}"
     renamed: Any = _derive(model, {"kind": (Literal[kind], kind)})
     renamed.__reduce__ = lambda self: (_make_renamed, (model, dict(self)))  # workers cannot import the subclass
@@ -113,10 +113,10 @@ def kinds(choice: Any) -> tuple[Any, ...]:
 
 
 def defined_in(package: str, base: type[Config]) -> list[type[Config]]:
-    """Finds the direct subclasses of `base` that the modules of a package define.
+    """Finds the direct subclasses of `base` that a package's modules define, without searching its subpackages.
 
-    Only files whose text names `base` as a base class are imported, because many others load torch, which takes
-    seconds.
+    Only files whose text has a class with `base` as its sole base are imported, because many others load torch, which
+    takes seconds.
     """
     classes = []
     for path in sorted(Path(import_module(package).__path__[0]).glob("*.py")):

@@ -39,7 +39,10 @@ def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:
 
 
 def scores_for(source: ScaleSource) -> dict[str, float]:
-    """Encodes the origin of an imported clip's metric scale as scores, from which `source_of_meters` recovers it."""
+    """Encodes where an imported clip's metric scale comes from as numeric flags, to be stored among its scores.
+
+    `source_of_meters` decodes them.
+    """
     if source == "arbitrary":
         return {}
     scores = {"is_scale_guessed": float(source == "network")}
@@ -66,13 +69,14 @@ def source_of_meters(
         scores: The clip's quality scores, some of which record how the scale was obtained.
         from_network: Whether the depth is known to be a network's estimate.
     """
-    # A clip that fails the test of sizes is not marked as metric.
+    # These scores imply that the check against object sizes passed, because a clip that fails it is not metric.
     if "depth_size_ratio" in scores or "is_scale_checked" in scores:
         return "checked"
     if _guesses_meters(annotators.get("cameras", "")):
         return "network"
     if "is_scale_guessed" in scores:
         return "network" if scores["is_scale_guessed"] else "measured"
+
     # Ground truth lacks that score, and so do all clips of early releases. These did not record whether metric cameras
     # confirmed a network's depth, so it counts as a guess.
     is_estimate = from_network or any(name in scores for name in _SCORES_OF_ESTIMATES)
@@ -80,7 +84,7 @@ def source_of_meters(
 
 
 def _has_estimated_depth(annotators: Mapping[str, str]) -> bool:
-    """Returns whether the names of the annotators show that the depth is neither a dataset's nor triangulated."""
+    """Guesses from the names of the methods that gave a clip's depth and cameras whether a network made the depth."""
     depth = annotators.get("depth", "")
     cameras = annotators.get("cameras", "")
     if depth and cameras in _DATASETS_OF_POSES:

@@ -18,6 +18,7 @@ class ShortRepr:
     """
 
     def __repr__(self) -> str:
+        """Summarizes the non-empty fields in one line, followed by a line for each nested `ShortRepr`."""
         plain_fields = []
         nested_fields = []
         for name, value in self._shown_values().items():

@@ -33,8 +33,10 @@ class SourceMap:
     crop: Box
     """The part of the source frame that shows the scene: without bars or padding, and one eye of stereo."""
     window: tuple[float, float, float, float]
-    """Left, top, width and height of what the clip shows. With distortion, it lies in the image of a pinhole with
-    `intrinsics`."""
+    """The left, top, width and height of the region that the clip shows.
+
+    With distortion, these are coordinates in the undistorted image, which is that of a pinhole with `intrinsics`.
+    """
     pixel_aspect: float = 1.0
     """Width of a source pixel over its height."""
     intrinsics: tuple[float, float, float, float] | None = None
@@ -42,15 +44,13 @@ class SourceMap:
     distortion_model: distortions.Model | None = None
     distortion: tuple[float, ...] = ()
     is_estimated: bool = False
-    """Whether intrinsics and distortion were fitted to the clip. They then undistort it, but the focal length may be
-    wrong."""
+    """Whether intrinsics and distortion were fitted to the clip. They undistort it, but fx and fy may be wrong."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
     first_frame: int | None = None
     """For frames that were cut out of a clip, the number in the source of the frame that has `first_pts`."""
     seconds: tuple[float, ...] | None = None
-    """When the source shows each of the clip's frames, if their steps are uneven or follow a gap in time; otherwise
-    None."""
+    """The time of each frame in the source. It is None unless the steps are uneven or follow a gap in time."""
 
     @classmethod
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":
@@ -58,7 +58,8 @@ class SourceMap:
 
         Non-square pixels are made square. With `crop`, only that box of the source frame is used.
         """
-        left, top, right, bottom = crop = crop or (0, 0, source_size[1], source_size[0])
+        crop = crop or (0, 0, source_size[1], source_size[0])
+        left, top, right, bottom = crop
         resized = covering_size((bottom - top, (right - left) * pixel_aspect), size)
         resize = Resize((bottom - top, right - left), resized, size)
 
@@ -79,15 +80,15 @@ class SourceMap:
         return {name: value for name, value in vars(self).items() if name != "first_frame" or value is not None}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":
-        """Returns the mapping for a frame range of the clip, whose own start in the source is `first_frame`."""
+        """Returns the mapping for a frame range of the clip. The uncut clip starts at the source's `first_frame`."""
         first_frame = first_frame if self.first_frame is None else self.first_frame
         return replace(self, first_frame=first_frame, seconds=self.seconds and self.seconds[frames])
 
     def undistorted(self, model: distortions.Model, coefficients: tuple[float, ...], size: Size) -> "SourceMap":
         """Finds the widest undistorted pinhole view that has no empty borders, and returns the mapping to it.
 
-        The view has the aspect ratio of `size`, is centered on the optical axis, and stays inside the crop of the
-        source frame. Raises InputError if it would show too little of the source.
+        The view has the aspect ratio of `size`, is centered on the optical axis, spans at most `MAX_FOV_DEG`, and stays
+        inside the crop of the source frame. Raises InputError if it would show too little of the source.
         """
         assert self.intrinsics is not None
         fx, fy, cx, cy = self.intrinsics
@@ -230,7 +231,7 @@ def load_frames(
     if has_times and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
         video = videos.scan(video, lambda _: None)  # the decoder may show fewer frames than the packets announce
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
-            video = video.without_lost()  # as a clip of an earlier release counts
+            video = video.without_lost()  # earlier releases did not count damaged frames
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
             raise InputError(
                 f"{clip.source}: this video has changed since clip {clip.id} was cut from it. Restore the original "

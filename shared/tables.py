@@ -53,8 +53,9 @@ _GROUPED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}(?P<separator>[., '])\d{3}((?P=s
 _QUOTED_CELL = re.compile(r'"([-+.\w]+)"')
 _SEPARATORS = ",;\t"
 _TITLE_LINES = 20
+"""The number of lines at the start of a file that are searched for the header."""
 _HEADER_LENGTH = 10_000
-"""The number of lines, and of characters in each, that are searched for the header."""
+"""The number of characters of each such line that are searched."""
 _NO_VALUE = frozenset(
     ("", "#N/A", "#NA", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N", "```")
 )
@@ -122,9 +123,9 @@ class Table:
             yield row
 
     def with_bad_rows(self) -> Iterator[Row | BadRow]:
-        """Detects the file's format and iterates over its rows, giving a `BadRow` for each malformed one.
+        """Detects the table's file format and iterates over its rows, giving a `BadRow` for each malformed one.
 
-        Raises InputError if the file as a whole is not a table of the expected kind.
+        Raises InputError if the file as a whole cannot be read, for example a CSV file without any expected column.
         """
         if files.is_folder(self.uri):
             return self._read_parquet_folder()
@@ -262,7 +263,10 @@ class Table:
                 yield row
 
     def _convert_json_row(self, where: str, item: Any) -> Row | BadRow | None:
-        """Converts a JSON value to a row. Returns None if all its cells are empty."""
+        """Converts a JSON object to a table row, and notes its new columns. Any other JSON value gives a `BadRow`.
+
+        Returns None if all cells are empty.
+        """
         if not isinstance(item, dict):
             text = json.dumps(item)
             problem = f"holds {_shorten(text)}, expected a JSON object that maps column names to values"
@@ -278,12 +282,12 @@ class Table:
         A partition folder such as `split=train` adds that column and value to its rows.
         """
         folder = files.absolute(self.uri)
-        parts = list(files.list_files(folder, (".parquet",)))
-        if not parts:
+        file_uris = list(files.list_files(folder, (".parquet",)))
+        if not file_uris:
             raise InputError(f"{self.uri}: is a folder without Parquet files, expected a table with {self._expected}")
-        for part in parts:
-            pairs = re.findall(r"([^/=]+)=([^/]*)/", part.removeprefix(folder))
-            yield from self._read_parquet_file(part, {unquote(name): unquote(value) for name, value in pairs})
+        for file_uri in file_uris:
+            pairs = re.findall(r"([^/=]+)=([^/]*)/", file_uri.removeprefix(folder))
+            yield from self._read_parquet_file(file_uri, {unquote(name): unquote(value) for name, value in pairs})
 
     def _read_parquet_file(self, uri: str, partition: Mapping[str, str]) -> Iterator[Row | BadRow]:
         """Yields the rows of a Parquet file, reading only the columns that the caller asked for.
@@ -324,8 +328,8 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
 def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
     """Yields the lines of a text file with their line endings, and detects the file's encoding.
 
-    Raises InputError if the file is not text. With `keeps_zero_bytes`, zero bytes after the first line are passed on to
-    the caller instead.
+    Raises InputError if the file is not text, or if a line exceeds `MAX_LINE`. Zero bytes count as a sign of binary
+    data. With `keeps_zero_bytes`, those after the first line are passed on to the caller instead.
     """
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
@@ -488,7 +492,7 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
 
 
 def _without_thousands_separators(text: str) -> str:
-    """Removes thousands separators that are spaces or apostrophes, or differ from the decimal mark (`1,300.5`)."""
+    """Removes unambiguous thousands separators from a number, as in `1 300`, `1'300` or `1,300.5`, but not `1,300`."""
     grouped = _GROUPED_NUMBER.fullmatch(text)
     if grouped is None:
         return text
@@ -526,7 +530,7 @@ def _json_list(uri: str) -> Iterator[tuple[str, Any]]:
 
 
 def _quoted_texts(broken_json: str) -> list[str]:
-    """Returns the pieces between the quotes of a line, with JSON's escapes resolved."""
+    """Salvages strings from a malformed JSON line, by splitting it at its quotes and resolving the escapes."""
     texts = []
     for piece in broken_json.split('"' if '"' in broken_json else "'"):
         with contextlib.suppress(ValueError):

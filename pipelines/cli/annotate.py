@@ -80,10 +80,11 @@ def annotate(
     with manifest.remembered(out):
         output.check(out, kinds.ANNOTATION)  # before weights are downloaded
 
-        base, missing_networks = recipe, ""
+        base = recipe
+        network_warning = ""
         if recipe == "auto":
             source_labels = given_labels.predict_for_auto(source, out, set_, video_folder)
-            base, missing_networks = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=source_labels)
+            base, network_warning = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=source_labels)
         with messages.warnings_last():
             cpu_options = recipes.cpu_fallback_overrides(recipe, out, on_cluster=address is not None)
             config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)
@@ -91,8 +92,8 @@ def annotate(
                 config = recipes.with_saved_options(config, out)
             source_labels = given_labels.predict_for_overview(source, out, config, video_folder)
             overview.announce(config, recipe, out, on_cluster=address is not None, given_labels=source_labels)
-        if missing_networks:
-            messages.warning(missing_networks)
+        if network_warning:
+            messages.warning(network_warning)
 
         if dry_run:
             from ..annotate.dry_run import show

@@ -13,8 +13,7 @@ from ...shared.version import version
 from .help import Command, Group
 
 LOCAL = "local"
-"""Marks an argument that must be on a disk, as in `Annotated[str, LOCAL, typer.Option()]`. Other paths may be in a
-bucket."""
+"""Marks a path argument that must be on a disk, not in a bucket: `Annotated[str, LOCAL, typer.Option()]`."""
 
 
 class Commands(typer.Typer):
@@ -48,7 +47,7 @@ def _with_validated_arguments(function: Callable[..., Any]) -> Callable[..., Any
 def _validate_argument(value: Any, parameter: inspect.Parameter) -> Any:
     """Validates a command-line argument, and returns it with `file://` and `~` expanded.
 
-    Raises InputError if it is empty, or if it is a URL where the command needs a local path.
+    Raises InputError if it is empty although its default is not "", or if it is a URL where a local path is needed.
     """
     from ...shared.files import paths
 
@@ -76,8 +75,10 @@ app = Commands(
     help="Turn videos into clips with depth, cameras, flow, scene flow and motion masks, "
     "and train a WorldReel model on them.",
 )
-RESULTS, MORE = "Use clips and models", "Measure and set up"
-"""The panels of `worldreel --help` below that of the three main commands."""
+
+# The titles of the panels that `worldreel --help` shows below the three main commands.
+RESULTS = "Use clips and models"
+MORE = "Measure and set up"
 evaluate_app = Commands(no_args_is_help=True, help="Measure labels, thresholds and models, and run experiments.")
 app.add_typer(evaluate_app, name="evaluate", rich_help_panel=MORE)
 tools_app = Commands(

@@ -73,9 +73,8 @@ def run() -> int:
 
 
 def _interrupt() -> None:
-    """Lets SIGTERM and SIGHUP end every command as Ctrl-C does. `train` saves a checkpoint first.
+    """Handles SIGTERM and SIGHUP like Ctrl-C. The trainer installs its own handler, to save a checkpoint first.
 
-    Spot machines get SIGTERM before they are taken away. So do containers when they are stopped, where it would
-    otherwise be ignored.
+    Spot machines and containers get SIGTERM when they are stopped. By default, a container's main process ignores it.
     """
     raise KeyboardInterrupt

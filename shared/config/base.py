@@ -15,9 +15,9 @@ R = TypeVar("R", bound="Config")
 
 
 class Tuning(Enum):
-    """Marks an annotator's option that trades speed against memory, as in `Annotated[int, FREE]`.
+    """Marks a performance option, such as a batch size, that may be changed when `annotate` is resumed.
 
-    Such an option may be changed when a run is resumed.
+    It is used in the option's annotation, as in `Annotated[int, FREE]`.
     """
 
     FREE = "It changes labels by rounding at most, so no cache key depends on it."
@@ -28,11 +28,11 @@ FREE, RECORDED = Tuning
 
 
 class Config(BaseModel):
-    """Base class of all options. It is frozen, refuses unknown options, and reads a leading `~` as the home folder."""
+    """The base class of all configs. It is frozen, rejects unknown options, and expands a leading `~` in paths."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     old_options: ClassVar[OldOptions] = {}
-    """The options of earlier releases that `load` replaces. Only whole recipes set this."""
+    """The deprecated options that `load` replaces. It reads them only from the top-level config, not from groups."""
     fits_one_line: ClassVar[bool] = False
     """Whether `worldreel config` prints this group on one line, without a comment for each of its options."""
     always_shown: ClassVar[tuple[str, ...]] = ()

@@ -114,7 +114,10 @@ def _help_lines(
 
 
 def _is_group(value: Any) -> bool:
-    """Tells whether a value is printed as a YAML block. A config without docstrings or subgroups takes one line."""
+    """Tells whether a value is a config that is printed as an indented YAML block, rather than on one line.
+
+    A block is used if the config has a documented field or a subgroup, unless it sets `fits_one_line`.
+    """
     if not isinstance(value, Config) or value.fits_one_line:
         return False
     return any(
@@ -122,21 +125,21 @@ def _is_group(value: Any) -> bool:
     )
 
 
-def describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
+def describe_values(schema: dict[str, Any], definitions: dict[str, Any]) -> str:
     """Describes the values that a JSON schema allows, such as `0 to 9`, `above 0 or null` or `{min, max}`.
 
-    `groups` holds the definitions to which a `$ref` in the schema may point.
+    `definitions` holds the schemas to which a `$ref` may point.
     """
     if "anyOf" in schema:
-        return " or ".join(dict.fromkeys(describe_values(choice, groups) for choice in schema["anyOf"]))
+        return " or ".join(dict.fromkeys(describe_values(choice, definitions) for choice in schema["anyOf"]))
     if "$ref" in schema:
-        return f"{{{', '.join(groups[schema['$ref'].rpartition('/')[2]].get('properties', {}))}}}"
+        return f"{{{', '.join(definitions[schema['$ref'].rpartition('/')[2]].get('properties', {}))}}}"
     if "discriminator" in schema:
         return f"{{kind: {' or '.join(schema['discriminator']['mapping'])}}}"
     if "enum" in schema or "const" in schema:
         return " or ".join(map(str, schema.get("enum") or [schema["const"]]))
     if schema.get("type") == "array" and "items" in schema:
-        return f"list of {describe_values(schema['items'], groups)}"
+        return f"list of {describe_values(schema['items'], definitions)}"
 
     minimum = schema.get("minimum")
     maximum = schema.get("maximum")

@@ -53,7 +53,9 @@ def load(
         _apply_override(tree, override)
         path, value = _parse_override(override)
         set_paths = _with_path_set(set_paths, path, value)
-        if path.endswith(".kind"):  # that removed the options of the old kind: set again those that came before
+
+        # A new `kind` has cleared its group, so repeat the earlier overrides of that group.
+        if path.endswith(".kind"):
             for earlier in overrides[:number]:
                 if earlier.startswith(path.removesuffix("kind")) and not earlier.startswith(path):
                     _apply_override(tree, earlier)
@@ -112,7 +114,7 @@ def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:
 def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
     """Converts a config object, a dictionary or a YAML file to nested dictionaries and lists.
 
-    Returns a name for error messages, the text of the file ("" if there is none), and the options.
+    Returns a name for error messages, the text of the file ("" if there is none), and the nested options.
     """
     if isinstance(base, Config):
         return "recipe", "", base.model_dump(mode="json")
@@ -135,7 +137,10 @@ def _parse_override(override: str) -> tuple[str, Any]:
 
 
 def _apply_override(tree: dict[str, Any], override: str) -> None:
-    """Applies one `path.to.option=value` override to nested options in place, and creates missing groups."""
+    """Applies one `path.to.option=value` override to nested options in place, and creates missing groups.
+
+    Changing a group's `kind` removes its other options. The index after the end of a list appends an entry.
+    """
     path, value = _parse_override(override)
     *parents, last = path.split(".")
     node: dict[str, Any] | list[Any] = tree

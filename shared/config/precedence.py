@@ -17,6 +17,7 @@ from .refusals import explain
 from .yaml_text import to_inline_yaml
 
 MAX_NAMED = 6
+"""The most options that `describe_kept` lists in its message."""
 
 
 def chosen(options: Any, prefix: str = "") -> set[str]:
@@ -46,7 +47,7 @@ def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
     """Returns a copy of a config in which the options that the user did not set take their value from `values`.
 
     The filled options still do not count as set. `values` may name only some options of a group. Raises InputError if
-    they contradict the user's options.
+    the combined options are invalid.
     """
     tree = to_jsonable_python(_fill_group(recipe, dict(values)))
     try:
@@ -80,7 +81,7 @@ def _entries(options: Any) -> Iterable[tuple[Any, Any]]:
 
 
 def _mark_as_set(options: Any, paths: Collection[str], prefix: str) -> Any:
-    """Copies a nested config so that, at every level, only the options in `paths` are in `model_fields_set`."""
+    """Copies a nested config so that pydantic reports exactly the options at the dotted `paths` as explicitly set."""
     if type(options) is tuple:
         return tuple(_mark_as_set(entry, paths, f"{prefix}{index}.") for index, entry in enumerate(options))
     if not isinstance(options, Config):

@@ -13,23 +13,22 @@ def explain(model: type[Config], tree: dict[str, Any], error: ValidationError) -
 
     For an unknown option, it suggests a similar name. `tree` holds the options that were validated against `model`.
     """
-    first = error.errors()[0]
-    path = _option_path(tree, first["loc"]) or "the recipe"
-    if first["type"] == "extra_forbidden":
-        suggestion = _find_similar(
-            path, [option for option in _list_options(model.model_json_schema()) if option != path]
-        )
+    first_error = error.errors()[0]
+    path = _option_path(tree, first_error["loc"]) or "the recipe"
+    if first_error["type"] == "extra_forbidden":
+        other_options = [option for option in _list_options(model.model_json_schema()) if option != path]
+        suggestion = _find_similar(path, other_options)
         return f"unknown option {path}" + (f", did you mean {suggestion}?" if suggestion else "")
-    if first["type"] == "union_tag_not_found":
+    if first_error["type"] == "union_tag_not_found":
         return f"{path}: expected a `kind` that selects the method"
 
-    value = first.get("input")
-    shown = f", found {repr(value)[:100]}" if not isinstance(value, dict | BaseModel) else ""
-    more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
-    if first["type"] == "value_error":  # the message of a model's own validator
-        sentence = str(first.get("ctx", {}).get("error"))
-        return f"{sentence if path == 'the recipe' else f'{path}: {sentence}'}{shown}{more}"
-    return f"{path}: {first['msg'][0].lower()}{first['msg'][1:]}{shown}{more}"
+    value = first_error.get("input")
+    value_note = f", found {repr(value)[:100]}" if not isinstance(value, dict | BaseModel) else ""
+    count_note = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
+    if first_error["type"] == "value_error":  # the message of a model's own validator
+        sentence = str(first_error.get("ctx", {}).get("error"))
+        return f"{sentence if path == 'the recipe' else f'{path}: {sentence}'}{value_note}{count_note}"
+    return f"{path}: {first_error['msg'][0].lower()}{first_error['msg'][1:]}{value_note}{count_note}"
 
 
 def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
@@ -45,10 +44,11 @@ def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
 
 
 def _find_similar(path: str, options: list[str]) -> str | None:
-    """Returns the option whose name is most similar to the last part of `path`. The whole path breaks ties.
+    """Suggests the existing option that a mistyped dotted `path` probably means, or returns None if none is close.
 
-    The name must look like a typo, or differ by whole words. The threshold of 0.75 misses one typo in fifty; a lower
-    one would suggest `decoder` for `device`.
+    The last parts of the paths are compared, and the whole paths break ties. A name must look like a typo, or differ
+    only by added or missing words. The threshold of 0.75 misses one typo in fifty; a lower one would suggest `decoder`
+    for `device`.
     """
     name = path.rpartition(".")[2]
     candidates = {}
@@ -71,7 +71,7 @@ def _list_options(schema: dict[str, Any]) -> list[str]:
 
     Options inside lists are named without an index.
     """
-    groups = schema.get("$defs", {})
+    definitions = schema.get("$defs", {})
     paths = dict[str, None]()
 
     def walk(node: Any, path: str, ancestors: tuple[str, ...]) -> None:
@@ -79,9 +79,14 @@ def _list_options(schema: dict[str, Any]) -> list[str]:
             return
         name = node.get("$ref", "").rpartition("/")[2]
         if name and name not in ancestors:
-            walk(groups[name], path, (*ancestors, name))
-        for other in (*node.get("anyOf", ()), *node.get("oneOf", ()), node.get("items"), *node.get("prefixItems", ())):
-            walk(other, path, ancestors)
+            walk(definitions[name], path, (*ancestors, name))
+        for subschema in (
+            *node.get("anyOf", ()),
+            *node.get("oneOf", ()),
+            node.get("items"),
+            *node.get("prefixItems", ()),
+        ):
+            walk(subschema, path, ancestors)
         for option, child in node.get("properties", {}).items():
             paths[f"{path}{option}"] = None
             walk(child, f"{path}{option}.", ancestors)

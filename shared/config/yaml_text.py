@@ -19,7 +19,7 @@ MAX_VALUES = 20_000
 """Maximum number of values in a recipe, with its aliases expanded."""
 _SPACES = "([\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000])"
 _ODD_SPACE = re.compile(rf"(?:^|[-:,=\[{{ ]){_SPACES}|{_SPACES}(?:$|[:,#\]}}])")
-"""Matches a space that web pages and word processors write, before or after a name or a value."""
+"""Matches an unusual Unicode space, such as a no-break space, before or after a YAML key or value."""
 _LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
 
@@ -30,7 +30,7 @@ def is_file_name(name: str) -> bool:
 
 
 def read_yaml(uri: str) -> Any:
-    """Reads a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
+    """Reads the YAML file of a config. Raises InputError if it is missing, invalid, or too large for a config."""
     return parse_yaml(read_text(uri), uri)
 
 

@@ -79,7 +79,7 @@ _REFUSED_HEAD = re.compile(r"(ACCESS_DENIED|HTTP status 40[03]\)?) during HeadOb
 _WAITS_FOR_ACCESS = "WORLDREEL_WAITS_FOR_ACCESS"
 """The environment variable that turns on retries of "access denied". Data loader workers inherit it."""
 _HURRY_FILE = "WORLDREEL_HURRY_FILE"
-"""This variable names a file that is empty until the process is asked to end. Its children watch the file too."""
+"""The environment variable that names a file which stays empty until the job is asked to stop."""
 _POLL_SECONDS = 0.5
 _REDIRECT_WORDS = re.compile(r"HTTP status 30[17]|PermanentRedirect|AuthorizationHeaderMalformed|bucket is located in")
 _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP status 404|does not exist", re.I)
@@ -88,7 +88,7 @@ _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP
 def resolve(uri: Uri) -> "tuple[FileSystem, str]":
     """Returns the pyarrow file system of a URI, and the path within it.
 
-    Raises InputError for schemes other than file, s3 and gs.
+    Raises InputError for schemes other than file, s3 and gs, and for a key in a bucket that contains `//`.
     """
     scheme, path = split(uri)
     if is_web(uri):
@@ -108,7 +108,8 @@ def is_web(uri: Uri) -> bool:
 def split(uri: Uri) -> tuple[str, str]:
     """Splits a URI into its scheme (file, s3, gs, http or https) and its path.
 
-    Local paths are made absolute, and `~` is expanded.
+    A plain local path is made absolute, and its `~` is expanded. Raises InputError for any other scheme, or if the name
+    of the bucket is missing.
     """
     text = os.fspath(uri)
     scheme, colon, rest = text.partition("://")
@@ -129,7 +130,7 @@ def split(uri: Uri) -> tuple[str, str]:
 
 
 def stamp(size: int, changed_ns: int) -> str:
-    """Combines a file's size and time of change into a string that is compared later to detect changes.
+    """Builds a file's stamp: a string of its size and time of change, which is compared later to detect changes.
 
     If storage keeps times in whole seconds, a file that was just written can change again and keep its time. Its stamp
     then includes the current time, so that it equals no later stamp.
@@ -247,9 +248,10 @@ class _S3:
         return self._call("get_file_info", fs.FileSelector(path, allow_not_found=True))
 
     def _may_be_denied_file(self, path: str) -> bool:
-        """Tells whether a path whose HEAD request was denied may be an existing file, which must not look absent.
+        """Tells whether an S3 path whose HEAD request was denied may be an existing file, rather than a missing folder.
 
-        It returns False only if the credentials can read below the path, as they can for a folder.
+        It looks for the file in a listing of the parent folder. If that listing is denied, the credentials seem to be
+        limited to `path/*`, so the result is False. Raises OSError if they cannot read below the path either.
         """
         self._call("get_file_info", f"{path}/any")  # raises if the key may read nothing there
         try:
@@ -258,7 +260,10 @@ class _S3:
             return "ACCESS_DENIED" not in str(error)
 
     def find_region(self, bucket: str) -> None:
-        """Looks up a bucket's region by asking for the bucket itself: only that error is sure to name it."""
+        """Finds a bucket's region, and uses it for later calls.
+
+        S3 names it when it redirects a request for the bucket.
+        """
         try:
             self.get_file_info(bucket)
         except OSError as error:
@@ -348,7 +353,7 @@ def _is_hurried() -> bool:
 
 
 def _sleep(seconds: float) -> None:
-    """Sleeps between two attempts, but only briefly once the process is asked to end."""
+    """Sleeps between two attempts of a storage operation, and wakes up early if the job is asked to stop."""
     while seconds > 0:
         nap = min(seconds, _POLL_SECONDS) if _HURRY_FILE in os.environ else seconds
         time.sleep(nap)
@@ -356,7 +361,10 @@ def _sleep(seconds: float) -> None:
 
 
 def _retry_seconds(server: Settings, error: OSError) -> float:
-    """Returns for how many seconds an operation that fails with this error is retried."""
+    """Decides for how many seconds a storage operation that fails with this error is retried; 0 means not at all.
+
+    `server` identifies the remote endpoint, and is empty for a local disk.
+    """
     if isinstance(error, FileNotFoundError):
         return 0.0
 
@@ -369,7 +377,8 @@ def _retry_seconds(server: Settings, error: OSError) -> float:
     if server and _BUSY_WORDS.search(str(error)):
         return patience_seconds
     if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)) or _REDIRECT_WORDS.search(str(error)):
-        return patience_seconds if server in _answered and server else min(BRIEF_SECONDS, patience_seconds)
+        has_answered_before = bool(server) and server in _answered
+        return patience_seconds if has_answered_before else min(BRIEF_SECONDS, patience_seconds)
     return 0.0
 
 
@@ -390,9 +399,10 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
 
 
 def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
-    """Converts an OSError to a `NotFound` if the file is missing, and otherwise to a `StorageError`.
+    """Converts an OSError of a disk or a bucket to a `NotFound` for a missing file, or else to a `StorageError`.
 
     The message names the URI without its secrets and says what went wrong. `verb` is the operation, such as "read".
+    Finding the cause may take further requests to the bucket.
     """
     name = url_secrets.public(os.fspath(uri))
     text = " ".join(url_secrets.redact(str(error)).split())

@@ -13,7 +13,7 @@ T = TypeVar("T")
 def for_each(action: Callable[[str], T], uris: Collection[str]) -> list[T]:
     """Calls `action` on each URI, and returns the results in order.
 
-    Remote files are handled in parallel threads, because each request costs a round trip.
+    If the first URI is remote, all are handled in parallel threads, because each request costs a round trip.
     """
     if len(uris) < 2 or not is_remote(next(iter(uris))):
         return [action(uri) for uri in uris]

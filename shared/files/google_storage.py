@@ -16,7 +16,7 @@ class GoogleStorage:
         return getattr(self._filesystem, name)
 
     def open_input_file(self, path: str) -> NativeFile:
-        """Opens an object for range reads."""
+        """Opens a Google Cloud Storage object for range reads. Raises OSError if its download does not start."""
         file = self._filesystem.open_input_file(path)
 
         # The first use of a file starts a download. If that fails, pyarrow drops the cause and calls the file closed.
@@ -25,7 +25,7 @@ class GoogleStorage:
         return file
 
     def get_file_info(self, target: str | fs.FileSelector) -> Any:
-        """Returns the information about one path, or about all paths of a selector."""
+        """Returns pyarrow's information about a path or a selector, and double-checks a path that seems missing."""
         info = self._filesystem.get_file_info(target)
         if not isinstance(target, str) or info.type != fs.FileType.NotFound or "/" not in target:
             return info

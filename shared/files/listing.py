@@ -40,10 +40,10 @@ def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
 def list_stamped(
     uri: Uri, suffixes: Collection[str] = (), choose: Choose | None = None, on_skip: OnSkip = lambda uri, reason: None
 ) -> Iterator[tuple[str, str]]:
-    """Yields (URI, stamp) for each file below a folder, for each match of a glob pattern, or for a single file.
+    """Lists files together with their stamps: strings of the size and modification time, for detecting changes.
 
-    A stamp holds a file's size and modification time, for detecting changes. It is "" unless the listing gives it for
-    free.
+    It yields (URI, stamp) for each file below a folder, each match of a glob pattern, or a single file. Only listings
+    of buckets provide stamps. Other files get "", and broken links get `NO_TARGET`.
 
     Args:
         suffixes: If given, only files with one of these suffixes are listed.
@@ -56,20 +56,21 @@ def list_stamped(
         return
 
     path = split(uri)[1]
-    text = path if os.fspath(uri).startswith(("file://", "~")) else os.fspath(uri).rstrip("/") or "/"
-    if _WILDCARDS.search(text) and not exists(text):
-        yield from _glob(text, suffixes, choose, on_skip)
+    needs_expansion = os.fspath(uri).startswith(("file://", "~"))
+    location = path if needs_expansion else (os.fspath(uri).rstrip("/") or "/")
+    if _WILDCARDS.search(location) and not exists(location):
+        yield from _glob(location, suffixes, choose, on_skip)
         return
 
-    info = stat(text)
+    info = stat(location)
     if info.type.name == "NotFound":
-        refuse_broken_link(text)
-        raise NotFound(f"{text}: no such file or folder")
+        refuse_broken_link(location)
+        raise NotFound(f"{location}: no such file or folder")
     if info.type.name == "File":
         if _has_suffix(info.base_name, suffixes):
-            yield text, ""
+            yield location, ""
         return
-    yield from _walk(text, suffixes, choose, on_skip)
+    yield from _walk(location, suffixes, choose, on_skip)
 
 
 def list_folder(uri: Uri) -> list[str]:
@@ -78,7 +79,10 @@ def list_folder(uri: Uri) -> list[str]:
 
 
 def list_stamps(uri: Uri) -> dict[str, str]:
-    """Lists one folder as {name: stamp}. A stamp holds size and time; it is "" for folders and regular local files."""
+    """Maps the non-hidden names in one folder to their stamps (size and modification time).
+
+    The stamp is "" for subfolders, whose names end in a slash, and for regular local files.
+    """
     stamps = _list_names(os.fspath(uri).rstrip("/") or "/")
     return {name: stamp for name, stamp in stamps.items() if stamp != _SPECIAL and not _HIDDEN.search(name)}
 
@@ -90,7 +94,11 @@ def sizes(folder: Uri) -> dict[str, int]:
     filesystem, path = resolve(folder)
     selector = fs.FileSelector(path, allow_not_found=True)
     infos = retry(folder, "list", lambda: filesystem.get_file_info(selector))
-    return {i.base_name: i.size for i in infos if i.type == fs.FileType.File and not _HIDDEN.search(i.base_name)}
+    return {
+        info.base_name: info.size
+        for info in infos
+        if info.type == fs.FileType.File and not _HIDDEN.search(info.base_name)
+    }
 
 
 def list_tree(folder: str) -> dict[str, str]:
@@ -185,7 +193,7 @@ def _list_google_tree(root: str) -> dict[str, dict[str, str]]:
 def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
     """Lists a folder of a bucket, and yields each entry's relative path and its stamp (size and time).
 
-    Folders have the stamp "", and the listed folder itself has the path "".
+    Folders have the stamp "". If the listed folder itself appears, its path is "".
     """
     from pyarrow import fs
 
@@ -222,11 +230,11 @@ def _glob(pattern: str, suffixes: Collection[str], choose: Choose | None, on_ski
 
 def _to_regex(match: re.Match[str]) -> str:
     """Translates one token of a glob pattern to a regular expression. Only `**` matches across folders."""
-    part = match[0]
-    if part[0] == "[" and part[1:]:
-        letters = part[1:-1].replace("\\", r"\\").replace("^", r"\^")
+    token = match[0]
+    if token[0] == "[" and token[1:]:
+        letters = token[1:-1].replace("\\", r"\\").replace("^", r"\^")
         return f"[^/{letters[1:]}]" if letters[0] == "!" else f"[{letters}]"
-    return {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}.get(part) or re.escape(part)
+    return {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}.get(token) or re.escape(token)
 
 
 def _has_suffix(name: str, suffixes: Collection[str]) -> bool:

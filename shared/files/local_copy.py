@@ -20,7 +20,7 @@ from .paths import AnyPath, BucketPath
 
 
 def cache_folder() -> Path:
-    """Creates and returns the user's cache folder. In the shared temporary folder, others could plant files."""
+    """Creates and returns worldreel's folder in the user's cache. Unlike in /tmp, nobody else can plant files there."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "worldreel"
     with files.explain_errors(cache, "write"):
         cache.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -41,7 +41,8 @@ def place(path: AnyPath) -> Path:
 def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
     """Mirrors the files of a bucket's folder that match `patterns` into the local cache, and returns the local folder.
 
-    Only changed files are downloaded, and copies of deleted files are removed. In a pattern, `*` matches slashes too.
+    Only changed files are downloaded, and matching local files that the bucket lacks are deleted. In a pattern, `*`
+    matches slashes too. A local folder is returned as it is.
     """
     copy = place(folder)
     if isinstance(folder, BucketPath):
@@ -54,7 +55,7 @@ def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
 
 
 def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
-    """Uploads the cached files of a bucket's folder that match `patterns` and differ from those in the bucket."""
+    """Uploads the local copy of a bucket's folder. Only matching files that are new or changed are sent."""
     if isinstance(folder, BucketPath):
         for name in _list_matching(place(folder), patterns):
             _transfer_if_changed(_upload, str(folder / name))
@@ -69,7 +70,7 @@ def alone(folder: AnyPath) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _open_transfer_state(copy: Path) -> Iterator[TextIO]:
-    """Opens and locks the small file that records the state of a cached file after its last download or upload."""
+    """Opens and locks the sidecar file that notes the size and time of a cached file at its last download or upload."""
     path = cache_folder() / "buckets" / "stamps" / _hash(str(copy))
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a+") as stamps, system.locked(stamps.fileno()):
@@ -78,7 +79,7 @@ def _open_transfer_state(copy: Path) -> Iterator[TextIO]:
 
 
 def _list_matching(folder: AnyPath, patterns: Sequence[str]) -> Iterator[str]:
-    """Yields the relative paths of the files that match a glob pattern, skipping subfolders that cannot match."""
+    """Yields the relative paths of the files below a folder that match any glob pattern. A missing folder has none."""
 
     def choose(parent: str, names: Collection[str]) -> Collection[str]:
         if parent != str(folder):

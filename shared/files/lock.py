@@ -37,8 +37,8 @@ _OBJECT_BYTES = 1000
 class Lock:
     """A context manager that gives one process exclusive write access to a folder on a disk or in a bucket.
 
-    It uses `flock` where that works, and heartbeat files elsewhere. The lock files are kept in `place`, by default the
-    folder itself. Entering raises InputError if another process holds the lock.
+    It uses `flock` where that works, and heartbeat files elsewhere. The lock files are kept in the folder `place`, by
+    default the locked folder itself. Entering raises InputError if another process holds the lock.
     """
 
     def __init__(self, folder: files.Uri, place: str = "") -> None:
@@ -77,9 +77,9 @@ def is_locked(place: files.Uri) -> bool:
 
 
 def _is_alive(uri: str) -> bool:
-    """Estimates, without waiting, whether the process that writes a heartbeat file is still running.
+    """Estimates, without waiting, whether the process that writes a lock's heartbeat file is still running.
 
-    For another machine this compares two clocks, so it must never decide that a lock can be taken over.
+    For a process on another machine, this relies on two clocks, so do not use the result to take over a lock.
     """
     holder = _read_heartbeat(uri)
     if holder is None:
@@ -176,7 +176,8 @@ class _HeartbeatLock:
     def acquire(self) -> None:
         """Takes the lock by writing a heartbeat file, and raises InputError if another writer's heartbeat is alive.
 
-        If two writers start at the same moment, each withdraws and tries once more after a random delay.
+        A background thread keeps rewriting the file. The file of a dead writer on another machine delays this call by
+        `STALE_SECONDS`. If two writers start at once, each withdraws and tries once more after a random delay.
         """
         self._send_heartbeat()
         threading.Thread(target=self._send_heartbeats, name="heartbeat", daemon=True).start()
@@ -201,7 +202,7 @@ class _HeartbeatLock:
             raise
 
     def check(self) -> None:
-        """Raises InputError if our heartbeat is overdue and another writer has taken over the lock meanwhile."""
+        """Renews an overdue heartbeat, or raises InputError if another writer has taken over the lock meanwhile."""
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
                 raise InputError(

@@ -80,7 +80,10 @@ def listing(folder: Uri) -> "list[FileInfo] | None":
 
 
 def stat(uri: Uri) -> "FileInfo | None":
-    """Looks up a file or folder in the cached listings. Returns None if they do not cover it."""
+    """Looks up a file or folder in the cached S3 listings, which are fetched on first use.
+
+    Returns None if they do not cover the path, so that the caller must ask S3 itself.
+    """
     from pyarrow import fs
 
     parent, _, name = os.fspath(uri).rstrip("/").rpartition("/")

@@ -28,7 +28,7 @@ _LOCAL_HEADER = struct.Struct("<26xHH")
 
 @dataclass(frozen=True, kw_only=True)
 class ArrayHeader:
-    """The layout of one array of an npz file."""
+    """The shape, dtype and memory layout of one array of an npz file, as its npy header states them."""
 
     shape: tuple[int, ...]
     dtype: np.dtype
@@ -51,7 +51,10 @@ class NpzFile:
         self.names = frozenset(self._members)
 
     def read_header(self, name: str, *, allows_text: bool = False) -> ArrayHeader:
-        """Reads the shape and type of an array, and checks that the file holds as many values as they announce."""
+        """Reads the shape and dtype of an array in the npz file, and checks them against the number of stored bytes.
+
+        The array must hold booleans or real numbers. `allows_text` also accepts strings.
+        """
         if name not in self.names:
             raise InputError(f"{self.uri}: lacks the array `{name}`")
         with self._open(name) as member:
@@ -72,7 +75,7 @@ class NpzFile:
         return header
 
     def read(self, name: str, *, allows_text: bool = False, max_bytes: int = zips.MAX_BYTES) -> np.ndarray:
-        """Reads a whole array. The result is read-only."""
+        """Reads a whole array of the npz file as read-only. Raises InputError if it is larger than `max_bytes`."""
         header = self.read_header(name, allows_text=allows_text)
         self._check_size(name, header, header.num_bytes, max_bytes)
         with self._open(name) as member:
@@ -81,10 +84,10 @@ class NpzFile:
             return values.reshape(header.shape, order="F" if header.is_fortran_order else "C")
 
     def read_frames(self, name: str, indices: Iterable[int]) -> Iterator[np.ndarray]:
-        """Yields the read-only entries of an array at these indices of its first axis.
+        """Yields single frames of an array in the npz file, by their indices along its first axis. Do not modify them.
 
         An uncompressed array is read by byte ranges. A compressed one is decompressed up to the last index, so the
-        indices should ascend.
+        indices should ascend. Only an array in Fortran order is loaded whole.
         """
         header = self.read_header(name)
         indices = list(indices)
@@ -171,7 +174,10 @@ def _parse_header(start_of_member: bytes) -> ArrayHeader:
 
 
 def _skip(member: io.BufferedIOBase, num_bytes: int) -> None:
-    """Reads and discards bytes. Unlike `seek`, this keeps the checksum valid, and shows that the worker is alive."""
+    """Skips bytes of a file inside a zip by reading them, and reports progress to the worker's watchdog.
+
+    Unlike `seek`, reading lets `zipfile` verify the checksum.
+    """
     while num_bytes > 0:
         block = member.read(min(num_bytes, _BLOCK_BYTES))
         if not block:

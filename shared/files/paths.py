@@ -86,7 +86,7 @@ def expand(text: str) -> str:
 
 
 def reads_as_home(text: str) -> bool:
-    """Tells whether a path begins with `~` or `~USER` after normalization."""
+    """Tells whether a normalized path begins with `~`, or with `~USER` for an existing user."""
     shortest = os.path.normpath(text)
     return os.path.expanduser(shortest) != shortest
 

@@ -38,7 +38,7 @@ def is_folder(uri: Uri) -> bool:
 
 
 def size(uri: Uri) -> int:
-    """Returns the size in bytes. Raises NotFound if there is no such file."""
+    """Returns a file's size in bytes, or raises NotFound. For a file inside a tar, it is the size of the whole tar."""
     if is_web(uri):
         return _RangeStream(uri).seek(0, os.SEEK_END)
     info = stat(uri)
@@ -48,9 +48,9 @@ def size(uri: Uri) -> int:
 
 
 def identity(uri: Uri) -> str:
-    """Returns a cheap fingerprint of a file's content: its size, plus its ETag in a bucket.
+    """Returns a cheap fingerprint of a file: its size, plus its ETag in a bucket.
 
-    Copying the file to another folder or machine does not change the fingerprint.
+    It includes no path and no time, so a local file keeps its fingerprint when it is copied.
     """
     if not is_remote(uri) or is_web(uri):
         return str(size(uri))
@@ -60,7 +60,10 @@ def identity(uri: Uri) -> str:
 
 
 def open_input(uri: Uri) -> io.BufferedReader:
-    """Opens a file for reading and seeking. From buckets and tars it is read in ranges of READ_AHEAD_BYTES."""
+    """Opens a local file, an object in a bucket, a URL or a file inside a tar as a seekable binary stream.
+
+    All but local files are read in ranges that start at `READ_AHEAD_BYTES`, and grow while reads are sequential.
+    """
     if has_path(uri):
         refuse_broken_link(split(uri)[1])
         with explain_errors(uri, "read"):
@@ -143,14 +146,17 @@ class _RangeStream(io.RawIOBase):
     """A seekable stream that reads a remote file, or a file inside a tar, by byte ranges."""
 
     def __init__(self, uri: Uri) -> None:
+        """Opens a remote file or a file inside a tar, and asks for its size."""
         member = MEMBER.fullmatch(os.fspath(uri))
         handle = _TarMember(member["tar"], int(member["offset"]), int(member["size"])) if member else _open_remote(uri)
         self._uri = uri
         self._handle = handle
         self._position = 0
         self._size = self._handle.size()
-        self._ahead, self._ahead_from = b"", 0
-        """The read-ahead buffer, and its offset in the file."""
+        self._ahead = b""
+        """The read-ahead buffer."""
+        self._ahead_from = 0
+        """The offset of the read-ahead buffer in the file."""
 
     def readable(self) -> bool:
         return True
@@ -170,7 +176,7 @@ class _RangeStream(io.RawIOBase):
         return data
 
     def readinto(self, buffer: Any) -> int:
-        """Fills `buffer` from the read-ahead buffer, whose size doubles as long as the reads are sequential."""
+        """Reads the next bytes into `buffer`, and returns their number. The read-ahead doubles in sequential reads."""
         start = self._position - self._ahead_from
         if not 0 <= start < len(self._ahead):
             ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
@@ -207,8 +213,8 @@ def _read_part(uri: Uri, handle: Any, offset: int, length: int) -> bytes:
     try:
         return handle.read_at(length, offset)
     except OSError as error:
-        # pyarrow reports this for any refusal that is longer than the range. Opening the object shows whether it is
-        # gone.
+        # pyarrow reports INTERNAL_FAILURE for any error response whose body is longer than the requested range.
+        # Opening the object again raises the real error, for example that it is gone.
         if "INTERNAL_FAILURE" in str(error) and not isinstance(handle, _TarMember):
             filesystem, path = resolve(uri)
             filesystem.open_input_file(path)

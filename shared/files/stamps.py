@@ -35,7 +35,10 @@ class Reader:
         self._list = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_or_nothing)
 
     def read(self, uris: Sequence[str]) -> list[str]:
-        """Returns a stamp (size and time or ETag) for each URI. That of a folder covers the files directly in it."""
+        """Fetches a string for each URI that changes when the file does: its size, and its time or ETag.
+
+        For a folder, the string covers the files directly in it. Failures give `ABSENT` or `UNREACHABLE`.
+        """
         stamps: dict[str, str] = {}
 
         # For many files of one folder in a bucket, a listing is cheaper than a request for each.
@@ -88,9 +91,10 @@ def is_older(stamp: str, seconds: float) -> bool:
 
 
 def _read_local_stamp(path: str) -> str:
-    """Returns the size and the time of change of a local file, or of the files directly in a folder, as a string.
+    """Returns the size and the time of change of a local file as a string, for detecting later changes.
 
-    It uses ctime, because `cp -p` and `rsync -t` restore the modification time.
+    A folder gets the total size and the latest change of the non-hidden files directly in it. The time is ctime,
+    because `cp -p` and `rsync -t` restore the modification time.
     """
     status = os.stat(path)
     if not stat.S_ISDIR(status.st_mode):
@@ -103,7 +107,10 @@ def _read_local_stamp(path: str) -> str:
 
 
 def _read_bucket_stamp(uri: str) -> str:
-    """Returns the size and the time of change of an object, or of the objects directly in a folder, as a string."""
+    """Returns the size and the modification time of a bucket's object as a string, for detecting later changes.
+
+    A folder gets the total size and the latest time of the objects directly in it.
+    """
     filesystem, path = files.resolve(uri)
     info = buckets.retry(uri, "read", lambda: filesystem.get_file_info(path))
     if info.type.name == "NotFound":

@@ -25,7 +25,10 @@ def name_for(name: str) -> str:
 
 
 def sweep(folder: Uri) -> int:
-    """Removes temporary files that killed writers left in a local folder, and returns how many."""
+    """Removes the temporary files of unfinished atomic writes from a local folder, and returns how many.
+
+    A file is removed only if its writer has died, or has not touched it for `STALE_SECONDS`.
+    """
     scheme, path = split(folder)
     if scheme != "file" or not os.path.isdir(path):
         return 0

@@ -54,10 +54,10 @@ def public(uri: str) -> str:
     fragment = parts["fragment"]
     kept = [parameter for parameter in parameters if _HARMLESS.fullmatch(unquote(parameter))]
     unknown = sorted(set(parameters) - {"", *kept})
-    if not re.fullmatch(r"(#\d+\+\d+)?", fragment):  # the place of a file within a tar
+    if not re.fullmatch(r"(#\d+\+\d+)?", fragment):  # only the byte range of a file inside a tar is harmless
         unknown = [*unknown, fragment]
         fragment = ""
-    if login != split_login(uri)[0]:  # it may be a part of the path
+    if login != split_login(uri)[0]:  # an ambiguous login may really be a part of the path
         unknown.append(login)
 
     if unknown:
@@ -69,8 +69,8 @@ def split_login(uri: str, *, if_ambiguous: bool = False) -> tuple[str, str]:
     """Splits a URL into its `user:password` ("" if it has none) and the URL without it.
 
     People paste passwords that contain `/`, `?` or `#`. Most such URLs then have no valid host, so the login extends to
-    a later `@`. Some can also be read as a host and a path, such as `me:12/34@host/a.mp4`. These count as having a
-    login only with `if_ambiguous`.
+    a later `@`. In an ambiguous URL such as `http://me:12/34@example.com/a.mp4`, `me:12` may also be a host with a
+    port. It is read as the start of a login only with `if_ambiguous`.
     """
     scheme, _, rest = uri.partition("://")
     authority = re.split("[/?#]", rest, maxsplit=1)[0]

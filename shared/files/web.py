@@ -34,7 +34,7 @@ _pauses: dict[str, tuple[float, int]] = {}
 
 
 class File:
-    """The file at a URL, with the methods of an open pyarrow file."""
+    """Gives random access to the file at an HTTP URL, through the `size` and `read_at` methods of a pyarrow file."""
 
     def __init__(self, address: str) -> None:
         """Requests one byte to learn the file's size. If the server cannot serve ranges, it downloads the file."""
@@ -65,11 +65,16 @@ class File:
             if self._target == self._address:
                 raise
             data = self._read_range(self._address, length, offset)  # the signature of the target may have expired
-        # some servers send less than the range that was asked for
-        return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
+
+        if 0 < len(data) < length:  # some servers send less than the range that was asked for
+            return data + self.read_at(length - len(data), offset + len(data))
+        return data
 
     def _read_range(self, target: str, length: int, offset: int) -> bytes:
-        """Sends one HTTP range request to the URL `target`. Raises OSError if the file's size has changed."""
+        """Fetches a byte range from the URL `target` in one HTTP request.
+
+        Raises OSError if the response does not start at `offset`, or shows that the file's size has changed.
+        """
         with request(self._address, f"bytes={offset}-{offset + length - 1}", target) as response:
             content_range = response.headers.get("Content-Range", "")
             if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", content_range):
@@ -108,7 +113,7 @@ def parse_retry_after(header: str) -> float:
 
 
 def _check_pause(host: str) -> None:
-    """Raises OSError while a host wants no requests. The caller's retries then wait without reaching it."""
+    """Raises OSError until a host's `Retry-After` time has passed, so that retries send it no requests."""
     until, status = _pauses.get(host, (0.0, 0))
     if (left_s := until - time.monotonic()) > 0:
         raise OSError(f"the server is unavailable (HTTP status {status}) and asks to wait {left_s:.0f} s more")
@@ -140,7 +145,7 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
         target: The URL to which `address` has redirected before. If given, it is requested instead.
 
     Raises:
-        NotFound: If this URL is invalid, gone or forbidden.
+        NotFound: If this URL is invalid, gone or forbidden, or if its host is unknown or has an invalid certificate.
         OSError: If the server is unavailable, so that the request may be retried.
     """
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
@@ -157,7 +162,7 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
         try:
             response = send(outgoing, timeout=_TIMEOUT_SECONDS)
         except urllib.error.HTTPError as error:
-            if error.code != 416 or not byte_range:  # the range is beyond the end
+            if error.code != 416 or not byte_range:  # 416 only says that the range is beyond the end
                 raise
             response = error
         with response:
@@ -179,6 +184,6 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
             raise NotFound(f"{name}: its server's certificate is not valid ({cause.verify_message})") from None
         if isinstance(cause, str) or (isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME):
             raise NotFound(f"{name}: there is no such host") from None
-        if getattr(cause, "errno", None) == errno.ENOSPC:  # for the copy
+        if getattr(cause, "errno", None) == errno.ENOSPC:  # the local disk has no room for the download
             raise
         raise OSError(f"the server is unavailable ({cause})") from None

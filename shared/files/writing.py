@@ -100,7 +100,7 @@ def remove(uri: Uri) -> None:
         with contextlib.suppress(FileNotFoundError):
             filesystem.delete_file(path)
 
-    if split(uri)[0] == "s3" or exists(uri):  # on S3, pyarrow asks by itself
+    if split(uri)[0] == "s3" or exists(uri):  # on S3, pyarrow itself checks that the file exists
         retry(uri, "remove", delete)
         forget(uri)
 
@@ -207,8 +207,8 @@ def _send(uri: Uri, content: Any) -> None:
     if len(content) <= _SEND_BYTES:
         write()
     else:
-        # Signals reach only the main thread. Between two writes, one would close the stream and publish half of the
-        # object.
+        # A signal between two writes would close the stream, and so publish half of the object.
+        # Another thread is safe from that, because only the main thread handles signals.
         with ThreadPoolExecutor(1) as thread:
             thread.submit(write).result()
     forget(uri)

@@ -51,7 +51,7 @@ def open_zip(uri: str) -> Iterator[zipfile.ZipFile]:
 
 
 def verify_directory(uri: str) -> None:
-    """Raises InputError if damage has renamed or hidden members. The directory of a zip file has no checksum."""
+    """Raises InputError if damage to a zip's central directory, which has no checksum, has renamed or hidden files."""
     with open_zip(uri) as archive, refusing_damage(uri):
         for member in archive.infolist():
             archive.open(member).close()  # compares the name with its copy in front of the data
@@ -60,7 +60,7 @@ def verify_directory(uri: str) -> None:
 
 
 def read_member(uri: str, archive: zipfile.ZipFile, name: str) -> bytes:
-    """Reads a whole member of the open zip file at `uri`, and verifies its checksum."""
+    """Reads one file of an open zip. Raises InputError, naming `uri`, if it is missing, too large or damaged."""
     if name not in archive.NameToInfo:
         raise InputError(f"{uri}: lacks the member {name}")
     size = archive.getinfo(name).file_size

@@ -13,7 +13,7 @@ Size = tuple[int, int]
 _MAX_MAP_SIDE = 8192
 _MIN_FOV_DEG, _MAX_FOV_DEG = 0.5, 170.0
 MAX_OFF_CENTER = 0.15
-"""How far a principal point usually lies from the image's center at most, as a share of half a side."""
+"""The largest usual distance of a principal point from the image's center, as a share of half a side."""
 _ASPECT_TOLERANCE = 0.03
 """By how much resizing may change an aspect ratio. For example, some pipelines turn 1280 x 720 into 1280 x 704."""
 _MEGASAM_PIXELS = 384 * 512
@@ -21,10 +21,10 @@ _MEGASAM_MULTIPLE = 8
 
 
 def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: Size | None) -> Size:
-    """Returns the size of the images in whose pixels the intrinsics are given.
+    """Infers the image size (height, width) to which imported pixel intrinsics refer.
 
-    That is the size of the depth maps or masks. If there are none, or if they were resized without the intrinsics, the
-    principal point is taken for the image's center.
+    That is normally `map_size`, the size of the depth maps or masks. If there are none, or if they seem to have been
+    resized without the intrinsics, the principal point is assumed to be the image's center.
     """
     check_positive(uri, intrinsics)
     cx, cy = np.median(intrinsics[:, 2:], axis=0).tolist()
@@ -55,7 +55,7 @@ def to_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"], size: Size) -
 
 
 def check_plausible(uri: str, fractions: Float64[np.ndarray, "N 4"]) -> None:
-    """Raises InputError if intrinsics, as fractions of the image, give a field of view that no pinhole camera has."""
+    """Raises InputError if normalized intrinsics are not positive, or give an absurdly narrow or wide field of view."""
     check_positive(uri, fractions)
     fov_deg = np.degrees(2 * np.arctan2(0.5, fractions[:, :2]))
     implausible = fov_deg[(fov_deg < _MIN_FOV_DEG) | (fov_deg > _MAX_FOV_DEG)]

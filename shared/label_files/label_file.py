@@ -28,7 +28,10 @@ _ROUNDING_PX = {"megasam": 8, "depth_anything_3": 14}
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class LabelFile:
-    """The cameras of one video, with access to its depth and masks. Cameras have OpenCV's axes."""
+    """The labels that a tool such as ViPE or MegaSaM wrote for one video, independent of the file format.
+
+    The cameras are in memory, and have OpenCV's axes. Depth maps and masks are read on demand.
+    """
 
     uri: str
     format: LabelFormat
@@ -64,7 +67,7 @@ class LabelFile:
         return self.masks is not None
 
     def find_complete_poses(self) -> Bool[np.ndarray, " N"]:
-        """Marks the poses whose frames have a depth map and a mask, as far as the file has such labels at all."""
+        """Marks the poses whose frames have every kind of map that the file provides: depth, masks, or both."""
         is_complete = np.ones(len(self.numbers), bool)
         for maps in (self.depth, self.masks):
             if maps is not None:
@@ -72,9 +75,9 @@ class LabelFile:
         return is_complete
 
     def verify(self) -> None:
-        """Raises InputError for damage that reading single clips would miss.
+        """Raises InputError for damage to the label file that reading only some frames would miss.
 
-        It may read the whole file, so call it once.
+        It may read the whole file, so call it once for each video, not for each clip.
         """
         if zips.is_zip(self.uri):
             zips.verify_directory(self.uri)
@@ -83,10 +86,10 @@ class LabelFile:
                 maps.verify()
 
     def window(self, video_size: Size) -> tuple[float, float, float, float]:
-        """Returns the left, top, width and height of the rectangle that the labels cover, in pixels of the video.
+        """Returns the region of the video's frames that the imported labels cover, as left, top, width and height.
 
-        Raises InputError if the labeled images have another aspect ratio, so that one of the two was cropped or
-        rotated.
+        The unit is pixels of the video. The region is the whole frame, except that MegaSaM crops its right and bottom.
+        Raises InputError if the labeled images and the video differ in their aspect ratio.
         """
         height, width = video_size
         if self.size and not image_geometry.can_be_resized(video_size, self.size, _ROUNDING_PX.get(self.format, 1)):
@@ -117,9 +120,9 @@ class LabelFile:
         return world_from_cam
 
     def intrinsics_at(self, positions: Positions, video_size: Size) -> Float64[np.ndarray, "T 4"] | None:
-        """Interpolates fx, fy, cx, cy at these pose indices, in pixels of the video.
+        """Interpolates the intrinsics (fx, fy, cx, cy) at these pose indices, in pixels of the video.
 
-        Returns None without intrinsics.
+        Returns None if the label file has no intrinsics.
         """
         if self.intrinsics is None:
             return None

@@ -38,7 +38,9 @@ class FrameMatch:
 def match_frames(
     labels: LabelFile, video_seconds: Float64[np.ndarray, " F"], start: int | None = None, step: int | None = None
 ) -> FrameMatch:
-    """Finds the frames that have labels. Frames between two poses count too, unless the file has depth or masks.
+    """Matches the frames of a video to the camera poses in a label file that another tool wrote.
+
+    A frame between two poses that are close in time gets an interpolated pose, unless the file has depth or masks.
 
     Args:
         labels: The label file.

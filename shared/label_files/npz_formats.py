@@ -32,6 +32,7 @@ class _DepthArray(FrameMaps):
     def __init__(
         self, arrays: NpzFile, name: str, count: int, known_range: tuple[float, float] = (0.0, np.inf)
     ) -> None:
+        """Checks that the npz array `name` holds `count` depth maps, without reading them yet."""
         self.numbers = np.arange(count)
         self.size = read_map_size(arrays, name, count)
         self._uri = arrays.uri
@@ -52,6 +53,7 @@ class _ExportedMasks(FrameMaps):
     """Reads the instance, motion and sky masks of an exported npz file, and merges them into one ID map per frame."""
 
     def __init__(self, arrays: NpzFile, count: int) -> None:
+        """Finds the mask arrays of the npz file, and checks that each holds `count` masks of the same size."""
         self._uri = arrays.uri
         self._names = [name for name in _MASK_ARRAYS if name in arrays.names]
         sizes = {read_map_size(arrays, name, count) for name in self._names}
@@ -81,7 +83,7 @@ class _ExportedMasks(FrameMaps):
 
 
 def open_megasam(arrays: NpzFile) -> LabelFile:
-    """Reads MegaSaM's final result, or the one from before its depth optimization."""
+    """Opens the cameras and depth in MegaSaM's final npz file, or in the one from before its depth optimization."""
     world_from_cam, intrinsics = _read_cameras(arrays, "cam_c2w", "intrinsic")
     depth = None
     if "depths" in arrays.names:
@@ -90,7 +92,7 @@ def open_megasam(arrays: NpzFile) -> LabelFile:
 
 
 def open_depth_anything_3(arrays: NpzFile) -> LabelFile:
-    """Reads the export `npz` or `mini_npz` of Depth Anything 3."""
+    """Opens the cameras and depth that Depth Anything 3 exported in its format `npz` or `mini_npz`."""
     if "extrinsics" not in arrays.names:
         raise InputError(
             f"{arrays.uri}: has depth but no cameras, expected the arrays `extrinsics` and `intrinsics`. "

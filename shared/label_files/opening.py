@@ -67,8 +67,8 @@ def files_of(uri: str) -> list[str]:
 
 
 def _recognize_npz_format(array_names: frozenset[str]) -> LabelFormat | None:
-    for telling_names, label_format in _IDENTIFYING_ARRAYS:
-        if telling_names <= array_names:
+    for required_names, label_format in _IDENTIFYING_ARRAYS:
+        if required_names <= array_names:
             return label_format
     if "depth" in array_names and array_names <= _MONOCULAR_ARRAYS:
         return "depth_anything_3"

@@ -39,9 +39,9 @@ class RealEstateCameras(NamedTuple):
 
 
 def is_pose_text(text: str) -> bool:
-    """Tells whether a text, or its start, holds camera poses instead of prose.
+    """Guesses from its first lines whether a text holds camera poses, rather than prose such as a caption.
 
-    Their format may be one that we cannot read.
+    It also accepts formats that worldreel cannot import, such as 4x4 matrices with one row in each line.
     """
     counts = _count_numbers_by_line(text)
     num_pose_lines = sum(count >= _MIN_POSE_COLUMNS for count in counts)
@@ -60,7 +60,10 @@ def text_format(text: str) -> LabelFormat | None:
 
 
 def is_realestate10k_text(text: str) -> bool:
-    """Checks whether a text is a RealEstate10K pose file. A damaged one is recognized by a video URL above numbers."""
+    """Tells whether a text is a RealEstate10K pose file.
+
+    A damaged file is recognized too, if it has a video's URL or name in its first line and numbers below.
+    """
     if label_format := text_format(text):
         return label_format == "realestate10k"
     title, *lines = text.strip().splitlines() or [""]
@@ -119,7 +122,7 @@ def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
 
 
 def parse_realestate10k(uri: str, rows: Float64[np.ndarray, "N 19"]) -> RealEstateCameras:
-    """Converts lines of a RealEstate10K file. Raises InputError if a pose is not rigid."""
+    """Converts RealEstate10K rows to times, intrinsics and camera-to-world poses, which must be rigid."""
     cam_from_world = poses.validate(uri, rows[:, 7:].reshape(-1, 3, 4))
     return RealEstateCameras(rows[:, 0], rows[:, 1:5], poses.inverse(cam_from_world))
 

@@ -130,10 +130,10 @@ def read_intrinsics(paths: VipeFiles, numbers: Int64[np.ndarray, " N"]) -> Float
 def to_pinhole(
     intrinsics: Float64[np.ndarray, "N C"], size: Size
 ) -> tuple[Float64[np.ndarray, "N 4"], dict[str, float]]:
-    """Approximates Mei's unified model by the pinhole camera that agrees with it at the image's center.
+    """Converts intrinsics of Mei's unified camera model to the pinhole that agrees with it at the image's center.
 
-    It also returns the score `lens_distortion_px`, which is the distance between the two models at a corner. Pinhole
-    intrinsics are returned as they are, without a score.
+    Returns the pinhole intrinsics, and the score `lens_distortion_px`: the largest distance between the two models'
+    projections at an image corner. Pinhole intrinsics are returned as they are, without a score.
     """
     if intrinsics.shape[1] == 4:
         return intrinsics, {}
@@ -176,7 +176,7 @@ def _read_by_frame(arrays: NpzFile, entry_shape: tuple[int, ...], expected: str)
 
 
 def _read_numbered_lines(uri: str) -> dict[int, str]:
-    """Reads an optional file with lines such as `2: sky`."""
+    """Parses a text file with lines such as `2: sky` into {number: text}. A missing file gives no entries."""
     if not _exists(uri):
         return {}
     texts = {}

@@ -31,6 +31,7 @@ class _ImageZip(FrameMaps):
     _SUFFIX: ClassVar[str]
 
     def __init__(self, uri: str) -> None:
+        """Lists the numbered images in the zip file, and reads their size from the first readable one."""
         self._uri = uri
         pattern = re.compile(rf"(?:.*/)?(\d{{1,9}})\.{self._SUFFIX}")
         with zips.open_zip(uri) as archive:
@@ -55,7 +56,10 @@ class _ImageZip(FrameMaps):
         raise InputError(f"{self._uri}: is damaged or empty, expected readable images named like 00000.{self._SUFFIX}")
 
     def _read_encoded(self, numbers: Sequence[int]) -> Iterator[tuple[str, bytes]]:
-        """Yields the name and the bytes of each frame's image, after checking the size that it announces."""
+        """Yields the file name and the undecoded bytes of each frame's image in the zip.
+
+        Raises InputError if an image is missing, or if its header states another size than the first image's.
+        """
         with zips.open_zip(self._uri) as archive:
             for number in numbers:
                 name = self._names.get(number, f"{number:05d}.{self._SUFFIX}")
@@ -80,9 +84,9 @@ class DepthZip(_ImageZip):
         self._is_strict = is_strict
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        """Yields the depth maps of these frames, with zeros in place of a map that cannot be decoded.
+        """Yields the depth maps of these frames, with zeros and a warning for a map that cannot be decoded.
 
-        Raises InputError if too many maps are unreadable.
+        Raises InputError if too many maps are unreadable, or in strict mode if any is.
         """
         max_unreadable = 0 if self._is_strict else max(1, _MAX_UNREADABLE_SHARE * len(numbers))
         unreadable_names = []

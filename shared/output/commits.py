@@ -29,14 +29,15 @@ class Output:
     """Writes to a locked output folder in atomic commits, and never replaces or deletes a user's file.
 
     The folder's record is a commit log that lists its results. A result is a group of files that are replaced together,
-    such as a shard and its index. Only one process uses this class; its workers write only reserved, staged and
-    committed files.
+    such as a shard and its index. Only the process that holds the lock uses this class. Its workers may write files
+    that it has reserved, stage new files, and move committed ones into place.
     """
 
     def __init__(self, state: FolderRecord, lock: Lock, working: Collection[str]) -> None:
-        """Loads or creates the folder's record, and cleans up after a command that was killed.
+        """Loads or creates the output folder's commit log (`state`), and cleans up after a command that was killed.
 
-        `working` names the files and folders that the command changes in place, such as a log.
+        `working` names the files and folders that the command changes in place, such as a log. Raises InputError if a
+        user's file has one of these names.
         """
         self.folder = state.folder
         self.lock = lock
@@ -72,7 +73,10 @@ class Output:
         return result is not None and result.fingerprint == fingerprint and self.is_whole(result)
 
     def is_whole(self, result: RecordEntry) -> bool:
-        """Whether all files of a result exist. Each folder is listed once, so this is cheap for many results."""
+        """Tells whether all files of a result exist.
+
+        It uses cached folder listings, so it is cheap for many results.
+        """
         unlisted = (name for name in result.files if not self._listings.has(name))
         return all(files.exists(self.uri(name)) for name in unlisted)
 
@@ -153,10 +157,10 @@ class Output:
             self.finish_commit()
 
     def begin_commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]) -> bool:
-        """Stages the new files and appends the change to the folder's commit log, which is the atomic half of a commit.
+        """Starts an update of the output folder: stages the new files, and appends the change to the commit log.
 
-        Returns False if nothing has changed. Otherwise, workers may now call `move_into_place` for the staged files,
-        and the caller must then call `finish_commit`.
+        From then on, the update survives a crash. Returns False if there is nothing to change. Otherwise, workers may
+        call `move_into_place` for the staged files, and the caller must then call `finish_commit`.
         """
         results = {key: result for key, result in results.items() if self.results.get(key) != result}
         if not results and not contents:
@@ -192,8 +196,8 @@ class Output:
     def close(self, *, is_refused: bool = False) -> None:
         """Deletes uncommitted and superseded files, and compacts the folder's commit log into a snapshot.
 
-        `is_refused` says that the command failed on bad input. If it has written nothing, a log that it has just
-        created is removed, so that the folder is left as it was.
+        `is_refused` says that the command failed on bad input. If that command created the commit log and wrote nothing
+        else, the log is removed too, so that the folder is left as it was.
         """
         self.lock.check()
         is_untouched = self._is_inherited or not any(map(self._has_content, self._record.working))
@@ -210,8 +214,8 @@ class Output:
     ) -> dict[str, str]:
         """Uploads new files straight to their final names in a bucket, where moving a staged file would copy it.
 
-        This applies only to content that a function writes, and only if it replaces no existing file. Returns the URIs
-        of the written files by name.
+        This applies only to files of `results` whose content is a function, and which replace no existing file. Returns
+        the URIs of the uploaded files by name. On a local disk, it does nothing.
         """
         if not files.is_remote(self.folder):
             return {}
@@ -230,7 +234,7 @@ class Output:
     def _compute_checksums(self, contents: Mapping[str, Content], uris: Mapping[str, str]) -> dict[str, str]:
         """Computes the checksums of newly written files, by which a user's later edits are detected.
 
-        Shards and files that are changed in place get none. `uris` says where each content was written.
+        Tars, Parquet files and files that are changed in place get none. `uris` says where each content was written.
         """
         by_name = {}
         to_read = {}
@@ -282,7 +286,10 @@ class Output:
         self._record.moves = {}
 
     def _delete_unreferenced(self, names: Iterable[str]) -> None:
-        """Deletes the named files if the commit log no longer references them and the user has not edited them."""
+        """Deletes those of the named files that the commit log no longer references, and folders that become empty.
+
+        A file that the user has edited stays, but is no longer tracked.
+        """
         unused = {name for name in names if not self._record.uses[name]}
         names_by_uri = {self.uri(name): name for name in unused}
         are_ours = files.for_each(lambda uri: self._is_ours(names_by_uri[uri]), names_by_uri)
@@ -317,7 +324,10 @@ class Output:
         return any(f"{name}/".startswith(f"{working}/") for working in self._record.working)
 
     def _is_ours(self, name: str) -> bool:
-        """Tells whether worldreel may replace or delete a file, because it wrote it and nobody has edited it since."""
+        """Tells whether worldreel may replace or delete a file, because it wrote the file and sees no later edit.
+
+        Edits are detected by checksums, so those of files without one, such as shards and logs, go unnoticed.
+        """
         checksum = self._record.checksum(name)
         if not checksum:
             return checksum is not None or self._is_working(name)

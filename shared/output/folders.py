@@ -34,7 +34,7 @@ def write(
 ) -> Iterator[Output]:
     """Locks an output folder, and yields the `Output` through which a command commits its files.
 
-    A command that fails on bad input before its first commit leaves no trace.
+    If the command fails on bad input before it has written anything, the folder is left as it was.
 
     Args:
         kind: What the command writes, such as a dataset, a training run or an export.
@@ -91,12 +91,12 @@ def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) ->
 
 
 def read(folder: files.Uri) -> FolderRecord | None:
-    """Loads the record that lists an output folder's current files. Returns None if the folder has none."""
+    """Loads the commit log that lists an output folder's current files. Returns None if the folder has none."""
     kind = kinds.recorded_kind(os.fspath(folder))
     if kind is None:
         return None
-    state = FolderRecord(os.fspath(folder), kind)
-    return state if state.load() else None
+    folder_record = FolderRecord(os.fspath(folder), kind)
+    return folder_record if folder_record.load() else None
 
 
 def is_busy(folder: files.Uri, kind: Kind) -> bool:
@@ -106,10 +106,12 @@ def is_busy(folder: files.Uri, kind: Kind) -> bool:
 
 def is_settled(folder: files.Uri) -> bool:
     """Tells whether an output folder has no half-finished change, so that other libraries can read it safely."""
-    state = read(folder)
-    if state is None:
+    folder_record = read(folder)
+    if folder_record is None:
         return True
-    return all(state.uses.values()) and all(state.uri(name) == files.join(folder, name) for name in state.moves)
+    if not all(folder_record.uses.values()):  # some files are not committed yet, or not deleted yet
+        return False
+    return all(folder_record.uri(name) == files.join(folder, name) for name in folder_record.moves)
 
 
 def check_file(uri: str, beginning: bytes) -> None:

@@ -23,7 +23,7 @@ class Kind:
     marks: tuple[str, ...] = ()
     """Sets of file patterns, separated by spaces. A folder without a record is of this kind if one set matches."""
     inherits: str = ""
-    """Patterns of the results that an earlier release wrote into such a folder. An index stands for its tar too."""
+    """Patterns of the files that are adopted from a folder without a record. An index stands for its tar too."""
 
 
 ANNOTATION = Kind(
@@ -86,7 +86,7 @@ def kind_of(folder: files.Uri) -> Kind | None:
 
 
 def recorded_kind(folder: str) -> Kind | None:
-    """Returns the kind of output for which a folder has a snapshot in `.worldreel/`, or None if it has none."""
+    """Reads the kind of an output folder, such as dataset or run, from its commit log. Returns None without a log."""
     records_folder = files.join(folder, FOLDER)
     if not files.is_folder(records_folder):
         return None

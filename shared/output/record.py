@@ -80,13 +80,14 @@ class Commit:
     """The staged path of each file's new content. The files are moved after the commit, and a move can be repeated."""
     checksums: Mapping[str, str] = field(default_factory=dict)
     deleted: Mapping[str, str] = field(default_factory=dict)
-    """The checksum of each deleted file, by a hash of its name. A mirror that deletes nothing still has these files."""
+    """The checksum of each deleted file, by a hash of its name, to recognize the file in a backup or a mirror."""
 
 
 class FolderRecord:
     """The commit log of an output folder, and the resulting state: which files are current, and their checksums."""
 
     def __init__(self, folder: str, kind: Kind) -> None:
+        """Starts with the state of an empty output folder. Call `load` to read the folder's commit log."""
         self.folder = folder
         self.kind = kind
         self.place = place(folder, kind)
@@ -114,7 +115,8 @@ class FolderRecord:
 
         def read_commit(commit_uri: str) -> Commit:
             commit_version, (commit,) = _read_log_file(commit_uri, self.kind)
-            if commit_version < last_version:  # its files are in place, so a move matters only if it drops a checksum
+            # The files of earlier commits are in place, so their moves matter only where they drop a checksum.
+            if commit_version < last_version:
                 commit.moves = {name: path for name, path in commit.moves.items() if name not in commit.checksums}
             return commit
 
@@ -170,7 +172,7 @@ class FolderRecord:
         self.moves = commit.moves
 
     def forget(self, name: str) -> None:
-        """Marks a file as deleted in the folder's state, and keeps its checksum to recognize it if it reappears.
+        """Stops tracking a deleted file, but keeps its checksum to recognize the file if a backup restores it.
 
         Only a hash of the file's name is kept, because the name may identify a clip that was removed.
         """
@@ -180,16 +182,16 @@ class FolderRecord:
             self._deleted[of_bytes(os.fsencode(name))] = checksum
 
     def checksum(self, name: str) -> str | None:
-        """Returns the recorded checksum of a file that worldreel wrote, even if it has deleted the file since.
+        """Looks up the checksum with which worldreel wrote a file of the output folder, even if it was deleted since.
 
-        It is "" for a file that was written without a checksum, and None for a file that is not known.
+        Returns "" for a file that is tracked without a checksum, such as a shard, and None for an unknown file.
         """
         if name in self.uses or name in self.checksums:
             return self.checksums.get(name, "")
         return self._deleted.get(of_bytes(os.fsencode(name)))
 
     def uri(self, name: str) -> str:
-        """Returns the URI of a file's committed content, which is still staged if its writer died before the move."""
+        """Returns the URI of a file's committed content, which is in the staging folder until it is moved."""
         if name in self.moves and files.exists(staged := files.join(self.place, self.moves[name])):
             return staged
         return files.join(self.folder, name)
@@ -270,7 +272,7 @@ def _read_log_file(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
 
 
 def _decode_commit(data: bytes, uri: str, kind: Kind) -> tuple[int, Commit]:
-    """Parses the JSON of one commit, and returns its version and the commit.
+    """Parses one JSON entry of an output folder's commit log, and returns its sequence number and the commit.
 
     Raises InputError if the format is too new, or if a path in it leads out of the output folder.
     """

@@ -11,7 +11,7 @@ from . import checksums
 
 
 class StagedFile(NamedTuple):
-    """A file below `Output.staging`, with everything that a commit must know about it."""
+    """A new output file that waits in the staging folder until a commit moves it to its final path."""
 
     uri: str
     checksum: str
@@ -37,7 +37,7 @@ def stage_file(path: Path, uri: str, *, destination: str) -> StagedFile:
 
 
 def move_into_place(staged_uri: str, destination: str) -> None:
-    """Moves a committed file to its destination, unless an earlier attempt or another process has moved it."""
+    """Moves a staged output file to its final path, unless an earlier attempt or another process has moved it."""
     try:
         files.move(staged_uri, destination)
     except (NotFound, StorageError):

@@ -17,7 +17,10 @@ _networks = _Networks()
 
 @contextmanager
 def in_network() -> Iterator[None]:
-    """Adds the CPU time of the block to this thread's total for model inference. Nested blocks count once."""
+    """Counts the CPU time that the whole process uses during the block as time for model inference.
+
+    Each thread has its own total, in which nested blocks count once.
+    """
     before = _networks.cpu
     began = time.process_time()
     try:
@@ -39,7 +42,7 @@ class Clock:
         self._last = _now()
 
     def lap(self, stage: str) -> None:
-        """Records the time since the last call as that of this stage."""
+        """Records the time since the last lap, or since the start, for this stage. It replaces any earlier time."""
         now = _now()
         for seconds, end, start in zip((self.wall, self.cpu, self.network_cpu), now, self._last):
             seconds[stage] = round(end - start, 4)

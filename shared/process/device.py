@@ -21,8 +21,9 @@ PCI_DEVICES = system.SYS / "bus/pci/devices"
 _MIN_DRIVER = {12: 525, 13: 580}
 """The oldest NVIDIA driver for each major version of CUDA."""
 _MIN_DEFAULT_CAPABILITY = 7.5
+"""The lowest compute capability that torch's default build supports."""
 _MAX_CU126_CAPABILITY = 9.0
-"""Limits of compute capability of torch's builds. `constraints/install.py` has them too: it runs before any import."""
+"""The highest one of the CUDA 12.6 build. `constraints/install.py` repeats both, as it cannot import worldreel."""
 
 
 class Card(NamedTuple):
@@ -50,7 +51,7 @@ def default() -> "torch.device":
 
 
 def announce(*, is_large: bool) -> "torch.device":
-    """Chooses the torch device, logs its name and returns it. Every command that runs a network calls this first.
+    """Chooses the torch device for a command, logs its name on rank 0, and returns it.
 
     Raises InputError if a large job would run on the CPU only because torch cannot use this machine's GPU.
     """
@@ -74,7 +75,7 @@ def announce(*, is_large: bool) -> "torch.device":
 def why_unusable() -> str | None:
     """Explains why torch cannot use this machine's NVIDIA GPU, and what to install.
 
-    Returns None if torch can use the GPU, or if there is none.
+    Returns None if torch can use the GPU, if there is none, or if CUDA_VISIBLE_DEVICES hides it.
     """
     import torch
 

@@ -1,7 +1,7 @@
 """Makes a worker's memory management cheap. `keep` and `release` need glibc, and do nothing with another C library.
 
-By default every large array gets fresh pages, which the kernel must map and clear: a tenth or more of a clip's CPU
-time.
+By default, every large array gets fresh pages, which the kernel must map and clear. That takes a tenth or more of the
+CPU time for a clip.
 """
 
 import contextlib
@@ -32,9 +32,9 @@ def release() -> None:
 
 @contextlib.contextmanager
 def lasting() -> Iterator[None]:
-    """Pauses garbage collection while the block loads long-lived objects, such as models, and then freezes them.
+    """Pauses garbage collection while the block loads long-lived objects, such as models.
 
-    Later collections skip frozen objects, which makes them faster.
+    Afterwards it freezes all live objects. Later collections skip frozen objects, which makes them faster.
     """
     gc.disable()
     try:

@@ -34,8 +34,8 @@ def memory_gib() -> float:
 def _find_cgroups(controller: str) -> Iterator[Path]:
     """Yields the folders of this process's cgroup and of its ancestors, whose limits apply too.
 
-    `controller` is "" for cgroup v2. Some folders may not exist, because a container may see its own cgroup at the
-    root.
+    `controller` is the name of a cgroup v1 controller, or "" for cgroup v2. Some of the folders may not exist, because
+    a container may see its own cgroup at the root.
     """
     for line in system.read_kernel_file(OWN_CGROUPS).splitlines():
         _, controllers, path = line.split(":", 2)

@@ -1,6 +1,6 @@
 """Formats what the commands print: first the result, then warnings with their remedies, then the next step.
 
-Results go to standard output. Everything else goes to standard error through the logger `worldreel`, so that a program
+Results go to standard output. Notes and warnings go to standard error through the logger `worldreel`, so that a program
 which uses the Python API can silence it. Library code simply logs: `log.info` gives a plain status line, `log.warning`
 gives a line that begins with `warning:`, and `log.debug` is shown only with `--verbose`.
 """
@@ -148,7 +148,10 @@ class ProgressBar:
         self.close()
 
     def update(self, text: str, done: float, total: float | None) -> None:
-        """Shows the progress. A log gets only `text`, so it should hold the counts: `Labeling: 3 of 8 clips done`."""
+        """Updates the progress bar on a terminal, and otherwise logs `text` from time to time.
+
+        A log gets only `text`, so it should hold the counts, as in `Labeling: 3 of 8 clips done`.
+        """
         text = terminal.plain(text)
         if sys.stderr.isatty() and _HANDLER in LOGGER.handlers and LOGGER.isEnabledFor(logging.INFO):
             self._bar = self._bar or _start_bar()

@@ -27,7 +27,10 @@ def handled(number: signal.Signals, action: Callable[[], Any]) -> Iterator[None]
 
 @contextmanager
 def asked_to_end(action: Callable[[], Any]) -> Iterator[None]:
-    """Calls `action` if SIGTERM or SIGHUP arrives during the block. Under nohup, SIGHUP stays ignored."""
+    """Calls `action` if SIGTERM or SIGHUP arrives during the block. Under nohup, SIGHUP stays ignored.
+
+    After SIGHUP, the terminal is gone, so all further output is discarded unless it goes to a regular file.
+    """
     has_hung_up = False
 
     def hang_up() -> None:
@@ -46,9 +49,9 @@ def asked_to_end(action: Callable[[], Any]) -> Iterator[None]:
 
 @contextmanager
 def hidden_from_children(number: signal.Signals) -> Iterator[None]:
-    """Masks a signal during the block, so that child processes which start in it never receive that signal.
+    """Blocks a signal in this thread, so that child processes which start in the `with` block inherit it as blocked.
 
-    This process still handles it, after the block.
+    This process still handles the signal, at the latest after the block.
     """
     previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
     try:

@@ -40,8 +40,8 @@ def _unpack(descriptor: Any) -> Any:
 def parcel(value: Any) -> Iterator[Any]:
     """Wraps a large argument for processes that are spawned in the block, so that it travels in a temporary file.
 
-    The processes receive the value itself. Python would write it into a pipe whose other end it holds too, and that
-    write blocks forever if the child dies before it has read the value.
+    The processes receive the value itself. Without the wrapper, multiprocessing would write the value into a pipe, and
+    block forever if the child died before reading it.
     """
     with ExitStack() as open_files:
         yield _PickledViaFile(value, open_files)

@@ -87,7 +87,7 @@ def resident_bytes(pid: int) -> int:
 
 
 def count_oom_kills() -> int:
-    """Counts the processes that Linux has killed so far because it had no memory left."""
+    """Returns a counter that rises when Linux kills a process for lack of memory. One kill may count twice."""
     text = read_kernel_file(PROC / "vmstat") + read_kernel_file(SYS / "fs/cgroup/memory.events")
     return sum(int(count) for count in re.findall(r"^oom_kill (\d+)", text, re.M))
 
@@ -116,7 +116,10 @@ def start_time(pid: int) -> str:
 
 
 def die_with(parent: int) -> None:
-    """Ends this process when its parent ends. Only Linux can do so while native code holds the interpreter lock."""
+    """Makes this process end when its parent process does.
+
+    On Linux, the kernel kills it. Elsewhere a thread does, which must wait while native code holds the GIL.
+    """
     prctl = c_function("prctl")
     if prctl is None:
         threading.Thread(target=_exit_after, args=(parent,), daemon=True).start()

@@ -37,7 +37,8 @@ def warn_of_missing_files(listing: ShardListing, selected: Mapping[str, int] | N
 def describe(listing: ShardListing, selected: Mapping[str, int] | None = None) -> str:
     """Returns a message that says how many shards and clips a dataset folder lacks, or "" if no tar is missing.
 
-    The clips of a missing shard are counted from `selected` (shard name -> number of clips), or else from its index.
+    `selected` maps the names of missing shards to their numbers of clips in selection.parquet. The clips of other
+    missing shards are counted from their indexes, where those exist.
     """
     selected = selected or {}
     missing_names = sorted({*listing.absent, *selected})

@@ -42,7 +42,8 @@ COARSE_FLOW_STEP_PX = 1 / 16
 FLOW_STEP_PX = 1 / 64
 FINE_FLOW_STEP_PX = 1 / 1024
 _CENTER = 32768  # the u16 code of a flow of 0
-_LAST_CODE = 65534  # of valid depth, counted from the nearest
+_LAST_CODE = 65534
+"""The most quantization steps between the nearest and the farthest valid depth."""
 _MIN_LOG_STEP = 1e-7  # the precision of f32
 _HALF_EXPONENT = 14  # f16 ends at 65504, just under 2^16: room for rounding up
 _MIN_EXPONENT = -126  # of f32
@@ -102,8 +103,9 @@ def decode_depth(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "T H W
 def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coarse: bool = False) -> bytes:
     """Compresses optical flow by quantizing it to 16 bits. Raises InputError if the flow is not finite.
 
-    The error is at most 1/128 px for components up to 511.9 px, and doubles each time that this range must double. With
-    `fine`, it is 1/2048 px up to 31.9 px. With `coarse`, it is 1/32 px, far below the error of an estimate.
+    The error is at most 1/128 px if all components lie within ±511.9 px. With `fine`, it is 1/2048 px within ±31.9 px.
+    With `coarse`, it is 1/32 px within ±2047.9 px, far below the error of an estimate. For larger flow, the range and
+    the error are doubled until it fits.
     """
     largest = _largest_magnitude(flow)
     step = FINE_FLOW_STEP_PX if fine else FLOW_STEP_PX
@@ -167,9 +169,9 @@ def decode_tracks(data: bytes) -> Float32[np.ndarray, "T N 3"]:
 
 
 def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
-    """Encodes uncertainty to within 0.5 %, or 2^-38 of the largest value.
+    """Compresses flow uncertainty or depth confidence to within 0.5 %, or 2^-38 of the largest value.
 
-    It is used as a weight, so it need not be exact.
+    These values are used as weights, so they need not be exact.
     """
     return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
@@ -194,9 +196,9 @@ def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape
     return values
 
 
-def encode_mask(true: Bool[np.ndarray, "*shape"]) -> bytes:
+def encode_mask(mask: Bool[np.ndarray, "*shape"]) -> bytes:
     """Encodes a mask losslessly."""
-    return _pack(np.packbits(true), "bits", shape=true.shape)
+    return _pack(np.packbits(mask), "bits", shape=mask.shape)
 
 
 def decode_mask(data: bytes) -> Bool[np.ndarray, "*shape"]:
@@ -210,6 +212,7 @@ def encode_instances(instances: Int32[np.ndarray, "T H W"]) -> bytes:
 
 
 def decode_instances(data: bytes, frames: slice = ALL) -> Int32[np.ndarray, "T H W"]:
+    """Decompresses the instance ID maps that `encode_instances` wrote. Frames outside `frames` are 0."""
     planes, header = _unpack(data, "int32")
     instances = np.zeros(header.shape, np.int32)
     for byte, plane in enumerate(planes.reshape(len(planes), *header.shape)[:, frames]):
@@ -222,8 +225,9 @@ def encode_image(rgb: UInt8[np.ndarray, "H W 3"]) -> bytes:
     """Encodes one image as PNG, without loss."""
     from PIL import Image
 
-    Image.fromarray(rgb).save(data := io.BytesIO(), "PNG")
-    return data.getvalue()
+    file = io.BytesIO()
+    Image.fromarray(rgb).save(file, "PNG")
+    return file.getvalue()
 
 
 def decode_image(data: bytes) -> UInt8[np.ndarray, "H W 3"]:
@@ -280,7 +284,7 @@ def _load_numpy(data: bytes, attempts: int = 10) -> Any:
 
 
 def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> bytes:
-    """Encodes frames as an H.264 mp4 file with a key frame every 12 frames. The same frames give the same bytes.
+    """Encodes frames as an H.264 mp4 file with a keyframe every 12 frames. The same frames give the same bytes.
 
     The default is lossy, with 4:2:0 color (BT.601, limited range) as players expect, or 4:4:4 if the height or the
     width is odd. `crf=0` is lossless: it stores RGB (High 4:4:4 Predictive), which ffmpeg decodes but browsers do not.
@@ -335,7 +339,7 @@ They give the same result on every processor. Without full chroma interpolation,
 def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:
     """Decodes `count` frames of an mp4 video, starting at frame `first`. With `count=None`, it decodes to the end.
 
-    It seeks to the preceding key frame. Raises InputError if the video is damaged or too short.
+    It seeks to the preceding keyframe. Raises InputError if the video is damaged or too short.
     """
     import av
     from av.video.reformatter import VideoReformatter
@@ -360,7 +364,7 @@ def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) 
 
 
 def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
-    """Seeks a PyAV container to a key frame at or before frame `first`, and yields (frame number, frame) from there."""
+    """Seeks a PyAV container to a keyframe at or before frame `first`, and yields (frame number, frame) from there."""
     stream = container.streams.video[0]
     if stream.codec_context is None or not stream.average_rate:
         raise InputError("the stored video has an unknown codec or frame rate")
@@ -386,6 +390,7 @@ def _channels_first(array: np.ndarray) -> np.ndarray:
 
 
 def _largest_magnitude(array: Float32[np.ndarray, "*shape"]) -> float:
+    """Returns the largest absolute value of an array. Raises InputError if it is not finite or too large to store."""
     largest = float(np.maximum(array.max(initial=0), -array.min(initial=0)))
     if not math.isfinite(largest):
         raise InputError(f"{np.count_nonzero(~np.isfinite(array))} values are not finite")
@@ -395,7 +400,7 @@ def _largest_magnitude(array: Float32[np.ndarray, "*shape"]) -> float:
 
 
 def _half_step(array: Float32[np.ndarray, "*shape"]) -> float:
-    """Returns the power of two by which the array must be divided to fit the range of float16."""
+    """Returns the power of two by which to divide the array, so that its largest magnitude is just under 2^14."""
     largest = _largest_magnitude(array)
     return math.ldexp(1.0, max(math.frexp(largest)[1] - _HALF_EXPONENT, _MIN_EXPONENT) if largest else 0)
 
@@ -410,7 +415,7 @@ def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = 
         half = _as_half(image * np.float32(1 / step)).view(np.uint16)
         if drop_bits:
             half = (half + np.uint16(1 << (drop_bits - 1))) & np.uint16(~((1 << drop_bits) - 1) & 0xFFFF)
-        if delta:  # codes in the order of their values
+        if delta:  # make the codes rise with the values, so that similar values have small differences
             half ^= (half.view(np.int16) >> 15).view(np.uint16) | np.uint16(0x8000)
         return half
 

@@ -31,7 +31,7 @@ _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 
 
 class CurrentShard(NamedTuple):
-    """Says where the index rows of a shard can be read, and which version of the shard the dataset folder holds."""
+    """One shard of a dataset: the file from which its index rows are read, and its version."""
 
     index: str
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
@@ -52,13 +52,14 @@ class ShardListing:
     has_record: bool
 
     def is_absent(self, tar: str) -> bool:
-        """Checks whether a tar was left out of a copy. Without a folder record, a superseded tar counts as left out."""
+        """Tells whether a tar belongs to the dataset but is missing. Without a commit log, any missing tar counts."""
         return _stem(tar) in self.absent if self.has_record else _stem(tar) not in self.present
 
     def is_unchanged(self, tar: str, curated_version: str | None) -> bool:
-        """Checks that a shard is present, and still has the version that `curate` saw.
+        """Tells whether a shard is present, and has not changed since `curate` saw it in `curated_version`.
 
-        If that version is unknown (None), it is enough that the shard's index was never corrected.
+        If that version is unknown (None), it is enough that the shard's index was never corrected. In a folder without
+        a commit log, every present shard counts as unchanged.
         """
         if (shard := self.present.get(_stem(tar))) is None:
             return False
@@ -84,11 +85,10 @@ def list_shards(folder: str) -> ShardListing:
     dataset_folder, prefix = locate(folder)
     file_names = files.sizes(folder).keys() - {SELECTION_FILE}  # before the record is read
     record = output.read(dataset_folder)
-    versions = (
-        _versions_without_record(folder, file_names)
-        if record is None
-        else _versions_from_record(record, prefix, file_names)
-    )
+    if record is None:
+        versions = _versions_without_record(folder, file_names)
+    else:
+        versions = _versions_from_record(record, prefix, file_names)
     if any(file not in file_names for name in versions for file in files_of(name, "")):
         file_names |= files.sizes(folder).keys()  # a writer may have added them in the meantime
 
@@ -108,12 +108,14 @@ def list_shards(folder: str) -> ShardListing:
     return ShardListing(folder=files.absolute(folder), present=present, absent=absent, has_record=record is not None)
 
 
-def _versions_without_record(folder: str, listed: Collection[str]) -> dict[str, str]:
-    """Finds the shards of a folder that has no record of committed files, and gives each an empty version."""
-    indexed = {_stem(file) for file in listed if file.endswith(".parquet")}
-    tars = [files.join(folder, file) for file in listed if file.endswith(".tar") and _stem(file) not in indexed]
-    lone = compress(tars, files.for_each(lone_tars.is_shard, tars))
-    return dict.fromkeys([*indexed, *map(_stem, lone)], "")
+def _versions_without_record(folder: str, file_names: Collection[str]) -> dict[str, str]:
+    """Finds the shards among the file names of a folder that has no commit log, and gives each an empty version."""
+    indexed = {_stem(file) for file in file_names if file.endswith(".parquet")}
+    unindexed_tars = [
+        files.join(folder, file) for file in file_names if file.endswith(".tar") and _stem(file) not in indexed
+    ]
+    unindexed_shards = compress(unindexed_tars, files.for_each(lone_tars.is_shard, unindexed_tars))
+    return dict.fromkeys([*indexed, *map(_stem, unindexed_shards)], "")
 
 
 def _versions_from_record(record: FolderRecord, prefix: str, file_names: Collection[str]) -> dict[str, str]:
@@ -139,7 +141,7 @@ def folder_of(shards_uri: files.Uri) -> str:
 def split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
     """Resolves the path of a dataset folder, a folder of shards or a single tar into (folder of shards, shard name).
 
-    The shard name is None unless the path is that of a tar.
+    The shard name is None unless the path is that of a tar. Raises NotFound for a folder that does not exist.
     """
     uri = os.fspath(shards_uri).rstrip("/")
     uri = files.split(uri)[1] if uri.startswith("file://") else uri

@@ -12,8 +12,8 @@ T = TypeVar("T")
 def map_rows(batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[Any], T]) -> list[T]:
     """Applies `function` to each row of an Arrow batch, but calls it only once for rows that are equal.
 
-    The function gets those of the `columns` that the batch has. They may hold numbers and plain words, also inside
-    lists and structs, but no free text.
+    The function gets a dictionary of those `columns` that the batch has. Rows are compared as unescaped text, so the
+    columns may hold numbers and single words, also inside lists and structs, but no free text.
     """
     names = [name for name in columns if name in batch.schema.names]
     if not names or not len(batch):
@@ -27,7 +27,7 @@ def map_rows(batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[
 
 
 def _to_text(values: Any) -> Any:
-    """Writes each value as text, because Arrow cannot group by lists or structs."""
+    """Converts an Arrow array of any nesting to strings, because Arrow cannot group by lists or structs."""
     import pyarrow.compute
 
     compute: Any = pyarrow.compute

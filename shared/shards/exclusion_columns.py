@@ -1,6 +1,6 @@
-"""Stores exclusions in the columns of a selection, and reads them back. No other module knows these columns.
+"""Encodes the labels, frames and regions that curation excludes as columns of selection.parquet, and decodes them.
 
-Users read them, and each release has added some. A column that is missing or null excludes nothing.
+Users read these columns, and each release has added some. Older selections may lack any of them.
 """
 
 from collections.abc import Callable, Collection
@@ -107,7 +107,10 @@ def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str
 
 
 def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
-    """Picks the columns of excluded regions to copy into a clip's index row. Exports store a hash of them."""
+    """Picks the non-empty columns of a selection row that exclude instances or pixels, to add them to an index row.
+
+    With `all_instances`, the scene flow of every instance is marked as excluded. Exports store a hash of the result.
+    """
     columns = {name: row.get(name) for name in OF_REGIONS.names}
     if all_instances:
         columns["doubted_instances"] = [_EVERY_INSTANCE]
@@ -115,9 +118,10 @@ def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
 
 
 def fingerprints(batch: pa.RecordBatch) -> pa.Array:
-    """Returns one string for each clip that identifies the labels, frames and instances that curation excluded.
+    """Summarizes what curation excluded from each clip as one string, so that a changed selection can be detected.
 
-    Training checkpoints store a hash of these strings, so their format must never change.
+    The string covers labels, frame ranges, instances and `behind_scene`, but not `doubted_depth`. Training checkpoints
+    store a hash of these strings, so their format must never change.
     """
     import pyarrow.compute as pc
 

@@ -62,7 +62,7 @@ INDEX = pa.schema(
         ("reason", pa.string()),  # why it was screened out or failed; empty otherwise
         ("source", pa.string()),  # uri of the video or scene, where it was seen last
         ("source_sha256", pa.string()),  # of a video or capture; null for datasets, and in indexes of earlier releases
-        ("unused", pa.string()),  # what of the source gave no frames, and why; empty if all of it could be read
+        ("unused", pa.string()),  # how much of the source is unreadable, and why; empty if all could be read
         ("dataset", pa.string()),  # "video", the name that a list gives, or the dataset's kind
         ("first_frame", pa.int64()),  # in the source
         ("last_frame", pa.int64()),
@@ -73,14 +73,14 @@ INDEX = pa.schema(
         ("caption", pa.string()),
         ("caption_source", pa.string()),  # the model and its licence; empty or null if the caption came with the video
         ("licence", pa.string()),  # of the pixels
-        ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or dataset
+        ("annotators", pa.map_(pa.string(), pa.string())),  # label -> name of the annotator or dataset
         ("annotator_licences", pa.list_(pa.string())),
         ("degenerate", pa.string()),  # the cameras' flags; null if none
         ("metric", pa.bool_()),
         ("instances", pa.list_(pa.struct(_INSTANCE))),  # the dynamic ones, the largest first; null if the clip has none
         ("things", pa.list_(pa.struct([(FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
         *zip(WORDS.names, WORDS.types),
-        ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
+        ("embedding", pa.list_(pa.float32())),  # a unit vector; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
         ("sketch", pa.string()),  # see `shared.shards.sketch`; null in indexes of earlier releases
         ("source_pixels", pa.int64()),  # of a frame of the source, without bars; null where `sketch` is

@@ -1,8 +1,8 @@
 """Applies the results of curation: decides which clips, frames and labels a reader of a curated dataset gets.
 
-A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples
-windows from them. All others need one sequence of each clip, and take the longest frame range. The pixel filter applies
-to all. With `partial_clips`, the trainer takes the frames that have the labels which its stage needs.
+A reader gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples
+windows from these frames. Other readers need one sequence of each clip, and take the longest frame range. The pixel
+filter applies to every reader. With `partial_clips`, the trainer takes all frames with the labels that its stage needs.
 """
 
 from collections.abc import Collection, Sequence
@@ -33,7 +33,7 @@ NAMED_CLIPS = 3
 _OCCLUSION_PARTS = frozenset(
     {"depth.z", "depth.confidence", "cameras", "motion.dynamic", "motion.instances", "motion.sky"}
 )
-"""The members of a shard that `mark_behind_scene` needs."""
+"""The label arrays that `mark_behind_scene` needs."""
 _ANY_CONFIDENCE = 1e-6
 """A `min_confidence` that removes only the depth with a confidence of 0."""
 
@@ -88,8 +88,8 @@ def usable_ranges(row: SelectionRow, needs: Needs, min_frames: int, *, partial_c
 def windows(row: SelectionRow, needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:
     """Lists the windows of `frames` consecutive frames that training may sample from a curated clip.
 
-    Windows start at every fourth frame of the ranges in which the labels of `needs` are reliable. Of those, only the
-    windows with the fewest excluded labels are returned.
+    Windows start at every fourth frame of the ranges in which the required labels are reliable; see `usable_ranges` for
+    `needs` and `partial_clips`. Only the windows with the fewest excluded labels are returned.
     """
     candidates = [
         Frames(start, start + frames - 1)
@@ -165,13 +165,14 @@ def mark_behind_scene(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 def read_kept(root: str, row: ClipRow, parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads the longest frame range of a clip that passed curation, with the excluded pixels marked as invalid.
 
-    `parts` names the labels to read, such as `depth` or `flow.forward`. None reads all of them.
+    `parts` names the labels to read, such as `depth` or `flow.forward`. None reads all of them. The first camera of the
+    range becomes the world frame. If the clip's `row` names no range, all frames are read.
     """
     exclusions = kept_exclusions(row)
-    extra_parts = exclusions.hard_filter.parts | instance_parts(
-        exclusions.instances or exclusions.of_all_objects, parts or ()
-    )
-    extra_parts |= {"cameras"} if longest_kept_range(row) else set()
+    excluded_instances = exclusions.instances or exclusions.of_all_objects
+    extra_parts = exclusions.hard_filter.parts | instance_parts(excluded_instances, parts or ())
+    if longest_kept_range(row):
+        extra_parts |= {"cameras"}
     extra_parts |= occlusion_parts(row, parts or ())
     stored = shards.read_clip(root, row, None if parts is None else {*parts, *extra_parts})
 
@@ -185,7 +186,7 @@ def read_kept(root: str, row: ClipRow, parts: Collection[str] | None = None) -> 
 
 
 def apply_kept(stored: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
-    """Cuts a stored clip to its row's longest range of kept frames, and marks the excluded pixels as not valid."""
+    """Cuts a decoded clip to the longest frame range that passed curation, and marks excluded pixels as invalid."""
     clip = weights.mark_invalid(mark_behind_scene(stored, row), kept_exclusions(row))
     if clip.depth and stored.depth and clip.depth.confidence is not stored.depth.confidence:
         # Ground truth must not gain a confidence, which would make it count as an estimate.
@@ -194,7 +195,10 @@ def apply_kept(stored: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 
 
 def read_weighted(root: str, row: ClipRow, parts: Collection[str]) -> LabelWeights:
-    """Reads a clip's longest usable frame range with loss weights. Excluded pixels lose weight but keep values."""
+    """Reads the longest frame range of a clip that passed curation, together with per-pixel loss weights.
+
+    Excluded pixels keep their values, and lose weight instead.
+    """
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
     clip = shards.read_clip(root, row, {*parts, *needed, *occlusion_parts(row, needed)})

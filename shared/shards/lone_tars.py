@@ -48,6 +48,7 @@ def rebuild_index(tar: str) -> pa.Table:
 
 @functools.lru_cache(maxsize=256)  # a command asks several times, and each time every header would be read
 def _rebuild_index(tar: str, stamp: str) -> pa.Table:
+    """Builds a shard's index from its tar. `stamp`, the tar's size and time, only serves as a cache key."""
     rows = []
     for basic_row in index_plain_tar(tar):
         parts = [part | {"name": _SUFFIXES.get(part["name"], part["name"])} for part in basic_row["parts"]]

@@ -28,7 +28,7 @@ Members = Mapping[str, bytes]
 PUBLISHED_NAMES = {"json": "worldreel.txt"}
 """Gives a published clip's JSON file a text suffix, because table loaders reject fields that vary between clips."""
 PUBLISHED_FACTS = "facts.json"
-"""The member of a published clip with the fields that all clips have."""
+"""The suffix of a published clip's second JSON file, whose fields are the same for all clips."""
 
 _SLOTS = {
     "cameras": Cameras,
@@ -69,7 +69,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
     "tracks.visible": _MASK,
     "tracks.valid": _MASK,
 }
-"""The encoder and decoder of each array in the compact codec, by `slot.field`."""
+"""The encoder and decoder of each array in the compact codec, by `label.field`."""
 
 _ORDER = ("json", "cameras", "rgb", *_COMPACT)
 """The order of a clip's files in the tar.
@@ -186,11 +186,12 @@ def verify_members(clip_id: str, members: Members) -> dict[str, Any]:
 def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = None) -> AnnotatedClip:
     """Decodes the files of a WebDataset sample (suffix -> bytes) into a labeled clip.
 
-    The file `json` is required, and unknown files are ignored. A label without any file is None. If only some of its
-    arrays are missing, they are 0 and take no memory, so that `flow.forward` can be read without `flow.backward`.
-    Without the video, the frames are black. Raises InputError with the names of the clip and of the damaged file.
+    The file `json` is required, and files that it does not list are ignored. A label without any file is None. If only
+    some of its files are missing, optional arrays are None, and required ones are 0 and take no memory. Thus
+    `flow.forward` can be read without `flow.backward`. Without the video, the frames are black.
 
-    `frames` are the only frames whose labels are needed. The depth, flows and instances of others may then be 0.
+    If `frames` is given, only their labels are needed, and the labels of other frames may be left as 0. Raises
+    InputError with the names of the clip and of a damaged file.
     """
     metadata = verify_members(clip_id, members)
     arrays: dict[str, dict[str, np.ndarray]] = {}
@@ -233,7 +234,8 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
 def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.ndarray | dict[str, np.ndarray] | None:
     """Decodes one file of a stored clip into an array, with the codec that its suffix implies.
 
-    `cameras.npz` gives a dictionary of two arrays. Files that hold no array, such as `json`, give None.
+    `cameras.npz` gives a dictionary of two arrays. `json` and unknown suffixes give None. If `frames` is given, the
+    labels of other frames may be left as 0.
     """
     match suffix.rpartition("."):
         case "rgb", _, "mp4":
@@ -251,13 +253,13 @@ def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.n
 
 def scale_source_of(metadata: Mapping[str, Any]) -> ScaleSource:
     """Returns the scale source of a clip, given the content of its member `json`."""
-    slots = metadata["slots"]
-    is_metric = slots.get("depth", slots.get("cameras", {})).get("metric")
+    labels = metadata["slots"]
+    is_metric = labels.get("depth", labels.get("cameras", {})).get("metric")
     return _source_of_meters(metadata) if is_metric else "arbitrary"
 
 
 def _source_of_meters(metadata: Mapping[str, Any]) -> ScaleSource:
-    annotators = {slot: label["source"] for slot, label in metadata["slots"].items()}
+    annotators = {name: label["source"] for name, label in metadata["slots"].items()}
     from_network = metadata["slots"].get("depth", {}).get("from_network", False)
     return source_of_meters(annotators, metadata["scores"], from_network=from_network)
 
@@ -315,7 +317,10 @@ def unseal(data: bytes) -> dict[str, Any]:
 
 
 def update_metadata(data: bytes, **changes: Any) -> bytes:
-    """Returns a clip's JSON file with new values for fields such as `source`, `caption` or `licence`."""
+    """Returns a clip's JSON file with new values for fields such as `source`, `caption` or `licence`.
+
+    Replacing a model's caption also clears `caption_source`.
+    """
     metadata = unseal(data)
     if metadata.get("caption_source") and changes.get("caption", metadata["caption"]) != metadata["caption"]:
         changes["caption_source"] = ""
@@ -365,7 +370,7 @@ def _arrays_of_label(label_name: str, label: Any) -> dict[str, np.ndarray]:
 
 
 def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
-    """Returns the frames and the label arrays of a clip, by their names in a shard, such as `flow.forward`."""
+    """Returns a clip's frames and label arrays, except the cameras, by names such as `rgb` and `flow.forward`."""
     arrays = {"rgb": clip.rgb}
     if clip.overlay is not None:
         arrays["overlay"] = clip.overlay
@@ -427,9 +432,11 @@ def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
     return decode(data, slice(frames.start, frames.stop, frames.step))
 
 
-def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
-    """Returns the fields of the label `part` that go into the clip's JSON file, such as `source` and `metric`."""
-    values = {f.name: getattr(part, f.name) for f in fields(_SLOTS[slot]) if f"{slot}.{f.name}" not in _ADDED}
+def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:
+    """Returns the fields of a label that go into the clip's JSON file, such as `source` and `metric`."""
+    values = {
+        f.name: getattr(label, f.name) for f in fields(_SLOTS[label_name]) if f"{label_name}.{f.name}" not in _ADDED
+    }
     values.pop("_meters_from", None)
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
 

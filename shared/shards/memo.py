@@ -19,10 +19,10 @@ _ANSWERS_PER_FILE = 1024
 
 
 class DuplicateSearchCache:
-    """A disk cache for those results of the duplicate search that require decoding videos.
+    """A disk cache for the expensive results of the search for duplicate clips, which require decoding videos.
 
-    A key names each clip that its result depends on as `ID:…`, separated by spaces. `name` identifies the computation,
-    and includes a version that must change whenever the results would.
+    A key has one word `CLIP_ID:...` for each clip that its result depends on, so that the results of a removed clip can
+    be deleted. `name` identifies the computation, and includes a version that must change whenever the results would.
     """
 
     def __init__(self, dataset_folder: str, name: str, *, may_write: bool) -> None:
@@ -30,17 +30,17 @@ class DuplicateSearchCache:
         self._may_write = may_write
 
     def answer(
-        self, questions: Mapping[str, int], compute: Callable[[int], Answer | None]
+        self, arguments_by_key: Mapping[str, int], compute: Callable[[int], Answer | None]
     ) -> Iterator[tuple[int, Answer]]:
-        """Yields (argument, result of `compute`) for each entry of `questions`, from the disk cache where possible.
+        """Yields (argument, result of `compute`) for each argument, from the disk cache where possible.
 
-        `questions` maps cache keys to the arguments of `compute`. Missing results are computed on all cores, and are
-        cached if writing is allowed. Results that are None are left out.
+        Cached results come first. Missing ones are computed in threads, and are cached if writing is allowed. Results
+        that are None are left out.
         """
-        if not questions:
+        if not arguments_by_key:
             return
 
-        uncached = dict(questions)
+        uncached = dict(arguments_by_key)
         for name in files.sizes(self._folder):
             for stored in _read(files.join(self._folder, name)):
                 if stored["key"] in uncached:

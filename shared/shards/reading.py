@@ -77,7 +77,10 @@ def _read_rows(shard: CurrentShard, columns: Collection[str] | None) -> pa.Table
 
 
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
-    """Yields every labeled clip of a folder of shards, a dataset folder or one tar. For `parts`, see `read_clip`."""
+    """Yields every labeled clip of a folder of shards, a dataset folder or one tar, whether curation kept it or not.
+
+    `parts` names the labels to read, such as `depth` or `flow.forward`. None reads all of them.
+    """
     folder = folder_of(shards_uri)
     for table in iter_index(shards_uri):
         for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_EDITABLE_COLUMNS]).to_pylist():
@@ -116,7 +119,8 @@ def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | Non
     together are fetched in one request.
     """
     uri = files.join(root_uri, row["shard"])
-    wanted = sorted((p for p in row["parts"] or () if is_requested(p["name"], parts)), key=lambda part: part["offset"])
+    wanted = [location for location in row["parts"] or () if is_requested(location["name"], parts)]
+    wanted.sort(key=lambda location: location["offset"])
     if not wanted:
         raise InputError(
             f"{uri}: clip {row['clip_id']}: has no frames or labels, because its status is {row.get('status')}"
@@ -126,14 +130,15 @@ def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | Non
     for group in _group_neighbors(wanted, REMOTE_GAP_BYTES if files.is_remote(uri) else LOCAL_GAP_BYTES):
         group_offset = group[0]["offset"]
         data = files.read_up_to(uri, group_offset, group[-1]["offset"] + group[-1]["size"] - group_offset)
-        for part in group:
-            begin = part["offset"] - group_offset
-            member = data[begin : begin + part["size"]]  # for a single member this is `data` itself, not a copy
-            if len(member) < part["size"]:
+        for location in group:
+            begin = location["offset"] - group_offset
+            member = data[begin : begin + location["size"]]  # for a single member this is `data` itself, not a copy
+            if len(member) < location["size"]:
                 raise InputError(
-                    f"{uri}: clip {row['clip_id']}: {part['name']} is truncated: {len(member)} of {part['size']} bytes"
+                    f"{uri}: clip {row['clip_id']}: {location['name']} is truncated: "
+                    f"{len(member)} of {location['size']} bytes"
                 )
-            members[part["name"]] = member
+            members[location["name"]] = member
     return members
 
 
@@ -158,12 +163,12 @@ def _hash(uri: str) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _group_neighbors(parts: list[MemberLocation], gap: int) -> list[list[MemberLocation]]:
+def _group_neighbors(locations: list[MemberLocation], gap: int) -> list[list[MemberLocation]]:
     """Groups sorted byte ranges that are at most `gap` bytes apart, so that each group can be read in one request."""
     groups: list[list[MemberLocation]] = []
-    for part in parts:
-        if groups and part["offset"] - (groups[-1][-1]["offset"] + groups[-1][-1]["size"]) <= gap:
-            groups[-1].append(part)
+    for location in locations:
+        if groups and location["offset"] - (groups[-1][-1]["offset"] + groups[-1][-1]["size"]) <= gap:
+            groups[-1].append(location)
         else:
-            groups.append([part])
+            groups.append([location])
     return groups

@@ -20,7 +20,7 @@ class MemberLocation(TypedDict):
 
 
 class _CommonColumns(TypedDict):
-    """The columns that the index and the selection share. They are enough to read a clip from its shard."""
+    """The columns of a clip that both a shard's index and selection.parquet have. They suffice to read the clip."""
 
     clip_id: str
     source: str

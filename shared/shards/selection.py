@@ -41,7 +41,10 @@ FILE_NAME = current.SELECTION_FILE
 OPTIONS = "selection.yaml"
 """The name of the file in the dataset folder that holds the recipe of the present selection."""
 _WRITER = b"worldreel.writer"
-"""A metadata key that reveals edits. It is `worldreel` in the footer, but `other` in the schema, which editors copy."""
+"""A Parquet metadata key that reveals edits by other programs.
+
+Its value is `worldreel` in the file's footer, but `other` in the Arrow schema, from which other programs copy it.
+"""
 _CHECKSUM = b"worldreel.crc32"
 """The footer key with the length and CRC-32 of the data before the footer. It reveals edits that keep the metadata."""
 _OPTION_OF_MARKED = "keep_list"
@@ -58,7 +61,7 @@ SELECTION = pa.schema(
         ("source", pa.string()),
         ("dataset", pa.string()),
         ("keep", pa.bool_()),
-        ("weight", pa.float32()),  # how often, relative to the other clips of its dataset; 0 where not kept
+        ("weight", pa.float32()),  # the sampling weight, relative to the other clips of its dataset; 0 if not kept
         ("outcome", pa.string()),  # pass, flag or fail: the worst verdict
         ("reasons", pa.list_(pa.string())),
         ("split", pa.string()),  # train, validation or test
@@ -97,7 +100,7 @@ def selection_uri(dataset_folder: str | Path) -> str:
 
 
 def write(dataset_folder: str | Path) -> AbstractContextManager[Output]:
-    """Locks the selection of a folder, with its options, its reviews and its report."""
+    """Opens a dataset folder for writing the results of `curate`: the selection, its options, reviews and report."""
     return output.write(dataset_folder, kinds.CURATION, working=(FILE_NAME, OPTIONS, "selection.reviews.json"))
 
 
@@ -137,7 +140,7 @@ def is_edited(dataset_folder: str | Path, *, is_quick: bool = False) -> bool:
 
 
 def _lacks_pixel_filter(dataset_folder: str) -> bool:
-    """Checks whether selection.parquet has lost the pixel filter that the dataset was curated with."""
+    """Tells whether the pixel filter in selection.parquet differs from the one that the dataset was curated with."""
     options = read_yaml(files.join(dataset_folder, OPTIONS))
     return PixelFilter.of(read_schema(dataset_folder).metadata) != PixelFilter.model_validate(options.get("pixels", {}))
 
@@ -184,12 +187,12 @@ def _warn_of_edit(dataset_folder: str) -> None:
 
 
 def check_current(dataset_folder: str | Path) -> frozenset[str]:
-    """Raises InputError if a dataset's shards have changed since `curate` wrote selection.parquet.
+    """Raises InputError if a dataset is not curated, or if its shards have changed since `curate` ran.
 
-    Clips that were added later do not count. If the dataset is a partial copy, it warns and returns the paths of the
-    missing tars, as they appear in the column `shard`.
+    Clips that were added later do not count. It warns if another program has edited selection.parquet. If the dataset
+    is a partial copy, it warns too, and returns the paths of the missing tars as they appear in the column `shard`.
 
-    Every reader of the selection calls this first, or `is_current` if it can do without a selection.
+    Call this before reading clips by the selection's byte ranges, or `is_current` if the selection is optional.
     """
     read_schema(str(dataset_folder))
     if is_edited(dataset_folder, is_quick=True):
@@ -304,7 +307,9 @@ def iter_row_groups(
     `groups` and `columns` limit what is read (None: all). Columns that the file lacks are ignored.
     """
     with _open_selection(dataset_folder) as selection:
-        for group in range(selection.num_row_groups) if groups is None else groups:
+        if groups is None:
+            groups = range(selection.num_row_groups)
+        for group in groups:
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
             table = selection.read_row_group(group, columns, use_threads=False)
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
@@ -324,17 +329,20 @@ def read_schema(dataset_folder: str) -> pa.Schema:
 
 
 def find_selected(dataset_folder: str, clip_id: str) -> SelectionRow | None:
-    """Looks up the curation result of one clip in selection.parquet. Returns None if the clip was not curated."""
+    """Looks up what curation decided about one clip. Returns None if selection.parquet does not list the clip.
+
+    The row has only some columns, and lacks the byte ranges that are needed to read the clip.
+    """
     if not has_selection(dataset_folder):
         return None
 
     columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", "num_frames"]
     columns += ["object_motion", *USABILITY.names]
     for group, ids in enumerate(iter_row_groups(dataset_folder, ["clip_id"])):
-        row = ids["clip_id"].index(clip_id).as_py()
-        if row >= 0:
+        row_index = ids["clip_id"].index(clip_id).as_py()
+        if row_index >= 0:
             (rows,) = iter_row_groups(dataset_folder, columns, [group])
-            return rows.slice(row, 1).to_pylist()[0]
+            return rows.slice(row_index, 1).to_pylist()[0]
     return None
 
 
@@ -430,9 +438,9 @@ def update_clip_locations(dataset_folder: str) -> None:
 
 
 def _rewrite(dataset_folder: str, change: Callable[[pa.Table], pa.Table]) -> None:
-    """Changes each row group of the selection, and keeps its columns and metadata."""
-    if has_selection(dataset_folder):
-        tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(dataset_folder))
-        write_selection(
-            dataset_folder, filter(len, tables), read_schema(dataset_folder), as_edited=is_edited(dataset_folder)
-        )
+    """Rewrites a dataset's selection.parquet, if it has one, by applying `change` to each row group."""
+    if not has_selection(dataset_folder):
+        return
+    tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(dataset_folder))
+    schema = read_schema(dataset_folder)
+    write_selection(dataset_folder, filter(len, tables), schema, as_edited=is_edited(dataset_folder))

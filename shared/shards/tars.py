@@ -15,7 +15,7 @@ def open_tar(file: Any) -> tarfile.TarFile:
 
 
 def add_member(tar: tarfile.TarFile, name: str, data: bytes) -> int:
-    """Adds a member without date and owner, and returns the offset of its first byte."""
+    """Appends a file without date and owner to a tar, and returns the byte offset of its content."""
     info = tarfile.TarInfo(name)  # by default mtime, uid and gid are 0 and the mode is 0644; a test checks it
     info.size = len(data)
     offset = tar.offset + tarfile.BLOCKSIZE

@@ -29,17 +29,17 @@ def write_shard(
     *,
     names: Mapping[str, str] = MappingProxyType({}),
 ) -> None:
-    """Writes clips into the WebDataset shard `name`.tar, and then its index `name`.parquet, which commits it.
+    """Writes clips into the WebDataset shard `name`.tar, and then its index `name`.parquet, each atomically.
 
     Args:
         items: The ID, the encoded files and the index row of each clip. A skipped or failed clip has no files.
         names: Replacements for file suffixes, which apply in the tar but not in the index.
 
     Raises:
-        InputError: If a clip is repeated, or a row has an unknown column.
+        InputError: If a clip ID is repeated or contains a dot, or if a row does not fit the schema of the index.
     """
     tar_uri, index_uri = uris_of(folder, name)
-    files.remove(index_uri)  # otherwise the old index would commit the new tar
+    files.remove(index_uri)  # otherwise a crash could leave the new tar with the old index
     rows: list[ColumnValues] = []
     metadata: dict[bytes, str] = {}
 
@@ -58,9 +58,11 @@ def write_shard(
 def add_shard(
     target: Output, name: str, items: Iterable[tuple[str, Members, ColumnValues]], fingerprint: str
 ) -> RecordEntry:
-    """Writes a shard into a dataset folder, and returns the entry that the caller passes to `target.commit`.
+    """Writes a new shard into a dataset folder, and returns its entry for the folder's commit log.
 
-    A committed tar is never rewritten, so `name` must change with the content: include the start of `fingerprint`.
+    Readers see the shard once the caller passes that entry to `target.commit`. `fingerprint` is a hash of the shard's
+    inputs. A committed tar is never rewritten, so `name` must change with the content: include the start of
+    `fingerprint` in it.
     """
     target.reserve(current.files_of(name))
     write_shard(target.uri("shards"), name, items)
@@ -68,9 +70,9 @@ def add_shard(
 
 
 def amend(uri: files.Uri) -> AbstractContextManager[Output]:
-    """Opens a dataset folder for editing the Parquet indexes of its shards.
+    """Returns a context manager that locks a dataset folder for editing the Parquet indexes of its shards.
 
-    Raises InputError if the folder is not a dataset, or lacks some of its shards.
+    Raises InputError if the folder is not a dataset, has no shards, or lacks some of their files.
     """
     folder = folder_of(uri)
     dataset_folder = current.locate(folder)[0]
@@ -84,7 +86,10 @@ def amend(uri: files.Uri) -> AbstractContextManager[Output]:
 
 
 def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
-    """Atomically changes values in a shard's Parquet index (clip ID -> column -> value), and leaves its tar alone."""
+    """Atomically changes values in a shard's Parquet index (clip ID -> column -> value), and leaves its tar alone.
+
+    A change that can affect curation gives the shard a new version, so that `curate` must run again.
+    """
     folder = folder_of(target.folder)
     key = f"shards/{name.partition('.')[0]}"
     names = current.files_of(name, current.locate(folder)[1])
@@ -119,7 +124,8 @@ def edit_index(
     for column in sorted({column for clip_changes in changes.values() for column in clip_changes}):
         old_values = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
         values = [changes.get(clip_id, {}).get(column, old) for clip_id, old in zip(ids, old_values)]
-        table = table.drop_columns([column]) if column in table.column_names else table
+        if column in table.column_names:
+            table = table.drop_columns([column])
         column_type = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
         table = table.append_column(column, pa.array(values, column_type))
 

@@ -32,8 +32,12 @@ def decode_rgb(data: bytes) -> UInt8[np.ndarray, "H W 3"] | None:
 
 
 def _find_range(values: np.ndarray) -> tuple[float, float]:
-    """Guesses the values of black and white. It prefers usual ranges, so that all frames of a video get the same."""
+    """Guesses which values of an image mean black and white, such as 0 and 1, -1 and 1, or 0 and 255.
+
+    It prefers these usual ranges to the image's own, so that all frames of a video are scaled alike.
+    """
     low, high = np.quantile(values, (0.01, 0.99)).tolist()
     usual = (white for white in _USUAL_WHITES if _MIN_RANGE_USED * white <= high <= white)
     white = 1.0 if high <= 2 else next(usual, high)
-    return -white if low < -0.1 * white else 0.0, white
+    black = -white if low < -0.1 * white else 0.0
+    return black, white

@@ -32,7 +32,7 @@ _DOLBY_VISION_TAGS = {"dvh1", "dvhe", "dva1", "dvav", "dav1"}
 _BT709_FROM_BT2020 = ((1.6605, -0.5876, -0.0728), (-0.1246, 1.1329, -0.0083), (-0.0182, -0.1006, 1.1187))
 _BT709_FROM_P3 = ((1.2249, -0.2247, 0.0), (-0.0420, 1.0420, 0.0), (-0.0197, -0.0786, 1.0979))
 _WIDE_GAMUTS = {9: _BT709_FROM_BT2020, 11: _BT709_FROM_P3, 12: _BT709_FROM_P3}
-"""Matrices for linear light. Other primaries are so near to those of BT.709 that players ignore them."""
+"""Matrices from wide gamuts to BT.709 in linear light. Other primaries are so close that players ignore them."""
 _WHITE_NITS = 203
 """HDR reference white (ITU-R BT.2408) is mapped to SDR white. Brighter values are clipped, as in zscale."""
 _SDR_GAMMA = 2.4
@@ -50,9 +50,13 @@ def tags(context: av.VideoCodecContext) -> dict[str, int]:
     return {name: getattr(context, name) for name in _TAGS}
 
 
-def complete(frame: av.VideoFrame, stated: dict[str, int]) -> bool:
-    """Copies the container's color tags to a frame that lacks them. Returns whether any was missing."""
-    missing = {name: stated[name] for name, unknown in _TAGS.items() if getattr(frame, name) == unknown != stated[name]}
+def complete(frame: av.VideoFrame, container_tags: dict[str, int]) -> bool:
+    """Copies the container's color tags to a frame that lacks them. Returns whether it copied any."""
+    missing = {
+        name: container_tags[name]
+        for name, unknown in _TAGS.items()
+        if getattr(frame, name) == unknown != container_tags[name]
+    }
     for name, value in missing.items():
         setattr(frame, name, value)
     return bool(missing)
@@ -69,7 +73,8 @@ def refusal(frame: av.VideoFrame, codec_tag: str) -> str:
 def is_plain(frame: av.VideoFrame) -> bool:
     """Tells whether a frame needs no special color handling, so that every decoder gives the same RGB.
 
-    That holds for progressive 8-bit SDR that either declares its color matrix or has standard definition.
+    That holds for progressive 8-bit YUV that is neither HDR nor wide-gamut, provided that it declares its color matrix
+    or has standard definition.
     """
     return not (
         frame.interlaced_frame
@@ -82,7 +87,10 @@ def is_plain(frame: av.VideoFrame) -> bool:
 
 
 def upright(frame: av.VideoFrame, rotation: int, is_mirrored: bool = False) -> UInt8[np.ndarray, "H W 3"]:
-    """Converts a frame to RGB, optionally mirrors it, and then rotates it counter-clockwise by `rotation` degrees."""
+    """Converts a decoded frame to deinterlaced SDR RGB, and makes it upright.
+
+    With `is_mirrored`, it is first flipped horizontally. `rotation` is counter-clockwise, in degrees.
+    """
     frame.colorspace = _color_matrix(frame)
     rgb = _interpolate_rows(_to_rgb(_top_field(frame)), frame.height) if frame.interlaced_frame else _to_rgb(frame)
     return _orient(rgb, rotation, is_mirrored)
@@ -134,7 +142,7 @@ _WORTH_SHRINKING = 0.9
 
 
 def _color_matrix(frame: av.VideoFrame) -> int:
-    """Returns the color matrix that the frame names, or else the one that players assume."""
+    """Returns the H.273 code of a frame's YUV-to-RGB matrix: the declared one, or else the one that players assume."""
     if frame.format.is_rgb or frame.colorspace not in (_RGB, _UNKNOWN, _RESERVED):
         return frame.colorspace
     if frame.color_trc in (_PQ, _HLG):

@@ -143,7 +143,8 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
 def _choose_fps(stream: av.VideoStream, num_steps: int, seconds: float) -> float:
     """Returns the frame rate that the timestamps imply, or the stream's declared rate if they agree within 1 %.
 
-    The declared rate is then more exact, because timestamps may be rounded to milliseconds.
+    The declared rate is then more exact, because timestamps may be rounded to milliseconds. `num_steps` frame intervals
+    span `seconds`. If that time is 0, the declared rate or a default is used.
     """
     stated_fps = float(stream.average_rate or stream.guessed_rate or 0)
     if seconds <= 0:
@@ -155,10 +156,10 @@ def _choose_fps(stream: av.VideoStream, num_steps: int, seconds: float) -> float
 def decode_all(
     uri: str, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
 ) -> Iterator[av.VideoFrame]:
-    """Yields every frame that can be decoded exactly, in the decoder's order. The frame size may change mid-stream.
+    """Yields all undamaged frames of a video file, in the decoder's order. The frame size may change mid-stream.
 
-    At damaged data it calls `on_damage` and resumes at the next keyframe. `rough` skips deblocking of non-reference
-    frames, which is invisible in thumbnails.
+    At damaged data it calls `on_damage` and resumes at the next keyframe. `rough` saves time by skipping the deblocking
+    of non-reference frames, which is invisible in thumbnails.
     """
     with open_video(uri) as (container, stream):
         if rough:
@@ -223,9 +224,9 @@ def decode_window(
 
 
 def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.VideoFrame]:
-    """Yields the last keyframe before each of these increasing timestamps, without decoding other frames.
+    """Seeks to each of these increasing timestamps in a video file, and yields only the keyframe at which it lands.
 
-    Keyframes that are damaged, were yielded already, or come before the timestamp `earliest` are skipped.
+    Keyframes that are damaged, were yielded already, or lie outside of `earliest` to `times[-1]` are skipped.
     """
     with open_video(uri) as (container, stream):
         color_tags = colors.tags(stream.codec_context)
@@ -267,6 +268,7 @@ class _PacketScanner:
     """Iterates over the packets of the video stream and records their times and sizes."""
 
     def __init__(self, container: av.container.InputContainer, stream: av.VideoStream) -> None:
+        """Starts with empty packet statistics, which iterating over this object fills."""
         self._container = container
         self._stream = stream
         self.pts: list[int | None] = []
@@ -278,7 +280,10 @@ class _PacketScanner:
         """For each stream, the earliest start and the latest end of its packets, in its time base."""
 
     def __iter__(self) -> Iterator[av.Packet]:
-        """Yields the video packets, ending with the empty one that flushes the decoder. A truncated file ends early."""
+        """Yields the video packets, and meanwhile records their timestamps, their sizes and whether GOPs are closed.
+
+        The last packet is the empty one that flushes the decoder. A truncated file ends early, without an error.
+        """
         # if the stream states no duration, that of the container counts, which is that of its longest stream
         streams = [self._stream] if self._stream.duration else list(self._container.streams)
         key_pts: int | None = None

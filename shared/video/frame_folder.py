@@ -56,8 +56,8 @@ def list_frames(folder: str) -> dict[str, int]:
 def choose_frames(folder: str, names: Iterable[str]) -> list[str]:
     """Selects the video frames among the file names of a folder, and returns them in numeric order.
 
-    Depth maps, masks and single stray images are ignored if there is another sequence. Raises InputError
-    unless exactly one sequence remains.
+    Depth maps, masks and single stray images are ignored if there is another sequence. Raises InputError unless exactly
+    one sequence remains.
     """
     by_pattern = find_sequences(names)
     if not by_pattern:

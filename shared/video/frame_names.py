@@ -56,21 +56,19 @@ def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
     """
     sequences: dict[str, Numbered] = defaultdict(dict)
     by_template = _group(names, template)
-    min_frames = max(
-        [3, *(len(similar_names) / 2 for similar_names in by_template.values())]
-    )  # fewer images are strays
+
+    # A group with fewer images than this consists of stray files.
+    min_frames = max([3, *(len(similar_names) / 2 for similar_names in by_template.values())])
     for name_template, similar_names in by_template.items():
         # Usually the last number counts the frames. If it splits the names into fragments, another one may.
         by_pattern = _group(similar_names, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
         is_fragmented = 2 * sizes[-1] <= len(similar_names) or max(sizes[:-1], default=0) > 1
-        if (
-            is_fragmented
-            and len(similar_names) >= min_frames
-            and (numbered := _number_by_clock_or_counter(similar_names))
-        ):
-            sequences[name_template] = numbered
-            continue
+        if is_fragmented and len(similar_names) >= min_frames:
+            numbered = _number_by_clock_or_counter(similar_names)
+            if numbered:
+                sequences[name_template] = numbered
+                continue
         for pattern, members in by_pattern.items():
             sequences[pattern] |= {name: _last_number(name) for name in members}
 
@@ -105,9 +103,9 @@ def _number_by_clock_or_counter(names: list[str]) -> Numbered | None:
 
 
 def _number_by_other_date(names: list[str]) -> Numbered | None:
-    """Maps file names to sortable numbers by a date and time in which no four-digit year comes first (14-05-2024).
+    """Maps file names to sortable numbers by timestamps such as `14-05-2024_120010`, which do not begin with YYYY.
 
-    Returns None unless all names have such a timestamp.
+    Returns None unless all names have such a timestamp, and the timestamps order them as one sequence.
     """
     matches = list(filter(None, map(_OTHER_DATE.search, names)))
     if len(matches) < len(names):
@@ -131,8 +129,8 @@ def _number_by_other_date(names: list[str]) -> Numbered | None:
 def _number_by_counter(names: list[str]) -> Numbered | None:
     """Maps file names to frame numbers, taken from the first number that varies, as in `0007_640x360.png`.
 
-    Returns None if two names share that number, or if a later number alternates among a few values, as the IDs of
-    several cameras do.
+    Returns None unless that number is unique to each name. It also returns None if a later number alternates among a
+    few values, as the IDs of several cameras do.
     """
     rows = sorted((tuple(map(float, _NUMBER.findall(name))), name) for name in names)
     varying = [column for column in zip(*(numbers for numbers, _ in rows)) if len(set(column)) > 1]
@@ -149,7 +147,7 @@ def _number_by_counter(names: list[str]) -> Numbered | None:
 def _number_by_clock(names: list[str]) -> Numbered | None:
     """Maps file names to the timestamps in them, or to a frame counter that follows the timestamp.
 
-    Returns None unless all names have a valid timestamp in the same format, after the same prefix.
+    Returns None unless the names form one sequence, with valid timestamps in the same format after the same prefix.
     """
     for pattern in _CLOCKS:
         clocks = [clock for name in names if (clock := pattern.search(name))]
@@ -171,8 +169,8 @@ def _number_by_counter_after(clocks: list[re.Match[str]]) -> Numbered | None:
 def _number_by_time(clocks: list[re.Match[str]]) -> Numbered | None:
     """Maps file names to their timestamps, in units of the last digit, such as milliseconds.
 
-    `clocks` holds the match of the timestamp in each name. Returns None if the digits after the seconds seem to count
-    cameras or frames, rather than fractions of a second.
+    `clocks` holds the match of the timestamp in each name. Returns None if a time repeats, if the names seem to come
+    from several cameras, or if the digits after the seconds look like a counter rather than a fraction.
     """
     endings = {os.path.splitext(clock.string)[0][clock.end() :] for clock in clocks}
     if 1 < len(endings) <= len(clocks) / 2:  # the names of several cameras

@@ -23,11 +23,11 @@ class Video:
     width: int
     num_frames: int
     identity: str
-    """Hash of the URI and of the packets' times and sizes. It changes if the file is replaced by another video."""
+    """A hash that changes if the video is replaced. For a file, it covers the URI and the packets' times and sizes."""
     licence: str = ""
     caption: str = ""
     sequential: bool = False
-    """Whether frames must be counted from the start of the file, because windows cannot be verified."""
+    """Whether frames must be counted from the start of the file, because timestamps cannot verify a seek."""
     unused: str = ""
     """How much of the file is unreadable and why, such as "10.25 of 13.00 s: damaged at frame 33", or else ""."""
     stated_seconds: float = 0.0

@@ -55,7 +55,7 @@ def read(uri: str, numbers: Iterable[int]) -> Iterator[UInt8[np.ndarray, "H W 3"
 
 
 def read_fps(arrays: NpzFile) -> float | None:
-    """Returns the frame rate that the file states, or None if it states none."""
+    """Reads the frame rate from the array `fps` of an npz file. Returns None if there is no such array."""
     if "fps" not in arrays.names:
         return None
     fps = arrays.read("fps")
@@ -65,7 +65,7 @@ def read_fps(arrays: NpzFile) -> float | None:
 
 
 def find_frames(arrays: NpzFile) -> str:
-    """Returns the name of the array of frames, after checking its shape and type."""
+    """Returns the name of the npz array that holds the video. Raises InputError unless there is one of uint8 RGB."""
     name = next((name for name in ARRAY_NAMES if name in arrays.names), None)
     if name is None:
         raise InputError(

@@ -27,9 +27,8 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
             warnings.catch_warnings(action="error", category=Image.DecompressionBombWarning),
             Image.open(path) as image,
         ):
-            return np.array(
-                _to_srgb_on_white(_in_8_bits(ImageOps.exif_transpose(image)), image.info.get("icc_profile"))
-            )
+            upright = _in_8_bits(ImageOps.exif_transpose(image))
+            return np.array(_to_srgb_on_white(upright, image.info.get("icc_profile")))
     except (Image.DecompressionBombWarning, Image.DecompressionBombError):
         megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
         raise InputError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None

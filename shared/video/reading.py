@@ -31,8 +31,8 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
 def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
     """Reads the frames with the `wanted` numbers as RGB, with the same pixels as if the whole file were decoded.
 
-    `fit` resizes each frame as soon as it is decoded. Raises InputError if a frame does not exist or cannot be read
-    exactly.
+    `fit` resizes each frame as soon as it is decoded. Raises InputError if a frame does not exist, is damaged, differs
+    from the video in size, or cannot be located reliably.
     """
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
@@ -80,7 +80,7 @@ def number_frames(
 ) -> "Iterator[tuple[int, av.VideoFrame]]":
     """Decodes a whole video, and yields (frame number, frame).
 
-    If the packets have timestamps, the numbering skips the frames that are lost to damage. `on_damage` is called at
+    If the packets have timestamps, frames that are lost to damage leave a gap in the numbers. `on_damage` is called at
     damaged data, and `rough` decodes faster at a quality that is enough for thumbnails.
     """
     follows_damage = False
@@ -103,7 +103,7 @@ def number_frames(
 
 
 def read_images(video: Video, numbers: Sequence[int]) -> "Iterator[tuple[int, av.VideoFrame]]":
-    """Yields these frames of a folder or an npz file with their numbers, as a decoder would return them."""
+    """Reads the given frames of an image folder or an npz file, and yields (frame number, PyAV frame)."""
     import av
 
     if npz_frames.is_npz(video.uri) and not files.is_folder(video.uri):

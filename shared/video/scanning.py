@@ -86,8 +86,8 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
 def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) -> Video:
     """Decodes a range of a video's frames, calls `show` with a thumbnail of each, and returns the updated metadata.
 
-    If the file is seekable, nothing else is decoded. Frames keep their numbers even if some are lost to damage, and the
-    result's `unused` describes that loss.
+    It seeks to the range if it can, and otherwise decodes from the start. Frames keep their numbers even if some are
+    lost to damage, and the result's `unused` describes that loss. Raises InputError if all are lost.
     """
     from . import colors, decoding
 
@@ -100,13 +100,13 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
 
     def take(number: int, frame: "av.VideoFrame") -> None:
         nonlocal last, size, num_shown, has_plain_colors
-        if last < number < wanted.stop:  # an attempt that failed is repeated
+        if last < number < wanted.stop:  # a repeated attempt to decode the range sends some frames again
             size_before = size
             size = _upright_size(video, frame)
             is_first = size != size_before or number != last + 1
             show(Thumbnail(number, float(seconds[number]), size, is_first, *shrink(frame)))
             last = number
-            num_shown = num_shown + 1
+            num_shown += 1
             has_plain_colors = has_plain_colors and colors.is_plain(frame)
 
     if video.is_folder:
@@ -149,11 +149,12 @@ def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
 
 
 def _with_times(video: Video, timestamps: list[int | None]) -> Video:
-    """Returns the video's metadata with the timestamps that decoding actually gave.
+    """Returns the video's metadata with the frame count and the timestamps that decoding actually gave.
 
-    If they are missing, out of order or unexpected, they cannot verify a seek, so the video is marked as `sequential`.
+    Missing or unordered timestamps are replaced by evenly spaced ones. In that case, or if they are not those of the
+    packets, they cannot verify a seek, so the video is marked as `sequential`.
     """
-    pts = np.array([-1 if p is None else p for p in timestamps], np.int64)
+    pts = np.array([-1 if timestamp is None else timestamp for timestamp in timestamps], np.int64)
     if video.sequential or None in timestamps or (np.diff(pts) <= 0).any():
         pts, time_base = even_times(video.fps, len(timestamps))
         return replace(video, num_frames=len(timestamps), pts=pts, time_base=time_base, sequential=True)

@@ -75,7 +75,11 @@ def find(small: Sequence[Frame], fps: float) -> Bool[np.ndarray, " T"]:
 
 
 def _differ_gradually(details: Frames, distances: Float32[np.ndarray, "T T"]) -> Bool[np.ndarray, "T T"]:
-    """Marks the frame pairs whose high-pass images (`details`) differ, although no hard cut lies between them."""
+    """Marks the pairs of frames that show different scenes, although no hard cut lies between them.
+
+    Scenes are compared by their high-pass images, `details`. `distances` has the mean squared difference of each pair.
+    Only entries [earlier frame, later frame] of the result are meaningful.
+    """
     products = _mean_products(details) + _NOISE
     similarity = 2 * products / np.add.outer(products.diagonal(), products.diagonal())
     steps = np.broadcast_to(np.r_[0, distances.diagonal(1)], distances.shape)
@@ -162,21 +166,20 @@ def _find_wipes(frames: Frames, differ: Bool[np.ndarray, "T T"], window: int) ->
     steps = np.abs(np.diff(frames, axis=0)).reshape(-1, _HEIGHT * _WIDTH)
     changes = np.log(steps + 4 * _NOISE) @ _make_strips()
     changes -= np.median(changes, axis=2, keepdims=True)  # a cut or a jolt changes all strips at once
-    apart = _STRIPS // 5  # a fast wipe passes several strips in one step
+    strip_distance = _STRIPS // 5  # a fast wipe passes several strips in one step
 
     in_transition = np.zeros(len(frames), bool)
     for start in range(0, len(steps), math.ceil(window / 8)):
-        within = changes[:, start : start + window]
-        times = start + within.argmax(1)
-        order = np.sign(times[:, apart:] - times[:, :-apart]).mean(1)
-        scores = order**2 * (within.max(1) - within.mean(1)).mean(1)
+        window_changes = changes[:, start : start + window]
+        times = start + window_changes.argmax(1)
+        order = np.sign(times[:, strip_distance:] - times[:, :-strip_distance]).mean(1)
+        scores = order**2 * (window_changes.max(1) - window_changes.mean(1)).mean(1)
         if scores.max() > _MIN_WIPE_SCORE:
-            passing = median_filter(times[scores.argmax()], 5, mode="mirror")
-            before = int(passing.min())
-            after = int(passing.max()) + 1
-            in_transition[_frames_between(before, after)] |= differ[before, after] and not _is_pan(
-                frames[before : after + 1]
-            )
+            crossing_times = median_filter(times[scores.argmax()], 5, mode="mirror")
+            before = int(crossing_times.min())
+            after = int(crossing_times.max()) + 1
+            if differ[before, after] and not _is_pan(frames[before : after + 1]):
+                in_transition[_frames_between(before, after)] = True
     return in_transition
 
 
